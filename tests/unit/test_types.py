@@ -1,54 +1,61 @@
-"""Names: two that look the same are one, or one of them is refused."""
+"""Tests for name validation and for ``BoundedDict``."""
 
 import pytest
 
 from gossipchat.chat.messages import clean_nick, validate_nick, validate_text
 from gossipchat.errors import UsageError
-from gossipchat.types import conversation_name, escape_invisible, room_name
+from gossipchat.types import BoundedDict, conversation_name, escape_invisible, room_name
 
-INVISIBLE = (
-    *("\u200b", "\u2060", "\u00ad", "\ufeff", "\u202e"),  # marks of format
-    *("\ufe0f", "\u034f", "\u17b5", "\u180b", "\U000e0100"),  # marks that show nothing
-    *("\u115f", "\u3164", "\uffa0", "\u2800", "\u00a0", "\u3000"),  # blanks
-)
+FORMAT_CHARACTERS = ["\u200b", "\u2060", "\u00ad", "\ufeff", "\u202e"]
+INVISIBLE_MARKS = ["\ufe0f", "\u034f", "\u17b5", "\u180b", "\U000e0100"]
+BLANKS = ["\u115f", "\u3164", "\uffa0", "\u2800", "\u00a0", "\u3000"]
+INVISIBLE = FORMAT_CHARACTERS + INVISIBLE_MARKS + BLANKS
 
 
-@pytest.mark.parametrize("one", INVISIBLE)
-def test_what_nobody_sees_is_in_no_name(one: str) -> None:
-    """Else two users or rooms could look the same."""
-    for check in (validate_nick, room_name, conversation_name):
-        with pytest.raises(UsageError, match="invisible") as told:
-            check(f"boss{one}")
-        assert one not in str(told.value)
+@pytest.mark.parametrize("character", INVISIBLE)
+def test_invisible_character_is_rejected_in_names_and_escaped_in_the_error(
+    character: str,
+) -> None:
+    """Otherwise two different users or rooms could look the same."""
+    for validate in (validate_nick, room_name, conversation_name):
+        with pytest.raises(UsageError, match="invisible") as exc_info:
+            validate(f"boss{character}")
+        assert character not in str(exc_info.value)
     with pytest.raises(UsageError, match="invisible"):
-        conversation_name(f"@boss{one}")
-    assert clean_nick(f"bo{one}ss{one}") == "boss"
-    assert (
-        escape_invisible(f"a b{one}") == "a b" + one.encode("unicode_escape").decode()
-    )
+        conversation_name(f"@boss{character}")
+
+    assert clean_nick(f"bo{character}ss{character}") == "boss"
+    escape = character.encode("unicode_escape").decode()
+    assert escape_invisible(f"a b{character}") == f"a b{escape}"
 
 
 @pytest.mark.parametrize("text", ["", "\n", "   ", *INVISIBLE, "\u2060 \u3164"])
-def test_a_text_in_which_nothing_can_be_seen_is_not_said(text: str) -> None:
-    """It would be an empty line under a name."""
+def test_message_without_visible_characters_is_rejected(text: str) -> None:
     with pytest.raises(UsageError, match=r"is empty|has no visible characters"):
         validate_text(text, 100)
 
 
 @pytest.mark.parametrize("text", ["  x", "👩\u200d🚀", "\u2764\ufe0f", "می\u200cخواهم"])
-def test_joined_emoji_and_letters_are_text(text: str) -> None:
-    """What joins them, or says how they are drawn, stays."""
+def test_joiners_and_variation_selectors_are_preserved_in_messages(text: str) -> None:
     assert validate_text(text, 100) == text
 
 
-def test_letters_of_all_scripts_make_names() -> None:
-    """And emoji that this Python's Unicode may not know yet."""
-    for name in ("Zoë", "анна", "山田", "สมชาย", "🦊", "\U0001fae8"):
-        assert validate_nick(name) == name
-        assert room_name(name) == "#" + name.casefold()
+@pytest.mark.parametrize("name", ["Zoë", "анна", "山田", "สมชาย", "🦊", "\U0001fae8"])
+def test_names_can_use_any_script_and_emoji(name: str) -> None:
+    """The last emoji is newer than the Unicode database of Python 3.11."""
+    assert validate_nick(name) == name
+    assert room_name(name) == "#" + name.casefold()
 
 
-def test_a_node_whose_name_has_spaces_can_be_written_to() -> None:
-    """As every name that a node may have."""
+def test_direct_message_can_be_addressed_to_a_node_name_with_spaces() -> None:
     assert conversation_name("@Carl's laptop") == "@carl's laptop"
     assert conversation_name("@carl@Carl's laptop, old") == "@carl@carl's laptop, old"
+
+
+def test_full_bounded_dict_evicts_the_item_that_was_put_least_recently() -> None:
+    table = BoundedDict[str, int](max_size=2)
+
+    for value, key in enumerate(["a", "b", "a", "c"]):
+        table.put(key, value)
+
+    assert list(table.items()) == [("a", 2), ("c", 3)]

@@ -1,4 +1,4 @@
-"""Entries have one encoding; runs are sealed by their author, whole or not at all."""
+"""Tests for the encoding of entries and batches, and for batch signatures."""
 
 from contextlib import suppress
 from hashlib import sha256
@@ -23,150 +23,236 @@ from gossipchat.log.entry import GENESIS, MAX_ENTRY_BYTES, MAX_SEQ, MAX_WALL_MS,
 from gossipchat.log.feed import Author
 from gossipchat.types import AuthorKey, EntryId, FeedId
 
-KEY = Ed25519PrivateKey.from_private_bytes(bytes(range(32)))
-ANN, EPOCH = FEED = Author(KEY, 0xFEDCBA9876543210).feed
-ENTRY, FIELDS = Entry(5, 6, (), "say", b"hi"), [1, 5, 6, [], "say", b"hi"]
-CONTENT, PREV = packb(FIELDS), b"p" * 32
+PRIVATE_KEY = Ed25519PrivateKey.from_private_bytes(bytes(range(32)))
+FEED = Author(PRIVATE_KEY, epoch=0xFEDCBA9876543210).feed
+AUTHOR = FEED.author
+
+ENTRY = Entry(hlc=5, wall_ms=6, after=(), kind="say", body=b"hi")
+FIELDS = {
+    "version": 1,
+    "hlc": 5,
+    "wall_ms": 6,
+    "after": [],
+    "kind": "say",
+    "body": b"hi",
+}
+CONTENT = packb(list(FIELDS.values()))
+PREV = b"p" * 32
+BATCH = sign_batch(PRIVATE_KEY, FEED, first=3, prev=PREV, contents=[CONTENT] * 2)
 
 
-def test_an_entry_is_encoded_as_the_document_says() -> None:
-    """docs/reference/wire-format.md: these very bytes, for ever."""
-    after = (EntryId(ANN, 2**64 - 1, MAX_SEQ),)
-    said = Entry(0x0102030405060708, 0x0102030405, after, "say", b"hi")
-    assert said.encode() == bytes.fromhex(
-        f"96 01 cf0102030405060708 cf0000000102030405 91 93 c420{ANN.hex()}"
+def encode_by_hand(
+    first: int, prev: bytes, contents: list[bytes], signature: bytes = b""
+) -> bytes:
+    """Encode a batch as docs/reference/wire-format.md describes, without any checks."""
+    count = len(contents)
+    header = pack(
+        ">B32sQQH32s64s", 1, AUTHOR, FEED.epoch, first, count, prev, signature
+    )
+    return header + b"".join(pack(">I", len(content)) + content for content in contents)
+
+
+# --- Entries --------------------------------------------------------------------------
+
+
+def test_entry_encoding_matches_the_documented_format() -> None:
+    entry = Entry(
+        hlc=0x0102030405060708,
+        wall_ms=0x0102030405,
+        after=(EntryId(AUTHOR, epoch=2**64 - 1, seq=MAX_SEQ),),
+        kind="say",
+        body=b"hi",
+    )
+    assert entry.encode() == bytes.fromhex(
+        f"96 01 cf0102030405060708 cf0000000102030405 91 93 c420{AUTHOR.hex()}"
         " cfffffffffffffffff cf7fffffffffffffff a3736179 c4026869"
     )
-    for entry in (said, Entry(2**64 - 1, MAX_WALL_MS, (), "a-9z" * 8, b"")):
-        assert Entry.decode(entry.encode()) == entry
+    assert Entry.decode(entry.encode()) == entry
+
+
+def test_entry_with_the_largest_field_values_round_trips() -> None:
+    entry = Entry(
+        hlc=2**64 - 1, wall_ms=MAX_WALL_MS, after=(), kind="a-9z" * 8, body=b""
+    )
+
+    assert Entry.decode(entry.encode()) == entry
+
+
+def entry_ids(*seqs: int) -> list[list[object]]:
+    return [[AUTHOR, 0, seq] for seq in seqs]
 
 
 @pytest.mark.parametrize(
-    ("place", "values"),
+    ("field", "invalid_values"),
     [
-        (0, [2, True]),
-        (1, [-1, True, 1.0]),
-        (2, [-1, MAX_WALL_MS + 1]),
-        (3, [None, {}, [[ANN, 0]], [[ANN, -1, 1]]]),
-        (3, [[[author, 0, 1]] for author in (ANN[:31], ANN.hex())]),
-        (3, [[[ANN, 0, seq]] for seq in (0, 2**63, True)]),
-        (3, [[[ANN, 0, n] for n in seqs] for seqs in (range(1, 6), (2, 1), (1, 1))]),
-        (4, ["", "Say", "säy", "say\n", "s" * 33, b"say"]),
-        (5, ["hi", bytes(MAX_ENTRY_BYTES)]),
-        (6, ["a field too many"]),
+        ("version", [2, True]),
+        ("hlc", [-1, True, 1.0]),
+        ("wall_ms", [-1, MAX_WALL_MS + 1]),
+        ("after", [None, {}, [[AUTHOR, 0]], [[AUTHOR, -1, 1]]]),
+        ("after", [[[AUTHOR[:31], 0, 1]], [[AUTHOR.hex(), 0, 1]]]),
+        ("after", [entry_ids(0), entry_ids(2**63), entry_ids(True)]),
+        ("after", [entry_ids(1, 2, 3, 4, 5), entry_ids(2, 1), entry_ids(1, 1)]),
+        ("kind", ["", "Say", "säy", "say\n", "s" * 33, b"say"]),
+        ("body", ["hi", bytes(MAX_ENTRY_BYTES)]),
+        ("extra", ["one field too many"]),
     ],
 )
-def test_a_field_out_of_bounds_is_refused(place: int, values: list[object]) -> None:
+def test_entry_with_an_invalid_field_is_rejected(
+    field: str, invalid_values: list[object]
+) -> None:
     assert Entry.decode(CONTENT) == ENTRY
-    for value in values:
+    for value in invalid_values:
+        fields = {**FIELDS, field: value}
         with pytest.raises(DecodeError):
-            Entry.decode(packb([*FIELDS[:place], value, *FIELDS[place + 1 :]]))
+            Entry.decode(packb(list(fields.values())))
 
 
-def test_only_the_canonical_encoding_is_accepted() -> None:
-    """Two encodings of one entry would be two hashes of it."""
-    wordy = b"\xdc\0\6" + CONTENT[1:], b"\x96\1\xcc\5" + CONTENT[3:], CONTENT + b"\0"
-    short = b"", b"\x96", packb(FIELDS[:5]), b"\xdd\xff\xff\xff\xff"
-    for content in (*wordy, *short, b"\x81" * 5000, b"\x91" * 5000, b"\xd6\xff0000"):
-        with pytest.raises(DecodeError):
-            Entry.decode(content)
+@pytest.mark.parametrize(
+    "content",
+    [
+        pytest.param(b"\xdc\0\6" + CONTENT[1:], id="overlong-array-header"),
+        pytest.param(b"\x96\1\xcc\5" + CONTENT[3:], id="overlong-integer"),
+        pytest.param(CONTENT + b"\0", id="trailing-byte"),
+        pytest.param(b"", id="empty"),
+        pytest.param(b"\x96", id="truncated"),
+        pytest.param(packb(list(FIELDS.values())[:5]), id="missing-field"),
+        pytest.param(b"\xdd\xff\xff\xff\xff", id="huge-array"),
+        pytest.param(b"\x81" * 5000, id="nested-maps"),
+        pytest.param(b"\x91" * 5000, id="nested-arrays"),
+        pytest.param(b"\xd6\xff0000", id="extension-type"),
+    ],
+)
+def test_entry_that_is_not_in_the_canonical_encoding_is_rejected(
+    content: bytes,
+) -> None:
+    """An entry with two encodings would have two hashes."""
+    with pytest.raises(DecodeError):
+        Entry.decode(content)
 
 
-def test_the_longest_content_has_32_kib() -> None:
-    longest = replace(ENTRY, body=bytes(MAX_ENTRY_BYTES - 12))
-    assert len(longest.encode()) == MAX_ENTRY_BYTES
-    assert Entry.decode(longest.encode()) == longest
+def test_encoded_entry_is_limited_to_32_kib() -> None:
+    largest = replace(ENTRY, body=bytes(MAX_ENTRY_BYTES - 12))
+    assert len(largest.encode()) == MAX_ENTRY_BYTES
+    assert Entry.decode(largest.encode()) == largest
+
     with pytest.raises(UsageError, match="too long"):
-        replace(ENTRY, body=longest.body + b"x").encode()
+        replace(ENTRY, body=largest.body + b"x").encode()
 
 
-def encoded(first: int, prev: bytes, *contents: bytes, seal: bytes = b"") -> bytes:
-    header = pack(">B32sQQH32s64s", 1, *FEED, first, len(contents), prev, seal)
-    return header + b"".join(pack(">I", len(one)) + one for one in contents)
+# --- Batches --------------------------------------------------------------------------
 
 
-RUN = sign_batch(KEY, FEED, 3, PREV, [CONTENT] * 2)
+def test_batch_encoding_hash_chain_and_signature_match_the_documented_format() -> None:
+    assert BATCH.encoded == encode_by_hand(3, PREV, [CONTENT] * 2, BATCH.signature)
+    assert (BATCH.feed, BATCH.first, BATCH.last) == (FEED, 3, 4)
+    assert BATCH.entries() == (ENTRY, ENTRY)
 
-
-def test_a_run_is_encoded_chained_and_sealed_as_the_document_says() -> None:
-    assert RUN.encoded == encoded(3, PREV, CONTENT, CONTENT, seal=RUN.signature)
-    assert (RUN.feed, RUN.first, RUN.last, RUN.entries()) == (FEED, 3, 4, (ENTRY,) * 2)
     tip = PREV
     for seq in (3, 4):
-        place = b"gossipchat entry 1\0" + ANN + pack(">QQ", EPOCH, seq) + tip
-        tip = sha256(place + sha256(CONTENT).digest()).digest()
-    assert verify_batch(RUN) == tip
-    signed = b"gossipchat seal 1\0" + ANN + pack(">QQQ", EPOCH, 3, 4) + tip
-    KEY.public_key().verify(RUN.signature, signed)
+        prefix = b"gossipchat entry 1\0" + AUTHOR + pack(">QQ", FEED.epoch, seq)
+        tip = sha256(prefix + tip + sha256(CONTENT).digest()).digest()
+    assert verify_batch(BATCH) == tip
+
+    message = b"gossipchat seal 1\0" + AUTHOR + pack(">QQQ", FEED.epoch, 3, 4) + tip
+    PRIVATE_KEY.public_key().verify(BATCH.signature, message)
 
 
 @given(st.binary(max_size=400), st.binary(max_size=80))
-def test_any_bytes_are_read_as_they_are_or_refused(noise: bytes, key: bytes) -> None:
-    assert not is_valid_signature(key, noise, b"said")
+def test_arbitrary_bytes_are_either_rejected_or_decoded_losslessly(
+    noise: bytes, key: bytes
+) -> None:
+    assert not is_valid_signature(key, noise, b"message")
     with suppress(DecodeError):
         assert Entry.decode(noise).encode() == noise
-    for received in (noise, RUN.encoded[:-3] + noise, b"\1" + noise):
+    for encoded in (noise, BATCH.encoded[:-3] + noise, b"\1" + noise):
         with suppress(DecodeError):
-            assert Batch.parse(received).encoded == received
+            assert Batch.parse(encoded).encoded == encoded
 
 
-def test_a_run_with_any_bit_changed_or_of_another_length_is_refused() -> None:
-    whole, size = int.from_bytes(RUN.encoded), len(RUN.encoded)
-    flipped = [(whole ^ 1 << bit).to_bytes(size) for bit in range(8 * size)]
-    cut = [RUN.encoded[:end] for end in range(size)]
-    for forged in (*flipped, *cut, RUN.encoded + b"\0"):
+def test_batch_with_any_flipped_bit_or_a_changed_length_is_rejected() -> None:
+    size = len(BATCH.encoded)
+    as_integer = int.from_bytes(BATCH.encoded)
+    flipped = [(as_integer ^ (1 << bit)).to_bytes(size) for bit in range(8 * size)]
+    truncated = [BATCH.encoded[:end] for end in range(size)]
+
+    for forged in (*flipped, *truncated, BATCH.encoded + b"\0"):
         with pytest.raises(DecodeError):
             verify_batch(Batch.parse(forged))
 
 
 @pytest.mark.parametrize(
-    ("first", "prev", "sizes"),
+    ("first", "prev", "entry_sizes"),
     [
-        *[(1, GENESIS, sizes) for sizes in ([], [0], [MAX_ENTRY_BYTES + 1])],
-        (1, GENESIS, [1] * (MAX_BATCH_ENTRIES + 1)),
-        (1, GENESIS, [MAX_ENTRY_BYTES] * 8),
-        (2, GENESIS, [1]),
-        *[(first, PREV, [1, 1]) for first in (0, 1, MAX_SEQ, 2**63, 2**64 - 1)],
+        pytest.param(1, GENESIS, [], id="no-entries"),
+        pytest.param(1, GENESIS, [0], id="empty-entry"),
+        pytest.param(1, GENESIS, [MAX_ENTRY_BYTES + 1], id="entry-too-large"),
+        pytest.param(1, GENESIS, [1] * (MAX_BATCH_ENTRIES + 1), id="too-many-entries"),
+        pytest.param(1, GENESIS, [MAX_ENTRY_BYTES] * 8, id="batch-too-large"),
+        pytest.param(2, GENESIS, [1], id="genesis-hash-after-the-start"),
+        pytest.param(1, PREV, [1, 1], id="no-genesis-hash-at-the-start"),
+        pytest.param(0, PREV, [1, 1], id="first-is-zero"),
+        pytest.param(MAX_SEQ, PREV, [1, 1], id="last-is-too-large"),
+        pytest.param(2**63, PREV, [1, 1], id="first-is-too-large"),
+        pytest.param(2**64 - 1, PREV, [1, 1], id="last-overflows-64-bits"),
     ],
 )
-def test_a_run_out_of_bounds_is_neither_read_nor_sealed(
-    first: int, prev: bytes, sizes: list[int]
+def test_batch_that_violates_a_limit_can_be_neither_parsed_nor_signed(
+    first: int, prev: bytes, entry_sizes: list[int]
 ) -> None:
+    contents = [bytes(size) for size in entry_sizes]
+
     with pytest.raises(DecodeError):
-        Batch.parse(encoded(first, prev, *map(bytes, sizes)))
+        Batch.parse(encode_by_hand(first, prev, contents))
     with pytest.raises(UsageError):
-        sign_batch(KEY, FEED, first, prev, [*map(bytes, sizes)])
+        sign_batch(PRIVATE_KEY, FEED, first, prev, contents)
 
 
-@pytest.mark.parametrize("sizes", [[1] * MAX_BATCH_ENTRIES, [MAX_ENTRY_BYTES] * 7])
-def test_a_run_at_its_bounds_is_read_but_must_hold_entries(sizes: list[int]) -> None:
-    run = sign_batch(KEY, FEED, 2**63 - len(sizes), PREV, [*map(bytes, sizes)])
+@pytest.mark.parametrize(
+    "entry_sizes", [[1] * MAX_BATCH_ENTRIES, [MAX_ENTRY_BYTES] * 7]
+)
+def test_batch_at_the_limits_parses_but_fails_verification_if_entries_are_invalid(
+    entry_sizes: list[int],
+) -> None:
+    contents = [bytes(size) for size in entry_sizes]
+    batch = sign_batch(PRIVATE_KEY, FEED, 2**63 - len(contents), PREV, contents)
+
     with pytest.raises(DecodeError, match="entry"):
-        verify_batch(run)
+        verify_batch(batch)
 
 
-def test_nobody_else_can_seal() -> None:
-    """Nor hand out half of a run: who took that could never take the whole."""
-    middle = sign_batch(KEY, FEED, 3, PREV, [CONTENT]).tip
+# --- Signatures -----------------------------------------------------------------------
+
+
+def test_only_the_author_can_sign_or_split_a_batch() -> None:
+    """A node that accepted half of a batch could never accept the complete batch."""
+    other_key = Ed25519PrivateKey.generate()
+    other_feed = FeedId(AuthorKey(b"\xff" * 32), epoch=1)
+    first_half = sign_batch(PRIVATE_KEY, FEED, 3, PREV, [CONTENT])
+    second_half = encode_by_hand(4, first_half.tip, [CONTENT], BATCH.signature)
+
     for forged in (
-        sign_batch(Ed25519PrivateKey.generate(), FEED, 1, GENESIS, [CONTENT]),
-        sign_batch(KEY, FeedId(AuthorKey(b"\xff" * 32), 1), 1, GENESIS, [CONTENT]),
-        Batch.parse(encoded(4, middle, CONTENT, seal=RUN.signature)),
+        sign_batch(other_key, FEED, 1, GENESIS, [CONTENT]),
+        sign_batch(PRIVATE_KEY, other_feed, 1, GENESIS, [CONTENT]),
+        Batch.parse(second_half),
     ):
         with pytest.raises(DecodeError, match="signature"):
             verify_batch(forged)
 
 
-def test_a_signature_has_one_form() -> None:
-    """With the group's order added to it, it would be another one for the same."""
-    genuine, order = KEY.sign(b"said"), 2**252 + 27742317777372353535851937790883648493
-    scalar = int.from_bytes(genuine[32:], "little") + order
+def test_signature_with_the_group_order_added_to_its_scalar_is_rejected() -> None:
+    """Otherwise anyone could derive a second valid signature from the first."""
+    group_order = 2**252 + 27742317777372353535851937790883648493
+    genuine = PRIVATE_KEY.sign(b"message")
+    scalar = int.from_bytes(genuine[32:], "little") + group_order
+    malleated = genuine[:32] + scalar.to_bytes(32, "little")
+
+    assert not is_valid_signature(AUTHOR, malleated, b"message")
+
+
+def test_signature_by_a_key_of_small_order_is_rejected() -> None:
+    """With such a key, the same trivial signature would be valid for every message."""
+    identity_point = b"\1" + bytes(31)
+
     assert not is_valid_signature(
-        ANN, genuine[:32] + scalar.to_bytes(32, "little"), b"said"
+        identity_point, identity_point + bytes(32), b"message"
     )
-
-
-def test_a_key_that_anybody_could_sign_for_is_none() -> None:
-    """Of small order: one commitment and a zero would do for every message."""
-    neutral = b"\1" + bytes(31)
-    assert not is_valid_signature(neutral, neutral + bytes(32), b"said")

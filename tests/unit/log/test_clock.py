@@ -1,85 +1,97 @@
-"""The hybrid clock only goes forward, and nobody drives it to its end."""
+"""Tests for the hybrid logical clock."""
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from gossipchat.log.clock import HybridClock, milliseconds
+from gossipchat.log.clock import COUNTER_BITS, HybridClock, milliseconds
 from gossipchat.log.entry import MAX_HLC, MAX_WALL_MS
 
-walls = st.integers(-(2**70), 2**70)
-times = st.integers(0, MAX_HLC)
-steps = st.lists(st.tuples(st.booleans(), walls, times), max_size=30)
+NOW_MS = 1_790_000_000_000
+DAY_MS = 24 * 3600 * 1000
+
+wall_times = st.integers(-(2**70), 2**70)
+timestamps = st.integers(0, MAX_HLC)
 
 
-@given(times, steps)
-def test_the_clock_only_goes_forward(
+def timestamp(wall_ms: int, counter: int = 0) -> int:
+    return (wall_ms << COUNTER_BITS) + counter
+
+
+@given(
+    timestamps, st.lists(st.tuples(st.booleans(), wall_times, timestamps), max_size=30)
+)
+def test_clock_never_goes_backward_or_overflows(
     start: int, steps: list[tuple[bool, int, int]]
 ) -> None:
-    """Each own time is above all that was said or read before it, and below 2**64."""
     clock = HybridClock(start)
-    last = clock.value
-    for is_tick, wall, heard in steps:
+    for is_tick, wall_ms, remote in steps:
+        before = clock.value
         if is_tick:
-            assert last < clock.tick(wall) <= MAX_HLC
+            assert before < clock.tick(wall_ms) <= MAX_HLC
         else:
-            clock.witness(heard)
-            assert clock.value >= heard or milliseconds(heard) > MAX_WALL_MS
-        assert clock.value >= last
-        last = clock.value
+            clock.witness(remote)
+            assert clock.value >= remote or milliseconds(remote) > MAX_WALL_MS
+        assert clock.value >= before
 
 
 @given(st.integers(1, MAX_WALL_MS))
-def test_a_clock_that_leads_follows_the_wall(wall: int) -> None:
+def test_clock_follows_wall_time_forward_but_not_backward(wall_ms: int) -> None:
     clock = HybridClock()
-    assert milliseconds(clock.tick(wall)) == wall
-    assert milliseconds(clock.tick(wall - 1)) == wall
+
+    assert milliseconds(clock.tick(wall_ms)) == wall_ms
+    assert milliseconds(clock.tick(wall_ms - 1)) == wall_ms
 
 
-def test_a_busy_millisecond_spills_into_the_next() -> None:
-    """65,536 entries in one millisecond, and one more."""
-    clock = HybridClock((5 << 16) + 0xFFFF)
-    assert clock.tick(5) == 6 << 16
+def test_full_counter_overflows_into_the_next_millisecond() -> None:
+    clock = HybridClock(timestamp(5, counter=0xFFFF))
+
+    assert clock.tick(5) == timestamp(6)
 
 
-NOW = 1_790_000_000_000
-DAYS = 24 * 3600 * 1000
-
-
-def test_what_a_wrong_clock_said_counts_no_more_once_it_is_right() -> None:
-    """Nobody would be shown what follows it; what was read still comes first."""
+def test_correction_discards_a_faulty_wall_time_but_keeps_witnessed_times() -> None:
     clock = HybridClock()
-    clock.tick(NOW + 3 * DAYS)
-    clock.witness(NOW + 5 << 16)
-    clock.correct(NOW)
-    assert clock.tick(NOW) == (NOW + 5 << 16) + 1
+    clock.tick(NOW_MS + 3 * DAY_MS)
+    clock.witness(timestamp(NOW_MS + 5))
+
+    clock.correct(NOW_MS)
+
+    assert clock.tick(NOW_MS) == timestamp(NOW_MS + 5, counter=1)
 
 
-def test_so_it_is_after_a_restart() -> None:
-    """The disk tells own entries from others'."""
-    clock = HybridClock(NOW << 16, local=NOW + 3 * DAYS << 16)
-    clock.correct(NOW)
-    assert clock.tick(NOW) == (NOW << 16) + 1
+def test_correction_discards_a_faulty_wall_time_from_before_a_restart() -> None:
+    clock = HybridClock(timestamp(NOW_MS), local=timestamp(NOW_MS + 3 * DAY_MS))
+
+    clock.correct(NOW_MS)
+
+    assert clock.tick(NOW_MS) == timestamp(NOW_MS, counter=1)
 
 
-@pytest.mark.parametrize("read", [NOW, NOW + 9 * DAYS])
-def test_a_clock_that_is_behind_is_not_set_back(read: int) -> None:
-    """What was read is the time, however far ahead of our clock it is."""
-    clock = HybridClock(read << 16, local=(read << 16) + 7)
-    for wall in (NOW - 9 * DAYS, NOW):
-        before = clock.value
-        clock.correct(wall)
-        assert clock.tick(wall) == before + 1
-
-
-@given(times, times, st.integers(0, MAX_WALL_MS))
-def test_what_could_not_be_written_moves_no_clock(
-    known: int, heard: int, wall: int
+@pytest.mark.parametrize("witnessed_ms", [NOW_MS, NOW_MS + 9 * DAY_MS])
+def test_correction_does_nothing_if_the_wall_clock_is_behind_witnessed_times(
+    witnessed_ms: int,
 ) -> None:
-    """What was read meanwhile does."""
-    clock, twin = HybridClock(known), HybridClock(known)
-    clock.tick(wall)
-    clock.witness(heard)
-    twin.witness(heard)
-    clock.roll_back(HybridClock(known).value)
-    assert clock.value == twin.value
+    clock = HybridClock(
+        timestamp(witnessed_ms), local=timestamp(witnessed_ms, counter=7)
+    )
+
+    for wall_ms in (NOW_MS - 9 * DAY_MS, NOW_MS):
+        before = clock.value
+        clock.correct(wall_ms)
+        assert clock.tick(wall_ms) == before + 1
+
+
+@given(timestamps, timestamps, st.integers(0, MAX_WALL_MS))
+def test_rollback_undoes_a_tick_but_keeps_times_witnessed_since(
+    start: int, remote: int, wall_ms: int
+) -> None:
+    never_ticked = HybridClock(start)
+    never_ticked.witness(remote)
+    clock = HybridClock(start)
+    before = clock.value
+    clock.tick(wall_ms)
+    clock.witness(remote)
+
+    clock.roll_back(before)
+
+    assert clock.value == never_ticked.value

@@ -1,4 +1,4 @@
-"""What a node holds of a feed, and how its author writes it."""
+"""Tests for tracking the segments of a feed, and for writing a feed."""
 
 import pytest
 from hypothesis import given
@@ -8,43 +8,75 @@ from gossipchat.errors import UsageError
 from gossipchat.log.batch import MAX_BATCH_ENTRIES, Batch
 from gossipchat.log.entry import GENESIS, Entry
 from gossipchat.log.feed import Feed, Segment
-from tests.unit.replication.builders import author, next_batch
+from tests.unit.replication.builders import FEED, author, next_batch
 
 
-def holding(*runs: Batch) -> Feed:
-    return Feed(author(1).feed, map(Segment.of, runs))
+def feed_with(*batches: Batch) -> Feed:
+    return Feed(FEED, map(Segment.of, batches))
 
 
-def runs_of(lengths: list[int]) -> list[Batch]:
-    by = author(1)
-    return [next_batch(by, length) for length in lengths]
+def batches_of_lengths(lengths: list[int]) -> list[Batch]:
+    writer = author(1)
+    return [next_batch(writer, entries=length) for length in lengths]
 
 
-RUNS = runs_of([2, 2, 1, 3, 1])
+BATCHES = batches_of_lengths([2, 2, 1, 3, 1])
 
 
-@given(st.permutations(RUNS), st.integers(0, 5))
-def test_losing_undoes_adding(runs: list[Batch], cut: int) -> None:
-    feed = holding(*runs)
-    assert feed.segments == (Segment(1, 9, GENESIS, RUNS[-1].tip),)
-    for run in runs[:cut] * 2:
-        feed.remove(Segment.of(run))
-        assert not feed.contradicts(run)
-    assert feed.segments == holding(*runs[cut:]).segments
+@given(st.permutations(BATCHES), st.integers(0, 5))
+def test_removing_batches_is_idempotent_and_undoes_adding_them(
+    batches: list[Batch], removed_count: int
+) -> None:
+    feed = feed_with(*batches)
+    complete = Segment(first=1, last=9, prev=GENESIS, tip=BATCHES[-1].tip)
+    assert feed.segments == (complete,)
+
+    for batch in batches[:removed_count] * 2:
+        feed.remove(Segment.of(batch))
+        assert not feed.contradicts(batch)
+
+    assert feed.segments == feed_with(*batches[removed_count:]).segments
 
 
-@pytest.mark.parametrize("lengths", [[4, 1], [1, 1], [3], [5]])
-def test_another_chain_behind_before_into_or_around_is_a_fork(
+@pytest.mark.parametrize(
+    "lengths",
+    [
+        pytest.param([4, 1], id="directly-after"),
+        pytest.param([1, 1], id="directly-before"),
+        pytest.param([3], id="overlapping"),
+        pytest.param([5], id="enclosing"),
+    ],
+)
+def test_batch_from_another_chain_contradicts_a_segment_that_it_touches(
     lengths: list[int],
 ) -> None:
-    assert holding(RUNS[1]).contradicts(runs_of(lengths)[-1])
+    entries_3_and_4 = feed_with(BATCHES[1])
+
+    assert entries_3_and_4.contradicts(batches_of_lengths(lengths)[-1])
 
 
-@pytest.mark.parametrize("times", [[], [1] * (MAX_BATCH_ENTRIES + 1), [1, -1], [2**64]])
-def test_what_is_refused_or_taken_back_leaves_no_trace(times: list[int]) -> None:
-    next_batch(by := author(1), 2)
-    for run in (next_batch(author(2)), next_batch(by), next_batch(by)):
-        by.roll_back(run)
+@pytest.mark.parametrize(
+    "timestamps",
+    [
+        pytest.param([], id="no-entries"),
+        pytest.param([1] * (MAX_BATCH_ENTRIES + 1), id="too-many-entries"),
+        pytest.param([1, -1], id="negative-timestamp"),
+        pytest.param([2**64], id="timestamp-too-large"),
+    ],
+)
+def test_rolled_back_and_invalid_batches_leave_the_feed_unchanged(
+    timestamps: list[int],
+) -> None:
+    writer = author(1)
+    next_batch(writer, entries=2)
+    from_another_feed = next_batch(author(2))
+
+    for batch in (from_another_feed, next_batch(writer), next_batch(writer)):
+        writer.roll_back(batch)
+    entries = [
+        Entry(hlc=hlc, wall_ms=0, after=(), kind="say", body=b"") for hlc in timestamps
+    ]
     with pytest.raises(UsageError):
-        by.compose([Entry(hlc, 0, (), "say", b"") for hlc in times])
-    assert next_batch(by, 2) == RUNS[1]
+        writer.compose(entries)
+
+    assert next_batch(writer, entries=2) == BATCHES[1]

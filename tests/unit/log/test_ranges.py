@@ -1,4 +1,4 @@
-"""Ranges are sets of numbers: the laws of Python's sets hold."""
+"""Tests for ``Ranges``, using Python's sets as the reference."""
 
 from hypothesis import given
 from hypothesis import strategies as st
@@ -8,21 +8,26 @@ from gossipchat.log.ranges import Ranges, span
 numbers = st.integers(1, 20)
 
 
-def of(some: set[int]) -> Ranges:
-    lows = sorted(n for n in some if n - 1 not in some)
-    return Ranges(zip(lows, sorted(n for n in some if n + 1 not in some), strict=True))
+def to_ranges(values: set[int]) -> Ranges:
+    lows = sorted(value for value in values if value - 1 not in values)
+    highs = sorted(value for value in values if value + 1 not in values)
+    return Ranges(zip(lows, highs, strict=True))
 
 
 @given(st.sets(numbers), st.sets(numbers), numbers, numbers)
-def test_ranges_answer_as_sets_do(
-    a: set[int], b: set[int], low: int, high: int
+def test_range_operations_agree_with_set_operations(
+    left: set[int], right: set[int], low: int, high: int
 ) -> None:
-    one, other, window = of(a), of(b), set(range(low, high + 1))
-    assert one.union(other) == of(a | b)
-    assert one.minus(other) == of(a - b)
-    assert one.intersection(other) == of(a & b)
-    assert span(low, high) == of(window)
-    assert one.within(low, high) == of(a & window)
-    assert one.take(low - 1) == of(set(sorted(a)[: low - 1]))
-    assert (one.lowest, one.highest) == (min(a, default=0), max(a, default=0))
-    assert one.size == len(a)
+    ranges = to_ranges(left)
+    window = set(range(low, high + 1))
+    count = low - 1
+
+    assert ranges.union(to_ranges(right)) == to_ranges(left | right)
+    assert ranges.minus(to_ranges(right)) == to_ranges(left - right)
+    assert ranges.intersection(to_ranges(right)) == to_ranges(left & right)
+    assert span(low, high) == to_ranges(window)
+    assert ranges.within(low, high) == to_ranges(left & window)
+    assert ranges.take(count) == to_ranges(set(sorted(left)[:count]))
+    assert ranges.lowest == min(left, default=0)
+    assert ranges.highest == max(left, default=0)
+    assert ranges.size == len(left)

@@ -1,8 +1,8 @@
-"""Authors, runs and machines that tests of replication are made of."""
+"""Builders for authors, batches and frames, and a harness for the state machine."""
 
 from collections.abc import Hashable, Iterable
 from random import Random
-from typing import Any, TypeVar
+from typing import Any, NamedTuple, TypeVar
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from msgspec.structs import replace
@@ -11,142 +11,195 @@ from gossipchat.effects import MemberIdentified, Started, StartTimer, TimerFired
 from gossipchat.log.batch import Batch
 from gossipchat.log.entry import Entry
 from gossipchat.log.feed import Author, Feed
-from gossipchat.replication import events as happened
 from gossipchat.replication.config import ReplicationConfig
-from gossipchat.replication.events import Effect, Event, SendFrames
+from gossipchat.replication.events import (
+    Drained,
+    Effect,
+    Event,
+    FrameReceived,
+    LinkOpened,
+    SendFrames,
+)
 from gossipchat.replication.machine import Replication
 from gossipchat.types import Address, AuthorKey, FeedId, NodeName
 from gossipchat.wire.frames import Batches, FeedRanges, Frame, Have, Want
 
-Kind = TypeVar("Kind")
-
-ME = AuthorKey(bytes([100]) * 32)
-HERE = Address("127.0.0.1", 7946)
+EffectT = TypeVar("EffectT")
 
 
 def key(number: int) -> AuthorKey:
-    """Keys that sort as their numbers do; ME is number 100."""
+    """Return a fake identity key. Keys sort in the same order as their numbers."""
     return AuthorKey(bytes([number]) * 32)
 
 
 def feed_of(number: int, epoch: int = 1) -> FeedId:
-    """A feed nobody can sign for."""
+    """Return the ID of a feed with a fake key, for which no batch can be signed."""
     return FeedId(key(number), epoch)
 
 
 def author(number: int, epoch: int = 1) -> Author:
-    """Somebody who can write."""
-    signer = Ed25519PrivateKey.from_private_bytes(bytes([number]) * 32)
-    return Author(signer, epoch)
+    """Return an author with a real key pair that is derived from the number."""
+    private_key = Ed25519PrivateKey.from_private_bytes(bytes([number]) * 32)
+    return Author(private_key, epoch)
 
 
+LOCAL_KEY = key(100)
+MEMBER_ADDRESS = Address("127.0.0.1", 7946)
 FEED = author(1).feed
 
 
 def next_batch(writer: Author, entries: int = 1, size: int = 20) -> Batch:
-    """The next run of *writer*."""
-    return writer.compose([Entry(n, 0, (), "say", bytes(size)) for n in range(entries)])
+    """Append a batch to an author's feed. ``size`` is the length of each body."""
+    body = bytes(size)
+    return writer.compose(
+        [
+            Entry(hlc=hlc, wall_ms=0, after=(), kind="say", body=body)
+            for hlc in range(entries)
+        ]
+    )
 
 
 def make_batches(
     number: int, count: int, entries: int = 1, size: int = 20
 ) -> list[Batch]:
-    """The first *count* runs of author *number*."""
+    """Return the first ``count`` batches of the author with the given number."""
     writer = author(number)
     return [next_batch(writer, entries, size) for _ in range(count)]
 
 
-class ReplicationHarness:
-    """A Replication, and all that it has wanted so far."""
+def batches_frame(*batches: Batch) -> Batches:
+    return Batches(tuple(batch.encoded for batch in batches))
 
-    def __init__(self, *links: int, feeds: Iterable[Feed] = (), **limits: Any) -> None:
-        """Its *links* are open and silent."""
-        self.now, held = 1000.0, {feed.id: feed for feed in feeds}
-        self.core = Replication(ME, ReplicationConfig(**limits), Random(1), held)
+
+def have(first: int, last: int, *, fresh: bool = False, feed: FeedId = FEED) -> Have:
+    return Have(feeds=(FeedRanges.of(feed, ((first, last),)),), fresh=fresh)
+
+
+def want(first: int, last: int, *, urgent: bool = False, feed: FeedId = FEED) -> Want:
+    return Want(feeds=(FeedRanges.of(feed, ((first, last),)),), urgent=urgent)
+
+
+class _Timer(NamedTuple):
+    fires_at: float
+    key: Hashable
+
+
+class ReplicationHarness:
+    """
+    Drive a ``Replication`` with a fake clock, and record its effects.
+
+    Methods that deliver an event return the effects of that event.
+
+    Attributes:
+        core: The state machine under test.
+        effects: All effects since the list was last cleared.
+        now: The current time. Changing it directly does not fire any timers.
+    """
+
+    def __init__(
+        self, *links: int, feeds: Iterable[Feed] = (), **settings: Any
+    ) -> None:
+        """Start a node with the given idle links, stored feeds and settings."""
+        self.now = 1000.0
+        self.core = Replication(
+            local_key=LOCAL_KEY,
+            config=ReplicationConfig(**settings),
+            rng=Random(1),
+            feeds={feed.id: feed for feed in feeds},
+        )
         self.effects: list[Effect] = []
-        self._timers: list[tuple[float, Hashable]] = []
+        self._timers: list[_Timer] = []
         self.handle(Started())
         for link in links:
-            self.open(link)
+            self.open_link(link)
         self.effects.clear()
 
     def handle(self, event: Event) -> list[Effect]:
-        """What follows from *event*."""
         effects = self.core.handle(event, self.now)
         self.effects += effects
-        timers = [one for one in effects if isinstance(one, StartTimer)]
-        self._timers += [(self.now + one.delay, one.key) for one in timers]
+        for effect in effects:
+            if isinstance(effect, StartTimer):
+                self._timers.append(_Timer(self.now + effect.delay, effect.key))
         return effects
 
-    def effects_of(self, kind: type[Kind]) -> list[Kind]:
-        """The effects of that kind, in order."""
-        return [effect for effect in self.effects if isinstance(effect, kind)]
+    def open_link(self, link: int, *, dialed: bool = True) -> None:
+        """Open a link to the peer ``key(link)``, and drain the initial digest."""
+        self.handle(LinkOpened(link, peer=key(link), dialed=dialed))
+        self.drain(link)
 
-    def open(self, link: int, dialed: bool = True) -> None:
-        """A link to peer number *link* opens, and takes our digests."""
-        self.handle(happened.LinkOpened(link, key(link), dialed))
-        self.handle(happened.Drained(link))
-
-    def up(self, *members: int | AuthorKey, is_live: bool = True) -> list[Effect]:
-        """These members, by key or its number, are alive; or no more."""
-        keys = [key(who) if isinstance(who, int) else who for who in members]
-        named = [MemberIdentified(NodeName("n"), who, HERE, is_live) for who in keys]
-        return [effect for event in named for effect in self.handle(event)]
+    def update_members(
+        self, *members: int | AuthorKey, is_live: bool = True
+    ) -> list[Effect]:
+        """Report members, given as keys or key numbers, as alive or dead."""
+        effects: list[Effect] = []
+        for member in members:
+            event = MemberIdentified(
+                name=NodeName("n"),
+                key=key(member) if isinstance(member, int) else member,
+                address=MEMBER_ADDRESS,
+                reachable=is_live,
+            )
+            effects += self.handle(event)
+        return effects
 
     def receive(self, link: int, frame: Frame) -> list[Effect]:
-        """*frame* comes over *link*."""
-        return self.handle(happened.FrameReceived(link, frame))
+        return self.handle(FrameReceived(link, frame))
 
-    def receive_batches(self, link: int, *runs: Batch) -> list[Effect]:
-        return self.receive(link, Batches(tuple(run.encoded for run in runs)))
-
-    def pushed(self, link: int) -> list[Batch]:
-        """All runs that went over *link*."""
-        frames = [frame for frame in self.sent(link) if isinstance(frame, Batches)]
-        return [Batch.parse(run) for frame in frames for run in frame.batches]
+    def receive_batches(self, link: int, *batches: Batch) -> list[Effect]:
+        return self.receive(link, batches_frame(*batches))
 
     def drain(self, link: int) -> list[Effect]:
-        return self.handle(happened.Drained(link))
+        """Report that a link is ready for its next flush."""
+        return self.handle(Drained(link))
 
-    def advance(self, seconds: float) -> list[Effect]:
-        """What timers bring about in so much time."""
-        end, effects = self.now + seconds, []
-        while (due := min(self._timers, key=lambda timer: timer[0]))[0] <= end:
-            self._timers.remove(due)
-            self.now = max(self.now, due[0])
-            effects += self.handle(TimerFired(due[1]))
-        self.now = end
-        return effects
+    def drain_all(self) -> list[tuple[int, Frame]]:
+        """
+        Drain every link until nothing is left to send, then clear ``effects``.
 
-    def flush(self) -> list[tuple[int, Frame]]:
-        """Let all links take what is due: all frames so far, which are forgotten."""
+        Returns:
+            Each frame sent since ``effects`` was last cleared, with its link. Tips are
+            removed from ``Have`` frames, so that they can be compared with ``have``.
+        """
         sent = []
-        for effect in self.effects:  # grows meanwhile
+        # Draining a link can append more effects, which this loop then reaches.
+        for effect in self.effects:
             if isinstance(effect, SendFrames):
-                sent += [(effect.link, bare(frame)) for frame in effect.frames]
+                sent += [(effect.link, _strip_tips(frame)) for frame in effect.frames]
                 self.drain(effect.link)
         self.effects.clear()
         return sent
 
-    def sent(self, link: int) -> list[Frame]:
-        """All frames that went over *link*."""
-        batches = [
-            one.frames for one in self.effects_of(SendFrames) if one.link == link
+    def advance(self, seconds: float) -> list[Effect]:
+        """Advance the clock, firing each timer that expires."""
+        end = self.now + seconds
+        effects: list[Effect] = []
+        while True:
+            timer = min(self._timers, key=lambda timer: timer.fires_at)
+            if timer.fires_at > end:
+                break
+            self._timers.remove(timer)
+            self.now = max(self.now, timer.fires_at)
+            effects += self.handle(TimerFired(timer.key))
+        self.now = end
+        return effects
+
+    def effects_of(self, cls: type[EffectT]) -> list[EffectT]:
+        return [effect for effect in self.effects if isinstance(effect, cls)]
+
+    def frames_sent(self, link: int) -> list[Frame]:
+        sends = [send for send in self.effects_of(SendFrames) if send.link == link]
+        return [frame for send in sends for frame in send.frames]
+
+    def batches_sent(self, link: int) -> list[Batch]:
+        return [
+            Batch.parse(encoded)
+            for frame in self.frames_sent(link)
+            if isinstance(frame, Batches)
+            for encoded in frame.batches
         ]
-        return [frame for frames in batches for frame in frames]
 
 
-def bare(frame: Frame) -> Frame:
-    """*frame* without the hashes in its holdings."""
+def _strip_tips(frame: Frame) -> Frame:
     if not isinstance(frame, Have):
         return frame
-    holdings = tuple(replace(each, tip=b"") for each in frame.feeds)
-    return replace(frame, feeds=holdings)
-
-
-def have(first: int, last: int, fresh: bool = False, feed: FeedId = FEED) -> Have:
-    return Have((FeedRanges.of(feed, ((first, last),)),), fresh)
-
-
-def want(first: int, last: int, urgent: bool = False, feed: FeedId = FEED) -> Want:
-    return Want(have(first, last, feed=feed).feeds, urgent)
+    return replace(frame, feeds=tuple(replace(item, tip=b"") for item in frame.feeds))

@@ -1,4 +1,4 @@
-"""How two nodes find out where they differ, and what that costs."""
+"""Tests for the digest exchange, by which two nodes find their differences."""
 
 from random import Random
 
@@ -20,120 +20,159 @@ from tests.unit.replication.builders import (
     make_batches,
 )
 
-OTHER = Digest(bytes(16), wants_reply=True)
+MISMATCHING_DIGEST = Digest(bytes(16), wants_reply=True)
+
+FeedLengths = dict[FeedId, int]
 
 
-def holder(lengths: dict[FeedId, int]) -> ReplicationHarness:
-    """A machine that has started with feeds of these lengths."""
-    whole = {n: [Segment(1, n, bytes(32), bytes([n]) * 32)] for n in lengths.values()}
-    return ReplicationHarness(
-        feeds=[Feed(feed, whole[last]) for feed, last in lengths.items()]
-    )
+def node_with_feeds(lengths: FeedLengths) -> ReplicationHarness:
+    """Start a node that has feeds of the given lengths on disk."""
+    feeds = []
+    for feed_id, length in lengths.items():
+        tip = bytes([length]) * 32
+        segment = Segment(first=1, last=length, prev=bytes(32), tip=tip)
+        feeds.append(Feed(feed_id, [segment]))
+    return ReplicationHarness(feeds=feeds)
 
 
-def meet(one: ReplicationHarness, other: ReplicationHarness) -> list[Frame]:
-    """Link the two, and let them talk."""
-    for machine in (one, other):
-        machine.handle(LinkOpened(1, key(1), dialed=machine is one))
-    return talk(one, other)
+def connect(dialer: ReplicationHarness, listener: ReplicationHarness) -> list[Frame]:
+    """Open link 1 between two nodes, and return the frames that they exchange."""
+    dialer.handle(LinkOpened(1, peer=key(1), dialed=True))
+    listener.handle(LinkOpened(1, peer=key(1), dialed=False))
+    return exchange(dialer, listener)
 
 
-def talk(one: ReplicationHarness, other: ReplicationHarness) -> list[Frame]:
-    """All that the two say until they are silent; what they ask for is lost."""
-    said: list[Frame] = []
-    while one.sent(1) or other.sent(1):
-        frames = [frame for frame in one.sent(1) if not isinstance(frame, Want)]
-        one.effects.clear()
-        one.drain(1)
+def exchange(sender: ReplicationHarness, receiver: ReplicationHarness) -> list[Frame]:
+    """
+    Deliver frames in both directions until the link is idle, and return them.
+
+    Want frames are discarded, so the nodes find their differences without fixing them.
+    """
+    delivered: list[Frame] = []
+    while sender.frames_sent(1) or receiver.frames_sent(1):
+        frames = [
+            frame for frame in sender.frames_sent(1) if not isinstance(frame, Want)
+        ]
+        sender.effects.clear()
+        sender.drain(1)
         for frame in frames:
-            other.receive(1, frame)
-        said += frames
-        one, other = other, one
-    return said
+            receiver.receive(1, frame)
+        delivered += frames
+        sender, receiver = receiver, sender
+    return delivered
 
 
-def listed(frames: list[Frame]) -> set[FeedId]:
+def advertised_feeds(frames: list[Frame]) -> set[FeedId]:
     haves = [frame for frame in frames if isinstance(frame, Have)]
-    return {holding.feed for have in haves for holding in have.feeds}
+    return {item.feed for have in haves for item in have.feeds}
 
 
-lengths = st.dictionaries(st.integers(0, 60).map(feed_of), st.integers(1, 3))
+def entries_missing(ours: FeedLengths, theirs: FeedLengths) -> dict[AuthorKey, int]:
+    return {
+        feed.author: length - ours.get(feed, 0)
+        for feed, length in theirs.items()
+        if length > ours.get(feed, 0)
+    }
 
 
-@given(lengths, lengths, lengths)
-def test_each_hears_of_all_that_it_lacks(
-    both: dict[FeedId, int], ours: dict[FeedId, int], theirs: dict[FeedId, int]
+feed_lengths = st.dictionaries(st.integers(0, 60).map(feed_of), st.integers(1, 3))
+
+
+@given(feed_lengths, feed_lengths, feed_lengths)
+def test_each_side_discovers_every_entry_that_it_lacks(
+    shared: FeedLengths, only_left: FeedLengths, only_right: FeedLengths
 ) -> None:
-    ours, theirs = both | ours, both | theirs
-    one, other = holder(ours), holder(theirs)
-    meet(one, other)
-    for machine, has, may_have in ((one, ours, theirs), (other, theirs, ours)):
-        lacks = {f.author: last - has.get(f, 0) for f, last in may_have.items()}
-        assert machine.core.behind() == {who: n for who, n in lacks.items() if n > 0}
+    left_feeds = shared | only_left
+    right_feeds = shared | only_right
+    left = node_with_feeds(left_feeds)
+    right = node_with_feeds(right_feeds)
+
+    connect(left, right)
+
+    assert left.core.behind() == entries_missing(left_feeds, right_feeds)
+    assert right.core.behind() == entries_missing(right_feeds, left_feeds)
 
 
 @pytest.mark.parametrize("differences", [0, 1, 50])
-def test_among_11000_feeds_only_differences_cost(differences: int) -> None:
-    """To list them all would take 1.3 MB."""
-    chance = Random(7)
-    keys = [AuthorKey(chance.randbytes(32)) for _ in range(1000)]
-    feeds = [FeedId(who, chance.getrandbits(64)) for who in keys + keys[:1] * 10_000]
-    ours = dict.fromkeys(feeds, 3)
-    one = holder(ours)
-    said = meet(one, holder(ours | dict.fromkeys(chance.sample(feeds, differences), 4)))
-    assert sum(one.core.behind().values()) == differences
-    assert sum(len(encode_frame(frame)) for frame in said) < 8500 + 7000 * differences
+def test_traffic_to_compare_11000_feeds_grows_only_with_the_differences(
+    differences: int,
+) -> None:
+    """Listing all the feeds would take 1.3 MB."""
+    rng = Random(7)
+    keys = [AuthorKey(rng.randbytes(32)) for _ in range(1000)]
+    authors = keys + [keys[0]] * 10_000
+    feeds = [FeedId(author, rng.getrandbits(64)) for author in authors]
+    our_feeds = dict.fromkeys(feeds, 3)
+    their_feeds = our_feeds | dict.fromkeys(rng.sample(feeds, differences), 4)
+    node = node_with_feeds(our_feeds)
+
+    frames = connect(node, node_with_feeds(their_feeds))
+
+    assert sum(node.core.behind().values()) == differences
+    assert sum(len(encode_frame(frame)) for frame in frames) < 8500 + 7000 * differences
 
 
-def test_a_newcomer_is_told_everything_in_parts() -> None:
-    newcomer = ReplicationHarness()
-    said = meet(newcomer, holder({feed_of(1, epoch): 3 for epoch in range(2000)}))
-    assert newcomer.core.behind() == {key(1): 6000}
-    assert all(map(encode_frame, said))
+def test_new_node_learns_about_2000_feeds_in_frames_of_a_valid_size() -> None:
+    new_node = ReplicationHarness()
+    old_node = node_with_feeds({feed_of(1, epoch): 3 for epoch in range(2000)})
+
+    frames = connect(new_node, old_node)
+
+    assert new_node.core.behind() == {key(1): 6000}
+    assert all(encode_frame(frame) for frame in frames)
 
 
-def test_what_a_link_has_lost_is_found_at_the_next_tick_and_then_all_is_quiet() -> None:
-    """Even though the two still differ."""
-    one, other = ReplicationHarness(9), ReplicationHarness()
-    meet(one, other)
-    one.receive_batches(9, *make_batches(1, 2))
-    one.drain(1)
-    one.effects.clear()
-    one.handle(TimerFired(TimerKey.DIGEST))
-    talk(one, other)
-    assert sum(other.core.behind().values()) == 2
-    for machine in (one, other):
-        machine.handle(TimerFired(TimerKey.DIGEST))
-    assert talk(one, other) == []
+def test_next_digest_reveals_lost_batches_and_the_link_then_stays_idle() -> None:
+    sender = ReplicationHarness(9)
+    receiver = ReplicationHarness()
+    connect(sender, receiver)
+    # The sender pushes two batches, but they never reach the receiver.
+    sender.receive_batches(9, *make_batches(1, 2))
+    sender.drain(1)
+    sender.effects.clear()
+
+    sender.handle(TimerFired(TimerKey.DIGEST))
+    exchange(sender, receiver)
+    assert sum(receiver.core.behind().values()) == 2
+
+    # The nodes still differ, but nothing has changed since they last compared.
+    for node in (sender, receiver):
+        node.handle(TimerFired(TimerKey.DIGEST))
+    assert exchange(sender, receiver) == []
 
 
-def test_a_difference_that_stays_is_told_in_full_now_and_then() -> None:
-    """While things change, and once more when they have stopped to."""
-    machine = holder({feed_of(7): 3})
-    machine.open(1)
+def test_persistent_mismatch_gets_a_full_report_periodically_and_when_idle() -> None:
+    unchanged_feed = feed_of(7)
+    node = node_with_feeds({unchanged_feed: 3})
+    node.open_link(1)
 
-    def is_told_in_full() -> bool:
-        machine.drain(1)
-        machine.effects.clear()
-        machine.receive(1, OTHER)
-        return feed_of(7) in listed(machine.sent(1))
+    def mismatch_gets_full_report() -> bool:
+        node.drain(1)
+        node.effects.clear()
+        node.receive(1, MISMATCHING_DIGEST)
+        return unchanged_feed in advertised_feeds(node.frames_sent(1))
 
-    for number, run in enumerate(make_batches(1, FULL_REPORT_INTERVAL + 2)):
-        machine.receive_batches(1, run)
-        assert is_told_in_full() == (number % FULL_REPORT_INTERVAL == 0)
-    machine.drain(1)
-    machine.effects.clear()
-    machine.handle(TimerFired(TimerKey.DIGEST))
-    assert [type(frame) for frame in machine.sent(1)] == [Digest]
-    assert is_told_in_full()
+    for index, batch in enumerate(make_batches(1, FULL_REPORT_INTERVAL + 2)):
+        node.receive_batches(1, batch)
+        assert mismatch_gets_full_report() == (index % FULL_REPORT_INTERVAL == 0)
+
+    # The last report was partial, so the node compares again after the changes stop.
+    node.drain(1)
+    node.effects.clear()
+    node.handle(TimerFired(TimerKey.DIGEST))
+    assert [type(frame) for frame in node.frames_sent(1)] == [Digest]
+    assert mismatch_gets_full_report()
 
 
-def test_what_is_on_its_way_to_the_peer_is_not_listed() -> None:
-    """Or it would be asked for as well."""
-    machine = ReplicationHarness(1, 2)
-    first, second = make_batches(1, 1) + make_batches(2, 1)
-    machine.receive_batches(2, first)
-    machine.receive_batches(2, second)  # waits, for the link is busy
-    machine.receive(1, OTHER)
-    machine.drain(1)
-    assert listed(machine.sent(1)) == {first.feed}
+def test_entries_queued_for_a_neighbor_are_not_advertised_to_it() -> None:
+    """Otherwise the neighbor would request them and receive them twice."""
+    node = ReplicationHarness(1, 2)
+    (sent,) = make_batches(1, 1)
+    (queued,) = make_batches(2, 1)
+    node.receive_batches(2, sent)
+    node.receive_batches(2, queued)
+
+    node.receive(1, MISMATCHING_DIGEST)
+    node.drain(1)
+
+    assert advertised_feeds(node.frames_sent(1)) == {sent.feed}

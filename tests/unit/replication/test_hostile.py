@@ -1,161 +1,211 @@
-"""Whatever peers say and in whatever order things end: no error, no growth."""
+"""A stateful property test: arbitrary frames and event orders break no invariant."""
 
 from collections.abc import Callable
-from functools import partial, reduce
-from itertools import starmap
+from functools import partial
 from typing import Any
 
 from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 
-from gossipchat import effects
 from gossipchat.effects import (
+    BatchesArrived,
     BatchesNotPersisted,
     BatchesPersisted,
+    Publish,
     StartTimer,
     TimerFired,
 )
 from gossipchat.log.batch import Batch
-from gossipchat.log.ranges import Ranges, span
-from gossipchat.replication import events as happened
+from gossipchat.log.ranges import NO_RANGES, Ranges, span
+from gossipchat.replication import events
 from gossipchat.replication.config import FEEDS_PER_FRAME
 from gossipchat.replication.events import Event, Load, SendFrames
-from gossipchat.wire import frames
-from gossipchat.wire.frames import Batches, FeedRanges, Frame, Graft, Have, Prune, Want
-from tests.unit.replication import builders as b
+from gossipchat.wire.frames import (
+    Batches,
+    Digest,
+    FeedRanges,
+    Frame,
+    Graft,
+    Have,
+    Prune,
+    Want,
+    encode_frame,
+)
 from tests.unit.replication.builders import (
     ReplicationHarness,
     author,
+    feed_of,
     key,
     make_batches,
     next_batch,
 )
 
-POOL = [run for n in (1, 2, 3) for run in make_batches(n, 12, entries=1 + n, size=50)]
-FORKS = [next_batch(author(number), entries=3, size=9) for number in (1, 2, 3)]
-FEEDS = [*(run.feed for run in FORKS), b.feed_of(9), b.feed_of(9, 2**64 - 1)]
-LINKS = st.integers(1, 4)
+BATCHES = [
+    batch
+    for number in (1, 2, 3)
+    for batch in make_batches(number, 12, entries=1 + number, size=50)
+]
+CONFLICTING = [next_batch(author(number), entries=3, size=9) for number in (1, 2, 3)]
+ALL_BATCHES = BATCHES + CONFLICTING
+FEEDS = [*(batch.feed for batch in CONFLICTING), feed_of(9), feed_of(9, 2**64 - 1)]
+PEER_COUNT = 4
 
-bounds = st.tuples(st.integers(1, 50), st.integers(1, 60) | st.just(2**63 - 1))
-spans = st.lists(bounds, max_size=12).map(partial(starmap, span))
-ranges = spans.map(lambda some: reduce(Ranges.union, some, Ranges()))
-held = st.builds(FeedRanges.of, st.sampled_from(FEEDS), ranges, st.integers(0, 9))
-holdings = st.lists(held, max_size=5).map(tuple)
-ALL = POOL + FORKS
-encoded = st.integers(0, len(ALL) - 1).map(lambda place: ALL[place].encoded)
-spoilt = st.binary(max_size=200) | encoded.map(lambda run: run[:-1] + b"?")
-anything = st.one_of(
-    st.builds(Have, holdings, st.booleans()),
-    st.builds(Want, holdings, st.booleans()),
-    st.sampled_from([kind((f.author,)) for kind in (Graft, Prune) for f in FEEDS]),
-    st.builds(frames.Digest, st.binary(min_size=32, max_size=32), st.booleans()),
-    st.builds(Batches, st.lists(encoded, max_size=20).map(tuple)),
-    st.builds(Batches, st.lists(encoded | spoilt, max_size=5).map(tuple)),
+SMALL_LIMITS: dict[str, Any] = {
+    "cache_bytes": 500,
+    "flush_bytes": 600,
+    "max_wanted_feeds": 2,
+    "max_pending_bytes": 2000,
+    "max_authors": 3,
+    "max_feeds": 4,
+}
+MAX_FLUSH_BYTES = SMALL_LIMITS["flush_bytes"] + 500 + FEEDS_PER_FRAME * 60
+
+
+def union_of(pairs: list[tuple[int, int]]) -> Ranges:
+    ranges = NO_RANGES
+    for first, last in pairs:
+        ranges = ranges.union(span(first, last))
+    return ranges
+
+
+peers = st.integers(1, PEER_COUNT)
+pairs = st.tuples(st.integers(1, 50), st.integers(1, 60) | st.just(2**63 - 1))
+feed_ranges = st.builds(
+    FeedRanges.of,
+    feed=st.sampled_from(FEEDS),
+    ranges=st.lists(pairs, max_size=12).map(union_of),
+    floor=st.integers(0, 9),
+)
+feed_lists = st.lists(feed_ranges, max_size=5).map(tuple)
+author_lists = st.sampled_from([(feed.author,) for feed in FEEDS])
+valid_batches = st.integers(0, len(ALL_BATCHES) - 1).map(
+    lambda index: ALL_BATCHES[index].encoded
+)
+tampered_batches = valid_batches.map(lambda encoded: encoded[:-1] + b"?")
+any_batches = valid_batches | tampered_batches | st.binary(max_size=200)
+any_frames = st.one_of(
+    st.builds(Have, feed_lists, st.booleans()),
+    st.builds(Want, feed_lists, st.booleans()),
+    st.builds(Graft, author_lists) | st.builds(Prune, author_lists),
+    st.builds(Digest, st.binary(min_size=32, max_size=32), st.booleans()),
+    st.builds(Batches, st.lists(valid_batches, max_size=20).map(tuple)),
+    st.builds(Batches, st.lists(any_batches, max_size=5).map(tuple)),
 )
 
-LIMITS: dict[str, Any] = {"cache_bytes": 500, "flush_bytes": 600, "max_wanted_feeds": 2}
-LIMITS |= {"max_pending_bytes": 2000, "max_authors": 3, "max_feeds": 4}
 
-
-class Hostile(RuleBasedStateMachine):
-    """Events in any order that a shell could bring them in."""
+class HostileNetwork(RuleBasedStateMachine):
+    """Deliver events to one node in any order that a real driver could produce."""
 
     def __init__(self) -> None:
         super().__init__()
-        self.machine = ReplicationHarness(**LIMITS)
-        self.number = 10
-        self.links: dict[int, int] = {}
-        """Link numbers by the peer's."""
-        self.under_way: dict[int, int] = {}
-        self.answers: list[Callable[[bool], Event]] = []
+        self.node = ReplicationHarness(**SMALL_LIMITS)
+        self.last_link = 10
+        self.links_by_peer: dict[int, int] = {}
+        self.busy_links: set[int] = set()
         self.timers: list[StartTimer] = []
-        self.taken: dict[bytes, None] = {}
+        self.accepted: set[Batch] = set()
+        # Each function completes a read or write, successfully or not.
+        self.disk_operations: list[Callable[[bool], Event]] = []
 
-    def feed(self, event: Event) -> None:
-        for effect in self.machine.handle(event):
+    def handle(self, event: Event) -> None:
+        for effect in self.node.handle(event):
             match effect:
-                case SendFrames(link, sent):
-                    assert self.under_way.get(link, 0) == 0, "a second batch"
-                    self.under_way[link] = 1
-                    assert all(map(frames.encode_frame, sent)), "within bounds"
-                    size = sum(len(run.encoded) for run in self.machine.pushed(link))
-                    assert size <= LIMITS["flush_bytes"] + 500 + FEEDS_PER_FRAME * 60
-                case effects.BatchesArrived(runs):
-                    for run in runs:
-                        assert run.encoded not in self.taken, "taken twice"
-                        self.taken[run.encoded] = None
-                    self.answers.append(partial(self.kept, runs))
+                case SendFrames():
+                    self.check_flush(effect)
+                case BatchesArrived(batches):
+                    for batch in batches:
+                        assert batch not in self.accepted, "batch accepted twice"
+                        self.accepted.add(batch)
+                    self.disk_operations.append(partial(self.finish_write, batches))
                 case Load():
-                    self.answers.append(partial(_loaded, effect))
+                    self.disk_operations.append(partial(finish_read, effect))
                 case StartTimer():
                     self.timers.append(effect)
-        self.machine.effects.clear()
+        self.node.effects.clear()
 
-    def kept(self, runs: tuple[Batch, ...], ok: bool) -> Event:
-        if ok:
-            return BatchesPersisted(runs)
-        for run in runs:
-            del self.taken[run.encoded]
-        return BatchesNotPersisted(runs)
+    def check_flush(self, flush: SendFrames) -> None:
+        assert flush.link not in self.busy_links, "flush sent before the link drained"
+        self.busy_links.add(flush.link)
+        # Encoding raises an error if a frame exceeds any limit of the wire format.
+        assert all(encode_frame(frame) for frame in flush.frames)
+        batches = self.node.batches_sent(flush.link)
+        assert sum(len(batch.encoded) for batch in batches) <= MAX_FLUSH_BYTES
 
-    @rule(peer=LINKS, dialled=st.booleans())
-    def open(self, peer: int, dialled: bool) -> None:
-        self.number += 1
-        self.links[peer] = self.number
-        self.feed(happened.LinkOpened(self.number, key(peer), dialled))
+    def finish_write(self, batches: tuple[Batch, ...], succeeds: bool) -> Event:
+        if succeeds:
+            return BatchesPersisted(batches)
+        for batch in batches:
+            self.accepted.remove(batch)
+        return BatchesNotPersisted(batches)
 
-    @rule(peer=LINKS, reason=st.sampled_from([None, "full", "leaving", "what?"]))
-    def end(self, peer: int, reason: str | None) -> None:
-        self.feed(happened.LinkEnded(self.links.get(peer, 0), reason))
+    def link_to(self, peer: int) -> int:
+        """Return the peer's latest link, even if closed, or 0 if it had none."""
+        return self.links_by_peer.get(peer, 0)
 
-    @rule(peer=LINKS, frame=anything)
-    def hear(self, peer: int, frame: Frame) -> None:
-        self.feed(happened.FrameReceived(self.links.get(peer, 0), frame))
+    @rule(peer=peers, dialed=st.booleans())
+    def open_link(self, peer: int, dialed: bool) -> None:
+        self.last_link += 1
+        self.links_by_peer[peer] = self.last_link
+        self.handle(events.LinkOpened(self.last_link, key(peer), dialed))
 
-    @rule(peer=LINKS)
-    def drain(self, peer: int) -> None:
-        link = self.links.get(peer, 0)
-        self.under_way[link] = 0
-        self.feed(happened.Drained(link))
+    @rule(peer=peers, reason=st.sampled_from([None, "full", "leaving", "unknown"]))
+    def close_link(self, peer: int, reason: str | None) -> None:
+        self.handle(events.LinkEnded(self.link_to(peer), reason))
 
-    @rule(ok=st.booleans())
-    def answer(self, ok: bool) -> None:
-        if self.answers:
-            self.feed(self.answers.pop(0)(ok))
+    @rule(peer=peers, frame=any_frames)
+    def receive_frame(self, peer: int, frame: Frame) -> None:
+        self.handle(events.FrameReceived(self.link_to(peer), frame))
+
+    @rule(peer=peers)
+    def drain_link(self, peer: int) -> None:
+        self.busy_links.discard(self.link_to(peer))
+        self.handle(events.Drained(self.link_to(peer)))
+
+    @rule(succeeds=st.booleans())
+    def finish_disk_operation(self, succeeds: bool) -> None:
+        if self.disk_operations:
+            finish = self.disk_operations.pop(0)
+            self.handle(finish(succeeds))
 
     @rule(seconds=st.sampled_from([0.1, 1.0, 6.0, 40.0]))
-    def wait(self, seconds: float) -> None:
-        self.machine.now += seconds
-        timers, self.timers = self.timers, []
+    def fire_timers(self, seconds: float) -> None:
+        self.node.now += seconds
+        timers = self.timers
+        self.timers = []
         for timer in timers:
-            self.feed(TimerFired(timer.key))
+            self.handle(TimerFired(timer.key))
 
-    @rule(peer=LINKS, up=st.booleans())
-    def member(self, peer: int, up: bool) -> None:
-        self.machine.up(peer, is_live=up)
+    @rule(peer=peers, is_live=st.booleans())
+    def update_member(self, peer: int, is_live: bool) -> None:
+        self.node.update_members(peer, is_live=is_live)
 
-    @rule(place=st.integers(0, 11))
-    def publish(self, place: int) -> None:
-        run = POOL[place]
-        if run.encoded not in self.taken:
-            self.taken[run.encoded] = None
-            self.feed(effects.Publish(run))
+    @rule(index=st.integers(0, 11))
+    def publish(self, index: int) -> None:
+        batch = BATCHES[index]
+        if batch not in self.accepted:
+            self.accepted.add(batch)
+            self.handle(Publish(batch))
 
     @invariant()
-    def answers_questions(self) -> None:
-        behind = self.machine.core.behind()
-        assert all(count > 0 for count in behind.values())
-        assert len(self.machine.core.links()) <= 4
-        assert 0 <= self.machine.core.entries <= sum(run.count for run in ALL)
+    def queries_return_plausible_values(self) -> None:
+        core = self.node.core
+        assert all(count > 0 for count in core.behind().values())
+        assert len(core.links()) <= PEER_COUNT
+        assert 0 <= core.entries <= sum(batch.count for batch in ALL_BATCHES)
 
 
-def _loaded(load: Load, ok: bool) -> Event:
-    runs = [run for run in POOL if run.feed == load.feed]
-    found = [run for run in runs if run.last >= load.first and run.first <= load.last]
-    where = (load.link, load.feed, load.first, load.last)
-    return happened.Loaded(*where, tuple(found[:2] if ok else ()))
+def finish_read(load: Load, succeeds: bool) -> Event:
+    overlapping = [
+        batch
+        for batch in BATCHES
+        if batch.feed == load.feed
+        and batch.last >= load.first
+        and batch.first <= load.last
+    ]
+    found = tuple(overlapping[:2]) if succeeds else ()
+    return events.Loaded(load.link, load.feed, load.first, load.last, batches=found)
 
 
-TestHostile = Hostile.TestCase
-TestHostile.settings = settings(max_examples=60, stateful_step_count=60)
+TestHostileNetwork = HostileNetwork.TestCase
+TestHostileNetwork.settings = settings(max_examples=60, stateful_step_count=60)

@@ -1,4 +1,4 @@
-"""What a node takes and holds: bounds, floors, forks, and the digest over it."""
+"""Tests for the inventory: limits, retention floors, forks and the digest."""
 
 from collections.abc import Iterable
 from copy import copy
@@ -23,10 +23,12 @@ from gossipchat.replication.config import ReplicationConfig
 from gossipchat.replication.events import FloorRaised, ForkSeen, Load, Loaded
 from gossipchat.replication.machine import Replication
 from gossipchat.types import EntryId, FeedId
-from gossipchat.wire.frames import Batches, Digest, FeedRanges, Have
-from tests.unit.replication import builders as b
+from gossipchat.wire.frames import Digest, FeedRanges, Have
 from tests.unit.replication.builders import (
+    FEED,
     ReplicationHarness,
+    author,
+    batches_frame,
     have,
     key,
     make_batches,
@@ -34,197 +36,264 @@ from tests.unit.replication.builders import (
     want,
 )
 
-RUNS = make_batches(1, 5)
-FEED = RUNS[0].feed
-AUTHORS = [next_batch(b.author(number)) for number in range(1, 6)]
-EPOCHS = [next_batch(b.author(1, epoch)) for epoch in range(5)]
+BATCHES = make_batches(1, 5)
+ONE_PER_AUTHOR = [next_batch(author(number)) for number in range(1, 6)]
+ONE_PER_EPOCH = [next_batch(author(1, epoch)) for epoch in range(5)]
 
 
-def given_runs(runs: Iterable[Batch], **settings: Any) -> ReplicationHarness:
-    machine = ReplicationHarness(1, **settings)
-    machine.receive_batches(1, *runs)
-    return machine
+def node_with(batches: Iterable[Batch], **settings: Any) -> ReplicationHarness:
+    """Start a node that has received the given batches over link 1."""
+    node = ReplicationHarness(1, **settings)
+    node.receive_batches(1, *batches)
+    return node
 
 
-def digest(machine: ReplicationHarness) -> bytes:
-    return machine.core.state.inventory.digest()
+def digest(node: ReplicationHarness) -> bytes:
+    return node.core.state.inventory.digest()
 
 
-@given(st.permutations(RUNS + AUTHORS[1:]), st.integers(0, 9))
-def test_the_digest_is_over_what_is_held_however_that_came(
-    runs: list[Batch], cut: int
+@given(st.permutations(BATCHES + ONE_PER_AUTHOR[1:]), st.integers(0, 9))
+def test_digest_depends_only_on_the_stored_batches_and_not_on_how_they_arrived(
+    batches: list[Batch], persisted_count: int
 ) -> None:
-    machine, feeds = given_runs(runs), dict[FeedId, Feed]()
-    of_all = digest(machine)
-    machine.handle(BatchesPersisted(tuple(runs[:cut])))
-    machine.handle(BatchesNotPersisted(tuple(runs)))
-    for run in runs[:cut]:
-        feeds.setdefault(run.feed, Feed(run.feed)).add(Segment.of(run))
-    assert digest(machine) == digest(ReplicationHarness(feeds=feeds.values()))
-    assert machine.core.entries == cut
-    assert (digest(machine) == of_all) == (cut == 9)
+    node = node_with(batches)
+    digest_of_all = digest(node)
+    persisted = batches[:persisted_count]
+
+    node.handle(BatchesPersisted(tuple(persisted)))
+    node.handle(BatchesNotPersisted(tuple(batches)))
+
+    feeds: dict[FeedId, Feed] = {}
+    for batch in persisted:
+        feeds.setdefault(batch.feed, Feed(batch.feed)).add(Segment.of(batch))
+    restarted_node = ReplicationHarness(feeds=feeds.values())
+    assert digest(node) == digest(restarted_node)
+    assert node.core.entries == persisted_count
+    assert (digest(node) == digest_of_all) == (persisted_count == len(batches))
 
 
 @pytest.mark.parametrize(
-    ("runs", "settings", "why"),
+    ("batches", "settings", "reason"),
     [
-        (AUTHORS, {"max_authors": 2}, "feed_limit"),
-        (EPOCHS, {"max_epochs": 2}, "feed_limit"),
-        (EPOCHS, {"max_authors": 2, "max_feeds": 2}, "feed_limit"),
-        (RUNS, {"max_pending_bytes": 300}, "busy"),
-        (make_batches(1, 22)[::2], {}, "scattered"),
+        pytest.param(ONE_PER_AUTHOR, {"max_authors": 2}, "feed_limit", id="authors"),
+        pytest.param(ONE_PER_EPOCH, {"max_epochs": 2}, "feed_limit", id="epochs"),
+        pytest.param(
+            ONE_PER_EPOCH, {"max_authors": 2, "max_feeds": 2}, "feed_limit", id="feeds"
+        ),
+        pytest.param(BATCHES, {"max_pending_bytes": 300}, "busy", id="pending-bytes"),
+        pytest.param(make_batches(1, 22)[::2], {}, "scattered", id="segments"),
     ],
 )
-def test_authors_epochs_and_feeds_are_bounded(
-    runs: list[Batch], settings: dict[str, int], why: str
+def test_batches_that_exceed_an_inventory_limit_are_dropped_and_counted(
+    batches: list[Batch], settings: dict[str, int], reason: str
 ) -> None:
-    """So are gaps, and what waits for the disk."""
-    machine = given_runs(runs, **settings)
-    assert machine.core.entries == len(runs) - 3
-    assert Count(f"dropped.{why}", 3) in machine.effects
-    assert machine.core.limit_reached == (why == "feed_limit")
-    assert bool(machine.core.behind()) == (why == "busy")
+    node = node_with(batches, **settings)
+
+    assert node.core.entries == len(batches) - 3
+    assert Count(f"dropped.{reason}", 3) in node.effects
+    assert node.core.limit_reached == (reason == "feed_limit")
+    # Only batches that were dropped because of a busy disk will be requested again.
+    assert bool(node.core.behind()) == (reason == "busy")
 
 
-def test_members_have_room_that_strangers_can_not_take() -> None:
-    machine = given_runs(AUTHORS, max_unknown_authors=2)
-    machine.up(AUTHORS[4].feed.author)
-    machine.receive_batches(1, *AUTHORS)
-    assert [machine.core.contiguous_end(run.feed) for run in AUTHORS] == [1, 1, 0, 0, 1]
+def test_member_is_accepted_after_unknown_authors_have_reached_their_limit() -> None:
+    node = node_with(ONE_PER_AUTHOR, max_unknown_authors=2)
+
+    node.update_members(ONE_PER_AUTHOR[4].feed.author)
+    node.receive_batches(1, *ONE_PER_AUTHOR)
+
+    entry_counts = [node.core.contiguous_end(batch.feed) for batch in ONE_PER_AUTHOR]
+    assert entry_counts == [1, 1, 0, 0, 1]
 
 
-def test_a_floor_is_told_and_what_is_below_it_is_neither_served_nor_missed() -> None:
-    machine = given_runs(RUNS)
-    machine.handle(FloorRaised(FEED, 3, RUNS[2].tip))
-    assert machine.flush() == [(1, Have((FeedRanges.of(FEED, ((4, 5),), 3),)))]
-    machine.receive(1, have(1, 5))
-    machine.receive_batches(1, *RUNS[:3])
-    assert (machine.flush(), machine.core.entries, machine.core.behind()) == ([], 2, {})
-    assert machine.core.holds(EntryId(*FEED, 1))
-    machine.receive(1, want(1, 5))
-    rest = Batches((RUNS[3].encoded, RUNS[4].encoded))
-    assert machine.flush() == [(1, Have((FeedRanges.of(FEED, (), 3),))), (1, rest)]
-    assert digest(machine) == digest(given_runs(RUNS)) != digest(given_runs(RUNS[3:]))
+def test_floor_is_advertised_and_entries_below_it_are_not_served_or_fetched() -> None:
+    node = node_with(BATCHES)
+    node.handle(FloorRaised(FEED, floor=3, tip=BATCHES[2].tip))
+    assert node.drain_all() == [(1, Have((FeedRanges.of(FEED, ((4, 5),), floor=3),)))]
+
+    node.receive(1, have(1, 5))
+    node.receive_batches(1, *BATCHES[:3])
+    assert node.drain_all() == []
+    assert node.core.entries == 2
+    assert node.core.behind() == {}
+    assert node.core.holds(EntryId(FEED.author, FEED.epoch, seq=1))
+
+    node.receive(1, want(1, 5))
+    floor_only = Have((FeedRanges.of(FEED, (), floor=3),))
+    assert node.drain_all() == [(1, floor_only), (1, batches_frame(*BATCHES[3:]))]
+
+    # Deleted entries do not change the digest, but entries that never arrived do.
+    assert digest(node) == digest(node_with(BATCHES))
+    assert digest(node) != digest(node_with(BATCHES[3:]))
 
 
-def test_nobody_is_asked_for_what_is_below_its_floor() -> None:
-    machine = given_runs([])
-    machine.receive(1, Have((*have(1, 4).feeds, FeedRanges.of(FEED, ((4, 4),), 3))))
-    assert machine.sent(1) == [want(4, 4)]
+def test_entries_below_a_neighbors_floor_are_not_requested_from_it() -> None:
+    node = node_with([])
+    before_retention = FeedRanges.of(FEED, ((1, 4),))
+    after_retention = FeedRanges.of(FEED, ((4, 4),), floor=3)
+
+    node.receive(1, Have((before_retention, after_retention)))
+
+    assert node.frames_sent(1) == [want(4, 4)]
 
 
-def tails(trunk: int, *lengths: int) -> list[list[Batch]]:
-    """The runs of a trunk, and of branches of it of these lengths."""
-    pen = b.author(1)
-    written = [[next_batch(pen) for _ in range(trunk)]]
-    for size, length in enumerate(lengths):
-        twin = copy(pen)
-        written.append([next_batch(twin, 2, size) for _ in range(length)])
-    return written
+# --- Forks ----------------------------------------------------------------------------
 
 
-def name(root: Batch) -> FeedId:
-    return branch_of(FEED, root.first, root.tip)
+def make_fork(trunk_length: int, *branch_lengths: int) -> list[list[Batch]]:
+    """
+    Return the batches before a fork in FEED, followed by the batches of each branch.
+
+    Each batch of the trunk has one entry, and each batch of a branch has two.
+    """
+    writer = author(1)
+    trunk = [next_batch(writer) for _ in range(trunk_length)]
+    branches = []
+    for index, length in enumerate(branch_lengths):
+        clone = copy(writer)
+        # A different body size gives each branch different hashes.
+        branches.append([next_batch(clone, 2, size=index) for _ in range(length)])
+    return [trunk, *branches]
+
+
+def branch_id(first_batch: Batch) -> FeedId:
+    return branch_of(FEED, first_batch.first, first_batch.tip)
 
 
 @given(st.data())
-def test_names_do_not_depend_on_the_order_of_arrival(data: st.DataObject) -> None:
-    """Given again and again, as neighbours would."""
-    lengths = data.draw(st.lists(st.integers(1, 3), min_size=2, max_size=4))
-    trunk, *branches = tails(data.draw(st.integers(0, 3)), *lengths)
-    runs, machine = [run for part in (trunk, *branches) for run in part], given_runs([])
-    for _ in range(len(runs) + 2):
-        machine.receive_batches(1, *data.draw(st.permutations(runs)))
-    for part in branches:
-        assert {machine.core.with_current_feed(run).feed for run in part} == {
-            name(part[0])
-        }
-    assert machine.core.contiguous_end(FEED) == len(trunk)
-    assert digest(machine) == digest(given_runs(runs))
+def test_branch_ids_do_not_depend_on_the_order_of_arrival(data: st.DataObject) -> None:
+    """Batches are delivered repeatedly, as they would be after digest exchanges."""
+    branch_lengths = data.draw(st.lists(st.integers(1, 3), min_size=2, max_size=4))
+    trunk, *branches = make_fork(data.draw(st.integers(0, 3)), *branch_lengths)
+    batches = [batch for part in (trunk, *branches) for batch in part]
+    node = node_with([])
 
+    for _ in range(len(batches) + 2):
+        node.receive_batches(1, *data.draw(st.permutations(batches)))
 
-@pytest.mark.parametrize("forks", [False, True])
-def test_a_run_inside_a_segment_is_compared_with_what_the_disk_has(forks: bool) -> None:
-    trunk, ours, theirs = tails(2, 3, 1)
-    machine = given_runs(trunk + ours, cache_bytes=1)
-    machine.handle(BatchesPersisted((*trunk, *ours)))
-    machine.receive_batches(1, theirs[0] if forks else ours[0])
-    (load,) = machine.effects_of(Load)
-    machine.handle(Loaded(load.link, load.feed, load.first, load.last, (ours[0],)))
-    renamed = Rename(FEED, name(ours[0]), 3, ours[0].prev, ours[0].tip)
-    assert machine.effects_of(Rename) == [renamed] * forks
-    assert machine.effects_of(Notify) == [Notify(ForkSeen(FEED, 3))] * forks
-    assert machine.core.entries == 8 + 2 * forks
-
-
-def test_a_fork_is_told_once_though_it_begins_below_what_is_held() -> None:
-    machine = given_runs([RUNS[2], RUNS[4], *[next_batch(b.author(1), 6)] * 2])
-    assert machine.effects_of(Notify).count(Notify(ForkSeen(FEED, 3))) == 1
-    assert machine.core.entries == 8
-
-
-def test_equal_lengths_are_told_apart_by_the_hash_at_their_end() -> None:
-    trunk, ours, theirs = tails(2, 2, 2)
-    machine = given_runs(trunk + ours)
-    for tail, wanted in ((ours, []), (theirs, [want(6, 6)])):
-        machine.receive(1, Have((FeedRanges.of(FEED, ((1, 6),), 0, tail[-1].tip[:8]),)))
-        assert machine.sent(1) == wanted
-
-
-def test_an_author_with_too_many_branches_is_kept_but_not_relayed() -> None:
-    """Whoever still speaks of it is sent the first run of each branch."""
-    _, *branches = tails(0, *[1] * (MAX_BRANCHES + 3))
-    machine = ReplicationHarness(1, 2)
     for branch in branches:
-        machine.receive_batches(1, *branch)
-        machine.drain(2)
-        assert bool(machine.core.blocked_authors) == (
-            machine.core.entries > 2 * MAX_BRANCHES
-        )
-    assert machine.core.blocked_authors == [FEED.author], "a person is to know"
-    assert machine.core.entries == 2 * (MAX_BRANCHES + 1)
-    relayed = machine.pushed(2)
-    assert len(relayed) == MAX_BRANCHES
-    machine.open(3)
-    machine.receive(3, Digest(bytes(16)))
-    machine.drain(3)
-    assert machine.pushed(3) == []
-    assert not any(isinstance(frame, Have) for frame in machine.sent(3))
-    machine.receive(3, have(1, 2, fresh=True))
-    machine.drain(3)
-    assert len(machine.pushed(3)) == MAX_BRANCHES + 1
+        feeds = {node.core.with_current_feed(batch).feed for batch in branch}
+        assert feeds == {branch_id(branch[0])}
+    assert node.core.contiguous_end(FEED) == len(trunk)
+    assert digest(node) == digest(node_with(batches))
 
 
-def test_forks_further_and_further_down_make_no_more_branches_either() -> None:
-    machine = given_runs(tails(30)[0])
-    machine.receive_batches(
-        1, *[tails(trunk, 1)[1][0] for trunk in reversed(range(30))]
+@pytest.mark.parametrize("is_fork", [False, True])
+def test_batch_that_overlaps_uncached_entries_is_compared_with_the_copy_on_disk(
+    is_fork: bool,
+) -> None:
+    trunk, ours, theirs = make_fork(2, 3, 1)
+    stored = ours[0]
+    node = node_with(trunk + ours, cache_bytes=1)
+    node.handle(BatchesPersisted((*trunk, *ours)))
+
+    node.receive_batches(1, theirs[0] if is_fork else stored)
+    (load,) = node.effects_of(Load)
+    node.handle(Loaded(load.link, load.feed, load.first, load.last, batches=(stored,)))
+
+    rename = Rename(
+        old=FEED, new=branch_id(stored), first=3, prev=stored.prev, tip=stored.tip
     )
-    assert len(machine.core.feeds_of(FEED)) == 1 + MAX_BRANCHES + 1
+    assert node.effects_of(Rename) == ([rename] if is_fork else [])
+    assert node.effects_of(Notify) == ([Notify(ForkSeen(FEED, 3))] if is_fork else [])
+    assert node.core.entries == (10 if is_fork else 8)
 
 
-@pytest.mark.parametrize("branch", [0, 1])
-def test_a_feed_that_is_named_as_a_branch_does_not_mix_with_it(branch: int) -> None:
-    """No Have could tell of both: each link would end at its first."""
-    runs = [part[0] for part in tails(0, 1, 1)[1:]]
-    machine = given_runs([next_batch(b.author(1, name(runs[branch]).epoch)), *runs])
-    assert machine.core.state.inventory[name(runs[branch])].ranges == ((1, 1),)
+def test_fork_that_starts_before_the_stored_entries_is_reported_once() -> None:
+    conflicting = next_batch(author(1), entries=6)
+
+    node = node_with([BATCHES[2], BATCHES[4], conflicting, conflicting])
+
+    assert node.effects_of(Notify).count(Notify(ForkSeen(FEED, seq=3))) == 1
+    assert node.core.entries == 8
 
 
-def test_a_branch_is_not_taken_again_below_its_floor() -> None:
-    _, (ours,), (theirs,) = tails(0, 1, 1)
-    machine = given_runs([ours, theirs])
-    machine.handle(BatchesPersisted((ours, theirs)))
-    machine.handle(FloorRaised(name(ours), 2, ours.tip))
-    assert machine.receive_batches(1, ours) == [Count("batches.duplicate")]
+def test_last_entry_is_requested_if_a_feed_of_equal_length_has_another_tip() -> None:
+    trunk, ours, theirs = make_fork(2, 2, 2)
+    node = node_with(trunk + ours)
+
+    node.receive(1, Have((FeedRanges.of(FEED, ((1, 6),), tip=ours[-1].tip[:8]),)))
+    assert node.frames_sent(1) == []
+
+    node.receive(1, Have((FeedRanges.of(FEED, ((1, 6),), tip=theirs[-1].tip[:8]),)))
+    assert node.frames_sent(1) == [want(6, 6)]
 
 
-def test_an_own_feed_that_another_writes_is_left() -> None:
-    """Not even the first entry of the twin must have met one of ours."""
-    pen = b.author(1)
-    core = Replication(FEED.author, ReplicationConfig(), Random(1), {}, pen)
-    core.handle(events.LinkOpened(1, key(2), dialed=True), 0.0)
-    heard = events.FrameReceived(1, Batches((tails(1)[0][0].encoded,)))
-    assert Notify(ForkSeen(FEED, 1, is_local=True)) in core.handle(heard, 0.0)
-    assert pen.feed != FEED
-    assert (pen.feed.author, pen.next_seq) == (FEED.author, 1)
+def test_author_with_too_many_branches_is_stored_but_not_forwarded() -> None:
+    _trunk, *branches = make_fork(0, *[1] * (MAX_BRANCHES + 3))
+    node = ReplicationHarness(1, 2)
+
+    for branch in branches:
+        node.receive_batches(1, *branch)
+        node.drain(2)
+        is_over_limit = node.core.entries > 2 * MAX_BRANCHES
+        assert bool(node.core.blocked_authors) == is_over_limit
+    assert node.core.blocked_authors == [FEED.author]
+    assert node.core.entries == 2 * (MAX_BRANCHES + 1)
+    assert len(node.batches_sent(2)) == MAX_BRANCHES
+
+    # A new neighbor learns nothing about the author from a digest exchange.
+    node.open_link(3)
+    node.receive(3, Digest(bytes(16)))
+    node.drain(3)
+    assert node.batches_sent(3) == []
+    assert not any(isinstance(frame, Have) for frame in node.frames_sent(3))
+
+    # If it advertises the author, it gets the first batch of each branch as evidence.
+    node.receive(3, have(1, 2, fresh=True))
+    node.drain(3)
+    assert len(node.batches_sent(3)) == MAX_BRANCHES + 1
+
+
+def test_branch_limit_also_applies_to_forks_at_successively_earlier_entries() -> None:
+    (trunk,) = make_fork(30)
+    node = node_with(trunk)
+    conflicting = []
+    for trunk_length in reversed(range(30)):
+        _trunk, branch = make_fork(trunk_length, 1)
+        conflicting += branch
+
+    node.receive_batches(1, *conflicting)
+
+    _original, *branches = node.core.feeds_of(FEED)
+    assert len(branches) == MAX_BRANCHES + 1
+
+
+@pytest.mark.parametrize("branch_index", [0, 1])
+def test_feed_whose_id_collides_with_a_branch_id_is_not_merged_with_the_branch(
+    branch_index: int,
+) -> None:
+    """Merging them would produce an invalid Have frame, which would close any link."""
+    _trunk, *branches = make_fork(0, 1, 1)
+    first_batches = [branch[0] for branch in branches]
+    contested_id = branch_id(first_batches[branch_index])
+    colliding = next_batch(author(1, contested_id.epoch))
+
+    node = node_with([colliding, *first_batches])
+
+    assert node.core.state.inventory[contested_id].ranges == ((1, 1),)
+
+
+def test_batch_below_the_floor_of_its_branch_is_dropped_as_a_duplicate() -> None:
+    _trunk, (ours,), (theirs,) = make_fork(0, 1, 1)
+    node = node_with([ours, theirs])
+    node.handle(BatchesPersisted((ours, theirs)))
+
+    node.handle(FloorRaised(branch_id(ours), floor=2, tip=ours.tip))
+
+    assert node.receive_batches(1, ours) == [Count("batches.duplicate")]
+
+
+def test_node_starts_a_new_epoch_when_another_process_writes_to_its_feed() -> None:
+    """This happens even though the node has not written a conflicting entry yet."""
+    writer = author(1)
+    core = Replication(FEED.author, ReplicationConfig(), Random(1), {}, author=writer)
+    core.handle(events.LinkOpened(1, peer=key(2), dialed=True), now=0.0)
+    from_clone = next_batch(author(1))
+
+    effects = core.handle(events.FrameReceived(1, batches_frame(from_clone)), now=0.0)
+
+    assert Notify(ForkSeen(FEED, seq=1, is_local=True)) in effects
+    assert writer.feed != FEED
+    assert writer.feed.author == FEED.author
+    assert writer.next_seq == 1

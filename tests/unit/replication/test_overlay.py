@@ -1,11 +1,22 @@
-"""Whom to dial, whose call to take, and when a link ends."""
+"""
+Tests for the overlay: which links a node opens, accepts and closes.
+
+Members are identified by the numbers of their keys. The local node is number 100.
+"""
 
 import pytest
 
 from gossipchat.effects import LeaveRequest, LinkLost, Notify
-from gossipchat.replication import events as happened
 from gossipchat.replication.config import ReplicationConfig
-from gossipchat.replication.events import Dial, Effect, EndLink, LinkOpened, LinkSilent
+from gossipchat.replication.events import (
+    Dial,
+    DialFailed,
+    Effect,
+    EndLink,
+    LinkEnded,
+    LinkOpened,
+    LinkSilent,
+)
 from gossipchat.replication.overlay import (
     MAX_DIAL_BACKS,
     MISMATCHES_WHEN_BUSY,
@@ -13,256 +24,337 @@ from gossipchat.replication.overlay import (
 )
 from gossipchat.types import AuthorKey
 from gossipchat.wire.datagrams import (
+    Datagram,
     DatagramMessage,
     DialBack,
     DigestDatagram,
     SendDatagram,
 )
 from tests.unit.replication.builders import (
-    HERE,
-    ME,
+    LOCAL_KEY,
+    MEMBER_ADDRESS,
     ReplicationHarness,
     key,
     make_batches,
 )
 
-SETTLED = ReplicationConfig().min_link_lifetime
+MIN_LINK_LIFETIME = ReplicationConfig().min_link_lifetime
 
 
-def among(*members: int) -> ReplicationHarness:
-    """We have the key number 100."""
-    machine = ReplicationHarness()
-    machine.up(*members)
-    return machine
+def node_with_members(*members: int) -> ReplicationHarness:
+    node = ReplicationHarness()
+    node.update_members(*members)
+    return node
 
 
 def dials(effects: list[Effect]) -> list[int]:
-    return [one.peer[0] for one in effects if isinstance(one, Dial)]
+    """Return the numbers of the members that the effects dial."""
+    return [effect.peer[0] for effect in effects if isinstance(effect, Dial)]
 
 
-def test_up_to_five_dial_larger_keys_at_once_and_smaller_ones_that_dont() -> None:
-    machine = among(50, 60, 150, 160)
-    assert dials(machine.advance(0.7)) == [150, 160]
-    machine.open(50, dialed=False)
-    machine.up(150)  # who is being dialled is not dialled again
-    assert dials(machine.advance(1)) == [60]
+def receive_datagram(
+    node: ReplicationHarness, datagram: Datagram, *, sender: int
+) -> list[Effect]:
+    return node.handle(DatagramMessage(sender=key(sender), datagram=datagram))
 
 
-@pytest.mark.parametrize(("last", "successor", "callers"), [(110, 110, 0), (99, 10, 3)])
-def test_more_dial_their_successor_and_others_until_they_have_log_n_links(
-    last: int, successor: int, callers: int
-) -> None:
-    machine = among(*range(10, 40), last)
-    for number in range(20, 20 + callers):
-        machine.open(number, dialed=False)
-    first, *others = dials(machine.advance(5))
-    assert (first, len(others)) == (successor, 4 - callers)
-    assert max(others) > 14, "or all would link to whom they have heard of first"
+# --- Dialing --------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize("opens", [False, True])
-def test_dials_that_fail_or_break_at_once_are_repeated_ever_less_often(
-    opens: bool,
-) -> None:
-    """Until there is news of that member."""
-    machine = among(150)
-    machine.advance(1)
-    for wait in (0.2, 0.4, 0.8, 1.6, 3.2, 6.4, 10, 10, 0.2):
-        if wait == 0.2:
-            machine.up(150)
-        if opens:
-            machine.open(150)
-        failed = happened.DialFailed(key(150), "timed out")
-        machine.handle(happened.LinkEnded(150, None) if opens else failed)
-        assert dials(machine.advance(0.75 * wait)) == []
-        assert dials(machine.advance(0.5 * wait)) == [150]
+def test_small_cluster_dials_larger_keys_first_and_smaller_keys_after_a_delay() -> None:
+    node = node_with_members(50, 60, 150, 160)
+    assert dials(node.advance(0.7)) == [150, 160]
 
-
-def test_while_many_dials_fail_the_rest_of_the_cluster_is_left_alone() -> None:
-    machine = among(*range(1, 99))
-    for number in dials(machine.advance(5)):
-        machine.handle(happened.DialFailed(key(number), "timed out"))
-    assert dials(machine.advance(0.15)) == []
+    node.open_link(50, dialed=False)
+    # An update about a member that is already being dialed causes no second dial.
+    node.update_members(150)
+    assert dials(node.advance(1)) == [60]
 
 
 @pytest.mark.parametrize(
-    ("reason", "soon", "later"),
-    [(None, [150], []), ("full", [], [150]), ("new", [], [150]), ("leaving", [], [])],
+    ("largest_key", "successor", "inbound_links"), [(110, 110, 0), (99, 10, 3)]
 )
-def test_why_a_link_has_ended_says_when_it_is_dialled_again(
-    reason: str | None, soon: list[int], later: list[int]
+def test_large_cluster_dials_the_successor_and_random_members_up_to_log_n_links(
+    largest_key: int, successor: int, inbound_links: int
 ) -> None:
-    machine = among(150)
-    machine.open(150)
-    machine.advance(60)
-    effects = machine.handle(happened.LinkEnded(150, reason))
+    node = node_with_members(*range(10, 40), largest_key)
+    for number in range(20, 20 + inbound_links):
+        node.open_link(number, dialed=False)
+
+    first, *others = dials(node.advance(5))
+
+    assert first == successor
+    assert len(others) == 4 - inbound_links
+    assert max(others) > 14, "the node should not just dial the first members it saw"
+
+
+@pytest.mark.parametrize("link_opens_briefly", [False, True])
+def test_redials_back_off_exponentially_until_the_member_is_updated(
+    link_opens_briefly: bool,
+) -> None:
+    node = node_with_members(150)
+    node.advance(1)
+
+    for delays in ([0.2, 0.4, 0.8, 1.6, 3.2, 6.4, 10, 10], [0.2]):
+        node.update_members(150)
+        for delay in delays:
+            if link_opens_briefly:
+                node.open_link(150)
+                node.handle(LinkEnded(150, reason=None))
+            else:
+                node.handle(DialFailed(key(150), "timed out"))
+            assert dials(node.advance(0.75 * delay)) == []
+            assert dials(node.advance(0.5 * delay)) == [150]
+
+
+def test_node_does_not_try_more_members_while_all_its_dials_are_failing() -> None:
+    node = node_with_members(*range(1, 99))
+
+    for number in dials(node.advance(5)):
+        node.handle(DialFailed(key(number), "timed out"))
+
+    assert dials(node.advance(0.15)) == []
+
+
+@pytest.mark.parametrize(
+    ("reason", "dialed_soon", "dialed_later"),
+    [
+        (None, [150], []),
+        ("full", [], [150]),
+        ("unknown reason", [], [150]),
+        ("leaving", [], []),
+    ],
+)
+def test_close_reason_determines_when_the_peer_is_redialed(
+    reason: str | None, dialed_soon: list[int], dialed_later: list[int]
+) -> None:
+    node = node_with_members(150)
+    node.open_link(150)
+    node.advance(60)
+
+    effects = node.handle(LinkEnded(150, reason))
+
     assert Notify(LinkLost(key(150), reason)) in effects
-    assert (dials(effects + machine.advance(7)), dials(machine.advance(60))) == (
-        soon,
-        later,
-    )
+    assert dials(effects + node.advance(7)) == dialed_soon
+    assert dials(node.advance(60)) == dialed_later
 
 
-def test_another_takes_the_place_of_a_dead_successor() -> None:
-    machine = among(110, *range(10, 90), 120)
-    machine.advance(5)
-    machine.handle(happened.DialFailed(key(110), "refused"))
-    assert dials(machine.up(110, is_live=False))[0] == 120
-    assert 110 not in dials(machine.advance(60))
+def test_next_member_on_the_ring_is_dialed_when_the_successor_dies() -> None:
+    node = node_with_members(110, *range(10, 90), 120)
+    node.advance(5)
+    node.handle(DialFailed(key(110), "refused"))
+
+    effects = node.update_members(110, is_live=False)
+
+    assert dials(effects)[0] == 120
+    assert 110 not in dials(node.advance(60))
 
 
-def test_of_too_many_links_those_end_that_we_dialled_but_not_the_successors() -> None:
-    machine = among(110, *range(10, 40))
+# --- Closing links --------------------------------------------------------------------
+
+
+def test_only_outbound_links_other_than_the_successor_are_closed_as_spare() -> None:
+    node = node_with_members(110, *range(10, 40))
     for number in (110, *range(10, 20)):
-        machine.open(number, dialed=number in (110, 10, 11))
-    machine.advance(100)
-    assert set(machine.effects_of(EndLink)) == {
-        EndLink(10, "spare"),
-        EndLink(11, "spare"),
-    }
+        node.open_link(number, dialed=number in (110, 10, 11))
+
+    node.advance(100)
+
+    assert set(node.effects_of(EndLink)) == {EndLink(10, "spare"), EndLink(11, "spare")}
 
 
-def test_who_leaves_ends_all_links_and_makes_no_more() -> None:
-    machine = among(1, 150, 160)
-    machine.open(1)
-    machine.handle(LeaveRequest())
-    machine.open(150)
-    assert machine.effects_of(EndLink) == [
-        EndLink(1, "leaving"),
-        EndLink(150, "leaving"),
-    ]
-    assert dials(machine.advance(60)) == []
+def test_leaving_node_closes_all_links_and_opens_no_new_ones() -> None:
+    node = node_with_members(1, 150, 160)
+    node.open_link(1)
+
+    node.handle(LeaveRequest())
+    node.open_link(150)
+
+    assert node.effects_of(EndLink) == [EndLink(1, "leaving"), EndLink(150, "leaving")]
+    assert dials(node.advance(60)) == []
 
 
-def test_a_silent_link_is_dialled_anew_and_cut_if_its_buffers_are_full() -> None:
-    """Also of who is held dead: a cut is seen to be over as soon as it is."""
-    machine = ReplicationHarness(110, 120)
-    machine.up(110, 120)
-    machine.advance(60)
-    machine.receive_batches(120, *make_batches(1, 1))
-    follows = machine.handle(LinkSilent(110))
-    assert {EndLink(110, "silent"), Dial(key(110), HERE)} < {*follows}
-    machine.up(120, is_live=False)
-    assert machine.handle(LinkSilent(120)) == [Dial(key(120), HERE)]
-    assert EndLink(120, "replaced") in machine.handle(LinkOpened(1, key(120), True))
+def test_silent_link_is_redialed_and_is_also_closed_if_its_buffer_is_full() -> None:
+    node = ReplicationHarness(110, 120)
+    node.update_members(110, 120)
+    node.advance(60)
+    # Forwarding this batch makes link 110 busy.
+    node.receive_batches(120, *make_batches(1, 1))
+
+    effects = node.handle(LinkSilent(110))
+    assert EndLink(110, "silent") in effects
+    assert Dial(key(110), MEMBER_ADDRESS) in effects
+    assert Notify(LinkLost(key(110), "silent")) in effects
+
+    # A dead member is redialed too, so that the end of a partition is noticed quickly.
+    node.update_members(120, is_live=False)
+    assert node.handle(LinkSilent(120)) == [Dial(key(120), MEMBER_ADDRESS)]
+    effects = node.handle(LinkOpened(1, peer=key(120), dialed=True))
+    assert EndLink(120, "replaced") in effects
 
 
-@pytest.mark.parametrize("members", [(), range(101, 250)])
-def test_who_was_never_heard_gets_the_places_of_a_small_cluster(members: range) -> None:
-    """Strangers may be members soon; members may be made up by who has the key."""
-    machine = among(*members)
-    for number in range(101, 113):
-        machine.open(number, dialed=number == 112)
-    assert machine.effects_of(EndLink) == [EndLink(111, "full")]
+# --- Accepting links ------------------------------------------------------------------
 
 
-def test_a_link_to_ourselves_ends_at_once() -> None:
-    """A clone, or an address mixed up."""
-    machine = ReplicationHarness()
-    machine.handle(happened.LinkOpened(1, ME, True))
-    assert machine.effects_of(EndLink) == [EndLink(1, "self")]
-
-
-def test_who_has_spoken_here_first_takes_the_place_of_a_later_one() -> None:
-    """Members that are made up can say something as well, but only later."""
-    machine = ReplicationHarness(1)
-    known, *made_up = (make_batches(number, 1)[0] for number in range(1, 50))
-    machine.receive_batches(1, known, *made_up)
-    for run in (known, *made_up):
-        machine.up(run.feed.author)
-    for link, run in enumerate(made_up, 2):
-        machine.handle(LinkOpened(link, run.feed.author, dialed=False))
-    held = len(machine.core.links())
-    assert held < len(made_up)
-    machine.handle(LinkOpened(99, known.feed.author, dialed=False))
-    assert known.feed.author in machine.core.links()
-    assert len(machine.core.links()) == held
-
-
-def test_a_member_takes_the_place_of_one_that_nobody_knows() -> None:
-    machine = among(*range(1, 30))
-    for number in (*range(120, 220), *range(1, 30)):
-        machine.open(number, dialed=False)
-    assert machine.core.links() == tuple(map(key, range(1, 11)))
-
-
-@pytest.mark.parametrize("peer", [key(3), key(200)])
-@pytest.mark.parametrize("apart", [0, SETTLED])
-@pytest.mark.parametrize("by_smaller", [(a, b) for a in (0, 1) for b in (0, 1)])
-def test_both_sides_keep_the_same_of_two_links(
-    peer: AuthorKey, apart: float, by_smaller: tuple[int, int]
+@pytest.mark.parametrize("members", [(), range(101, 250)], ids=["strangers", "members"])
+def test_peers_that_never_wrote_anything_share_ten_inbound_slots(
+    members: range,
 ) -> None:
-    """The newer one, unless the smaller key has dialled just before the larger."""
-    machine = ReplicationHarness()
-    for link, dialled in enumerate(by_smaller, 1):
-        machine.handle(LinkOpened(link, peer, dialled == (peer > ME)))
-        machine.now += apart
-    loser = 2 if by_smaller == (1, 0) and not apart else 1
-    assert machine.effects_of(EndLink) == [EndLink(loser, "replaced")]
-    assert machine.core.peer_on(3 - loser) == peer
+    """Strangers may be about to join, and members may be invented by an attacker."""
+    node = node_with_members(*members)
+
+    for number in range(101, 113):
+        node.open_link(number, dialed=number == 112)
+
+    assert node.effects_of(EndLink) == [EndLink(111, "full")]
 
 
-def came(
-    machine: ReplicationHarness, sender: int, back: DialBack | DigestDatagram
-) -> list[object]:
-    return [*machine.handle(DatagramMessage(key(sender), back))]
+def test_link_to_our_own_key_is_closed_immediately() -> None:
+    """Such a link leads to a clone of this node, or results from a wrong address."""
+    node = ReplicationHarness()
+
+    node.handle(LinkOpened(1, peer=LOCAL_KEY, dialed=True))
+
+    assert node.effects_of(EndLink) == [EndLink(1, "self")]
 
 
-def test_a_failed_dial_asks_the_member_to_dial_back() -> None:
-    """Itself, and through a neighbour."""
-    machine = ReplicationHarness(1)
-    machine.up(200)
-    machine.handle(happened.DialFailed(key(200), "timed out"))
-    back = DialBack(ME, key(200))
-    assert machine.effects_of(SendDatagram) == [
-        SendDatagram(key(n), back) for n in (200, 1)
+def test_earlier_author_displaces_a_later_one_when_inbound_slots_are_full() -> None:
+    """Invented members can write entries too, but they cannot have written earlier."""
+    node = ReplicationHarness(1)
+    genuine, *invented = (make_batches(number, 1)[0] for number in range(1, 50))
+    node.receive_batches(1, genuine, *invented)
+    for batch in (genuine, *invented):
+        node.update_members(batch.feed.author)
+    for link, batch in enumerate(invented, start=2):
+        node.handle(LinkOpened(link, peer=batch.feed.author, dialed=False))
+    link_count = len(node.core.links())
+    assert link_count < len(invented)
+
+    node.handle(LinkOpened(99, peer=genuine.feed.author, dialed=False))
+
+    assert genuine.feed.author in node.core.links()
+    assert len(node.core.links()) == link_count
+
+
+def test_members_displace_strangers_when_inbound_slots_are_full() -> None:
+    members = range(1, 30)
+    strangers = range(120, 220)
+    node = node_with_members(*members)
+
+    for number in (*strangers, *members):
+        node.open_link(number, dialed=False)
+
+    assert node.core.links() == tuple(key(number) for number in members[:10])
+
+
+@pytest.mark.parametrize("peer", [key(3), key(200)], ids=["smaller", "larger"])
+@pytest.mark.parametrize("seconds_apart", [0, MIN_LINK_LIFETIME])
+@pytest.mark.parametrize("smaller_key_dialed_old", [False, True])
+@pytest.mark.parametrize("smaller_key_dialed_new", [False, True])
+def test_both_sides_close_the_same_one_of_two_duplicate_links(
+    peer: AuthorKey,
+    seconds_apart: float,
+    smaller_key_dialed_old: bool,
+    smaller_key_dialed_new: bool,
+) -> None:
+    """The new link wins, unless the smaller key dialed just before the larger one."""
+    old_link, new_link = 1, 2
+    we_are_smaller = peer > LOCAL_KEY
+    node = ReplicationHarness()
+
+    node.handle(LinkOpened(old_link, peer, smaller_key_dialed_old == we_are_smaller))
+    node.now += seconds_apart
+    node.handle(LinkOpened(new_link, peer, smaller_key_dialed_new == we_are_smaller))
+
+    if smaller_key_dialed_old and not smaller_key_dialed_new and seconds_apart == 0:
+        winner, loser = old_link, new_link
+    else:
+        winner, loser = new_link, old_link
+    assert node.effects_of(EndLink) == [EndLink(loser, "replaced")]
+    assert node.core.peer_on(winner) == peer
+
+
+# --- Datagrams ------------------------------------------------------------------------
+
+
+def test_failed_dial_sends_a_dial_back_request_directly_and_via_a_neighbor() -> None:
+    node = ReplicationHarness(1)
+    node.update_members(200)
+
+    node.handle(DialFailed(key(200), "timed out"))
+
+    request = DialBack(requester=LOCAL_KEY, target=key(200))
+    assert node.effects_of(SendDatagram) == [
+        SendDatagram(key(200), request),
+        SendDatagram(key(1), request),
     ]
 
 
-def test_who_is_asked_dials_once_and_asks_nobody_back() -> None:
-    """Or two that can't reach each other would keep each other busy."""
-    machine = among(3)
-    back = DialBack(key(3), ME)
-    assert came(machine, 5, back) == [Dial(key(3), HERE)]
-    assert came(machine, 5, back) == []
-    effects = machine.handle(happened.DialFailed(key(3), "timed out"))
+def test_dial_back_request_causes_one_dial_and_no_request_in_return() -> None:
+    """Otherwise two nodes that cannot connect would exchange requests forever."""
+    node = node_with_members(3)
+    request = DialBack(requester=key(3), target=LOCAL_KEY)
+
+    assert receive_datagram(node, request, sender=5) == [Dial(key(3), MEMBER_ADDRESS)]
+    assert receive_datagram(node, request, sender=5) == []
+
+    effects = node.handle(DialFailed(key(3), "timed out"))
     assert not any(isinstance(effect, SendDatagram) for effect in effects)
-    assert came(machine, 5, back) == []
+    assert receive_datagram(node, request, sender=5) == []
 
 
-def test_strangers_make_nobody_dial() -> None:
-    """Only members are dialled, and only the asker's own word is passed on."""
-    machine = among(3)
-    assert came(machine, 3, DialBack(key(9), ME)) == []
-    back = DialBack(key(3), key(4))
-    assert came(machine, 3, back) == [SendDatagram(key(4), back)]
-    assert came(machine, 4, back) == []
+def test_dial_back_is_ignored_for_strangers_and_relayed_only_for_its_sender() -> None:
+    node = node_with_members(3)
+    for_stranger = DialBack(requester=key(9), target=LOCAL_KEY)
+    assert receive_datagram(node, for_stranger, sender=3) == []
+
+    request = DialBack(requester=key(3), target=key(4))
+    assert receive_datagram(node, request, sender=3) == [SendDatagram(key(4), request)]
+    assert receive_datagram(node, request, sender=4) == []
 
 
-def test_of_many_who_ask_to_be_dialled_some_are() -> None:
-    """They may all have been made up by one, at addresses of others."""
-    machine = among(*range(1, 100), *range(101, 200))
-    machine.effects.clear()
-    for number in (*range(1, 100), *range(101, 200)):
-        came(machine, number, DialBack(key(number), ME))
-    assert len(machine.effects_of(Dial)) == MAX_DIAL_BACKS
+def test_number_of_concurrent_dial_backs_is_limited() -> None:
+    """An attacker could invent the requesters and give them other hosts' addresses."""
+    members = [*range(1, 100), *range(101, 200)]
+    node = node_with_members(*members)
+    node.effects.clear()
+
+    for number in members:
+        request = DialBack(requester=key(number), target=LOCAL_KEY)
+        receive_datagram(node, request, sender=number)
+
+    assert len(node.effects_of(Dial)) == MAX_DIAL_BACKS
 
 
-@pytest.mark.parametrize("times", [MISMATCHES_WHEN_QUIET, MISMATCHES_WHEN_BUSY])
-def test_a_member_whose_digest_keeps_differing_gets_a_link(times: int) -> None:
-    machine = among(*range(1, 99))
-    machine.open(1)
-    machine.advance(18)
-    (told,) = machine.effects_of(SendDatagram)
-    asked, ours = told.to[0], machine.core.state.inventory.digest()
-    assert came(machine, 5, DigestDatagram(ours)) == []
-    answer = SendDatagram(key(5), DigestDatagram(ours, True))
-    assert came(machine, 5, DigestDatagram(ME)) == [answer]
-    for digest in (ME, ours):
-        came(machine, asked, DigestDatagram(digest, is_response=True))
-    if times == MISMATCHES_WHEN_BUSY:
-        machine.receive_batches(1, *make_batches(1, 1))
-    answers = [
-        came(machine, asked, DigestDatagram(ME, is_response=True)) for _ in range(times)
-    ]
-    assert answers == [[]] * (times - 1) + [[Dial(told.to, HERE)]]
+@pytest.mark.parametrize(
+    ("is_busy", "threshold"),
+    [(False, MISMATCHES_WHEN_QUIET), (True, MISMATCHES_WHEN_BUSY)],
+)
+def test_unlinked_member_is_dialed_after_consecutive_digest_mismatches(
+    is_busy: bool, threshold: int
+) -> None:
+    node = node_with_members(*range(1, 99))
+    node.open_link(1)
+    node.advance(18)
+    (sent,) = node.effects_of(SendDatagram)
+    partner = sent.to[0]
+    our_digest = node.core.state.inventory.digest()
+    other_digest = b"x" * 32
+    match = DigestDatagram(our_digest, is_response=True)
+    mismatch = DigestDatagram(other_digest, is_response=True)
+
+    # The node responds to another member's digest only if it differs.
+    assert receive_datagram(node, DigestDatagram(our_digest), sender=5) == []
+    effects = receive_datagram(node, DigestDatagram(other_digest), sender=5)
+    assert effects == [SendDatagram(key(5), match)]
+
+    # A match resets the count.
+    receive_datagram(node, mismatch, sender=partner)
+    receive_datagram(node, match, sender=partner)
+
+    if is_busy:
+        node.receive_batches(1, *make_batches(1, 1))
+    for _ in range(threshold - 1):
+        assert receive_datagram(node, mismatch, sender=partner) == []
+    effects = receive_datagram(node, mismatch, sender=partner)
+    assert effects == [Dial(sent.to, MEMBER_ADDRESS)]

@@ -1,4 +1,4 @@
-"""What is lacking here, and of which link it is asked."""
+"""Tests for requesting missing entries: what is requested, from which link and when."""
 
 from typing import Any
 
@@ -16,159 +16,188 @@ from gossipchat.replication.events import CorruptionFound, LinkEnded
 from gossipchat.replication.pull import MAX_LINKS_PER_FEED
 from gossipchat.replication.state import TimerKey
 from gossipchat.wire.frames import Want
-from tests.unit.replication import builders as b
 from tests.unit.replication.builders import (
+    FEED,
     ReplicationHarness,
     author,
+    feed_of,
     have,
     make_batches,
     next_batch,
     want,
 )
 
-RUNS = make_batches(1, 10, entries=10)
-FEED = RUNS[0].feed
+BATCHES = make_batches(1, 10, entries=10)
+ASSUMED_ENTRY_BYTES = 512
+"""The entry size that a node assumes until it has received some."""
 
 
-def offered(last: int, links: int = 2, **settings: Any) -> ReplicationHarness:
-    """A machine whose links, numbered from 1, have all told of FEED up to *last*."""
-    machine = ReplicationHarness(
-        *range(1, links + 1), **{"newest_first": 10**9, **settings}
-    )
-    for link in range(1, links + 1):
-        machine.receive(link, have(1, last))
-    return machine
+def node_with_offers(last: int, links: int = 2, **settings: Any) -> ReplicationHarness:
+    """Start a node whose neighbors, numbered from 1, all offer FEED up to ``last``."""
+    settings.setdefault("newest_first", 10**9)
+    link_numbers = range(1, links + 1)
+    node = ReplicationHarness(*link_numbers, **settings)
+    for link in link_numbers:
+        node.receive(link, have(1, last))
+    return node
 
 
-def asked(machine: ReplicationHarness) -> list[tuple[int, Want]]:
-    """Who was asked for what since the last call."""
-    return [(link, one) for link, one in machine.flush() if isinstance(one, Want)]
+def take_wants(node: ReplicationHarness) -> list[tuple[int, Want]]:
+    """Return the Want frames sent since the last call, each with its link."""
+    sent = node.drain_all()
+    return [(link, frame) for link, frame in sent if isinstance(frame, Want)]
 
 
-def after(machine: ReplicationHarness, seconds: float) -> list[tuple[int, Want]]:
-    """Who is asked for what so much later."""
-    machine.flush()
-    machine.now += seconds
-    machine.handle(TimerFired(TimerKey.WANTS))
-    return asked(machine)
+def wants_after(node: ReplicationHarness, seconds: float) -> list[tuple[int, Want]]:
+    """Let time pass, run the timeout check and return the resulting Want frames."""
+    node.drain_all()
+    node.now += seconds
+    node.handle(TimerFired(TimerKey.WANTS))
+    return take_wants(node)
 
 
-def test_a_missing_range_is_asked_of_one_link_at_a_time() -> None:
-    machine = offered(10)
-    machine.receive(2, have(1, 15))
-    assert asked(machine) == [(1, want(1, 10)), (2, want(11, 15))]
-    assert machine.core.behind() == {FEED.author: 15}
-    machine.handle(LinkEnded(1, None))
-    assert asked(machine) == [(2, want(1, 10))]
+def test_missing_range_is_requested_from_one_neighbor_at_a_time() -> None:
+    node = node_with_offers(10)
+    node.receive(2, have(1, 15))
+    assert take_wants(node) == [(1, want(1, 10)), (2, want(11, 15))]
+    assert node.core.behind() == {FEED.author: 15}
+
+    node.handle(LinkEnded(1, reason=None))
+    assert take_wants(node) == [(2, want(1, 10))]
 
 
-def test_the_newest_is_asked_for_first_and_then_the_past() -> None:
-    machine = offered(100, newest_first=5)
-    assert asked(machine) == [(1, want(96, 100, urgent=True))]
-    machine.receive_batches(1, RUNS[-1])
-    assert asked(machine) == [(1, want(1, 90))]
+def test_newest_entries_are_requested_before_older_ones() -> None:
+    node = node_with_offers(100, newest_first=5)
+    assert take_wants(node) == [(1, want(96, 100, urgent=True))]
+
+    node.receive_batches(1, BATCHES[-1])
+    assert take_wants(node) == [(1, want(1, 90))]
 
 
-def test_a_page_is_asked_for_out_of_turn_of_the_link_that_owes_it_and_once() -> None:
-    machine = offered(100, newest_first=5)
-    machine.receive_batches(1, RUNS[-1])
-    machine.flush()
-    assert machine.core.gaps() == [Gap(FEED, 1, 90)]
-    for wants in ([(1, want(86, 90, urgent=True))], []):
-        machine.handle(BackfillRequest(tuple(machine.core.gaps())))
-        assert asked(machine) == wants
+def test_backfill_request_makes_the_end_of_a_pending_range_urgent_only_once() -> None:
+    node = node_with_offers(100, newest_first=5)
+    node.receive_batches(1, BATCHES[-1])
+    node.drain_all()
+    assert node.core.gaps() == [Gap(FEED, first=1, last=90)]
+
+    node.handle(BackfillRequest(tuple(node.core.gaps())))
+    assert take_wants(node) == [(1, want(86, 90, urgent=True))]
+
+    node.handle(BackfillRequest(tuple(node.core.gaps())))
+    assert take_wants(node) == []
 
 
-def test_a_forked_feed_is_read_in_order_from_one_link() -> None:
-    """What does not follow what is held could be of any branch."""
-    machine = offered(10, newest_first=5)
-    machine.receive_batches(1, RUNS[0], next_batch(author(1), 2))
-    machine.flush()
-    branch = branch_of(FEED, 1, RUNS[0].tip)
-    machine.receive(1, have(1, 100, feed=branch))
-    machine.receive(2, have(1, 200, feed=branch))
-    assert asked(machine) == [(1, want(11, 100, feed=branch))]
+def test_forked_feed_is_requested_in_order_from_a_single_neighbor() -> None:
+    """A batch that arrives before its predecessor could belong to any branch."""
+    node = node_with_offers(10, newest_first=5)
+    conflicting = next_batch(author(1), entries=2)
+    node.receive_batches(1, BATCHES[0], conflicting)
+    node.drain_all()
+    branch = branch_of(FEED, 1, BATCHES[0].tip)
+
+    node.receive(1, have(1, 100, feed=branch))
+    node.receive(2, have(1, 200, feed=branch))
+
+    assert take_wants(node) == [(1, want(11, 100, feed=branch))]
 
 
-def test_a_long_history_is_spread_over_a_few_links() -> None:
-    machine = offered(10_000, links=6, max_wanted_bytes=512 * 100)
-    parts = [
-        (n + 1, want(100 * n + 1, 100 * n + 100)) for n in range(MAX_LINKS_PER_FEED)
+def test_long_history_is_split_across_a_limited_number_of_neighbors() -> None:
+    node = node_with_offers(10_000, links=6, max_wanted_bytes=100 * ASSUMED_ENTRY_BYTES)
+
+    assert take_wants(node) == [
+        (link, want(100 * link - 99, 100 * link))
+        for link in range(1, MAX_LINKS_PER_FEED + 1)
     ]
-    assert asked(machine) == parts
 
 
-def test_more_is_asked_when_half_has_come() -> None:
-    machine = offered(1000, links=1, max_wanted_bytes=512 * 100)
-    machine.flush()
-    machine.receive_batches(1, *RUNS[:2])
-    assert asked(machine) == []
-    machine.receive_batches(1, *RUNS[2:6])
-    ((_, more),) = asked(machine)
-    assert more.feeds[0].ranges[0][0] == 101
+def test_more_entries_are_requested_once_half_of_the_window_is_free() -> None:
+    node = node_with_offers(1000, links=1, max_wanted_bytes=100 * ASSUMED_ENTRY_BYTES)
+    node.drain_all()
+
+    node.receive_batches(1, *BATCHES[:2])
+    assert take_wants(node) == []
+
+    node.receive_batches(1, *BATCHES[2:6])
+    ((_link, next_want),) = take_wants(node)
+    assert next_want.feeds[0].ranges[0][0] == 101
 
 
-def test_large_entries_are_asked_for_in_smaller_numbers() -> None:
-    machine = offered(1000, links=1, max_wanted_bytes=512 * 20)
-    assert asked(machine) == [(1, want(1, 20))]
-    machine.receive_batches(1, *make_batches(1, 20, size=30_000))
-    assert asked(machine) == [(1, want(21, 21))]
+def test_request_window_shrinks_when_entries_are_large() -> None:
+    node = node_with_offers(1000, links=1, max_wanted_bytes=20 * ASSUMED_ENTRY_BYTES)
+    assert take_wants(node) == [(1, want(1, 20))]
+
+    node.receive_batches(1, *make_batches(1, 20, size=30_000))
+    assert take_wants(node) == [(1, want(21, 21))]
 
 
-def test_what_does_not_come_is_asked_of_another_and_of_the_last_one_again() -> None:
-    machine = offered(10)
-    assert after(machine, 4.5) == []
-    assert after(machine, 0.5) == [(2, want(1, 10))]
-    assert after(machine, 5) == [(2, want(1, 10))]
+def test_timed_out_request_moves_to_another_neighbor_and_is_retried_there() -> None:
+    node = node_with_offers(10)
+
+    assert wants_after(node, 4.5) == []
+    assert wants_after(node, 0.5) == [(2, want(1, 10))]
+    assert wants_after(node, 5) == [(2, want(1, 10))]
 
 
-def test_a_link_that_brings_other_things_is_given_more_time() -> None:
-    machine = offered(10)
-    others = make_batches(2, 10)
-    machine.receive(1, have(1, 99, feed=others[0].feed))
-    for run in others:
-        machine.receive_batches(1, run)
-        assert after(machine, 3) == ([(2, want(1, 10))] if run.last == 10 else [])
+def test_request_timeout_is_longer_while_the_neighbor_delivers_other_feeds() -> None:
+    node = node_with_offers(10)
+    other_batches = make_batches(2, 10)
+    node.receive(1, have(1, 99, feed=other_batches[0].feed))
+
+    for batch in other_batches[:-1]:
+        node.receive_batches(1, batch)
+        assert wants_after(node, 3) == []
+
+    node.receive_batches(1, other_batches[-1])
+    assert wants_after(node, 3) == [(2, want(1, 10))]
 
 
-def test_nobody_is_blamed_for_our_own_sleep() -> None:
-    machine = offered(10)
-    machine.now += 100
-    machine.handle(Stalled(100))
-    assert after(machine, 4) == []
-    assert len(machine.core.links()) == 2
+def test_local_stall_does_not_time_out_requests_or_links() -> None:
+    node = node_with_offers(10)
+
+    node.now += 100
+    node.handle(Stalled(100))
+
+    assert wants_after(node, 4) == []
+    assert len(node.core.links()) == 2
 
 
-def test_while_the_disk_is_full_it_asks_ever_less_often() -> None:
-    machine = offered(10, links=1)
+def test_requests_back_off_exponentially_while_disk_writes_fail() -> None:
+    node = node_with_offers(10, links=1)
+
     for pause in (5, 10, 20, 30, 30):
-        machine.receive_batches(1, RUNS[0])
-        machine.handle(BatchesNotPersisted((RUNS[0],)))
-        assert after(machine, pause - 1) == []
-        assert after(machine, 1) == [(1, want(1, 10))]
+        node.receive_batches(1, BATCHES[0])
+        node.handle(BatchesNotPersisted((BATCHES[0],)))
+        assert wants_after(node, pause - 1) == []
+        assert wants_after(node, 1) == [(1, want(1, 10))]
 
 
-def test_a_slow_disk_slows_the_asking() -> None:
-    machine = ReplicationHarness(1, max_pending_bytes=1000)
-    waiting = make_batches(2, 2, size=200)
-    machine.receive_batches(1, *waiting)
-    machine.receive(1, have(1, 10))
-    assert asked(machine) == []
-    machine.handle(BatchesPersisted(tuple(waiting)))
-    assert asked(machine) == [(1, want(1, 10))]
+def test_requests_wait_until_pending_batches_are_persisted() -> None:
+    node = ReplicationHarness(1, max_pending_bytes=1000)
+    pending = make_batches(2, 2, size=200)
+    node.receive_batches(1, *pending)
+
+    node.receive(1, have(1, 10))
+    assert take_wants(node) == []
+
+    node.handle(BatchesPersisted(tuple(pending)))
+    assert take_wants(node) == [(1, want(1, 10))]
 
 
-def test_what_the_disk_has_lost_is_asked_for_at_once() -> None:
-    machine = ReplicationHarness(1)
-    machine.receive_batches(1, *RUNS)
-    machine.handle(CorruptionFound(FEED, Segment.of(RUNS[1])))
-    assert asked(machine) == [(1, want(11, 20))]
+def test_corrupt_batch_is_requested_again_immediately() -> None:
+    node = ReplicationHarness(1)
+    node.receive_batches(1, *BATCHES)
+
+    node.handle(CorruptionFound(FEED, Segment.of(BATCHES[1])))
+
+    assert take_wants(node) == [(1, want(11, 20))]
 
 
-def test_absurd_claims_are_asked_for_within_bounds() -> None:
-    machine = ReplicationHarness(1)
+def test_requests_stay_bounded_when_a_neighbor_advertises_huge_feeds() -> None:
+    node = ReplicationHarness(1)
+
     for epoch in range(1000):
-        machine.receive(1, have(1, 2**62, feed=b.feed_of(1, epoch)))
-    holdings = [one for _, frame in asked(machine) for one in frame.feeds]
-    assert len(holdings) <= ReplicationConfig().max_wanted_feeds
-    assert sum(high - low for one in holdings for low, high in one.ranges) < 5000
+        node.receive(1, have(1, 2**62, feed=feed_of(1, epoch)))
+
+    requested = [item for _link, frame in take_wants(node) for item in frame.feeds]
+    assert len(requested) <= ReplicationConfig().max_wanted_feeds
+    assert sum(high - low for item in requested for low, high in item.ranges) < 5000

@@ -1,4 +1,4 @@
-"""How an author's tree grows and mends: prunes, announcements, grafts."""
+"""Tests for the Plumtree broadcast: pruning, announcing and grafting."""
 
 import pytest
 
@@ -7,9 +7,11 @@ from gossipchat.replication.config import ReplicationConfig
 from gossipchat.replication.events import LinkEnded, LinkOpened
 from gossipchat.replication.push import GRAFT_HOPS, HOP_DELAY
 from gossipchat.replication.state import TimerKey
-from gossipchat.wire.frames import Batches, Frame, Graft, Prune, Want
+from gossipchat.wire.frames import Frame, Graft, Prune, Want
 from tests.unit.replication.builders import (
+    FEED,
     ReplicationHarness,
+    batches_frame,
     have,
     key,
     make_batches,
@@ -17,210 +19,264 @@ from tests.unit.replication.builders import (
 )
 
 CONFIG = ReplicationConfig()
-RUNS = make_batches(1, 40)
-FEED = RUNS[0].feed
-ANNA = FEED.author
-PRUNE, GRAFT = Prune((ANNA,)), Graft((ANNA,))
-PATIENCE = GRAFT_HOPS * HOP_DELAY
+BATCHES = make_batches(1, 40)
+AUTHOR = FEED.author
+PRUNE = Prune((AUTHOR,))
+GRAFT = Graft((AUTHOR,))
+GRAFT_TIMEOUT = GRAFT_HOPS * HOP_DELAY
 
-Sent = list[tuple[int, Frame]]
+SentFrames = list[tuple[int, Frame]]
 
 
-def grown() -> ReplicationHarness:
-    """Link 1 brings what Anna says; links 2 and 3 repeated it and were pruned."""
-    machine = ReplicationHarness(1, 2, 3)
+def node_in_tree() -> ReplicationHarness:
+    """Start a node whose parent is link 1. Links 2 and 3 are pruned."""
+    node = ReplicationHarness(1, 2, 3)
     for link in (1, 2, 3):
-        machine.receive_batches(link, RUNS[0])
-    assert asks(machine) == [(2, PRUNE), (3, PRUNE)]
-    return machine
+        node.receive_batches(link, BATCHES[0])
+    assert take_requests(node) == [(2, PRUNE), (3, PRUNE)]
+    return node
 
 
-def asks(machine: ReplicationHarness) -> Sent:
-    """What neighbours were asked to do since the last call."""
-    sent = machine.flush()
-    return [(to, one) for to, one in sent if isinstance(one, Want | Prune | Graft)]
+def take_requests(node: ReplicationHarness) -> SentFrames:
+    """Return the Want, Prune and Graft frames sent since the last call."""
+    return [
+        (link, frame)
+        for link, frame in node.drain_all()
+        if isinstance(frame, Want | Prune | Graft)
+    ]
 
 
-def wait(machine: ReplicationHarness, seconds: float) -> Sent:
-    machine.now += seconds
-    machine.handle(TimerFired(TimerKey.GRAFT))
-    return asks(machine)
+def requests_after(node: ReplicationHarness, seconds: float) -> SentFrames:
+    """Let time pass, fire the graft timer and return the resulting requests."""
+    node.now += seconds
+    node.handle(TimerFired(TimerKey.GRAFT))
+    return take_requests(node)
 
 
-# --- pruning
+# --- Pruning --------------------------------------------------------------------------
 
 
-def test_a_parent_that_repeats_itself_is_not_pruned() -> None:
-    machine = grown()
-    machine.receive_batches(1, RUNS[0])
-    assert asks(machine) == []
+def test_parent_is_not_pruned_for_sending_a_duplicate() -> None:
+    node = node_in_tree()
+
+    node.receive_batches(1, BATCHES[0])
+
+    assert take_requests(node) == []
 
 
-def test_who_was_faster_though_pruned_takes_over() -> None:
-    """Or two nodes might each wait for the other."""
-    machine = grown()
-    machine.receive_batches(2, RUNS[1])
-    machine.receive_batches(1, RUNS[1])
-    assert asks(machine) == [(2, GRAFT), (1, PRUNE)]
+def test_pruned_neighbor_that_delivers_first_replaces_the_parent() -> None:
+    """Otherwise two nodes could each end up waiting for the other."""
+    node = node_in_tree()
+
+    node.receive_batches(2, BATCHES[1])
+    node.receive_batches(1, BATCHES[1])
+
+    assert take_requests(node) == [(2, GRAFT), (1, PRUNE)]
 
 
-def test_history_prunes_nobody() -> None:
-    machine = ReplicationHarness(1, 2)
-    machine.receive(1, have(1, 1))
-    machine.receive_batches(2, RUNS[0])
-    machine.receive_batches(1, RUNS[0])
-    assert asks(machine) == [(1, want(1, 1))]
+def test_duplicate_of_a_backfilled_batch_does_not_prune_any_link() -> None:
+    node = ReplicationHarness(1, 2)
+    node.receive(1, have(1, 1))
+
+    node.receive_batches(2, BATCHES[0])
+    node.receive_batches(1, BATCHES[0])
+
+    assert take_requests(node) == [(1, want(1, 1))]
 
 
-def test_a_new_link_is_pruned_unless_it_is_the_authors_own() -> None:
-    machine = grown()
-    machine.handle(LinkOpened(4, key(4), True))
-    machine.handle(LinkOpened(5, ANNA, True))
-    assert asks(machine) == [(4, PRUNE)]
+def test_new_link_is_pruned_unless_it_leads_to_the_author() -> None:
+    node = node_in_tree()
+
+    node.handle(LinkOpened(4, peer=key(4), dialed=True))
+    node.handle(LinkOpened(5, peer=AUTHOR, dialed=True))
+
+    assert take_requests(node) == [(4, PRUNE)]
 
 
-@pytest.mark.parametrize(("later", "pruned"), [(HOP_DELAY / 2, 1), (2 * HOP_DELAY, 9)])
-def test_an_authors_own_link_wins_unless_it_is_slow(later: float, pruned: int) -> None:
-    """Then it is tried again now and then."""
-    machine = grown()
-    machine.handle(LinkOpened(9, ANNA, True))
-    machine.now += later
-    machine.receive_batches(9, RUNS[0])
-    assert asks(machine) == [(pruned, PRUNE)]
-    machine.handle(TimerFired(TimerKey.DIGEST))
-    assert asks(machine) == ([(9, GRAFT)] if pruned == 9 else [])
+@pytest.mark.parametrize(
+    ("delay", "pruned_link"),
+    [
+        pytest.param(HOP_DELAY / 2, 1, id="slightly-slower"),
+        pytest.param(2 * HOP_DELAY, 9, id="much-slower"),
+    ],
+)
+def test_direct_link_to_the_author_replaces_the_parent_unless_it_is_much_slower(
+    delay: float, pruned_link: int
+) -> None:
+    node = node_in_tree()
+    node.handle(LinkOpened(9, peer=AUTHOR, dialed=True))
+
+    node.now += delay
+    node.receive_batches(9, BATCHES[0])
+    assert take_requests(node) == [(pruned_link, PRUNE)]
+
+    # A pruned direct link gets another chance at the next digest interval.
+    node.handle(TimerFired(TimerKey.DIGEST))
+    assert take_requests(node) == ([(9, GRAFT)] if pruned_link == 9 else [])
 
 
-# --- announcing
+# --- Announcing -----------------------------------------------------------------------
 
 
-def lazy(dialled: bool = True) -> ReplicationHarness:
-    """Link 1 brings what Anna says, and link 2 has pruned us."""
-    machine = ReplicationHarness(1)
-    machine.open(2, dialled)
-    machine.receive_batches(1, RUNS[0])
-    machine.receive(2, PRUNE)
-    machine.flush()
-    return machine
+def node_with_lazy_link(*, dialed: bool = True) -> ReplicationHarness:
+    """Start a node whose parent is link 1 and that link 2 has pruned."""
+    node = ReplicationHarness(1)
+    node.open_link(2, dialed=dialed)
+    node.receive_batches(1, BATCHES[0])
+    node.receive(2, PRUNE)
+    node.drain_all()
+    return node
 
 
-def ticks(machine: ReplicationHarness) -> tuple[float, Sent]:
-    """Let all ticks pass: how long that took, and what was sent."""
-    took = 0.0
-    for effect in machine.effects:  # grows meanwhile
+def fire_announce_timers(node: ReplicationHarness) -> float:
+    """Fire announcement timers until none is left, and return the elapsed time."""
+    elapsed = 0.0
+    # Firing a timer can append another one, which this loop then reaches.
+    for effect in node.effects:
         if isinstance(effect, StartTimer) and effect.key == TimerKey.ANNOUNCE:
-            took += effect.delay
-            machine.now += effect.delay
-            machine.handle(TimerFired(effect.key))
-    return round(took, 6), machine.flush()
+            elapsed += effect.delay
+            node.now += effect.delay
+            node.handle(TimerFired(effect.key))
+    return round(elapsed, 6)
 
 
-@pytest.mark.parametrize(("dialled", "pauses"), [(True, 1), (False, 2)])
-def test_a_lazy_link_is_told_soon_after_a_silence_and_then_with_pauses(
-    dialled: bool, pauses: int
+@pytest.mark.parametrize(("dialed", "intervals"), [(True, 1), (False, 2)])
+def test_first_announcement_is_prompt_and_later_ones_wait_for_the_interval(
+    dialed: bool, intervals: int
 ) -> None:
-    machine = lazy(dialled)
-    machine.receive_batches(1, RUNS[1])
-    assert ticks(machine) == (CONFIG.announce_delay, [(2, have(1, 2, True))])
-    machine.receive_batches(1, RUNS[2])
-    machine.receive_batches(1, RUNS[3])
-    assert ticks(machine) == (
-        pauses * CONFIG.announce_interval,
-        [(2, have(1, 4, True))],
-    )
+    """The side that accepted the link waits one interval longer than the dialer."""
+    node = node_with_lazy_link(dialed=dialed)
+
+    node.receive_batches(1, BATCHES[1])
+    assert fire_announce_timers(node) == CONFIG.announce_delay
+    assert node.drain_all() == [(2, have(1, 2, fresh=True))]
+
+    node.receive_batches(1, BATCHES[2])
+    node.receive_batches(1, BATCHES[3])
+    assert fire_announce_timers(node) == intervals * CONFIG.announce_interval
+    assert node.drain_all() == [(2, have(1, 4, fresh=True))]
 
 
-def test_who_has_told_us_is_not_told() -> None:
-    machine = lazy()
-    machine.receive_batches(1, RUNS[1])
-    machine.receive(2, have(1, 2, True))
-    assert ticks(machine)[1] == []
+def test_batch_is_not_announced_to_a_neighbor_that_announced_it_first() -> None:
+    node = node_with_lazy_link()
+    node.receive_batches(1, BATCHES[1])
+
+    node.receive(2, have(1, 2, fresh=True))
+    fire_announce_timers(node)
+
+    assert node.drain_all() == []
 
 
-def test_who_is_grafted_pushes_what_it_had_yet_to_announce_and_what_follows() -> None:
-    machine = lazy()
-    machine.receive_batches(1, RUNS[1])
-    machine.receive(2, GRAFT)
-    machine.receive_batches(1, RUNS[2])
-    assert ticks(machine)[1] == [(2, Batches((run.encoded,))) for run in RUNS[1:3]]
+def test_grafted_node_pushes_both_unannounced_and_later_batches() -> None:
+    node = node_with_lazy_link()
+    node.receive_batches(1, BATCHES[1])
+
+    node.receive(2, GRAFT)
+    node.receive_batches(1, BATCHES[2])
+    fire_announce_timers(node)
+
+    assert node.drain_all() == [(2, batches_frame(batch)) for batch in BATCHES[1:3]]
 
 
-# --- grafting
+# --- Grafting -------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize(("round_trip", "patience"), [(0.001, PATIENCE), (0.1, 0.3)])
-def test_what_was_announced_and_does_not_come_is_grafted_and_pushed_on(
-    round_trip: float, patience: float
+@pytest.mark.parametrize(
+    ("round_trip", "timeout"), [(0.001, GRAFT_TIMEOUT), (0.1, 0.3)]
+)
+def test_announcer_is_grafted_after_a_timeout_and_its_batch_is_pushed_onward(
+    round_trip: float, timeout: float
 ) -> None:
-    machine = grown()
-    machine.up(2)
-    machine.handle(RoundTrip(key(2), round_trip))
-    assert StartTimer(TimerKey.GRAFT, HOP_DELAY) in machine.receive(2, have(1, 2, True))
-    assert wait(machine, patience - 0.01) == []
-    assert wait(machine, 0.01) == [(2, want(2, 2)), (2, GRAFT)]
-    machine.receive_batches(2, RUNS[1])
-    assert (3, Batches((RUNS[1].encoded,))) in machine.flush()
+    node = node_in_tree()
+    node.update_members(2)
+    node.handle(RoundTrip(key(2), round_trip))
+
+    effects = node.receive(2, have(1, 2, fresh=True))
+    assert StartTimer(TimerKey.GRAFT, HOP_DELAY) in effects
+    assert requests_after(node, timeout - 0.01) == []
+    assert requests_after(node, 0.01) == [(2, want(2, 2)), (2, GRAFT)]
+
+    node.receive_batches(2, BATCHES[1])
+    assert (3, batches_frame(BATCHES[1])) in node.drain_all()
 
 
-def test_what_comes_in_time_is_not_grafted() -> None:
-    machine = grown()
-    machine.receive(2, have(1, 2, True))
-    machine.receive_batches(1, RUNS[1])
-    machine.now += PATIENCE
-    assert machine.handle(TimerFired(TimerKey.GRAFT)) == []
+def test_announcer_is_not_grafted_if_the_batch_arrives_in_time() -> None:
+    node = node_in_tree()
+    node.receive(2, have(1, 2, fresh=True))
+
+    node.receive_batches(1, BATCHES[1])
+    node.now += GRAFT_TIMEOUT
+
+    assert node.handle(TimerFired(TimerKey.GRAFT)) == []
 
 
-def test_a_graft_in_vain_goes_to_the_next_that_announced_it() -> None:
-    machine = grown()
+def test_next_announcer_is_grafted_if_the_first_graft_delivers_nothing() -> None:
+    node = node_in_tree()
     for link in (2, 3):
-        machine.receive(link, have(1, 2, True))
-    for link in (2, 3):
-        assert wait(machine, PATIENCE) == [(link, want(2, 2)), (link, GRAFT)]
+        node.receive(link, have(1, 2, fresh=True))
+
+    assert requests_after(node, GRAFT_TIMEOUT) == [(2, want(2, 2)), (2, GRAFT)]
+    assert requests_after(node, GRAFT_TIMEOUT) == [(3, want(2, 2)), (3, GRAFT)]
 
 
-def test_a_slow_parent_is_waited_for_but_not_for_ever() -> None:
-    machine = grown()
-    machine.receive(2, have(1, 40, True))
-    for run in RUNS[1:30]:
-        assert wait(machine, CONFIG.max_graft_delay / 30) == []
-        machine.receive_batches(1, run)
-    assert wait(machine, CONFIG.max_graft_delay / 30) == [(2, want(31, 40)), (2, GRAFT)]
+def test_slow_parent_postpones_the_graft_only_up_to_the_maximum_delay() -> None:
+    node = node_in_tree()
+    node.receive(2, have(1, 40, fresh=True))
+    step = CONFIG.max_graft_delay / 30
+
+    for batch in BATCHES[1:30]:
+        assert requests_after(node, step) == []
+        node.receive_batches(1, batch)
+
+    assert requests_after(node, step) == [(2, want(31, 40)), (2, GRAFT)]
 
 
-def test_a_parent_is_not_blamed_for_our_own_sleep() -> None:
-    machine = grown()
-    machine.receive(2, have(1, 2, True))
-    machine.now += 5
-    machine.handle(Stalled(5))
-    assert wait(machine, HOP_DELAY) == []
+def test_local_stall_does_not_cause_a_graft() -> None:
+    node = node_in_tree()
+    node.receive(2, have(1, 2, fresh=True))
+
+    node.now += 5
+    node.handle(Stalled(5))
+
+    assert requests_after(node, HOP_DELAY) == []
 
 
-def test_a_parent_that_only_announces_is_asked_at_once() -> None:
-    """It has not heard yet that it is the parent."""
-    machine = grown()
-    machine.receive(1, have(1, 2, True))
-    assert asks(machine) == [(1, want(2, 2))]
+def test_batch_announced_by_the_parent_is_requested_immediately() -> None:
+    """The parent has not received our graft yet, so it will not push the batch."""
+    node = node_in_tree()
+
+    node.receive(1, have(1, 2, fresh=True))
+
+    assert take_requests(node) == [(1, want(2, 2))]
 
 
-def test_announced_history_is_pulled() -> None:
-    machine = grown()
-    machine.receive(2, have(1, 5000, True))
-    assert [type(frame) for _, frame in asks(machine)] == [Want]
+def test_large_announced_range_is_backfilled_without_a_graft() -> None:
+    node = node_in_tree()
+
+    node.receive(2, have(1, 5000, fresh=True))
+
+    assert [type(frame) for _link, frame in take_requests(node)] == [Want]
 
 
-def test_what_somebody_was_asked_for_is_not_grafted_as_well() -> None:
-    machine = grown()
-    machine.receive(2, have(1, 3, True))
-    machine.receive(3, have(1, 3))
-    assert wait(machine, PATIENCE) == [(3, want(2, 3))]
-    machine.handle(LinkEnded(3, None))
-    assert asks(machine) == [(2, want(2, 3))]
+def test_announcer_is_not_grafted_for_entries_that_are_being_backfilled() -> None:
+    node = node_in_tree()
+    node.receive(2, have(1, 3, fresh=True))
+    node.receive(3, have(1, 3))
+    assert requests_after(node, GRAFT_TIMEOUT) == [(3, want(2, 3))]
+
+    node.handle(LinkEnded(3, reason=None))
+    assert take_requests(node) == [(2, want(2, 3))]
 
 
-@pytest.mark.parametrize(("ended", "grafted"), [(1, [2, 3]), (2, [])])
-def test_when_the_parents_link_ends_all_others_push(
-    ended: int, grafted: list[int]
+@pytest.mark.parametrize(
+    ("closed_link", "grafted_links"),
+    [pytest.param(1, [2, 3], id="parent"), pytest.param(2, [], id="pruned-link")],
+)
+def test_all_links_are_grafted_only_when_the_link_to_the_parent_closes(
+    closed_link: int, grafted_links: list[int]
 ) -> None:
-    machine = grown()
-    machine.handle(LinkEnded(ended, None))
-    assert asks(machine) == [(link, GRAFT) for link in grafted]
+    node = node_in_tree()
+
+    node.handle(LinkEnded(closed_link, reason=None))
+
+    assert take_requests(node) == [(link, GRAFT) for link in grafted_links]

@@ -1,4 +1,4 @@
-"""Feeds of which the last run alone counts."""
+"""Tests for registers, which are feeds in which only the latest batch matters."""
 
 from hypothesis import given
 from hypothesis import strategies as st
@@ -6,100 +6,133 @@ from hypothesis import strategies as st
 from gossipchat.effects import BatchesArrived, BatchesNotPersisted, RegisterChanged
 from gossipchat.log.batch import Batch
 from gossipchat.log.feed import REGISTERS
-from gossipchat.wire.frames import Batches, Digest, Want
+from gossipchat.replication.inventory import MIN_ENTRY_BYTES
+from gossipchat.types import FeedId
+from gossipchat.wire.frames import Digest, Want
 from tests.unit.replication.builders import (
     ReplicationHarness,
     author,
+    batches_frame,
     have,
     next_batch,
     want,
 )
 
 
-def register(number: int, first: int, entries: int = 1, size: int = 20) -> Batch:
+def register_value(number: int, first: int, entries: int = 1, size: int = 20) -> Batch:
+    """Build a value for the first register of the author with the given number."""
     return next_batch(author(number).for_register(REGISTERS[0], first), entries, size)
 
 
-VERSIONS = [register(1, 2), register(1, 3, 2), register(1, 90), register(1, 89, 2)]
-FEED = VERSIONS[0].feed
+OLD_VALUES = [register_value(1, first=2), register_value(1, first=3, entries=2)]
+TIED_VALUES = [register_value(1, first=90), register_value(1, first=89, entries=2)]
+FEED = OLD_VALUES[0].feed
 
 
-@given(st.permutations(VERSIONS))
-def test_the_last_run_counts_in_any_order_and_is_no_message(came: list[Batch]) -> None:
-    last = max(VERSIONS[2:], key=lambda run: run.tip)
-    machine = ReplicationHarness(1, cache_bytes=1)
-    machine.receive_batches(1, *came)
-    assert machine.core.registers_of(FEED.author) == [last]
-    assert machine.effects_of(RegisterChanged)[-1].batch == last
-    assert (machine.effects_of(BatchesArrived), machine.core.entries) == ([], 0)
-    machine.receive(1, want(2, 2, feed=FEED))
-    assert machine.sent(1) == [Batches((last.encoded,))]
+@given(st.permutations(OLD_VALUES + TIED_VALUES))
+def test_latest_register_value_wins_in_any_order_and_is_not_persisted(
+    values: list[Batch],
+) -> None:
+    latest = max(TIED_VALUES, key=lambda batch: batch.tip)
+    node = ReplicationHarness(1, cache_bytes=1)
+
+    node.receive_batches(1, *values)
+
+    assert node.core.registers_of(FEED.author) == [latest]
+    assert node.effects_of(RegisterChanged)[-1].batch == latest
+    assert node.effects_of(BatchesArrived) == []
+    assert node.core.entries == 0
+
+    node.receive(1, want(2, 2, feed=FEED))
+    assert node.frames_sent(1) == [batches_frame(latest)]
 
 
-def test_a_register_is_asked_of_one_link_though_the_disk_is_full() -> None:
-    machine = ReplicationHarness(1, 2)
-    machine.handle(BatchesNotPersisted(()))
+def test_register_is_requested_once_per_neighbor_even_while_the_disk_is_full() -> None:
+    node = ReplicationHarness(1, 2)
+    node.handle(BatchesNotPersisted(()))
+
     for link in (1, 2):
-        machine.receive(link, have(1, 90, feed=FEED))
-    assert machine.flush() == [(1, want(90, 90, True, feed=FEED))]
-    assert (machine.core.behind(), machine.core.gaps()) == ({}, [])
-    for asked in ([2], []):  # they may have dropped it, and history must not wait
-        machine.advance(6)
-        assert [link for link, one in machine.flush() if isinstance(one, Want)] == asked
+        node.receive(link, have(1, 90, feed=FEED))
+    assert node.drain_all() == [(1, want(90, 90, urgent=True, feed=FEED))]
+    assert node.core.behind() == {}
+    assert node.core.gaps() == []
+
+    # A neighbor that does not respond may have evicted the register, so the node tries
+    # the other one and then gives up.
+    for expected_links in ([2], []):
+        node.advance(6)
+        links = [link for link, frame in node.drain_all() if isinstance(frame, Want)]
+        assert links == expected_links
 
 
-def test_strangers_make_way_for_members_and_nobody_for_strangers() -> None:
-    machine = ReplicationHarness(1, max_register_bytes=512)
-    machine.up(FEED.author)
-    for run, is_taken in [
-        (register(2, 2, size=3000), False),
-        (register(2, 2, size=600), False),
-        (register(2, 2, entries=2), True),
-        (register(3, 2), False),
-        (register(2, 5, entries=3), False),
-        (register(2, 9, entries=2), True),
-        (register(1, 2), True),
-    ]:
-        assert (
-            RegisterChanged(run.feed, run) in machine.receive_batches(1, run)
-        ) == is_taken
-    assert machine.core.registers_of(author(2).feed.author) == []
+def test_member_can_evict_a_strangers_register_but_a_stranger_evicts_nothing() -> None:
+    member, stranger, other_stranger = 1, 2, 3
+    node = ReplicationHarness(1, max_register_bytes=2 * MIN_ENTRY_BYTES)
+    node.update_members(FEED.author)
+
+    def is_accepted(value: Batch) -> bool:
+        return RegisterChanged(value.feed, value) in node.receive_batches(1, value)
+
+    assert not is_accepted(register_value(stranger, first=2, size=3000))
+    assert not is_accepted(register_value(stranger, first=2, size=600))
+    assert is_accepted(register_value(stranger, first=2, entries=2))
+    # The space is now full, so only a replacement of the same size fits.
+    assert not is_accepted(register_value(other_stranger, first=2))
+    assert not is_accepted(register_value(stranger, first=5, entries=3))
+    assert is_accepted(register_value(stranger, first=9, entries=2))
+
+    assert is_accepted(register_value(member, first=2))
+    assert node.core.registers_of(author(stranger).feed.author) == []
 
 
-def test_the_dead_make_way_and_then_who_has_most() -> None:
-    machine = ReplicationHarness(1, max_register_bytes=5 * 256)
-    dead, large = register(1, 2), register(2, 2, entries=4)
+def test_registers_of_dead_members_are_evicted_before_the_largest_live_one() -> None:
+    node = ReplicationHarness(1, max_register_bytes=5 * MIN_ENTRY_BYTES)
+    small = register_value(1, first=2)
+    large = register_value(2, first=2, entries=4)
 
-    def gone_for(run: Batch) -> list[object]:
-        machine.flush()
-        machine.up(run.feed.author)
-        machine.receive_batches(1, run)
-        return [
-            one.feed for one in machine.effects_of(RegisterChanged) if not one.batch
-        ]
+    def evicted_by(value: Batch) -> list[FeedId]:
+        """Deliver a live member's value, and return the registers that it evicts."""
+        node.drain_all()
+        node.update_members(value.feed.author)
+        node.receive_batches(1, value)
+        changes = node.effects_of(RegisterChanged)
+        return [change.feed for change in changes if change.batch is None]
 
-    assert gone_for(dead) == gone_for(large) == []
-    machine.up(dead.feed.author, is_live=False)
-    assert gone_for(register(3, 2)) == [dead.feed]
-    assert gone_for(register(3, 5, entries=2)) == [large.feed]
-    assert gone_for(large) == machine.effects_of(RegisterChanged) == []
-    machine.advance(1)
-    machine.flush()
-    machine.up(dead.feed.author)
-    machine.advance(1)
-    assert Digest in map(type, machine.sent(1)), "who is back is asked for"
+    assert evicted_by(small) == []
+    assert evicted_by(large) == []
+    node.update_members(small.feed.author, is_live=False)
+    assert evicted_by(register_value(3, first=2)) == [small.feed]
+    assert evicted_by(register_value(3, first=5, entries=2)) == [large.feed]
+
+    # The large value cannot displace a member that uses less space.
+    assert evicted_by(large) == []
+    assert node.effects_of(RegisterChanged) == []
+
+    # When the dead member returns, the node sends a digest to recover its register.
+    node.advance(1)
+    node.drain_all()
+    node.update_members(small.feed.author)
+    node.advance(1)
+    assert any(isinstance(frame, Digest) for frame in node.frames_sent(1))
 
 
-@given(st.lists(st.tuples(*[st.integers(0, 3)] * 3, st.booleans()), max_size=30))
-def test_chat_is_told_what_is_held_and_that_stays_within_the_bound(
+updates = st.tuples(
+    st.integers(0, 3), st.sampled_from(REGISTERS[:4]), st.integers(1, 4), st.booleans()
+)
+
+
+@given(st.lists(updates, max_size=30))
+def test_change_notifications_match_the_stored_registers_and_respect_the_limit(
     steps: list[tuple[int, int, int, bool]],
 ) -> None:
-    machine = ReplicationHarness(1, max_register_bytes=6 * 256)
-    for seq, (who, epoch, more, lives) in enumerate(steps, 2):
-        run = next_batch(author(who).for_register(REGISTERS[epoch], seq), 1 + more)
-        machine.up(run.feed.author, is_live=lives)
-        machine.receive_batches(1, run)
-    told = {one.feed: one.batch for one in machine.effects_of(RegisterChanged)}
-    held = {run for feed in told for run in machine.core.registers_of(feed.author)}
-    assert held == set(told.values()) - {None}
-    assert sum(run.count for run in held) <= 6
+    node = ReplicationHarness(1, max_register_bytes=6 * MIN_ENTRY_BYTES)
+
+    for seq, (author_number, epoch, entries, is_live) in enumerate(steps, start=2):
+        value = next_batch(author(author_number).for_register(epoch, seq), entries)
+        node.update_members(value.feed.author, is_live=is_live)
+        node.receive_batches(1, value)
+
+    latest = {change.feed: change.batch for change in node.effects_of(RegisterChanged)}
+    stored = {value for feed in latest for value in node.core.registers_of(feed.author)}
+    assert stored == set(latest.values()) - {None}
+    assert sum(value.count for value in stored) <= 6

@@ -1,4 +1,4 @@
-"""Bytes as others might write them."""
+"""Helpers that build raw wire data without using the encoders under test."""
 
 from collections.abc import Callable
 
@@ -7,52 +7,66 @@ import pytest
 
 from gossipchat.errors import DecodeError
 from gossipchat.wire.lzw import CLEAR, END
+from gossipchat.wire.packets import COMPRESS
 
 
-def lzw_codes(codes: list[int]) -> bytes:
-    """*codes* as LZW writes them, each as wide as its turn asks."""
-    bits = held = 0
-    width, count = 9, 257
-    for code in codes:
-        bits |= code << held
-        held += width
-        count = 257 if code == CLEAR else count + 1
-        width = 9 if code == CLEAR else max(width, min(12, count.bit_length()))
-    return bits.to_bytes((held + 7) // 8, "little")
-
-
-def lzw_bomb(rounds: int) -> bytes:
-    """
-    Zeros, as many as can be: each code stands for one more than the code before.
-
-    A round of 5 KB makes 7 MB.
-    """
-    one_round = [CLEAR, 0, *range(258, 4095)]
-    return lzw_codes(one_round * rounds + [END])
-
-
-def compress(plain: bytes) -> bytes:
-    """LZW from the textbook: as Go's until the table is full, which Go would clear."""
-    table, codes, read = {bytes([n]): n for n in range(256)}, [CLEAR], b""
-    for byte in plain:
-        if (read := read + bytes([byte])) not in table:
-            if len(table) < 4094:
-                table[read] = len(table) + 2
-            codes.append(table[read[:-1]])
-            read = read[-1:]
-    return lzw_codes([*codes, table.get(read, CLEAR), END])
+def raw_message(type_byte: int, body: object, *, use_bin_type: bool = False) -> bytes:
+    """Encode a type byte followed by any msgpack value, without validation."""
+    return bytes([type_byte]) + bytes(msgpack.packb(body, use_bin_type=use_bin_type))
 
 
 def compressed_message(plain: bytes) -> bytes:
-    return packed(9, {"Algo": 0, "Buf": compress(plain)})
+    """Wrap an encoded message in memberlist's compression layer."""
+    return raw_message(COMPRESS, {"Algo": 0, "Buf": lzw_compress(plain)})
 
 
-def packed(kind: int, fields: object, *, bin: bool = False) -> bytes:
-    return bytes([kind]) + bytes(msgpack.packb(fields, use_bin_type=bin))
+def decode_error_location(decode: Callable[..., object], *args: object) -> str:
+    """Assert that a call raises a DecodeError, and return the error's ``where``."""
+    with pytest.raises(DecodeError) as exc_info:
+        decode(*args)
+    return exc_info.value.where
 
 
-def decode_error_location(read: Callable[..., object], *arguments: object) -> str:
-    """Where the DecodeError is that *read* must raise."""
-    with pytest.raises(DecodeError) as refusal:
-        read(*arguments)
-    return refusal.value.where
+def lzw_compress(plain: bytes) -> bytes:
+    """
+    Compress data with textbook LZW.
+
+    The output matches Go's until the table is full, at which point Go would clear it.
+    """
+    table = {bytes([byte]): byte for byte in range(256)}
+    codes = [CLEAR]
+    sequence = b""
+    for byte in plain:
+        sequence += bytes([byte])
+        if sequence not in table:
+            if len(table) < 4094:
+                # Skip the two codes that are reserved for CLEAR and END.
+                table[sequence] = len(table) + 2
+            codes.append(table[sequence[:-1]])
+            sequence = sequence[-1:]
+    return pack_lzw_codes([*codes, table.get(sequence, CLEAR), END])
+
+
+def lzw_bomb(rounds: int) -> bytes:
+    """Build a decompression bomb in which each round of 5 kB yields 7 MB of zeros."""
+    # Each code stands for one more zero than the code before it.
+    one_round = [CLEAR, 0, *range(258, 4095)]
+    return pack_lzw_codes(one_round * rounds + [END])
+
+
+def pack_lzw_codes(codes: list[int]) -> bytes:
+    """Pack LZW codes into bytes, widening them as the decoder's table would grow."""
+    bits = 0
+    bit_count = 0
+    width = 9
+    highest_code = END
+    for code in codes:
+        bits |= code << bit_count
+        bit_count += width
+        if code == CLEAR:
+            highest_code = END
+            width = 9
+        else:
+            highest_code += 1
+            width = min(12, highest_code.bit_length())
+    return bits.to_bytes((bit_count + 7) // 8, "little")

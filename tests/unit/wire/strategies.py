@@ -1,4 +1,4 @@
-"""Hypothesis strategies: every message that may be sent."""
+"""Hypothesis strategies that generate valid wire messages."""
 
 from ipaddress import ip_address
 from typing import Any, get_args
@@ -9,20 +9,32 @@ from msgspec import structs
 from gossipchat.types import Address, AuthorKey, FeedId, NodeName
 from gossipchat.wire import datagrams, frames, go_codec, memberlist, serf
 
+Strategy = st.SearchStrategy[Any]
 
-def some(items: st.SearchStrategy[Any]) -> st.SearchStrategy[Any]:
+
+def tuples_of(items: Strategy) -> Strategy:
     return st.lists(items, max_size=4).map(tuple)
 
 
+# --- Field values ---------------------------------------------------------------------
+
 u8, u16, u32, u63, u64 = (st.integers(0, 2**bits - 1) for bits in (8, 16, 32, 63, 64))
+finite_floats = st.floats(allow_nan=False, allow_infinity=False)
 payloads = st.none() | st.binary(max_size=80)
+bodies = st.binary(min_size=1, max_size=99)
+hashes = st.binary(min_size=32, max_size=32)
+keys = hashes.map(AuthorKey)
+feeds = st.builds(FeedId, keys, u64)
 texts = st.binary(max_size=20).map(lambda raw: raw.decode("utf-8", "surrogateescape"))
-names, tags = texts.map(NodeName), st.dictionaries(texts, texts, max_size=5)
-packed = st.binary(min_size=4, max_size=4) | st.binary(min_size=16, max_size=16)
-addresses = st.builds(Address, packed.map(lambda raw: str(ip_address(raw))), u16)
-sources = st.none() | addresses.filter(lambda address: address.port)
-keys, bodies = st.binary(min_size=32, max_size=32), st.binary(min_size=1, max_size=99)
-OF_TYPE: dict[object, st.SearchStrategy[Any]] = {
+names = texts.map(NodeName)
+tags = st.dictionaries(texts, texts, max_size=5)
+metas = st.binary(max_size=512)
+vsns = st.tuples(*[u8] * 6)
+packed_ips = st.binary(min_size=4, max_size=4) | st.binary(min_size=16, max_size=16)
+addresses = st.builds(Address, packed_ips.map(lambda raw: str(ip_address(raw))), u16)
+sources = st.none() | addresses.filter(lambda address: address.port != 0)
+
+STRATEGIES_BY_TYPE: dict[object, Strategy] = {
     go_codec.U8: u8,
     go_codec.U32: u32,
     go_codec.U64: u64,
@@ -36,92 +48,109 @@ OF_TYPE: dict[object, st.SearchStrategy[Any]] = {
 }
 
 
-def any_of(*kinds: Any, **given: st.SearchStrategy[Any]) -> st.SearchStrategy[Any]:
-    """Messages whose fields are as *given*, or anything that their types allow."""
+def instances_of(*classes: Any, **overrides: Strategy) -> Strategy:
+    """Generate structs, choosing each field's strategy by its name or else its type."""
 
-    def of_kind(kind: Any) -> st.SearchStrategy[Any]:
-        rows = structs.fields(kind)
-        drawn: Any = [given.get(one.name, OF_TYPE.get(one.type)) for one in rows]
-        return st.builds(kind, *drawn)
+    def build(cls: Any) -> Strategy:
+        fields: Any = {
+            field.name: overrides.get(field.name, STRATEGIES_BY_TYPE.get(field.type))
+            for field in structs.fields(cls)
+        }
+        return st.builds(cls, **fields)
 
-    return st.one_of(*map(of_kind, kinds))
+    return st.one_of(*map(build, classes))
 
 
-feeds, vsns = st.builds(FeedId, keys, u64), st.tuples(*[u8] * 6)
-told = any_of(
-    datagrams.ReceiptDatagram,
-    datagrams.ReceiptQueryDatagram,
-    feed=feeds,
-    end=u63,
-    seq=u63,
+# --- memberlist -----------------------------------------------------------------------
+
+gossipchat_datagrams = (
+    st.builds(datagrams.ReceiptDatagram, feeds, u63)
+    | st.builds(datagrams.ReceiptQueryDatagram, feeds, u63)
+    | st.builds(datagrams.DigestDatagram, hashes, st.booleans())
+    | st.builds(datagrams.DialBack, keys, keys)
 )
-told |= st.builds(datagrams.DigestDatagram, keys, st.booleans())
-told |= st.builds(datagrams.DialBack, keys, keys)
-metas, states = st.binary(max_size=512), st.sampled_from(memberlist.State)
-either = any_of(memberlist.Ack, memberlist.Err, memberlist.UserMessage)
-either |= any_of(memberlist.Ping, source=sources, source_node=names)
-bare = (
-    either
-    | any_of(memberlist.IndirectPing, source=sources, source_node=names)
-    | any_of(memberlist.Nack, memberlist.Suspect, memberlist.Dead)
-    | any_of(memberlist.Alive, meta=metas, vsn=vsns)
-    | st.builds(datagrams.DatagramMessage, keys, told)
+packet_or_stream_messages = instances_of(
+    memberlist.Ack,
+    memberlist.Err,
+    memberlist.UserMessage,
+    memberlist.Ping,
+    source=sources,
+    source_node=names,
 )
-nodes = some(any_of(memberlist.NodeState, meta=metas, vsn=vsns, state=states))
-streamed = either | st.builds(memberlist.PushPull, st.booleans(), nodes, metas)
+packet_messages = (
+    packet_or_stream_messages
+    | instances_of(memberlist.IndirectPing, source=sources, source_node=names)
+    | instances_of(memberlist.Nack, memberlist.Suspect, memberlist.Dead)
+    | instances_of(memberlist.Alive, meta=metas, vsn=vsns)
+    | st.builds(datagrams.DatagramMessage, keys, gossipchat_datagrams)
+)
+node_states = instances_of(
+    memberlist.NodeState, meta=metas, vsn=vsns, state=st.sampled_from(memberlist.State)
+)
+stream_messages = packet_or_stream_messages | st.builds(
+    memberlist.PushPull, st.booleans(), tuples_of(node_states), metas
+)
 
-filters = some(st.builds(serf.NodeFilter, some(names)) | any_of(serf.TagFilter))
-slots = some(any_of(serf.EventsAt, events=some(st.tuples(texts, payloads))))
-by_slot = slots.map(lambda used: {at.ltime % serf.EVENT_SLOTS: at for at in used})
-serf_messages = any_of(
+# --- Serf -----------------------------------------------------------------------------
+
+
+def as_ring(slots: tuple[serf.EventsAt, ...]) -> tuple[serf.EventsAt, ...]:
+    """Keep one item per slot of Serf's ring buffer, in the order of the slots."""
+    ring = {events.ltime % serf.EVENT_SLOTS: events for events in slots}
+    return tuple(ring[index] for index in sorted(ring))
+
+
+filters = st.builds(serf.NodeFilter, tuples_of(names)) | instances_of(serf.TagFilter)
+event_slots = instances_of(serf.EventsAt, events=tuples_of(st.tuples(texts, payloads)))
+serf_messages = instances_of(
     *get_args(serf.SerfMessage),
     status_ltimes=st.dictionaries(names, u64, max_size=5),
-    left_members=some(names),
-    events=by_slot.map(lambda ring: tuple(ring[slot] for slot in sorted(ring))),
-    filters=filters,
+    left_members=tuples_of(names),
+    events=tuples_of(event_slots).map(as_ring),
+    filters=tuples_of(filters),
     timeout_ns=u63,
     tags=tags,
     vsn=vsns,
-    keys=st.none() | some(texts),
+    keys=st.none() | tuples_of(texts),
 )
-real = st.floats(allow_nan=False, allow_infinity=False)
-coordinates = st.builds(serf.Coordinate, st.tuples(*[real] * 8), real, real, real)
+coordinates = st.builds(
+    serf.Coordinate,
+    vec=st.tuples(*[finite_floats] * 8),
+    error=finite_floats,
+    adjustment=finite_floats,
+    height=finite_floats,
+)
 
-authors = keys.map(AuthorKey)
+# --- Link frames ----------------------------------------------------------------------
 
 
-def as_bounds(steps: list[tuple[int, int]]) -> frames.Bounds:
-    """Pairs of (gap before, length) as ranges that don't touch."""
-    bounds = []
-    end = -1
+def as_ranges(steps: list[tuple[int, int]]) -> frames.Bounds:
+    """Convert (gap, length) pairs to ascending ranges that are not adjacent."""
+    ranges = []
+    high = -1
     for gap, length in steps:
-        low = end + 2 + gap
-        end = low + length
-        bounds.append((low, end))
-    return tuple(bounds)
+        low = high + 2 + gap
+        high = low + length
+        ranges.append((low, high))
+    return tuple(ranges)
 
 
-bounds = st.lists(st.tuples(u32, u32), max_size=8).map(as_bounds)
-holdings = st.builds(
+feed_ranges = st.builds(
     frames.FeedRanges.of,
-    st.builds(FeedId, authors, u64),
-    bounds,
-    st.integers(0, 2**63 - 1),
-    st.sampled_from([b"", b"\x01" * 8]),
-    st.none() | u64,
+    feed=feeds,
+    ranges=st.lists(st.tuples(u32, u32), max_size=8).map(as_ranges),
+    floor=u63,
+    tip=st.sampled_from([b"", b"\x01" * 8]),
+    signed=st.none() | u64,
 )
-held = st.lists(holdings, max_size=4).map(tuple)
-many_authors = st.lists(authors, max_size=4).map(tuple)
-
-
 link_frames = (
-    st.builds(frames.Hello, u32, keys, names)
-    | st.builds(frames.Have, held, st.booleans())
-    | st.builds(frames.Want, held, st.booleans())
-    | st.builds(frames.Batches, some(bodies))
-    | st.builds(frames.Graft, many_authors)
-    | st.builds(frames.Prune, many_authors)
-    | st.builds(frames.Digest, keys, st.booleans())
+    st.builds(frames.Hello, u32, hashes, names)
+    | st.builds(frames.Have, tuples_of(feed_ranges), st.booleans())
+    | st.builds(frames.Want, tuples_of(feed_ranges), st.booleans())
+    | st.builds(frames.Batches, tuples_of(bodies))
+    | st.builds(frames.Graft, tuples_of(keys))
+    | st.builds(frames.Prune, tuples_of(keys))
+    | st.builds(frames.Digest, hashes, st.booleans())
     | st.builds(frames.Close, st.text(max_size=20))
     | st.builds(frames.Clock, u32, u32, st.booleans())
 )

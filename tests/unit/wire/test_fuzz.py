@@ -1,9 +1,8 @@
 """
-A hundred thousand hostile inputs, at every door of the wire.
+Fuzz every decoder with random bytes and with mutated captures of real traffic.
 
-Random bytes, and captures with bytes flipped, cut, doubled, exchanged. Nothing but
-DecodeError comes out, and no memory stays behind. ``GOSSIPCHAT_SEED=17 pytest ...``
-replays a run.
+A decoder may raise only ``DecodeError``, and it must not retain memory. To use another
+seed, set the ``GOSSIPCHAT_SEED`` environment variable.
 """
 
 import gc
@@ -16,123 +15,172 @@ import pytest
 
 from gossipchat.errors import DecodeError
 from gossipchat.types import AuthorKey, FeedId, NodeName
-from gossipchat.wire import frames, memberlist
-from gossipchat.wire import serf as wire
-from gossipchat.wire.keyring import KeyRing
+from gossipchat.wire import frames, memberlist, serf
+from gossipchat.wire.keyring import OVERHEAD, KeyRing
 from gossipchat.wire.lzw import lzw_decompress
 from gossipchat.wire.memberlist import UserMessage
 from gossipchat.wire.packets import PacketCodec
-from gossipchat.wire.serf import decode_serf
-from gossipchat.wire.streams import StreamReader, encode_stream
-from tests.unit.wire.test_vectors import VECTORS
+from gossipchat.wire.streams import ENCRYPTED, StreamReader, encode_stream
+from tests.unit.wire.captures import EXPECTED, RAW, VECTORS
 
 SEED = int(os.environ.get("GOSSIPCHAT_SEED", "2026"))
-INPUTS = 100_000
-WARM_UP = 1_000
-MAY_GROW_BYTES = 10 << 20
+INPUT_COUNT = 100_000
+WARM_UP_COUNT = 1_000
+MAX_GROWTH_BYTES = 10 * 1024 * 1024
 
-RING = KeyRing([bytes(range(32))])
+KEYRING = KeyRing([bytes(range(32))])
 LABEL = b"prod-eu"
-EXTREMES = (
-    *(b"\x00", b"\xff", b"\x7f", b"\x80", b"\xc0", b"\xc1", b"\x9f", b"\x8f"),
-    *(b"\xdb\xff\xff\xff\xff", b"\xdd\xff\xff\xff\xff", b"\xdf\xff\xff\xff\xff"),
-    *(b"\xcf" + b"\xff" * 8, b"\xd3\x80" + bytes(7), b"\xc7\x00\x01", b"\xd6\xff"),
-    *(b"\x91" * 1000, b"\x81" * 600, b"\x07\xff", b"\xca\x7f\xc0\x00\x00"),
-)
+
+EDGE_CASES = [
+    # Boundary integers, nil, the reserved byte, and headers of short containers.
+    *(bytes([byte]) for byte in (0x00, 0xFF, 0x7F, 0x80, 0xC0, 0xC1, 0x9F, 0x8F)),
+    b"\xdb\xff\xff\xff\xff",  # the longest string
+    b"\xdd\xff\xff\xff\xff",  # the longest array
+    b"\xdf\xff\xff\xff\xff",  # the longest map
+    b"\xcf" + b"\xff" * 8,  # the largest integer
+    b"\xd3\x80" + bytes(7),  # the smallest integer
+    b"\xc7\x00\x01",  # an empty extension value
+    b"\xd6\xff",  # the start of a timestamp
+    b"\x91" * 1000,  # deeply nested arrays
+    b"\x81" * 600,  # deeply nested maps
+    b"\x07\xff",  # a compound of 255 parts
+    b"\xca\x7f\xc0\x00\x00",  # NaN
+]
+
+
+# --- Inputs ---------------------------------------------------------------------------
 
 
 def frame_samples() -> list[bytes]:
     key = AuthorKey(bytes(range(32)))
-    held = frames.FeedRanges.of(FeedId(key, 2**64 - 1), ((1, 9), (11, 2**63 - 1)), 3)
-    told: tuple[frames.Frame, ...] = (
+    ranges = ((1, 9), (11, 2**63 - 1))
+    feeds = (frames.FeedRanges.of(FeedId(key, 2**64 - 1), ranges, floor=3),) * 3
+    samples: list[frames.Frame] = [
         frames.Hello(1, key, NodeName("alice")),
-        frames.Have((held,) * 3),
-        frames.Want((held,) * 3, True),
-        frames.Batches((b"run" * 50, b"r")),
+        frames.Have(feeds),
+        frames.Want(feeds, urgent=True),
+        frames.Batches((b"abc" * 50, b"a")),
         frames.Graft((key,)),
         frames.Digest(key),
         frames.Close("full"),
-    )
-    return [frames.encode_frame(frame) for frame in told]
+    ]
+    return [frames.encode_frame(frame) for frame in samples]
 
 
-SAMPLES = {"packet": [], "stream": [], "serf": [], "link": frame_samples()}
-"""Captures by where they belong, as they were and without their wrappers."""
-for name, vector in VECTORS.items():
-    bare = bytes.fromhex(vector.get("plain_after_all_layers", ""))
-    plain = vector["decoded"]["plain"] if name.startswith("ml-compress") else b""
-    kind = "packet" if name.startswith(("udp", "ml")) else name.partition("-")[0]
-    SAMPLES[kind] += filter(None, (bytes.fromhex(vector["hex"]), bare, plain))
-MIXED = [raw for samples in SAMPLES.values() for raw in samples]
+def load_samples() -> dict[str, list[bytes]]:
+    """Group valid inputs by protocol, both as captured and without outer layers."""
+    samples = {"packet": [], "stream": [], "serf": [], "link": frame_samples()}
+    for name, vector in VECTORS.items():
+        prefix = name.partition("-")[0]
+        group = samples["packet" if prefix in ("udp", "ml") else prefix]
+        group.append(RAW[name])
+        if vector.get("plain_after_all_layers"):
+            group.append(bytes.fromhex(vector["plain_after_all_layers"]))
+        if name.startswith("ml-compress"):
+            group.append(EXPECTED[name]["plain"])
+    return samples
 
 
-def hostile(chance: Random, kind: str) -> bytes:
-    """Mostly something that *kind* of door might take."""
-    if (sort := chance.random()) < 0.15:
-        return chance.randbytes(chance.randrange(120))
-    raw = chance.choice(MIXED if sort < 0.3 else SAMPLES[kind])
-    for _ in range(chance.randrange(6)):
-        start, size = chance.randrange(len(raw) + 1), chance.randrange(1, 40)
-        piece, rest = raw[start : start + size], raw[start + size :]
-        foreign = chance.choice(MIXED)[start : start + 60]
-        extreme = chance.choice(EXTREMES) + piece[1:]
-        instead = (chance.randbytes(len(piece)), b"", piece * 2, extreme, foreign)
-        raw = raw[:start] + chance.choice([b"", *(one + rest for one in instead)])
-    return raw
+SAMPLES = load_samples()
+ALL_SAMPLES = [sample for group in SAMPLES.values() for sample in group]
 
 
-def pieces(raw: bytes) -> list[bytes]:
-    step = max((1, 7, 100, 10_000)[sum(raw) % 4], 100 if len(raw) > 400 else 1)
-    return [raw[start : start + step] for start in range(0, len(raw), step)]
+def generate_input(rng: Random, protocol: str) -> bytes:
+    """Usually mutate a sample of the protocol, and sometimes produce other data."""
+    draw = rng.random()
+    if draw < 0.15:
+        return rng.randbytes(rng.randrange(120))
+    data = rng.choice(ALL_SAMPLES if draw < 0.3 else SAMPLES[protocol])
+    for _ in range(rng.randrange(6)):
+        data = mutate(rng, data)
+    return data
 
 
-def pass_on(*messages: memberlist.Message) -> None:
-    """What is read must also go out again."""
+def mutate(rng: Random, data: bytes) -> bytes:
+    """Truncate the data, or replace a random slice of it."""
+    start = rng.randrange(len(data) + 1)
+    end = start + rng.randrange(1, 40)
+    original = data[start:end]
+    replacements = [
+        rng.randbytes(len(original)),
+        b"",
+        original * 2,
+        rng.choice(EDGE_CASES) + original[1:],
+        rng.choice(ALL_SAMPLES)[start : start + 60],
+    ]
+    endings = [replacement + data[end:] for replacement in replacements]
+    return data[:start] + rng.choice([b"", *endings])
+
+
+def split_into_chunks(data: bytes) -> list[bytes]:
+    """Split data into equal chunks whose size is derived from the data."""
+    size = (1, 7, 100, 10_000)[sum(data) % 4]
+    if len(data) > 400:
+        size = max(size, 100)
+    return [data[start : start + size] for start in range(0, len(data), size)]
+
+
+# --- Targets --------------------------------------------------------------------------
+
+
+def reencode(*messages: memberlist.Message) -> None:
+    """Check that messages that were accepted can also be forwarded."""
     for message in messages:
         if isinstance(message, memberlist.PushPull):
             encode_stream(message)
-            decode_serf(message.user_state)
+            serf.decode_serf(message.user_state)
         elif isinstance(message, UserMessage):
-            told = decode_serf(message.body)
-            if not isinstance(told, wire.SerfState):  # others' is never sent on
-                wire.encode_serf(told)
+            serf_message = serf.decode_serf(message.body)
+            # A node never forwards another node's Serf state.
+            if not isinstance(serf_message, serf.SerfState):
+                serf.encode_serf(serf_message)
         else:
             memberlist.encode(message)
 
 
-def stream(reader: StreamReader, raw: bytes) -> None:
-    if any(map(reader.feed, pieces(raw))):
-        pass_on(reader.finish())
+def read_packet(data: bytes) -> None:
+    reencode(*PacketCodec().unpack(data).messages)
 
 
-def sealed_stream(raw: bytes) -> None:
-    head = b"\x0a" + (len(raw) + 29).to_bytes(4)
-    stream(StreamReader(RING), head + RING.encrypt(raw, head))
+def read_encrypted_packet(data: bytes) -> None:
+    reencode(*PacketCodec(KEYRING).unpack(KEYRING.encrypt(data)).messages)
 
 
-def link(raw: bytes) -> None:
+def read_stream(data: bytes, reader: StreamReader | None = None) -> None:
+    reader = reader or StreamReader()
+    if any(reader.feed(chunk) for chunk in split_into_chunks(data)):
+        reencode(reader.finish())
+
+
+def read_labeled_response(data: bytes) -> None:
+    read_stream(data, StreamReader(KEYRING, LABEL, is_response=True))
+
+
+def read_encrypted_stream(data: bytes) -> None:
+    header = bytes([ENCRYPTED]) + (len(data) + OVERHEAD).to_bytes(4)
+    read_stream(header + KEYRING.encrypt(data, header), StreamReader(KEYRING))
+
+
+def read_frames(data: bytes) -> None:
     buffer = bytearray()
-    for piece in pieces(raw):
-        buffer += piece
+    for chunk in split_into_chunks(data):
+        buffer += chunk
         while frames.take_frame(buffer):
             pass
 
 
-DOORS: list[tuple[str, Callable[[bytes], object]]] = [
-    ("packet", lambda raw: pass_on(*PacketCodec().unpack(raw).messages)),
-    (
-        "packet",
-        lambda raw: pass_on(*PacketCodec(RING).unpack(RING.encrypt(raw)).messages),
-    ),
-    ("packet", PacketCodec(RING, LABEL).unpack),
-    ("packet", lambda raw: lzw_decompress(raw, 65_536)),
-    ("stream", lambda raw: stream(StreamReader(), raw)),
-    ("stream", lambda raw: stream(StreamReader(RING, LABEL, is_response=True), raw)),
-    ("stream", sealed_stream),
-    ("link", link),
-    ("serf", lambda raw: pass_on(UserMessage(raw.removeprefix(b"\x08")))),
-    ("serf", lambda raw: wire.decode_tags(b"\xff" + raw[1:])),
-    ("serf", lambda raw: wire.decode_as(wire.Coordinate, raw)),
+TARGETS: list[tuple[str, Callable[[bytes], object]]] = [
+    ("packet", read_packet),
+    ("packet", read_encrypted_packet),
+    ("packet", PacketCodec(KEYRING, LABEL).unpack),
+    ("packet", lambda data: lzw_decompress(data, limit=65_536)),
+    ("stream", read_stream),
+    ("stream", read_labeled_response),
+    ("stream", read_encrypted_stream),
+    ("link", read_frames),
+    ("serf", lambda data: reencode(UserMessage(data.removeprefix(b"\x08")))),
+    ("serf", lambda data: serf.decode_tags(b"\xff" + data[1:])),
+    ("serf", lambda data: serf.decode_as(serf.Coordinate, data)),
 ]
 
 
@@ -143,22 +191,26 @@ def resident_bytes() -> int:
 
 
 @pytest.mark.parametrize("seed", [SEED])
-def test_no_input_stops_us_or_stays_in_memory(seed: int) -> None:
-    """DecodeError alone escapes; what is believed can go out again unharmed."""
-    chance, refused, after_warm_up = Random(seed), 0, 0
-    for count in range(INPUTS):
-        if count == WARM_UP:
-            after_warm_up = resident_bytes()
-        kind, door = DOORS[count % len(DOORS)]
-        raw = hostile(chance, kind)
+def test_decoders_raise_only_decode_error_and_do_not_leak_memory(seed: int) -> None:
+    rng = Random(seed)
+    rejected = 0
+    baseline_bytes = 0
+
+    for index in range(INPUT_COUNT):
+        if index == WARM_UP_COUNT:
+            baseline_bytes = resident_bytes()
+        target_index = index % len(TARGETS)
+        protocol, target = TARGETS[target_index]
+        data = generate_input(rng, protocol)
         try:
-            door(raw)
+            target(data)
         except DecodeError:
-            refused += 1
-        except Exception as problem:
-            problem.add_note(f"seed {seed}, door {count % len(DOORS)}: {raw.hex()}")
+            rejected += 1
+        except Exception as exc:
+            exc.add_note(f"seed {seed}, target {target_index}, input {data.hex()}")
             raise
-    grown = resident_bytes() - after_warm_up
-    print(f"{refused} of {INPUTS} refused, {grown >> 10} KB more resident")
-    assert grown < MAY_GROW_BYTES
-    assert 0.2 < refused / INPUTS < 0.99
+
+    growth = resident_bytes() - baseline_bytes
+    print(f"rejected {rejected} of {INPUT_COUNT}; memory grew by {growth // 1024} KiB")
+    assert growth < MAX_GROWTH_BYTES
+    assert 0.2 < rejected / INPUT_COUNT < 0.99

@@ -1,4 +1,4 @@
-"""Keys, sealing, and the file that Serf keeps keys in."""
+"""Tests for encryption, key rotation and Serf's key formats."""
 
 import json
 
@@ -7,101 +7,128 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 from hypothesis import given
 from hypothesis import strategies as st
 
-from gossipchat.errors import RefusedError, UsageError
-from gossipchat.wire import keyring
-from gossipchat.wire.keyring import KeyRing, format_key, parse_key
+from gossipchat.errors import DecodeError, RefusedError, UsageError
+from gossipchat.wire.keyring import (
+    MAX_KEYS,
+    KeyRing,
+    format_key,
+    format_keyring_file,
+    parse_key,
+)
 from tests.unit.wire.builders import decode_error_location
 
-OLD, NEW, OTHER = bytes(range(16)), bytes(range(32)), bytes(24)
+OLD_KEY = bytes(range(16))
+NEW_KEY = bytes(range(32))
+OTHER_KEY = bytes(24)
 
 
-def sealed_v0(key: bytes, padded: bytes) -> bytes:
-    return b"\0" + bytes(12) + AESGCM(key).encrypt(bytes(12), padded, b"")
+def encrypt_version_0(key: bytes, padded: bytes) -> bytes:
+    nonce = bytes(12)
+    return b"\0" + nonce + AESGCM(key).encrypt(nonce, padded, b"")
 
 
 @given(st.binary(max_size=40), st.data())
-def test_whatever_is_changed_shuts_it(plain: bytes, data: st.DataObject) -> None:
-    """Any bit of it but the version's, and what it was encrypted together with."""
-    ring = KeyRing([NEW])
-    encrypted = bytearray(ring.encrypt(plain, b"label"))
-    place = data.draw(st.integers(1, len(encrypted) - 1))
-    encrypted[place] ^= data.draw(st.integers(1, 255))
-    for changed in (bytes(encrypted), ring.encrypt(plain)):
-        assert decode_error_location(ring.decrypt, changed, b"label")
+def test_decryption_fails_if_the_ciphertext_or_the_associated_data_differs(
+    plain: bytes, data: st.DataObject
+) -> None:
+    keyring = KeyRing([NEW_KEY])
+    tampered = bytearray(keyring.encrypt(plain, aad=b"label"))
+    # Byte 0 is the version, which is not authenticated.
+    index = data.draw(st.integers(1, len(tampered) - 1))
+    tampered[index] ^= data.draw(st.integers(1, 255))
+    without_label = keyring.encrypt(plain)
+
+    for encrypted in (bytes(tampered), without_label):
+        with pytest.raises(DecodeError):
+            keyring.decrypt(encrypted, aad=b"label")
 
 
-def test_what_is_not_sealed_with_a_key_of_ours_is_refused_with_its_reason() -> None:
-    decrypt = KeyRing([OLD, OTHER]).decrypt
-    assert (
-        decode_error_location(decrypt, KeyRing([NEW]).encrypt(b"secret"))
-        == "encryption"
-    )
-    assert (
-        decode_error_location(decrypt, b"")
-        == decode_error_location(decrypt, b"\1" * 28)
-        == "encrypted"
-    )
+def test_undecryptable_message_is_rejected_with_the_location_of_the_error() -> None:
+    decrypt = KeyRing([OLD_KEY, OTHER_KEY]).decrypt
+    with_unknown_key = KeyRing([NEW_KEY]).encrypt(b"secret")
+
+    assert decode_error_location(decrypt, with_unknown_key) == "encryption"
+    assert decode_error_location(decrypt, b"") == "encrypted"
+    assert decode_error_location(decrypt, b"\1" * 28) == "encrypted"
     assert decode_error_location(decrypt, b"\2" + bytes(40)) == "encryption version"
-    for padded in (b"", b"x\0", b"x\3\3", b"\x11" * 17, b"\2"):
-        assert decode_error_location(decrypt, sealed_v0(OLD, padded)) == "padding"
+    for badly_padded in (b"", b"x\0", b"x\3\3", b"\x11" * 17, b"\2"):
+        encrypted = encrypt_version_0(OLD_KEY, badly_padded)
+        assert decode_error_location(decrypt, encrypted) == "padding"
 
 
-@pytest.mark.parametrize("text", [b"", b"x" * 15, b"x" * 16, b"x" * 31])
-def test_version_0_with_its_padding_is_read(text: bytes) -> None:
-    """One to 16 bytes, always at least one."""
-    count = 16 - len(text) % 16
-    assert KeyRing([NEW]).decrypt(sealed_v0(NEW, text + bytes([count]) * count)) == text
+@pytest.mark.parametrize("plain", [b"", b"x" * 15, b"x" * 16, b"x" * 31])
+def test_padding_is_removed_from_version_0_messages(plain: bytes) -> None:
+    length = 16 - len(plain) % 16
+    encrypted = encrypt_version_0(NEW_KEY, plain + bytes([length]) * length)
+
+    assert KeyRing([NEW_KEY]).decrypt(encrypted) == plain
 
 
-def test_keys_come_into_use_and_go() -> None:
-    """Install on all nodes, use on all, remove on all: nothing is ever shut out."""
-    ring = KeyRing([OLD])
-    before = ring.encrypt(b"before")
-    ring.install(NEW)
-    ring.install(NEW)
-    assert (ring.primary, ring.keys) == (OLD, (OLD, NEW))
-    ring.use(NEW)
-    assert (ring.primary, ring.keys) == (NEW, (NEW, OLD))
-    assert ring.decrypt(before) == b"before"
-    assert KeyRing([NEW]).decrypt(ring.encrypt(b"after")) == b"after"
-    ring.remove(OLD)
-    ring.remove(OLD)
-    assert ring.keys == (NEW,)
-    assert decode_error_location(ring.decrypt, before)
+def test_old_key_keeps_decrypting_during_a_rotation_until_it_is_removed() -> None:
+    keyring = KeyRing([OLD_KEY])
+    old_message = keyring.encrypt(b"before")
+
+    keyring.install(NEW_KEY)
+    keyring.install(NEW_KEY)
+    assert keyring.primary == OLD_KEY
+    assert keyring.keys == (OLD_KEY, NEW_KEY)
+
+    keyring.use(NEW_KEY)
+    assert keyring.primary == NEW_KEY
+    assert keyring.keys == (NEW_KEY, OLD_KEY)
+    assert keyring.decrypt(old_message) == b"before"
+    assert KeyRing([NEW_KEY]).decrypt(keyring.encrypt(b"after")) == b"after"
+
+    keyring.remove(OLD_KEY)
+    keyring.remove(OLD_KEY)
+    assert list(keyring.keys) == [NEW_KEY]
+    with pytest.raises(DecodeError):
+        keyring.decrypt(old_message)
 
 
-def test_a_ring_always_has_a_key_to_use_and_never_too_many() -> None:
-    """Each key costs a try for each packet that none opens."""
-    ring, full = KeyRing([OLD]), [bytes([n]) * 16 for n in range(keyring.MAX_KEYS)]
-    for change, key, kind, why in (
-        (ring.remove, OLD, RefusedError, "primary"),
-        (ring.use, NEW, RefusedError, "install it first"),
-        (ring.install, b"short", UsageError, "16, 24 or 32"),
-        (KeyRing(full).install, NEW, RefusedError, "remove one first"),
-    ):
-        with pytest.raises(kind, match=why):
-            change(key)
-    assert ring.keys == (OLD,)
-    for keys in ([], [b"short"]):
-        with pytest.raises(UsageError):
-            KeyRing(keys)
+def test_invalid_key_operations_raise_and_leave_the_keyring_unchanged() -> None:
+    keyring = KeyRing([OLD_KEY])
+
+    with pytest.raises(RefusedError, match="primary"):
+        keyring.remove(OLD_KEY)
+    with pytest.raises(RefusedError, match="install it first"):
+        keyring.use(NEW_KEY)
+    with pytest.raises(UsageError, match="16, 24 or 32"):
+        keyring.install(b"short")
+
+    assert keyring.keys == (OLD_KEY,)
 
 
-def test_a_keyring_file_is_written_as_serf_does() -> None:
-    """Serf's format: a JSON list of base64, the primary first."""
-    text = keyring.format_keyring_file([NEW, OLD])
-    assert json.loads(text) == [format_key(NEW), format_key(OLD)]
+def test_full_keyring_refuses_another_key() -> None:
+    keyring = KeyRing([bytes([number]) * 16 for number in range(MAX_KEYS)])
+
+    with pytest.raises(RefusedError, match="remove one first"):
+        keyring.install(NEW_KEY)
 
 
-def test_a_key_is_read_as_serf_prints_it() -> None:
-    """With the end of line that a shell leaves."""
-    assert parse_key(format_key(NEW) + "\n") == NEW
+@pytest.mark.parametrize("keys", [[], [b"short"]])
+def test_keyring_cannot_be_created_without_a_valid_key(keys: list[bytes]) -> None:
+    with pytest.raises(UsageError):
+        KeyRing(keys)
+
+
+def test_keyring_file_is_a_json_list_of_base64_keys_as_in_serf() -> None:
+    text = format_keyring_file([NEW_KEY, OLD_KEY])
+
+    assert json.loads(text) == [format_key(NEW_KEY), format_key(OLD_KEY)]
+
+
+def test_key_is_parsed_from_base64_with_a_trailing_newline() -> None:
+    assert parse_key(format_key(NEW_KEY) + "\n") == NEW_KEY
     with pytest.raises(UsageError, match="base64"):
         parse_key("hunter2")
 
 
-def test_any_key_of_the_ring_decrypts_and_nonces_never_repeat() -> None:
-    sealed = [KeyRing([key]).encrypt(b"x", b"aad") for key in (OLD, NEW, OTHER) * 99]
-    assert len({each[1:13] for each in sealed}) == len(sealed)
-    ring = KeyRing([OLD, NEW, OTHER])
-    assert {ring.decrypt(each, b"aad") for each in sealed} == {b"x"}
+def test_every_installed_key_can_decrypt_and_nonces_are_unique() -> None:
+    keys = [OLD_KEY, NEW_KEY, OTHER_KEY]
+    messages = [KeyRing([key]).encrypt(b"x", b"aad") for key in keys * 99]
+
+    nonces = {message[1:13] for message in messages}
+    assert len(nonces) == len(messages)
+    keyring = KeyRing(keys)
+    assert {keyring.decrypt(message, b"aad") for message in messages} == {b"x"}

@@ -1,7 +1,6 @@
-"""Datagrams: all wrappers together, what may be in them at most, and each by itself."""
+"""Tests for the layers and limits of UDP packets."""
 
 from itertools import permutations, product
-from random import Random
 
 import pytest
 from hypothesis import given
@@ -9,147 +8,151 @@ from hypothesis import strategies as st
 
 from gossipchat.errors import ConfigError, DecodeError, UsageError
 from gossipchat.wire.keyring import KeyRing
-from gossipchat.wire.lzw import CLEAR, END, lzw_decompress
 from gossipchat.wire.memberlist import Ack, Message, Nack, UserMessage, encode
-from gossipchat.wire.packets import PacketCodec, join_parts
+from gossipchat.wire.packets import COMPRESS, PacketCodec, Unpacked, join_parts
 from tests.unit.wire import strategies
 from tests.unit.wire.builders import (
-    compress,
     compressed_message,
     decode_error_location,
-    lzw_bomb,
-    lzw_codes,
-    packed,
+    lzw_compress,
+    raw_message,
 )
 
-KEY = bytes(16)
+KEYRING = KeyRing([bytes(16)])
 ACK = encode(Ack(1))
+WITH_CHECKSUM = PacketCodec().pack([ACK], crc=True)
+FOUR_LAYERS = compressed_message(join_parts([compressed_message(join_parts([ACK]))]))
 
 
 @given(
-    st.lists(strategies.bare, min_size=1, max_size=5),
-    st.binary(max_size=255),
-    st.tuples(*[st.booleans()] * 3),
+    messages=st.lists(strategies.packet_messages, min_size=1, max_size=5),
+    label=st.binary(max_size=255),
+    is_encrypted=st.booleans(),
+    is_compressed=st.booleans(),
+    crc=st.booleans(),
 )
-def test_what_goes_out_comes_back(
-    messages: list[Message], label: bytes, layers: tuple[bool, ...]
+def test_messages_round_trip_through_any_combination_of_layers(
+    messages: list[Message],
+    label: bytes,
+    is_encrypted: bool,
+    is_compressed: bool,
+    crc: bool,
 ) -> None:
-    keyed, compressed, crc = layers
-    ring = KeyRing([KEY]) if keyed else None
-    parts = [
-        compressed_message(encode(one)) if compressed else encode(one)
-        for one in messages
-    ]
-    datagram = PacketCodec(ring, label).pack(parts, crc)
-    assert PacketCodec(ring, label).unpack(datagram) == (tuple(messages), ())
+    codec = PacketCodec(KEYRING if is_encrypted else None, label)
+    parts = [encode(message) for message in messages]
+    if is_compressed:
+        parts = [compressed_message(part) for part in parts]
+
+    assert codec.unpack(codec.pack(parts, crc=crc)) == Unpacked(tuple(messages))
 
 
-def test_what_peers_could_not_read_is_not_made() -> None:
-    too_much = [ACK] * 128, [bytes(65_508)], [ACK * 9999] * 2
-    for parts in ([], [b""], [ACK, b""], *too_much):
-        with pytest.raises(UsageError):
-            PacketCodec().pack(parts)
+@pytest.mark.parametrize(
+    "parts",
+    [
+        pytest.param([], id="no-parts"),
+        pytest.param([b""], id="empty-message"),
+        pytest.param([ACK, b""], id="empty-part"),
+        pytest.param([ACK] * 128, id="too-many-parts"),
+        pytest.param([bytes(65_508)], id="message-too-large"),
+        pytest.param([ACK * 9999] * 2, id="parts-too-large"),
+    ],
+)
+def test_packet_that_a_peer_could_not_read_cannot_be_built(parts: list[bytes]) -> None:
+    with pytest.raises(UsageError):
+        PacketCodec().pack(parts)
+
+
+def test_label_longer_than_255_bytes_is_rejected() -> None:
     with pytest.raises(ConfigError):
         PacketCodec(label=bytes(256))
 
 
-def test_clusters_of_other_labels_or_keys_don_t_hear_each_other() -> None:
-    ring = KeyRing([KEY])
-    clusters = product([None, ring], [b"", b"blue", b"teal", b"blue2"])
-    for one, other in permutations(clusters, 2):
-        where = decode_error_location(
-            PacketCodec(*other).unpack, PacketCodec(*one).pack([ACK])
+def test_clusters_with_different_labels_or_keys_reject_each_others_packets() -> None:
+    clusters = product([None, KEYRING], [b"", b"blue", b"teal", b"blue2"])
+
+    for (our_keys, our_label), (their_keys, their_label) in permutations(clusters, 2):
+        packet = PacketCodec(their_keys, their_label).pack([ACK])
+        location = decode_error_location(
+            PacketCodec(our_keys, our_label).unpack, packet
         )
-        assert (where == "label") == (one[1] != other[1])
-    moved = PacketCodec(ring, b"blue").pack([ACK]).replace(b"blue", b"teal")
-    assert decode_error_location(PacketCodec(ring, b"teal").unpack, moved)
+        assert (location == "label") == (our_label != their_label)
 
 
-SUMMED = PacketCodec().pack([ACK], crc=True)
-SUMMED_TWICE = PacketCodec().pack([SUMMED], crc=True)
-DEEPEST = compressed_message(join_parts([compressed_message(join_parts([ACK]))]))
-REFUSED = {
-    "type byte": [b"", b"\7\1\0\0", join_parts([SUMMED]), SUMMED_TWICE],
+def test_encrypted_packet_with_a_replaced_label_is_rejected() -> None:
+    relabeled = PacketCodec(KEYRING, b"blue").pack([ACK]).replace(b"blue", b"teal")
+
+    with pytest.raises(DecodeError):
+        PacketCodec(KEYRING, b"teal").unpack(relabeled)
+
+
+MALFORMED_BY_LOCATION = {
+    "type byte": [
+        b"",
+        b"\7\1\0\0",
+        # A checksum is allowed only once, outside any compound.
+        join_parts([WITH_CHECKSUM]),
+        PacketCodec().pack([WITH_CHECKSUM], crc=True),
+    ],
     "compound": [b"\7", b"\7\0", b"\7\2\0\1\0"],
-    "crc32": [SUMMED[:-1] + b"\2", b"\x0c\0\0\0"],
-    "packet": [compressed_message(DEEPEST)],
-    "Algo": [packed(9, {"Algo": 1, "Buf": compress(ACK)})],
-    "Buf": [packed(9, {"Buf": 3})],
+    "crc32": [WITH_CHECKSUM[:-1] + b"\2", b"\x0c\0\0\0"],
+    "packet": [compressed_message(FOUR_LAYERS)],
+    "Algo": [raw_message(COMPRESS, {"Algo": 1, "Buf": lzw_compress(ACK)})],
+    "Buf": [raw_message(COMPRESS, {"Buf": 3})],
 }
 
 
-@pytest.mark.parametrize("where", REFUSED)
-def test_a_packet_with_nothing_to_read_is_refused_whole(where: str) -> None:
-    for raw in REFUSED[where]:
-        assert decode_error_location(PacketCodec().unpack, raw) == where
+@pytest.mark.parametrize("location", MALFORMED_BY_LOCATION)
+def test_packet_without_any_valid_message_is_rejected(location: str) -> None:
+    for packet in MALFORMED_BY_LOCATION[location]:
+        assert decode_error_location(PacketCodec().unpack, packet) == location
 
 
-def test_four_wrappers_255_parts_and_the_parts_before_a_cut_are_read() -> None:
-    assert PacketCodec().unpack(DEEPEST) == ((Ack(1),), ())
-    most = b"\7\xff" + b"\0\3" * 255 + b"\x08hi" * 255
-    assert PacketCodec().unpack(most) == ((UserMessage(b"hi"),) * 255, ())
-    assert [*map(len, PacketCodec().unpack(most[:-4]))] == [253, 1]
+def test_packet_with_four_nested_layers_is_accepted() -> None:
+    assert PacketCodec().unpack(FOUR_LAYERS) == Unpacked((Ack(1),))
 
 
-def test_the_budget_is_what_layers_leave_of_1400() -> None:
-    """29 bytes for encryption, two and its length for a label."""
+def test_compound_of_255_parts_is_read_up_to_any_truncation() -> None:
+    compound = b"\7\xff" + b"\0\3" * 255 + b"\x08hi" * 255
+    assert PacketCodec().unpack(compound) == Unpacked((UserMessage(b"hi"),) * 255)
+
+    truncated = PacketCodec().unpack(compound[:-4])
+    assert len(truncated.messages) == 253
+    assert len(truncated.errors) == 1
+
+
+def test_budget_is_1400_bytes_minus_the_encryption_and_label_overhead() -> None:
+    codec = PacketCodec(KEYRING, b"blue")
     assert PacketCodec().budget == 1400
-    assert PacketCodec(KeyRing([KEY])).budget == 1371
-    assert PacketCodec(KeyRing([KEY]), b"blue").budget == 1365
-    packets = PacketCodec(KeyRing([KEY]), b"blue")
-    part = bytes((packets.budget - 2) // 2 - 2)
-    assert len(packets.pack([part, part])) in (1399, 1400)
+    assert PacketCodec(KEYRING).budget == 1371
+    assert codec.budget == 1365
+
+    half = bytes((codec.budget - 2) // 2 - 2)
+    assert len(codec.pack([half, half])) in (1399, 1400)
 
 
-def test_a_bad_part_doesn_t_hide_the_good_ones() -> None:
-    """Each is refused with its own reason."""
-    opened = PacketCodec().unpack(
-        join_parts([ACK, b"\x04\x80", encode(Nack(2)), b"\x63"])
-    )
-    assert opened.messages == (Ack(1), Nack(2))
-    assert [problem.where for problem in opened.errors] == ["Node", "type byte"]
-    assert all(problem.__traceback__ is None for problem in opened.errors)
+def test_invalid_parts_are_reported_and_valid_parts_are_still_decoded() -> None:
+    compound = join_parts([ACK, b"\x04\x80", encode(Nack(2)), b"\x63"])
+
+    unpacked = PacketCodec().unpack(compound)
+
+    assert unpacked.messages == (Ack(1), Nack(2))
+    assert [error.where for error in unpacked.errors] == ["Node", "type byte"]
+    assert all(error.__traceback__ is None for error in unpacked.errors)
 
 
-def test_a_datagram_expands_to_a_bounded_size_in_all() -> None:
-    """However many compressed parts it has."""
-    half = compressed_message(encode(UserMessage(bytes(32_700))))
-    opened = PacketCodec().unpack(join_parts([half, half, half, half]))
-    assert len(opened.messages) == 2
-    assert [problem.where for problem in opened.errors] == ["LZW", "LZW"]
+def test_decompression_limit_applies_to_all_parts_of_a_packet_together() -> None:
+    half_of_limit = compressed_message(encode(UserMessage(bytes(32_700))))
+
+    unpacked = PacketCodec().unpack(join_parts([half_of_limit] * 4))
+
+    assert len(unpacked.messages) == 2
+    assert [error.where for error in unpacked.errors] == ["LZW", "LZW"]
 
 
-def test_a_datagram_has_a_bounded_number_of_messages() -> None:
-    """However they are packed; those before the bound are read."""
-    many = join_parts([ACK] * 100)
-    opened = PacketCodec().unpack(join_parts([many] * 10))
-    assert len(opened.messages) == 512
-    assert len(opened.errors) < 10
+def test_only_the_first_512_messages_of_a_packet_are_decoded() -> None:
+    hundred_acks = join_parts([ACK] * 100)
 
+    unpacked = PacketCodec().unpack(join_parts([hundred_acks] * 10))
 
-@pytest.mark.parametrize("letters", [1, 2, 256])
-def test_what_is_compressed_expands_to_itself(letters: int) -> None:
-    """Random bytes make a code each, so that 3,838 of them fill the table."""
-    for size in (*range(300), 3836, 3837, 3838, 3839, 40_000):
-        plain = bytes(Random(size).choices(range(letters), k=size))
-        assert lzw_decompress(compress(plain) + b"junk behind the end", size) == plain
-
-
-def test_other_writers_may_clear_their_table_when_they_like_or_never() -> None:
-    assert lzw_decompress(lzw_codes([97, 258, CLEAR, CLEAR, 98, END]), 9) == b"aaab"
-    assert (
-        lzw_decompress(lzw_codes([CLEAR, *[97] * 4200, 4095, END]), 9999) == b"a" * 4202
-    )
-
-
-def test_without_an_end_or_with_a_code_for_nothing_it_is_not_expanded() -> None:
-    for codes in ([], [CLEAR, 97], [258, END], [97, 259, END], [97, CLEAR, 258, END]):
-        assert decode_error_location(lzw_decompress, lzw_codes(codes), 99)
-
-
-def test_a_bomb_is_put_out_at_the_limit() -> None:
-    """5 KB would become 7 MB; not a byte above the limit is made."""
-    size = 3838 * 3837 // 2 + 3838
-    assert lzw_decompress(lzw_bomb(1), size) == bytes(size)
-    with pytest.raises(DecodeError, match=f"more than {size - 1}"):
-        lzw_decompress(lzw_bomb(1), size - 1)
+    assert len(unpacked.messages) == 512
+    assert len(unpacked.errors) < 10

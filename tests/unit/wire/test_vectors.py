@@ -1,13 +1,9 @@
 """
-Captured bytes: what real agents sent must say to us what it said to them, and come
-out again as it went in.
+Compatibility tests against traffic captured from real Serf and memberlist agents.
 
-``vectors/`` holds one capture a file, each with its origin: a live Debian Serf 0.9.4
-(memberlist 0.2.2), or memberlist 0.5.1.
+Each capture must decode to the values that Go sent, and encode to the same bytes.
 """
 
-import json
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -21,168 +17,223 @@ from gossipchat.wire.memberlist import PushPull, UserMessage, decode, encode
 from gossipchat.wire.packets import PacketCodec, join_parts
 from gossipchat.wire.streams import StreamReader, encode_stream
 from tests.unit.wire.builders import compressed_message
+from tests.unit.wire.captures import EXPECTED, RAW, VECTORS
 
-
-def with_bytes(fields: dict[str, Any]) -> dict[str, Any]:
-    return {
-        key: bytes.fromhex(value[4:]) if str(value).startswith("hex:") else value
-        for key, value in fields.items()
-    }
-
-
-VECTORS = {
-    path.stem: json.loads(path.read_text(), object_hook=with_bytes)
-    for path in sorted((Path(__file__).parent / "vectors").glob("*.json"))
+GO_FIELD_NAMES = {
+    "by": "from",
+    "sender": "from",
+    "coalesce": "cc",
+    "timeout_ns": "timeout",
 }
-RAW = {name: bytes.fromhex(vector["hex"]) for name, vector in VECTORS.items()}
-SAID = {name: vector["decoded"] for name, vector in VECTORS.items()}
-UNTESTED = dict(VECTORS)
-IN_GO = {"by": "from", "sender": "from", "coalesce": "cc", "timeout_ns": "timeout"}
+"""The attributes whose names differ from Go's by more than case and underscores."""
+
+untested_captures = set(VECTORS)
 
 
-def each(*prefixes: str) -> pytest.MarkDecorator:
-    """For each capture of such a name that no test above has taken."""
-    names = [name for name in UNTESTED if name.startswith(prefixes)]
-    for name in names:
-        del UNTESTED[name]
+def for_captures(prefix: str) -> pytest.MarkDecorator:
+    """Run a test on each capture with this prefix that no earlier test has claimed."""
+    names = sorted(name for name in untested_captures if name.startswith(prefix))
+    untested_captures.difference_update(names)
     return pytest.mark.parametrize("name", names)
 
 
-def assert_says(message: Any, said: dict[str, Any]) -> None:
-    """Each attribute is what Go's field of that name was."""
-    go = {key.lower(): value for key, value in said.items()}
+def assert_fields_match(message: Any, expected: dict[str, Any]) -> None:
+    """Check each attribute of a message against the corresponding Go field."""
+    go_fields = {key.lower(): value for key, value in expected.items()}
     for name, value in asdict(message).items():
+        go_name = GO_FIELD_NAMES.get(name, name.replace("_", ""))
         if isinstance(value, Address):
-            host = go.get(f"{name}addr") or go.get(name) or go["addr"]
-            assert (value.packed, value.port) == (
-                host,
-                go.get(f"{name}port") or go["port"],
-            )
+            host = go_fields.get(f"{name}addr") or go_fields.get(name)
+            assert value.packed == (host or go_fields["addr"])
+            assert value.port == (go_fields.get(f"{name}port") or go_fields["port"])
         elif name in ("vsn", "vec", "meta", "left_members"):
-            assert list(value) == list(go[name.replace("_", "")] or ())
+            assert list(value) == list(go_fields[go_name] or ())
         elif name == "events":
-            assert [(at.ltime, list(at.events)) for at in value] == [
-                (at["LTime"], [(one["Name"], one["Payload"]) for one in at["Events"]])
-                for at in go[name]["non_nil"]
-            ]
-        elif name not in ("filters", "digest"):  # which have tests of their own
-            assert value == go[IN_GO.get(name, name.replace("_", ""))]
+            assert list(value) == list(map(as_events, go_fields[name]["non_nil"]))
+        elif name not in ("filters", "digest"):  # These have separate tests.
+            assert value == go_fields[go_name]
 
 
-def cluster_of(name: str, nonce: bytes) -> tuple[KeyRing | None, bytes]:
-    key, label = VECTORS[name].get("key"), VECTORS[name].get("label", "")
-    return KeyRing([bytes.fromhex(key)], lambda: nonce) if key else None, label.encode()
+def as_events(slot: dict[str, Any]) -> serf.EventsAt:
+    events = tuple((event["Name"], event["Payload"]) for event in slot["Events"])
+    return serf.EventsAt(slot["LTime"], events)
 
 
-@each("ml-compound")
-def test_a_compound_comes_apart_and_goes_together_again(name: str) -> None:
+def keyring_and_label(name: str, nonce: bytes) -> tuple[KeyRing | None, bytes]:
+    """Return the settings of a capture's cluster. The keyring reuses the nonce."""
+    key = VECTORS[name].get("key")
+    keyring = KeyRing([bytes.fromhex(key)], nonces=lambda: nonce) if key else None
+    return keyring, VECTORS[name].get("label", "").encode()
+
+
+# --- memberlist -----------------------------------------------------------------------
+
+
+@for_captures("ml-compound")
+def test_captured_compound_splits_into_its_parts_and_is_rebuilt_exactly(
+    name: str,
+) -> None:
     parts = [encode(message) for message in PacketCodec().unpack(RAW[name]).messages]
-    assert [part.hex() for part in parts] == SAID[name]["parts"]
+
+    assert [part.hex() for part in parts] == EXPECTED[name]["parts"]
     assert join_parts(parts) == RAW[name]
 
 
-@each("ml-compress")
-def test_compressed_bytes_are_those_that_go_makes(name: str) -> None:
-    """The long one holds a member without Vsn, which would stop a peer."""
-    plain = SAID[name]["plain"]
-    assert lzw_decompress(SAID[name]["Buf"], len(plain)) == plain
+@for_captures("ml-compress")
+def test_lzw_output_matches_gos_in_both_directions(name: str) -> None:
+    plain = EXPECTED[name]["plain"]
+    assert lzw_decompress(EXPECTED[name]["Buf"], limit=len(plain)) == plain
     assert compressed_message(plain) == RAW[name]
-    refused = [problem.where for problem in PacketCodec().unpack(RAW[name]).errors]
-    assert refused == (["Vsn"] if "long" in name else [])
+
+    # The long capture contains an alive message without a Vsn, which we must reject.
+    errors = PacketCodec().unpack(RAW[name]).errors
+    assert [error.where for error in errors] == (["Vsn"] if "long" in name else [])
 
 
-@each("ml-hascrc")
-def test_a_checksum_is_made_alike(name: str) -> None:
+@for_captures("ml-hascrc")
+def test_checksum_matches_the_captured_one(name: str) -> None:
     (alive,) = PacketCodec().unpack(RAW[name]).messages
+
     assert PacketCodec().pack([encode(alive)], crc=True) == RAW[name]
 
 
-@each("ml-")
-def test_a_message_says_what_it_said_and_goes_out_alike(name: str) -> None:
-    assert_says(decode(RAW[name]), SAID[name])
-    assert encode(decode(RAW[name])) == RAW[name]
+@for_captures("ml-")
+def test_captured_memberlist_message_decodes_and_reencodes_exactly(name: str) -> None:
+    message = decode(RAW[name])
+
+    assert_fields_match(message, EXPECTED[name])
+    assert encode(message) == RAW[name]
 
 
-@each("serf-filter")
-def test_filters_go_out_as_they_came(name: str) -> None:
+# --- Serf -----------------------------------------------------------------------------
+
+
+@for_captures("serf-filter")
+def test_captured_query_filters_decode_and_reencode_exactly(name: str) -> None:
     query = serf.decode_as(serf.Query, RAW["serf-query-filters-relay"][1:])
-    names = serf.NodeFilter((NodeName("pynode"), NodeName("beta")))
-    assert query and query.filters == (names, serf.TagFilter("role", "poc|web"))
+
+    assert query is not None
+    assert query.filters == (
+        serf.NodeFilter((NodeName("pynode"), NodeName("beta"))),
+        serf.TagFilter("role", "poc|web"),
+    )
     assert RAW[name] in serf.encode_serf(query)
 
 
-@each("serf-tags")
-def test_tags_go_out_as_they_came(name: str) -> None:
-    assert serf.decode_tags(RAW[name]) == SAID[name]
-    assert serf.encode_tags(serf.decode_tags(RAW[name])) == RAW[name]
+@for_captures("serf-tags")
+def test_captured_tags_decode_and_reencode_exactly(name: str) -> None:
+    tags = serf.decode_tags(RAW[name])
+
+    assert tags == EXPECTED[name]
+    assert serf.encode_tags(tags) == RAW[name]
 
 
-@each("serf-ack-payload")
-def test_a_coordinate_goes_out_as_it_came(name: str) -> None:
+@for_captures("serf-ack-payload")
+def test_captured_coordinate_decodes_and_reencodes_exactly(name: str) -> None:
     coordinate = serf.decode_as(serf.Coordinate, RAW[name])
-    assert_says(coordinate, SAID[name]["coord"])
-    assert coordinate and serf.encode_serf(coordinate) == RAW[name]
+
+    assert coordinate is not None
+    assert_fields_match(coordinate, EXPECTED[name]["coord"])
+    assert serf.encode_serf(coordinate) == RAW[name]
 
 
-@each("serf-")
-def test_a_serf_message_says_what_it_said_and_goes_out_alike(name: str) -> None:
-    body, said = RAW[name].removeprefix(b"\x08"), SAID[name]
+@for_captures("serf-")
+def test_captured_serf_message_decodes_and_reencodes_exactly(name: str) -> None:
+    body = RAW[name].removeprefix(b"\x08")
+    expected = EXPECTED[name]
     if name == "serf-relay":
-        to, node = said["header"]["DestAddr"], said["header"]["DestName"]
-        said = {**to, "Addr": to["IP"], "Node": node, "Inner": said["rest"]}
-    assert_says(serf.decode_serf(body), said)
-    assert serf.encode_serf(serf.decode_serf(body)) == body
+        header = expected["header"]
+        expected = {
+            "Addr": header["DestAddr"]["IP"],
+            "Port": header["DestAddr"]["Port"],
+            "Node": header["DestName"],
+            "Inner": expected["rest"],
+        }
+
+    message = serf.decode_serf(body)
+
+    assert_fields_match(message, expected)
+    assert serf.encode_serf(message) == body
     if name.endswith(("response-conflict", "response-keys")):
-        assert serf.encode_serf(serf.decode_serf(said["Payload"])) == said["Payload"]
+        payload = expected["Payload"]
+        assert serf.encode_serf(serf.decode_serf(payload)) == payload
 
 
-def leaves(tree: Any) -> list[Any]:
-    """The messages at the ends of a capture's tree of wrappers."""
-    inner = [tree["inner"]] if "inner" in tree else tree.get("parts", [])
-    return [leaf for part in inner for leaf in leaves(part)] or [tree["body"]]
+# --- Complete packets and streams -----------------------------------------------------
 
 
-@each("udp-")
-def test_a_datagram_holds_what_was_in_it_and_goes_out_alike(name: str) -> None:
-    packets = PacketCodec(*cluster_of(name, SAID[name].get("nonce")))
-    messages = packets.unpack(RAW[name]).messages
-    for one, said in zip(messages, leaves(SAID[name]["message"]), strict=True):
-        assert_says(
-            serf.decode_serf(one.body) if type(one) is UserMessage else one, said
-        )
-    if "v0" not in name:  # which is read, but never made
-        plain = PacketCodec().pack([*map(encode, messages)])
-        shorter = min(plain, compressed_message(plain), key=len)  # as Go chooses
-        assert packets.pack([shorter], crc="crc" in name) == RAW[name]
+def innermost_messages(layer: Any) -> list[Any]:
+    """Flatten a capture's description of nested layers to a list of messages."""
+    children = [layer["inner"]] if "inner" in layer else layer.get("parts", [])
+    if not children:
+        return [layer["body"]]
+    return [message for child in children for message in innermost_messages(child)]
 
 
-@each("stream-")
-@pytest.mark.parametrize("step", [1, 100, 10_000])
-def test_a_stream_holds_what_was_in_it_and_goes_out_alike(name: str, step: int) -> None:
-    raw, said, answer = RAW[name], SAID[name], "responder" in VECTORS[name]["layer"]
-    ring, label = cluster_of(name, nonce=raw[6:18])
-    reader = StreamReader(ring, label, is_response=answer)
-    for start in range(0, len(raw), step):
-        assert reader.feed(raw[start : start + step]) == (start + step >= len(raw))
-    message, of_newer_go = reader.finish(), "label" in name or "v2msgpack" in name
+@for_captures("udp-")
+def test_captured_packet_decodes_and_reencodes_exactly(name: str) -> None:
+    keyring, label = keyring_and_label(name, nonce=EXPECTED[name].get("nonce"))
+    codec = PacketCodec(keyring, label)
+
+    messages = codec.unpack(RAW[name]).messages
+
+    expected_messages = innermost_messages(EXPECTED[name]["message"])
+    for message, expected in zip(messages, expected_messages, strict=True):
+        if isinstance(message, UserMessage):
+            assert_fields_match(serf.decode_serf(message.body), expected)
+        else:
+            assert_fields_match(message, expected)
+
+    # We accept encryption version 0 but never produce it.
+    if "v0" not in name:
+        plain = PacketCodec().pack([encode(message) for message in messages])
+        # Go compresses a packet only if that makes it shorter.
+        payload = min(plain, compressed_message(plain), key=len)
+        assert codec.pack([payload], crc="crc" in name) == RAW[name]
+
+
+@for_captures("stream-")
+@pytest.mark.parametrize("chunk_size", [1, 100, 10_000])
+def test_captured_stream_decodes_in_chunks_and_reencodes_exactly(
+    name: str, chunk_size: int
+) -> None:
+    raw = RAW[name]
+    expected = EXPECTED[name]
+    is_from_newer_go = "label" in name or "v2msgpack" in name
+    keyring, label = keyring_and_label(name, nonce=raw[6:18])
+    is_response = "responder" in VECTORS[name]["layer"]
+    reader = StreamReader(keyring, label, is_response=is_response)
+
+    for start in range(0, len(raw), chunk_size):
+        end = start + chunk_size
+        assert reader.feed(raw[start:end]) == (end >= len(raw))
+    message = reader.finish()
+
     if isinstance(message, PushPull):
         state = message.user_state
-        assert message.join == said["header"]["Join"]
-        assert len(state) == said["user_state_len"]
-        assert of_newer_go or serf.encode_serf(serf.decode_serf(state)) == state
-        for node, fields in zip(message.nodes, said["nodes"], strict=True):
-            assert_says(node, fields)
+        assert message.join == expected["header"]["Join"]
+        assert len(state) == expected["user_state_len"]
+        assert is_from_newer_go or serf.encode_serf(serf.decode_serf(state)) == state
+        for node, fields in zip(message.nodes, expected["nodes"], strict=True):
+            assert_fields_match(node, fields)
+    elif isinstance(expected, bytes):
+        assert_fields_match(message, {"Body": expected})
     else:
-        assert_says(message, {"Body": said} if isinstance(said, bytes) else said)
-    if of_newer_go:  # it writes a length of 300 as a signed integer, we as older Go
-        plain = VECTORS[name].get("plain_after_all_layers", raw.hex())
-        older = bytes.fromhex(plain).replace(b"StateLen\xd1", b"StateLen\xcd")
-        assert encode_stream(message) == older
+        assert_fields_match(message, expected)
+
+    encoded = encode_stream(message)
+    if is_from_newer_go:
+        # Newer versions encode the state's length as a signed integer. We use an
+        # unsigned one, as older versions do.
+        plain = bytes.fromhex(VECTORS[name].get("plain_after_all_layers", raw.hex()))
+        assert encoded == plain.replace(b"StateLen\xd1", b"StateLen\xcd")
     else:
-        plain = encode_stream(message)
-        inner = ring.decrypt(raw[5:], raw[:5]) if ring else raw
-        assert inner == (plain if "plain" in name else compressed_message(plain))
+        decrypted = keyring.decrypt(raw[5:], aad=raw[:5]) if keyring else raw
+        assert decrypted == (
+            encoded if "plain" in name else compressed_message(encoded)
+        )
 
 
-def test_all_sixty_are_tested() -> None:
-    assert (len(VECTORS), UNTESTED) == (60, {})
+def test_all_60_captures_are_covered_by_a_test() -> None:
+    assert len(VECTORS) == 60
+    assert untested_captures == set()

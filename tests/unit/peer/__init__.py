@@ -1,1 +1,0 @@
-"""What carries between the rooms, and out of them."""
