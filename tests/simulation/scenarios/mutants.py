@@ -328,14 +328,14 @@ class ClosesWithoutReason(SimulatedLinks):
 
 
 MUTANTS = {
-    "never-refutes": Mutant(Components(membership=NeverRefutes), known_seed=23),
+    "never-refutes": Mutant(Components(membership=NeverRefutes), known_seed=5),
     "declares-suspects-dead": Mutant(
         Components(membership=DeclaresSuspectsDead),
         config=MembershipConfig(indirect_checks=0),
     ),
     "no-failure-detection": Mutant(config=NO_FAILURE_DETECTION, known_seed=1),
     "no-active-healing": Mutant(
-        config=MembershipConfig(reconnect_pings=0.0, heal=False), known_seed=14
+        config=MembershipConfig(reconnect_pings=0.0, heal=False), known_seed=48
     ),
     "delivers-before-persisting": Mutant(Components(chat=DeliversBeforePersisting)),
     "delivers-only-local-messages": Mutant(Components(chat=DeliversOnlyLocalMessages)),
@@ -348,7 +348,7 @@ MUTANTS = {
     "ignores-write-errors": Mutant(Components(chat=IgnoresWriteErrors)),
     "deduplicates-by-text": Mutant(Components(chat=DeduplicatesByText)),
     "orders-by-wall-clock": Mutant(Components(chat=OrdersByWallClock), known_seed=51),
-    "ignores-dependencies": Mutant(Components(chat=IgnoresDependencies)),
+    "ignores-dependencies": Mutant(Components(chat=IgnoresDependencies), known_seed=18),
     "reuses-epoch": Mutant(Components(author=ReusesEpoch)),
     "never-advertises-history": Mutant(Components(replication=NeverAdvertisesHistory)),
     "skips-anti-entropy": Mutant(
