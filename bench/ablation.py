@@ -116,13 +116,13 @@ def simulate(job: Job) -> Outcome:
         case "killed" | "vanished":
             crash = measure_crash_detection(protocol, job.size, job.seed, job.scenario)
             seconds = inf if crash.last is None else crash.last
-            return Outcome(seconds=seconds, false_positives=crash.wrong)
+            return Outcome(seconds=seconds, false_positives=crash.false_positives)
         case "loss":
             alarms = measure_packet_loss(protocol, job.size, job.seed, loss=0.4)
             return Outcome(seconds=0.0, false_positives=alarms.verdicts)
         case "pause":
             alarms = measure_pauses(protocol, job.size, job.seed, paused=2.0)
-            return Outcome(seconds=0.0, false_positives=alarms.called_dead)
+            return Outcome(seconds=0.0, false_positives=alarms.pauses_declared_dead)
         case _:
             recovery = measure_partition_recovery(
                 protocol,
@@ -131,7 +131,9 @@ def simulate(job: Job) -> Outcome:
                 shape=PARTITION_SHAPES[job.seed % len(PARTITION_SHAPES)],
                 duration=_partition_duration(job),
             )
-            return Outcome(seconds=recovery.all_see, false_positives=recovery.wrong)
+            return Outcome(
+                seconds=recovery.converged, false_positives=recovery.false_positives
+            )
 
 
 def format_table(results: Results) -> str:

@@ -106,7 +106,7 @@ def _format_table(results: Results) -> str:
                 _p50_and_p99([run.suspected for run in runs]),
                 _p50_and_p99([run.first for run in runs]),
                 _p50_and_p99([run.last for run in runs]),
-                str(sum(run.wrong for run in runs)),
+                str(sum(run.false_positives for run in runs)),
             ]
         )
     return markdown_table(header, rows) + "\nTimes are p50 / p99 in seconds.\n"

@@ -295,8 +295,8 @@ def _format_counts(scenario: str, runs: Sequence[Alarms]) -> str:
     if not runs:
         return ""
     if scenario == "pause":
-        declared_dead = sum(run.called_dead for run in runs)
-        suspected = sum(run.told for run in runs)
+        declared_dead = sum(run.pauses_declared_dead for run in runs)
+        suspected = sum(run.pauses_suspected for run in runs)
         pauses = sum(run.pauses for run in runs)
         return f"{declared_dead}, {suspected} of {pauses}"
     false_positives = sum(run.deaths for run in runs)

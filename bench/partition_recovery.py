@@ -106,9 +106,9 @@ def format_table(results: Results) -> str:
             [
                 label,
                 _median_and_range([run.contact for run in runs]),
-                _median_and_range([run.all_see for run in runs]),
-                _median_and_range([run.all_have for run in runs]),
-                str(sum(run.wrong for run in runs)),
+                _median_and_range([run.converged for run in runs]),
+                _median_and_range([run.caught_up for run in runs]),
+                str(sum(run.false_positives for run in runs)),
             ]
         )
     note = "\nTimes are from the end of the partition: median [minimum - maximum].\n"
@@ -123,7 +123,7 @@ def draw_chart(name: str, results: Results) -> None:
         name,
         title=f"Time until all {size} members see each other as alive (simulated)",
         samples={
-            protocol: [times.all_see for _, times in group]
+            protocol: [times.converged for _, times in group]
             for protocol, group in by_protocol.items()
         },
         x_label="Seconds after the partition ends, for all shapes and durations",

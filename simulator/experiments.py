@@ -136,7 +136,7 @@ class Detection:
     """When the first member marked the victim dead."""
     last: float | None
     """When the last member marked the victim dead."""
-    wrong: int
+    false_positives: int
     """The number of false positives, counted as in ``Alarms.verdicts``."""
 
 
@@ -150,9 +150,9 @@ class Alarms:
     """The same false positives, counting each incarnation of a subject only once."""
     raised_by_healthy: int
     """The number of ``deaths`` that were first declared by a healthy member."""
-    called_dead: int
+    pauses_declared_dead: int
     """The number of pauses that caused the paused member to be declared dead."""
-    told: int
+    pauses_suspected: int
     """The number of pauses that caused the paused member to be suspected."""
     pauses: int
     """The total number of pauses."""
@@ -170,11 +170,11 @@ class HealTimes:
 
     contact: float
     """When any member first listed a member from another side as alive."""
-    all_see: float
+    converged: float
     """When every member listed every other member as alive."""
-    all_have: float | None
+    caught_up: float | None
     """When every member had all messages, or None if the protocol has no messages."""
-    wrong: int
+    false_positives: int
     """The number of false positives after the partition, counting each observer. The
     first round trip is excluded, because no member can know yet that it has ended."""
 
@@ -240,7 +240,7 @@ class Harness:
             suspected=min(suspicion_delays, default=None),
             first=min(death_delays, default=None),
             last=max(death_delays) if is_known_to_all else None,
-            wrong=self.count_alarms(failed_at).verdicts,
+            false_positives=self.count_alarms(failed_at).verdicts,
         )
 
     def record(
@@ -316,8 +316,8 @@ class Harness:
             verdicts=len(false_verdicts),
             deaths=len(false_deaths),
             raised_by_healthy=sum(not death.observer_faulty for death in false_deaths),
-            called_dead=self._count_pauses_causing(Status.DEAD, pause_starts),
-            told=self._count_pauses_causing(Status.SUSPECT, pause_starts),
+            pauses_declared_dead=self._count_pauses_causing(Status.DEAD, pause_starts),
+            pauses_suspected=self._count_pauses_causing(Status.SUSPECT, pause_starts),
             pauses=sum(len(host.downtimes) for host in self.hosts.values()),
             at_healthy=sum(not verdict.observer_faulty for verdict in false_verdicts),
         )
@@ -382,7 +382,7 @@ def measure_firewall(protocol: MembershipProtocol, size: int, seed: int) -> Dete
         suspected=delay_until(Status.SUSPECT),
         first=delay_until(Status.DEAD),
         last=None,
-        wrong=harness.count_alarms(started_at).verdicts,
+        false_positives=harness.count_alarms(started_at).verdicts,
     )
 
 
@@ -539,9 +539,9 @@ def measure_partition_recovery(
     alarms = harness.count_alarms(since=healed_at + LAB_NETWORK.slow_round_trip)
     return HealTimes(
         contact=times["contact"],
-        all_see=times["membership"],
-        all_have=times.get("messages"),
-        wrong=alarms.verdicts,
+        converged=times["membership"],
+        caught_up=times.get("messages"),
+        false_positives=alarms.verdicts,
     )
 
 

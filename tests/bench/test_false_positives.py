@@ -14,8 +14,8 @@ def loss_run(percent: int, false_positives: int) -> tuple[Job, Alarms]:
         verdicts=2 * false_positives,
         deaths=false_positives,
         raised_by_healthy=0,
-        called_dead=0,
-        told=0,
+        pauses_declared_dead=0,
+        pauses_suspected=0,
         pauses=0,
     )
     return job, alarms

@@ -15,18 +15,18 @@ def test_simulated_nodes_recover_members_and_messages_without_false_positives() 
 
     times = simulate(job)
 
-    assert 0 < times.contact <= times.all_see < 5
-    assert times.all_have is not None
-    assert 0 < times.all_have < 5
-    assert times.wrong == 0
+    assert 0 < times.contact <= times.converged < 5
+    assert times.caught_up is not None
+    assert 0 < times.caught_up < 5
+    assert times.false_positives == 0
     assert "2+2 for 10 s: gossipchat" in format_table([(job, times)])
 
 
 def test_simulated_membership_layer_reports_no_message_recovery_time() -> None:
     times = simulate(half_split(MEMBERSHIP_ONLY))
 
-    assert times.all_have is None
-    assert times.wrong == 0
+    assert times.caught_up is None
+    assert times.false_positives == 0
 
 
 def test_saved_real_results_can_be_loaded_and_reproduce_their_table() -> None:

@@ -222,5 +222,5 @@ def test_partition_heals_without_false_positives_when_there_are_no_links(
         GossipchatProtocol(), size, seed, shape, duration
     )
 
-    assert result.contact <= result.all_see < 5
-    assert result.wrong == 0
+    assert result.contact <= result.converged < 5
+    assert result.false_positives == 0

@@ -113,7 +113,7 @@ def test_long_partition_only_heals_with_serfs_reconnect_loop(seed: int) -> None:
     )
 
     assert without_reconnect.contact == inf
-    assert with_reconnect.all_see < 60
+    assert with_reconnect.converged < 60
 
 
 def test_lifeguard_reduces_false_positives_by_at_least_three_quarters() -> None:
@@ -140,12 +140,12 @@ def test_lifeguard_reduces_false_positives_by_at_least_three_quarters() -> None:
 
 def test_memberlist_tolerates_short_pauses_and_suspects_long_ones() -> None:
     short = measure_pauses(MemberlistProtocol(), size=16, seed=1, paused=1.0, times=5)
-    assert short.called_dead == 0
+    assert short.pauses_declared_dead == 0
     assert short.verdicts == 0
 
     long = measure_pauses(MemberlistProtocol(), size=16, seed=1, paused=5.0, times=5)
     assert long.pauses == 5
-    assert long.told == 5
+    assert long.pauses_suspected == 5
 
 
 def test_memberlist_has_no_false_positives_at_25_percent_packet_loss() -> None:

@@ -149,7 +149,12 @@ def test_declaring_a_paused_or_killed_member_dead_is_not_a_false_positive() -> N
     }
     assert declared_dead == {"n2", "n4"}
     assert harness.count_alarms() == Alarms(
-        verdicts=0, deaths=0, raised_by_healthy=0, called_dead=0, told=0, pauses=1
+        verdicts=0,
+        deaths=0,
+        raised_by_healthy=0,
+        pauses_declared_dead=0,
+        pauses_suspected=0,
+        pauses=1,
     )
 
 
