@@ -1,1 +1,3 @@
-"""What is meant: rooms, messages, who said what."""
+"""
+The chat layer: messages, rooms, presence and receipts, built on the replicated log.
+"""

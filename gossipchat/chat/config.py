@@ -53,8 +53,8 @@ class ChatConfig:
 
     def __post_init__(self) -> None:
         if self.max_text_bytes > 16384:
-            limit = "must be at most 16384, so that a message fits in a log entry"
-            raise ConfigError("chat.max_text_bytes", self.max_text_bytes, limit)
-        if self.max_local_users > (most := len(REGISTERS) * REGISTER_ENTRIES):
-            limit = f"must be at most {most}, the most users a node can announce"
-            raise ConfigError("chat.max_local_users", self.max_local_users, limit)
+            reason = "must be at most 16384, so that a message fits in a log entry"
+            raise ConfigError("chat.max_text_bytes", self.max_text_bytes, reason)
+        if self.max_local_users > (limit := len(REGISTERS) * REGISTER_ENTRIES):
+            reason = f"must be at most {limit}, the most users a node can announce"
+            raise ConfigError("chat.max_local_users", self.max_local_users, reason)

@@ -1,7 +1,8 @@
 """
-Who can be written to privately: which node ``@bob`` means.
+Resolve the recipient of a direct message, such as ``@bob``, to a node.
 
-Whoever was logged in or has spoken somewhere can be, whether or not they are there now.
+A user who has ever logged in or sent a message can be addressed, even while they are
+offline.
 """
 
 from collections.abc import Iterable
@@ -17,7 +18,7 @@ MAX_NICKS_PER_AUTHOR = 1024
 
 
 def disambiguated_nick(nick: str, author: AuthorKey) -> str:
-    """*nick* as it is shown where it is another's: with a part of its node's key."""
+    """Return ``nick~abcd``, the form that is shown when another user holds the nick."""
     return f"{nick}~{author.hex()[:4]}"
 
 
@@ -27,31 +28,33 @@ recognizes that error by this prefix."""
 
 
 class Directory:
-    """Authors, their names, and the nicks heard there; all bounded."""
+    """
+    The known authors, with their node names and nicks. Every table has a size limit.
+    """
 
     def __init__(self, stored: StoredChat) -> None:
         self._introductions: dict[AuthorKey, tuple[int, AuthorIntroduction]] = {}
         self._key_by_name: dict[str, AuthorKey] = {}
         self._undelivered_counts = dict.fromkeys(stored.direct_message_peers, 0)
-        """Whom people here have written to, or were told of as new: how many private
-        messages were said since its node was last there."""
+        """For each author that a local user has written to or been warned about, the
+        number of direct messages sent since its node was last reachable."""
         self._reachable: set[AuthorKey] = set()
-        """Whose nodes are reachable."""
+        """The authors whose nodes are reachable."""
         self._nicks_by_author: dict[AuthorKey, dict[str, None]] = {}
-        """The nicks at each node; who was met longest ago comes first."""
+        """The casefolded nicks on each node, least recently seen first."""
         self._authors_by_nick: dict[str, set[AuthorKey]] = {}
-        """The same by nick: a list of users asks for each of them."""
+        """The reverse index, needed because listing users looks up every nick."""
         self._user_count = 0
-        for author, told, hlc in stored.introductions:
-            if told is not None:
-                self.record_introduction(author, told, hlc)
+        for author, introduction, hlc in stored.introductions:
+            if introduction is not None:
+                self.record_introduction(author, introduction, hlc)
         for author, nick in stored.users:
             self.record_nick(author, nick)
 
     def record_introduction(
         self, author: AuthorKey, introduction: AuthorIntroduction, hlc: int
     ) -> None:
-        """*author* has said what it is called, at the hybrid time *hlc*."""
+        """Record an author's introduction, unless a newer one is already known."""
         known = self._introductions.get(author)
         if known[0] <= hlc if known else len(self._introductions) < MAX_AUTHORS:
             self._introductions[author] = hlc, introduction
@@ -59,11 +62,15 @@ class Directory:
                 self.record_nick(author, introduction.nick)
 
     def has_chat(self, author: AuthorKey) -> bool:
-        """Whether *author* has introduced itself: members without chat never do."""
+        """Return whether the author runs chat, as shown by its introduction."""
         return author in self._introductions
 
     def record_nick(self, author: AuthorKey, nick: str) -> None:
-        """*nick* is, or was, at *author*. The node with most users makes room."""
+        """
+        Record that a nick is, or was, in use on an author's node.
+
+        If the directory is full, the node with the most nicks loses its oldest one.
+        """
         name, nicks = casefold_name(nick), self._nicks_by_author.setdefault(author, {})
         self._user_count += name not in nicks
         nicks.pop(name, None)
@@ -71,7 +78,7 @@ class Directory:
         self._authors_by_nick.setdefault(name, set()).add(author)
         if self._user_count > MAX_USERS and len(nicks) <= MAX_NICKS_PER_AUTHOR:
             author, nicks = max(
-                self._nicks_by_author.items(), key=lambda one: len(one[1])
+                self._nicks_by_author.items(), key=lambda item: len(item[1])
             )
         if self._user_count > MAX_USERS or len(nicks) > MAX_NICKS_PER_AUTHOR:
             oldest = next(iter(nicks))
@@ -86,122 +93,138 @@ class Directory:
     def record_member(
         self, name: str, author: AuthorKey, reachable: bool = True
     ) -> None:
-        """The member *name* is *author*: that is proven, what authors say is not."""
+        """Record a member's name. It is verified, so it overrides any introduction."""
         if self._key_by_name.pop(name, None) or len(self._key_by_name) < MAX_AUTHORS:
-            self._key_by_name[name] = author  # the last one: it goes by that now
+            # Reinserted last, because `node_name` returns an author's latest name.
+            self._key_by_name[name] = author
         self._reachable.discard(author)
         if reachable:
             self._reachable.add(author)
             if author in self._undelivered_counts:
-                self._undelivered_counts[author] = 0  # it gets what it has missed
+                self._undelivered_counts[author] = 0  # It will catch up now.
 
     def record_direct_message(self, author: AuthorKey) -> None:
-        """Somebody here has said something to *author* alone."""
+        """Record that a local user has sent a direct message to an author."""
         missed = self._undelivered_counts.get(author, 0)
         self._undelivered_counts[author] = missed + (author not in self._reachable)
 
     def pop_undeliverable_count(self, name: str) -> int | None:
         """
-        How many private messages nobody can read any more, since another key has *name*
-        now; None: nobody here has written to the one before, or it was told already.
+        Count and forget the direct messages that were lost when a node's key changed.
+
+        Returns:
+            The number of messages that were encrypted to the previous key of the node
+                ``name`` while it was unreachable, or None if no warning is needed,
+                because no local user wrote to that key or the change was already
+                reported.
         """
-        written = self._introduced_as(name, self._undelivered_counts)
-        gone = list(filter(self._is_replaced, written))
-        if not gone:
+        recipients = self._introduced_as(name, self._undelivered_counts)
+        replaced = list(filter(self._is_replaced, recipients))
+        if not replaced:
             return None
-        known = any(
+        already_warned = any(
             holder in self._undelivered_counts for holder in self._members_named(name)
         )
-        lost = sum(self._undelivered_counts.pop(author) for author in gone)
-        return None if known and not lost else lost
+        lost_count = sum(self._undelivered_counts.pop(author) for author in replaced)
+        return None if already_warned and not lost_count else lost_count
 
-    def expand_nick_suffix(self, place: RoomName) -> RoomName:
+    def expand_nick_suffix(self, conversation: RoomName) -> RoomName:
         """
-        *place*, but ``@NICK@NODE`` for a ``@NICK~abcd``: so users are shown whose nick
-        another node holds, with the first four hex digits of their node's key.
+        Convert ``@NICK~abcd`` to ``@NICK@NODE``, and return other names unchanged.
+
+        The suffix is the one that ``disambiguated_nick`` adds.
         """
-        shown, _, node = place[1:].partition("@")
+        shown, _, node = conversation[1:].partition("@")
         nick = shown.rpartition("~")[0]
         if node or not nick or self._authors_with_nick(shown):
-            return place
-        meant = [
-            one
-            for one in self._authors_with_nick(nick)
-            if disambiguated_nick(nick, one) == shown
+            return conversation
+        candidates = [
+            key
+            for key in self._authors_with_nick(nick)
+            if disambiguated_nick(nick, key) == shown
         ]
         return (
-            RoomName(f"@{nick}@{self.node_name(meant[0])}")
-            if len(meant) == 1
-            else place
+            RoomName(f"@{nick}@{self.node_name(candidates[0])}")
+            if len(candidates) == 1
+            else conversation
         )
 
     def qualified_conversation(self, author: AuthorKey, nick: str) -> RoomName | None:
-        """``@NICK@NODE`` for *nick* at *author*; None: no other node has that nick."""
-        others = (one for one in self._authors_with_nick(nick) if one != author)
+        """Return ``@NICK@NODE`` for a user, or None if no other node has the nick."""
+        others = (key for key in self._authors_with_nick(nick) if key != author)
         if all(map(self._is_replaced, others)) or self._is_replaced(author):
             return None
         return RoomName(
             f"@{casefold_name(nick)}@{casefold_name(self.node_name(author))}"
         )
 
-    def resolve(self, place: RoomName) -> AuthorKey:
+    def resolve(self, conversation: RoomName) -> AuthorKey:
         """
-        Whom ``@NICK``, ``@NODE`` or ``@NICK@NODE`` means.
+        Return the key of the node that ``@NICK``, ``@NODE`` or ``@NICK@NODE`` names.
 
-        Raises Refused when that is nobody, or could be several; and once when another
-        key had that name before, for it may be somebody else who has it now.
+        Raises:
+            RefusedError: The name is unknown or ambiguous, or the node's introduction
+                has not arrived. Also raised once if the node's name used to belong to a
+                different key, because someone else may have taken the name.
         """
-        nick, _, node = place[1:].partition("@")
+        nick, _, node = conversation[1:].partition("@")
         found = set(self._nodes_named(node or nick))
         if not node:
             found |= {
-                one
-                for one in self._authors_with_nick(nick)
-                if not self._is_replaced(one)
+                key
+                for key in self._authors_with_nick(nick)
+                if not self._is_replaced(key)
             }
         if len(found) > 1:
-            ways = sorted(f"@{nick}@{self.node_name(author)}" for author in found)
-            listed = ", ".join(ways[:8])
-            raise RefusedError(f"{place} is ambiguous; use one of {listed}")
+            alternatives = sorted(
+                f"@{nick}@{self.node_name(author)}" for author in found
+            )
+            listed = ", ".join(alternatives[:8])
+            raise RefusedError(f"{conversation} is ambiguous; use one of {listed}")
         if not found:
             raise RefusedError(
-                f"{UNKNOWN_RECIPIENT} {place}; use @NODE or @NICK@NODE"
+                f"{UNKNOWN_RECIPIENT} {conversation}; use @NODE or @NICK@NODE"
                 " (`gossipchat members` lists the nodes)"
             )
         (author,) = found
         if author not in self._introductions:
             raise RefusedError(
-                f"no chat data received from {place}'s node yet; try again later"
+                f"no chat data received from {conversation}'s node yet; try again later"
             )
         if author not in self._undelivered_counts and self._has_new_key(author):
             self._undelivered_counts[author] = 0
             raise RefusedError(
-                f"{place} has a new key: the node was reinstalled, or someone else"
-                " has taken its name. If you trust the new key, send the message again"
+                f"{conversation} has a new key: the node was reinstalled, or someone"
+                " else has taken its name. If you trust the new key, send the message"
+                " again"
             )
         return author
 
-    def peer_of(self, place: RoomName) -> AuthorKey | None:
-        """The node in ``@NICK@NODE``, or in a ``@NODE`` that is no nick."""
-        nick, _, node = place[1:].partition("@")
+    def peer_of(self, conversation: RoomName) -> AuthorKey | None:
+        """
+        Return the node named by ``@NICK@NODE``, or by ``@NODE`` unless it is a nick.
+        """
+        nick, _, node = conversation[1:].partition("@")
         if not node and self._authors_with_nick(nick):
             return None
         found = self._nodes_named(node or nick)
         return found[0] if len(found) == 1 else None
 
     def owner_nick(self, author: AuthorKey) -> str:
-        """The nick with which the node *author* was started; empty: it is unknown."""
+        """
+        Return the nick that a node was started with, or an empty string if unknown.
+        """
         return (
             self._introductions[author][1].nick if author in self._introductions else ""
         )
 
     def node_name(self, author: AuthorKey) -> str:
-        """What the node *author* is called; its key begins so if that is unknown."""
+        """Return a node's name, or the start of its key if the name is unknown."""
         for name, key in reversed(self._key_by_name.items()):
             if key == author:
                 return name
-        opening = self._introductions.get(author)
-        return opening[1].name if opening else author.hex()[:8]
+        introduced = self._introductions.get(author)
+        return introduced[1].name if introduced else author.hex()[:8]
 
     def _authors_with_nick(self, nick: str) -> set[AuthorKey]:
         return self._authors_by_nick.get(casefold_name(nick), set())
@@ -212,31 +235,37 @@ class Directory:
         )
 
     def _members_named(self, name: str) -> list[AuthorKey]:
-        """Which members have that name now."""
-        named = (
+        """Return the keys of the members that currently have the given name."""
+        keys = (
             key
-            for one, key in self._key_by_name.items()
-            if casefold_name(one) == casefold_name(name)
+            for member_name, key in self._key_by_name.items()
+            if casefold_name(member_name) == casefold_name(name)
         )
-        return list(dict.fromkeys(named))
+        return list(dict.fromkeys(keys))
 
-    def _introduced_as(self, name: str, among: Iterable[AuthorKey]) -> list[AuthorKey]:
-        wanted, known = casefold_name(name), filter(self.has_chat, among)
+    def _introduced_as(
+        self, name: str, authors: Iterable[AuthorKey]
+    ) -> list[AuthorKey]:
+        wanted, known = casefold_name(name), filter(self.has_chat, authors)
         return [
-            one
-            for one in known
-            if casefold_name(self._introductions[one][1].name) == wanted
+            key
+            for key in known
+            if casefold_name(self._introductions[key][1].name) == wanted
         ]
 
     def _has_new_key(self, author: AuthorKey) -> bool:
-        """Whether somebody else had the name of *author* before."""
-        same = self._introduced_as(self.node_name(author), self._introductions)
-        since, _ = self._introductions[author]
-        older = (one for one in same if self._introductions[one][0] < since)
+        """Return whether the author's node name used to belong to a different key."""
+        namesakes = self._introduced_as(self.node_name(author), self._introductions)
+        introduced_at, _ = self._introductions[author]
+        older = (
+            key for key in namesakes if self._introductions[key][0] < introduced_at
+        )
         return any(map(self._is_replaced, older))
 
     def _is_replaced(self, author: AuthorKey) -> bool:
-        """Whether another key has the name of *author* now, and *author* none."""
+        """
+        Return whether the author has lost its name to another key and has no other.
+        """
         if author not in self._introductions or author in self._key_by_name.values():
             return False
         return self._members_named(self._introductions[author][1].name) != []

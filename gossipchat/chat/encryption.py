@@ -1,13 +1,16 @@
 """
-How private messages, and the lines of private rooms, are encrypted.
+Encrypt direct messages and the messages of private rooms.
 
-An ``Envelope`` has a new key for several nodes, and a note that is sealed with it. A
-private message is such a note, for the addressee's node and the author's own. In a
-private room each member has a key of its own, as in Signal's sender keys and Matrix's
-Megolm, so that nothing has to be merged after a split: an entry of the member's log
-(``RoomKey``) has its envelope, and each line names that entry by its number.
+An ``Envelope`` contains a new key, wrapped separately for each of several nodes, and a
+*note* that is encrypted with that key. A direct message is the note of an envelope that
+is addressed to the recipient's node and the author's node.
 
-There is no forward secrecy. docs/reference/wire-format.md gives the bytes.
+In a private room, each member encrypts with its own key, like Signal's sender keys and
+Matrix's Megolm, so no key state has to be merged after a partition. The member
+publishes the key's envelope in a log entry (``RoomKey``), and each message refers to
+that entry by its sequence number.
+
+There is no forward secrecy. See docs/reference/wire-format.md for the encoding.
 """
 
 from __future__ import annotations
@@ -41,10 +44,10 @@ NONCE_BYTES = 12
 PADDING = 32
 MAX_DIRECT_MESSAGE_BYTES = 16384
 ENVELOPE_NONCE = bytes(NONCE_BYTES)
-"""The nonce of what is in an envelope."""
+"""The nonce for everything in an envelope. Each key uses it only once."""
 
 RoomId = Annotated[bytes, Meta(min_length=48, max_length=48)]
-"""The founder's key and 16 random bytes."""
+"""The founder's key followed by 16 random bytes."""
 
 _SEQ_BYTES = 6
 _ID = struct.Struct(">32sQQ")
@@ -52,34 +55,35 @@ _x25519_of = lru_cache(maxsize=1024)(crypto_sign_ed25519_pk_to_curve25519)
 
 
 class Envelope(Struct, frozen=True):
-    """A key for several nodes, and a note that is sealed with it."""
+    """A key that is wrapped for several nodes, and a note encrypted with that key."""
 
     pen: Bytes32
-    """An X25519 key made for this envelope."""
+    """The ephemeral X25519 public key of this envelope."""
     keys: dict[bytes, Annotated[bytes, Meta(max_length=KEY_BYTES + 16)]]
-    """The key as it is sealed for each node."""
+    """The wrapped key for each node that can open the envelope."""
     sum: Bytes32
-    """Its SHA-256. Each reader checks it, so that all have the same key."""
+    """The SHA-256 of the key. Readers check it to be sure that they all got the same
+    key."""
     box: bytes
 
     def for_reader(self, reader: AuthorKey) -> Envelope:
-        """Without what is of no use to *reader*."""
+        """Return a copy without the parts that ``reader`` cannot decrypt."""
         if reader not in self.keys:
             return replace(self, keys={}, box=b"")
         return replace(self, keys={reader: self.keys[reader]})
 
 
 class RoomKey(Struct, frozen=True):
-    """The body of ``room-key``, and of ``room-welcome``."""
+    """The body of a ``room-key`` or ``room-welcome`` entry."""
 
     room: RoomId
     by: Bytes32
-    """The invitation of who has made the key, or of who is welcomed."""
+    """The invitation ID of the member who created the key, or who is being welcomed."""
     envelope: Envelope
 
 
 class DirectMessageBody(Struct, frozen=True):
-    """The body of ``private``."""
+    """The body of a ``private`` entry."""
 
     to: Bytes32
     envelope: Envelope
@@ -87,11 +91,16 @@ class DirectMessageBody(Struct, frozen=True):
 
 class NodeCipher:
     """
-    Seals and opens envelopes for *author*; *chance* gives so many unpredictable bytes.
+    Create and open envelopes with this node's identity key.
 
-    They are sealed to the X25519 form of a node's identity (RFC 7748, 4.1), not to a
-    key that somebody tells of: who invites a node can't put in a key of their own. Each
-    is bound to its author and its *place*: a room's id, or the addressee.
+    Keys are wrapped for the X25519 form of a node's identity (RFC 7748, section 4.1),
+    never for a key that a third party supplies, so an inviter cannot substitute a key
+    of their own. Each envelope is bound to its author and to a *context*, which is a
+    room ID or the recipient's key.
+
+    Args:
+        author: The local author.
+        random_bytes: Returns the given number of cryptographically random bytes.
     """
 
     def __init__(self, author: Author, random_bytes: Callable[[int], bytes]) -> None:
@@ -100,52 +109,67 @@ class NodeCipher:
         self._key = author.exchange_key()
 
     def make_envelope(
-        self, place: bytes, to: Iterable[AuthorKey], note: bytes, pad: int = PADDING
+        self, context: bytes, to: Iterable[AuthorKey], note: bytes, pad: int = PADDING
     ) -> tuple[bytes, Envelope]:
-        """A new key and its envelope, with *note* padded to a multiple of *pad*."""
-        key, bound = self.random_bytes(KEY_BYTES), DOMAIN + place + self.local_key
-        pen = x25519.X25519PrivateKey.from_private_bytes(self.random_bytes(KEY_BYTES))
-        public = pen.public_key().public_bytes_raw()
+        """
+        Return a new key and its envelope. The note is padded to a multiple of ``pad``.
+        """
+        key, associated_data = (
+            self.random_bytes(KEY_BYTES),
+            DOMAIN + context + self.local_key,
+        )
+        ephemeral = x25519.X25519PrivateKey.from_private_bytes(
+            self.random_bytes(KEY_BYTES)
+        )
+        public = ephemeral.public_key().public_bytes_raw()
         keys: dict[bytes, bytes] = {}
         for reader in sorted(set(to)):
-            # a member may have invited 32 bytes that are nobody's key
+            # A member can invite 32 bytes that are not a valid public key.
             with suppress(CryptoError, ValueError):
-                its = _x25519_of(reader)
-                keys[reader] = _key_wrapping_cipher(pen, its, public + its).encrypt(
-                    ENVELOPE_NONCE, key, bound
-                )
-        box = ChaCha20Poly1305(key).encrypt(ENVELOPE_NONCE, _padded(note, pad), bound)
+                reader_key = _x25519_of(reader)
+                keys[reader] = _key_wrapping_cipher(
+                    ephemeral, reader_key, public + reader_key
+                ).encrypt(ENVELOPE_NONCE, key, associated_data)
+        box = ChaCha20Poly1305(key).encrypt(
+            ENVELOPE_NONCE, _padded(note, pad), associated_data
+        )
         return key, Envelope(public, keys, sha256(key).digest(), box)
 
     def open_envelope(
-        self, place: bytes, by: bytes, envelope: Envelope
+        self, context: bytes, by: bytes, envelope: Envelope
     ) -> tuple[bytes, bytes]:
-        """Its key and its note; both are empty if it is not for us, or a fraud."""
-        bound, pen = DOMAIN + place + by, envelope.pen
+        """
+        Return an envelope's key and note, both empty if it is invalid or not for us.
+        """
+        associated_data, ephemeral = DOMAIN + context + by, envelope.pen
         if wrapped := envelope.keys.get(self.local_key):
             with suppress(InvalidTag, ValueError):
-                agreed = _key_wrapping_cipher(
-                    self._key, pen, pen + _x25519_of(self.local_key)
+                unwrapper = _key_wrapping_cipher(
+                    self._key, ephemeral, ephemeral + _x25519_of(self.local_key)
                 )
-                key = agreed.decrypt(ENVELOPE_NONCE, wrapped, bound)
+                key = unwrapper.decrypt(ENVELOPE_NONCE, wrapped, associated_data)
                 note = ChaCha20Poly1305(key).decrypt(
-                    ENVELOPE_NONCE, envelope.box, bound
+                    ENVELOPE_NONCE, envelope.box, associated_data
                 )
                 if sha256(key).digest() == envelope.sum:
                     return key, _unpadded(note)
         return b"", b""
 
-    def encrypt(self, to: AuthorKey, plain: bytes) -> bytes:
+    def encrypt(self, to: AuthorKey, plaintext: bytes) -> bytes:
         """
-        The body of a private message, whose length shows to the next power of two.
+        Build the body of a direct message, padding the plaintext to a power of two.
 
-        Raises UsageError when *plain* is too long, Refused when *to* is no key.
+        Raises:
+            UsageError: The plaintext is too long.
+            RefusedError: ``to`` is not a valid public key.
         """
-        if len(plain) >= MAX_DIRECT_MESSAGE_BYTES:
-            most = MAX_DIRECT_MESSAGE_BYTES - 200
-            raise UsageError(f"direct message is too long (at most about {most} bytes)")
-        size = max(2 * PADDING, 1 << len(plain).bit_length())
-        _, envelope = self.make_envelope(to, (to, self.local_key), plain, size)
+        if len(plaintext) >= MAX_DIRECT_MESSAGE_BYTES:
+            limit = MAX_DIRECT_MESSAGE_BYTES - 200
+            raise UsageError(
+                f"direct message is too long (at most about {limit} bytes)"
+            )
+        size = max(2 * PADDING, 1 << len(plaintext).bit_length())
+        _, envelope = self.make_envelope(to, (to, self.local_key), plaintext, size)
         if to not in envelope.keys:
             raise RefusedError(
                 "cannot encrypt the message: the recipient's key is invalid"
@@ -153,29 +177,38 @@ class NodeCipher:
         return msgpack.encode(DirectMessageBody(to, envelope))
 
     def decrypt(self, by: AuthorKey, body: bytes) -> tuple[AuthorKey, bytes]:
-        """The node at the other end, and the message: empty unless for us or by us."""
-        told = try_decode(body, DirectMessageBody)
-        if told is None or self.local_key not in (by, told.to):
+        """
+        Decrypt the body of a direct message that the node ``by`` wrote.
+
+        Returns:
+            The other node in the conversation, and the plaintext. The plaintext is
+                empty if the body is invalid or this node is neither sender nor
+                recipient.
+        """
+        message = try_decode(body, DirectMessageBody)
+        if message is None or self.local_key not in (by, message.to):
             return by, b""
-        _, plain = self.open_envelope(told.to, by, told.envelope)
-        return AuthorKey(told.to) if by == self.local_key else by, plain
+        _, plaintext = self.open_envelope(message.to, by, message.envelope)
+        return AuthorKey(message.to) if by == self.local_key else by, plaintext
 
 
 class MessageCipher:
-    """Seals and opens lines with *key*, which the entry *id* has *told* of."""
+    """Encrypt and decrypt room messages with the key published in the entry ``id``."""
 
-    def __init__(self, key: bytes, id: EntryId, told: RoomKey) -> None:
+    def __init__(self, key: bytes, id: EntryId, room_key: RoomKey) -> None:
         self.id = id
         self._cipher = ChaCha20Poly1305(key)
-        self._associated_data = DOMAIN + told.room + _ID.pack(*id) + told.by
+        self._associated_data = DOMAIN + room_key.room + _ID.pack(*id) + room_key.by
 
-    def encrypt(self, plain: bytes, nonce: bytes) -> bytes:
-        """The body of a ``sealed`` entry; *nonce*: 12 random bytes."""
-        box = self._cipher.encrypt(nonce, _padded(plain), self._associated_data)
+    def encrypt(self, plaintext: bytes, nonce: bytes) -> bytes:
+        """Build the body of a ``sealed`` entry. The nonce must be 12 random bytes."""
+        box = self._cipher.encrypt(nonce, _padded(plaintext), self._associated_data)
         return self.id.seq.to_bytes(_SEQ_BYTES) + nonce + box
 
     def decrypt(self, body: bytes) -> bytes:
-        """What is in it; empty: it was not sealed with this key."""
+        """
+        Return the plaintext, or empty bytes if this key does not decrypt the body.
+        """
         end = _SEQ_BYTES + NONCE_BYTES
         with suppress(InvalidTag, ValueError):
             padded = self._cipher.decrypt(
@@ -186,21 +219,21 @@ class MessageCipher:
 
 
 def key_seq(body: bytes) -> int:
-    """The number of the entry, in the same feed, that has the key of a sealed line."""
+    """Return the sequence number of an encrypted message's key, in the same feed."""
     return int.from_bytes(body[:_SEQ_BYTES])
 
 
 def _key_wrapping_cipher(
-    own: x25519.X25519PrivateKey, other: bytes, salt: bytes
+    private_key: x25519.X25519PrivateKey, other: bytes, salt: bytes
 ) -> ChaCha20Poly1305:
-    """What encrypts a key for one reader. Raises ValueError if *other* is no key."""
-    shared = own.exchange(x25519.X25519PublicKey.from_public_bytes(other))
+    """Derive the cipher for one reader, or raise ValueError if ``other`` is invalid."""
+    shared = private_key.exchange(x25519.X25519PublicKey.from_public_bytes(other))
     return ChaCha20Poly1305(HKDF(SHA256(), KEY_BYTES, salt, KEY_DOMAIN).derive(shared))
 
 
-def _padded(plain: bytes, pad: int = PADDING) -> bytes:
-    """As ISO/IEC 7816-4 has it: 0x80, then zeros."""
-    return plain + b"\x80" + bytes(-(len(plain) + 1) % pad)
+def _padded(plaintext: bytes, pad: int = PADDING) -> bytes:
+    """Pad with 0x80 followed by zeros, as in ISO/IEC 7816-4."""
+    return plaintext + b"\x80" + bytes(-(len(plaintext) + 1) % pad)
 
 
 def _unpadded(padded: bytes) -> bytes:

@@ -1,7 +1,8 @@
 """
-What goes into chat and what comes out of it: frozen values.
+The events that the chat state machine handles and the effects that it returns.
 
-What it says to replication, and hears from the others, is in ``gossipchat.effects``.
+All of them are frozen values. Those that chat shares with replication and membership
+are defined in ``gossipchat.effects``.
 """
 
 from __future__ import annotations
@@ -27,55 +28,56 @@ from gossipchat.types import AuthorKey, EntryId, FeedId, NodeName, Reference, Ro
 from gossipchat.wire.datagrams import DatagramMessage, SendDatagram
 
 LATE_MS = 10_000
-"""A line that is older, and belongs above shown ones, is marked late."""
+"""Age on arrival above which a message that sorts before others is marked as late."""
 RECENT_MESSAGES_PER_ROOM = 16
-"""Of each room, among which a start finds what the next line answers."""
+"""Number of recent messages per room from which the heads are rebuilt at startup."""
 MAX_JOINED_ROOMS = 128
-"""Rooms that one user can be in."""
+"""Maximum number of rooms that a user can be in."""
 
-# --- what people see ----------------------------------------------------------
+# --- Values that frontends show -------------------------------------------------------
 
 
 class ChatMessage(Struct, frozen=True):
-    """One entry as faces show it."""
+    """A log entry, decoded for display."""
 
     n: int
-    """This node's arrival number; 0 on the way to the disk, like *arrived_ms*."""
+    """The arrival number on this node. Like ``arrived_ms``, it is 0 until persisted."""
     id: EntryId
     room: RoomName | None
-    """None for entries outside any room (``open``)."""
+    """None for an entry that belongs to no room, such as ``open``."""
     nick: str
     kind: str
     text: str
     wall_ms: int
-    """When its author's machine said it was."""
+    """The time at which the message was sent, according to its author's clock."""
     arrived_ms: int
     late: bool
-    """Sorts before a line already shown here, and came over 10 s after its time."""
+    """Whether it arrived over 10 s after it was sent and sorts before a shown
+    message."""
     target: Reference | None = None
-    """The entry that an ``edit``, ``redact`` or ``react`` is about."""
+    """The entry that an ``edit``, ``redact``, ``react`` or ``hide`` applies to."""
     gap: bool = False
-    """Shown though something that it answers had not come within two seconds."""
+    """Whether the message was shown before all of the entries it depends on arrived."""
     peer: AuthorKey | None = None
-    """Of a private message: the node at the other end of the conversation."""
+    """For a direct message, the other node in the conversation."""
     edited: str | None = None
-    """What its author has put in the place of *text*; None: nothing."""
+    """The text of the latest edit, or None if the message has not been edited."""
     redacted: bool = False
-    """Its author has taken it back; *text* is empty then."""
+    """Whether the message has been redacted, in which case ``text`` is empty."""
     reactions: tuple[tuple[str, tuple[str, ...]], ...] = ()
-    """Each emoji with the nicks that answered with it, in the one order."""
+    """Each emoji and the nicks that reacted with it, in message order."""
     fork: bool = False
-    """Said in one branch of a feed that has forked (docs/protocol.md, "Forks")."""
+    """Whether the message is in a branch of a forked feed."""
     hlc: int = 0
-    """Its hybrid time, which references to it tell along."""
+    """The hybrid logical timestamp, which references to this message also carry."""
     to: str = ""
-    """Of a private message: the user, or node, that it was written to."""
+    """For a direct message, the user or node that it was addressed to."""
     tags: str = ""
-    """What an IRC client said along, as its client-only tags have it."""
+    """The client-only tags that an IRC client attached."""
     token: str | None = None
-    """On the way to the disk only: see ``SayRequest``."""
+    """See ``SayRequest``. Set only until the message is persisted."""
     due_ms: int | None = None
-    """On the way to the disk only: it is not shown before the clocks say this."""
+    """The time before which the message is hidden. Set only until it is persisted."""
 
     @classmethod
     def from_entry(
@@ -84,62 +86,72 @@ class ChatMessage(Struct, frozen=True):
         entry: Entry,
         room: RoomName | None,
         kind: str,
-        said: MessageBody,
+        body: MessageBody,
     ) -> ChatMessage:
-        """What was *said* in *entry*, without what can't be shown in a line."""
-        nick, text = clean_nick(said.nick), clean_text(said.text)
-        tags = said.tags if said.tags.isprintable() else ""
-        target = said.target and Reference(EntryId._make(said.target), said.of)
-        shown = room, nick, kind, text, entry.wall_ms, 0, False, target
-        return cls(0, id, *shown, hlc=entry.hlc, tags=tags, token=said.token)
+        """Build a message from an entry and its decoded body, sanitizing the text."""
+        nick, text = clean_nick(body.nick), clean_text(body.text)
+        tags = body.tags if body.tags.isprintable() else ""
+        target = body.target and Reference(EntryId._make(body.target), body.of)
+        fields = room, nick, kind, text, entry.wall_ms, 0, False, target
+        return cls(0, id, *fields, hlc=entry.hlc, tags=tags, token=body.token)
 
     def with_arrival(self, n: int, wall_ms: int) -> ChatMessage:
-        """This line as it is shown once it is on disk, under the number *n*."""
+        """
+        Return the message as it is shown once persisted with arrival number ``n``.
+        """
         return replace(self, n=n, arrived_ms=wall_ms, token=None, due_ms=None)
 
 
 class Profile(Struct, frozen=True, omit_defaults=True):
-    """A user as one session has them, or their node: the body of an entry ``user``."""
+    """
+    A user's state in one session or on one node. Also the body of a ``user`` entry.
+    """
 
     account: str
     nick: str = ""
-    """Empty: they are logged in no longer."""
+    """Empty if the user has logged out."""
     rooms: Annotated[tuple[RoomName, ...], Meta(max_length=MAX_JOINED_ROOMS)] = ()
     away: str | None = None
-    """Why they are away; None: they are not."""
+    """The away message, or None if the user is not away."""
     real: str = ""
-    """Their real name, if they have told it."""
+    """The user's real name, if they gave one."""
     bot: bool = False
     modes: str = ""
-    """As on IRC: ``i`` is invisible to searches, ``o`` their node's operator."""
+    """IRC user modes: ``i`` hides the user from searches, ``o`` marks a node
+    operator."""
     since_ms: Annotated[int, Meta(ge=0, le=2**53)] = 0
-    """Wall time at which they logged in, by their node's clock."""
+    """The login time, according to the clock of the user's node."""
     claimed: Annotated[int, Meta(ge=0)] = 0
-    """When this user first went by this nick (hybrid clock): the earliest keeps it."""
+    """The hybrid timestamp at which the user took this nick. The earliest claim
+    wins."""
     reason: str | None = None
-    """What they said when they last left a room, or all."""
+    """The reason that the user gave when they last left a room or logged out."""
 
     def without_room(self, room: str) -> Profile:
-        return replace(self, rooms=tuple(one for one in self.rooms if one != room))
+        """Return a copy in which the user has left the room."""
+        return replace(self, rooms=tuple(name for name in self.rooms if name != room))
 
 
 class User(Profile, frozen=True, kw_only=True):
     """
-    Somebody who is logged in at some node, as people see them: as ``nick~abcd`` where
-    an earlier claim keeps the nick, and without *claimed*. In ``Notify`` when they
-    come, change or go; only the change by which they left has the *reason*.
+    A logged-in user on any node, as frontends show them.
+
+    The nick has the form ``nick~abcd`` if another user claimed it earlier, and
+    ``claimed`` is always 0. A ``User`` is sent in a ``Notify`` effect when the user
+    logs in, changes or logs out. ``reason`` is set only in the update in which they
+    leave.
     """
 
     author: AuthorKey
     node: NodeName
     reachable: bool = True
-    """Their node lives, as seen from here."""
+    """Whether this node considers the user's node alive."""
     here: bool = True
-    """In a change: false when they are listed no more."""
+    """False in the update that removes the user from the list."""
 
 
 class RoomMember(Struct, frozen=True):
-    """Somebody who can read a private room."""
+    """A user who can read a private room."""
 
     id: UserId
     nick: str
@@ -147,66 +159,70 @@ class RoomMember(Struct, frozen=True):
     founder: bool
     operator: bool
     joined: bool
-    """They have taken the invitation; their node can read the room either way."""
+    """Whether the user has accepted the invitation. Their node can read the room either
+    way."""
 
     @property
     def qualified_nick(self) -> str:
-        """A word that means this user and no other, wherever a nick is asked for."""
+        """An unambiguous name for this user, accepted wherever a nick is."""
         return self.id.to_token(self.nick)
 
 
 class PrivateRoom(Struct, frozen=True):
-    """A private room as one user of this node sees it."""
+    """A private room, as one local user sees it."""
 
     name: RoomName
     id: bytes
     state: str
-    """``invited``, ``joined``, ``left`` or ``removed``."""
+    """One of ``invited``, ``joined``, ``left`` and ``removed``."""
     invited_by: RoomMember
     members: tuple[RoomMember, ...] = ()
-    """None are told to who is none."""
+    """Empty if the user is no longer a member."""
     not_invited: tuple[RoomMember, ...] = ()
     not_removed: tuple[RoomMember, ...] = ()
-    """Of whom that was tried by somebody who had lost the right: it can be repeated."""
+    """``not_invited`` and ``not_removed`` list the users whose invitation or removal is
+    void because its author had lost the right to make it. It can be repeated."""
 
 
 class PrivateRoomChanged(Struct, frozen=True):
-    """In ``Notify``: the members of *room* may be others, or one has joined."""
+    """
+    A notification that a private room's members may have changed, or one has joined.
+    """
 
     room: RoomName
 
 
 class Receipt(Struct, frozen=True):
-    """Who has an entry on disk, as the members say themselves."""
+    """The nodes that report having an entry on disk."""
 
     have: tuple[NodeName, ...]
     of: int
-    """Members that are counted: those that did not leave, 64 and the author at most."""
+    """Number of members that are counted: the author and at most 64 others."""
     members: int
-    """All that did not leave."""
+    """Total number of members, excluding those that have left."""
     room: RoomName | None = None
-    """The private room whose members alone are counted."""
+    """If set, only the nodes in this private room are counted."""
 
 
 class Kicked(Struct, frozen=True):
-    """In ``Notify``: *account*, of this node, was put out of *room*."""
+    """A notification that a local user was kicked from a room."""
 
     account: str
     room: RoomName
 
 
 class ReceiptChanged(Struct, frozen=True):
-    """In ``Notify``: the own entry *id*, the last of its batch, has got further."""
+    """A notification that more nodes have our entry ``id``, the last of its batch."""
 
     id: EntryId
     receipt: Receipt
 
 
-# --- what the store keeps -----------------------------------------------------
+# --- Values that the store persists ---------------------------------------------------
 
 
 class OrderKey(NamedTuple):
-    """Where an entry stands in the one order that all nodes share."""
+    """An entry's position in the total order that all nodes share."""
 
     hlc: int
     author: AuthorKey
@@ -215,20 +231,21 @@ class OrderKey(NamedTuple):
 
     @property
     def id(self) -> EntryId:
+        """The ID of the entry."""
         return EntryId(self.author, self.epoch, self.seq)
 
 
 class RoomRecord(NamedTuple):
-    """A change or a key of a private room: it is kept when its run is not."""
+    """A change, key or welcome of a private room. It outlives the batch it came in."""
 
     id: EntryId
-    """As it was signed, whatever branch it is in."""
+    """The ID that the entry was signed with, even if it is now in a branch."""
     kind: str
     body: bytes
 
 
 class StoredBatch(Struct, frozen=True):
-    """A run with a line for each of its entries, in order."""
+    """A batch, with one decoded message for each of its entries."""
 
     batch: Batch
     messages: tuple[ChatMessage, ...]
@@ -236,45 +253,52 @@ class StoredBatch(Struct, frozen=True):
 
 
 class StoredChat(Struct, frozen=True, kw_only=True):
-    """What chat needs to know of the disk at the start."""
+    """The state that chat loads from disk at startup."""
 
     rooms: Mapping[RoomName, list[OrderKey]] = field(default_factory=dict)
-    """The ``RECENT_MESSAGES_PER_ROOM`` of each, newest first; the room spoken in last comes last."""
+    """The last ``RECENT_MESSAGES_PER_ROOM`` messages of each room, newest first. The
+    most recently active room comes last."""
     highest_hlc: int = 0
-    """Of all entries that others have said and that are shown here; 0: there are none.
-    Of own ones, too, unless the newest is dated more than a day ahead."""
+    """The highest timestamp among the visible entries, or 0 if there are none. Local
+    entries are left out if the newest of them is dated more than a day ahead."""
     highest_local_hlc: int = 0
-    """Of own ones then: but for those dated more than a day ahead."""
+    """In that case, the highest timestamp of a local entry that is not so far ahead."""
     introductions: Sequence[tuple[AuthorKey, AuthorIntroduction | None, int]] = ()
-    """The newest ``open`` of each author, and its hybrid time."""
+    """The newest ``open`` entry of each author, with its hybrid timestamp."""
     users: Sequence[tuple[AuthorKey, str]] = ()
-    """The nicks that have spoken at each node."""
+    """The nicks that have sent messages from each node."""
     direct_message_peers: Sequence[AuthorKey] = ()
-    """Whom somebody here has written to privately."""
+    """The nodes to which local users have sent direct messages."""
     next_due_ms: int | None = None
-    """When the first entry that is not shown yet may be; None: all are shown."""
+    """The time at which the next future-dated entry is due, or None if there is
+    none."""
     rules: tuple[ChatMessage, ...] = ()
-    """All that was said about the rules of rooms, in the one order."""
+    """Every entry that affects a room's rules, in message order."""
     records: tuple[RoomRecord, ...] = ()
     room_names: tuple[RememberRoom, ...] = ()
     needs_reread: bool = False
-    """These three are what ``PrivateRooms`` begins with."""
+    """This field, ``records`` and ``room_names`` initialize ``PrivateRooms``."""
 
 
-# --- events -------------------------------------------------------------------
+# --- Events ---------------------------------------------------------------------------
 
 
 class SayRequest(Struct, frozen=True):
     """
-    A local user says something. *ask* is answered with its id, once it is on disk.
+    A local user's request to send a message.
 
-    *room*: a room, or ``@NICK``, ``@NODE`` or ``@NICK@NODE`` for that user alone.
-    *token*: is kept with it, so that whoever asks can find out if it was said.
-    *target*: what an ``edit``, ``redact`` or ``react`` is about; whoever asks has
-    made sure that it is there and may be treated so. *peer*: in a private
-    conversation, the node at its other end, when it is known to whoever asks.
-    *tags*: see ``Line``. *topic*: of a private room, for who is invited to it.
-    *account*: of who speaks in one; chat fills that in.
+    The request completes with the message's ID once the message is on disk.
+
+    Attributes:
+        room: A room name, or ``@NICK``, ``@NODE`` or ``@NICK@NODE`` for a direct
+            message.
+        token: Stored with the message, so that a client can check whether it was sent.
+        target: The entry that an ``edit``, ``redact``, ``react`` or ``hide`` applies
+            to. The caller has checked that it exists and that the user may do this.
+        peer: The other node in a direct conversation, if the caller knows it.
+        tags: The client-only tags that an IRC client attached.
+        topic: In an invitation to a private room, the topic to give to the invitee.
+        account: The sender's account in a private room. Chat fills this in.
     """
 
     request_id: Hashable
@@ -291,73 +315,81 @@ class SayRequest(Struct, frozen=True):
 
 
 class OwnerRenamed(Struct, frozen=True):
-    """The user who runs this node is called *nick*."""
+    """The user who runs this node has changed their nick."""
 
     nick: str
 
 
 class SessionsChanged(Struct, frozen=True):
     """
-    The local user *account* is logged in through *sessions*, or through none any more.
-    Whoever tells has made sure that they may (``Presence.check``).
+    The sessions of a local user have changed. With no sessions, the user logs out.
+
+    The caller has checked each session with ``Presence.validate_session``.
     """
 
     account: str
     sessions: Sequence[Profile] = ()
     nick: str = ""
-    """Empty: as before."""
+    """The new nick, or empty to keep the current one."""
     reason: str | None = None
-    """What they say if they leave a room by this, or all."""
+    """The reason to show if this change makes the user leave a room or log out."""
 
 
 class ReceiptRequest(Struct, frozen=True):
-    """Who has the entry *id*? *ask* is answered with a ``Receipt``."""
+    """
+    A request to find out which nodes have an entry. It completes with a ``Receipt``.
+    """
 
     request_id: Hashable
     id: EntryId
     room: RoomName | None = None
-    """Where it stands: in a private room, members alone are asked."""
+    """The entry's room. If it is private, only its members' nodes are queried."""
 
 
 class ClocksCompared(Struct, frozen=True):
-    """The median of our clock and the linked neighbours' is so far ahead of ours."""
+    """
+    The median of our clock and our neighbors' clocks is ``ahead_ms`` ahead of ours.
+    """
 
     ahead_ms: int
 
 
 class Persisted(Struct, frozen=True):
-    """Answers ``Persist``: batch *number* is on disk."""
+    """The response to ``Persist``: the write with this number is on disk."""
 
     number: int
     first_n: int
-    """The arrival number of its first entry; the others follow it."""
+    """The arrival number of the first entry. The others are numbered consecutively."""
     already_stored: tuple[int, ...] = ()
-    """Which of its runs were on disk before: what they say was shown then."""
+    """The indexes of the batches that were already on disk, and so were already
+    shown."""
 
 
 class PersistFailed(Struct, frozen=True):
-    """Nothing of batch *number* is on disk; *why* is a sentence for people."""
+    """
+    The response to a ``Persist`` that wrote nothing. ``reason`` is shown to users.
+    """
 
     number: int
     reason: str
 
 
 class Revealed(Struct, frozen=True):
-    """Answers ``Reveal``: lines under new arrival numbers, and when more are due."""
+    """The response to ``Reveal``: the due messages, with new arrival numbers."""
 
     messages: tuple[ChatMessage, ...]
     next_due_ms: int | None
 
 
 class RereadDone(Struct, frozen=True):
-    """Answers ``Reread``."""
+    """The response to ``Reread``."""
 
     messages: tuple[ChatMessage, ...]
-    """Those that are others than before, under new arrival numbers."""
+    """The messages that now decode differently, with new arrival numbers."""
     remaining: Reread | None
-    """What is left to do."""
+    """The next step, or None if the feed is finished."""
     rules: tuple[tuple[RoomName, list[ChatMessage]], ...] = ()
-    """All rules of the rooms in which some count no more."""
+    """All remaining rule entries of each room in which a rule entry became void."""
     failed: bool = False
 
 
@@ -368,14 +400,15 @@ _FromPeers = effects.MemberIdentified | effects.MemberForgotten | ClocksCompared
 _FromLogs = effects.BatchesArrived | effects.RegisterChanged | effects.Rename
 Event = _FromUsers | _FromNode | _FromStore | _FromPeers | _FromLogs | DatagramMessage
 
-# --- effects ------------------------------------------------------------------
+# --- Effects --------------------------------------------------------------------------
 
 
 class Persist(Struct, frozen=True):
     """
-    Write a batch, whole or not at all; answered in the order of the numbers.
+    Write batches atomically. Responses must arrive in the order of ``number``.
 
-    *own*: it holds what was said here, so it is fsynced before the answer.
+    If ``is_local`` is true, this node wrote the batch, and it must be fsynced before
+    the response.
     """
 
     number: int
@@ -383,15 +416,17 @@ class Persist(Struct, frozen=True):
     is_local: bool
     arrived_ms: int
     needs_reread: bool = False
-    """Lines may have to be read again for it: the disk notes that until ``Settled``."""
+    """Whether this write may change how stored messages decode. The store remembers the
+    flag until ``RereadsFinished``, so that the work resumes after a restart."""
 
 
 class Reread(Struct, frozen=True):
     """
-    Let the store *read* some runs that were signed for *feed*, from entry *first* on,
-    and keep the lines that it gets; ``RereadDone`` follows.
+    Decode some stored batches of a feed again, starting at entry ``first``.
 
-    *read* is given a run, its last hash, and the chain of each of *spans*.
+    The store calls ``read`` with each batch, the batch's last hash and the hash chain
+    of each of ``spans``. It stores the resulting messages and responds with
+    ``RereadDone``.
     """
 
     feed: FeedId
@@ -401,30 +436,32 @@ class Reread(Struct, frozen=True):
     wall_ms: int
     last: int | None = None
     chains: Mapping[HeldSpan, HashChain] | None = None
-    """The store finds both out in the first step."""
+    """The store fills in ``last`` and ``chains`` during the first step."""
 
 
 class RereadsFinished(Struct, frozen=True):
-    """Nothing is left to be read again."""
+    """Tell the store that no more messages need to be decoded again."""
 
 
 class RememberRoom(Struct, frozen=True):
-    """The private room *id* is called *name* on this node."""
+    """Persist the name that a private room has on this node."""
 
     id: bytes
     name: RoomName
 
 
 class Deliver(Struct, frozen=True):
-    """Show these, in this order; they are on disk."""
+    """Show these messages in the given order. They are already on disk."""
 
     messages: tuple[ChatMessage, ...]
 
 
 class Reveal(Struct, frozen=True):
     """
-    Let the store show what is due at *now_ms*, by the clock of all, as come at
-    *wall_ms*, by our own; ``Revealed`` follows.
+    Ask the store for future-dated messages that are now due. It responds ``Revealed``.
+
+    ``now_ms`` is the reference time, which decides what is due. ``wall_ms`` is the
+    local time, which is recorded as the arrival time.
     """
 
     now_ms: int

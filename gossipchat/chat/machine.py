@@ -1,11 +1,13 @@
 """
-Chat as one machine: what is said goes to disk first, then to others and to the screen.
+The chat state machine. Every message is persisted before it is shown.
 
-``Chat.handle`` says what follows from each event. A message of a user here is signed
-(``outgoing``), written, and only then answered and published. What others said is read
-and put in order (``incoming``), written, and only then shown. Who is logged in is known
-to ``presence``, how far messages got to ``receipts``, who can read a private room to
-``private_rooms``. What these share is in ``state``.
+``Chat.handle`` returns the effects of each event. A local message is signed
+(``outgoing``) and persisted, and only then acknowledged and published. A remote message
+is ordered and decoded (``incoming``), persisted, and then shown.
+
+``presence`` tracks who is logged in, ``receipts`` tracks which nodes have a message,
+and ``private_rooms`` tracks who can read each private room. Their shared state is in
+``state``.
 """
 
 from collections.abc import Callable, Iterable, Iterator
@@ -41,21 +43,22 @@ from gossipchat.types import FeedId, NodeName
 from gossipchat.wire.datagrams import DatagramMessage
 
 RECENT_MS = 30_000
-"""That older messages have come in is reported to their author only when it asks."""
+"""Messages older than this are acknowledged only if their author asks for a receipt."""
 
 CLOCK_CHECK_INTERVAL = 60.0
-"""Seconds after which the wall clock is read again while something is dated ahead: it
-may have been set."""
+"""Maximum seconds between checks for future-dated messages that are due. A single long
+timer would not notice if the wall clock were adjusted."""
 
 REREAD_RETRY_DELAY = 5.0
-"""Seconds until lines are read again after the disk has failed at that."""
+"""Seconds before a reread is retried after a disk error."""
 
 
 class Chat:
     """
-    What is said in rooms and in private, who is logged in, and who has got what.
+    The sans-I/O state machine for rooms, direct messages, presence and receipts.
 
-    *chance* gives so many unpredictable bytes, for keys; for the rest: ``ChatState``.
+    ``random_bytes`` returns the given number of cryptographically random bytes, for
+    keys and nonces. The other arguments are described in ``ChatState``.
     """
 
     def __init__(
@@ -70,27 +73,27 @@ class Chat:
     ) -> None:
         self._state = state = ChatState(author, introduction, config, stored, log)
         self.directory, self.rules, self._log = state.directory, state.rules, log
-        self.presence = users = Presence(state)
+        self.presence = presence = Presence(state)
         self.private_rooms = rooms = PrivateRooms(
             NodeCipher(author, random_bytes), stored
         )
-        self.room_actions = actions = RoomActions(state, rooms, users)
-        self.moderation = Moderation(state, users, actions)
+        self.room_actions = actions = RoomActions(state, rooms, presence)
+        self.moderation = Moderation(state, presence, actions)
         self.receipts = Receipts(state, self._persisted_up_to, actions.member_nodes)
         self._local_feed = LocalFeed(state, actions)
         self._buffer = incoming.CausalBuffer(config, log.holds)
         self._needs_reread = stored.needs_reread
-        """What the disk has noted: see ``Persist.unsettles``."""
+        """The flag that the store has recorded. See ``Persist.needs_reread``."""
         self._next_due_ms = inf if stored.next_due_ms is None else stored.next_due_ms
-        """When the first entry that is dated ahead may be shown."""
+        """The time at which the next future-dated entry can be shown."""
         self._pending_writes: dict[int, Persist] = {}
-        """Batches on their way to the disk, in the order of their numbers."""
+        """The writes in progress, by number."""
         self._next_write_number = 1
         self._last_write_after_failure = 0
-        """The last batch under way when one of others' runs could not be written."""
+        """The last write that was in progress when a write of remote batches failed."""
 
     def handle(self, event: events.Event, moment: Moment) -> list[Effect]:
-        """What follows from *event*."""
+        """Handle one event and return its effects."""
         state = self._state
         state.now, state.wall_ms = moment
         match event:
@@ -103,14 +106,16 @@ class Chat:
                     self._pending_writes.pop(number), event
                 )
                 return [*written, *self._reread()]
-            case events.PersistFailed(number, why) if number in self._pending_writes:
-                return self._handle_write_failed(self._pending_writes.pop(number), why)
+            case events.PersistFailed(number, reason) if number in self._pending_writes:
+                return self._handle_write_failed(
+                    self._pending_writes.pop(number), reason
+                )
             case effects.TimerFired(ChatTimer() as timer):
                 state.timers.discard(timer)
                 return timer.callback(*timer.args)
-            case events.Revealed(lines, due_ms):
+            case events.Revealed(chat_messages, due_ms):
                 self._next_due_ms = inf if due_ms is None else due_ms
-                return [self._redeliver(lines), *self._reveal_later()]
+                return [self._redeliver(chat_messages), *self._reveal_later()]
             case events.RereadDone():
                 return self._handle_reread_done(event)
             case events.OwnerRenamed(nick):
@@ -132,8 +137,8 @@ class Chat:
                 return self.presence.forget(name)
             case events.SessionsChanged():
                 return self.presence.handle_sessions_changed(event)
-            case effects.RegisterChanged(feed, run):
-                return self.presence.handle_register(feed, run)
+            case effects.RegisterChanged(feed, batch):
+                return self.presence.handle_register(feed, batch)
             case events.ReceiptRequest():
                 return self.receipts.handle_request(event)
             case DatagramMessage():
@@ -144,117 +149,126 @@ class Chat:
                     self._local_feed.enqueue_bodies(
                         self.room_actions.removals_for_departed(room)
                     )
-                begun = [*self._sign(), *self._reveal_later()]
-                return [*begun, *self.private_rooms.unpersisted_names, *self._reread()]
+                startup = [*self._sign(), *self._reveal_later()]
+                return [
+                    *startup,
+                    *self.private_rooms.unpersisted_names,
+                    *self._reread(),
+                ]
             case effects.LeaveRequest():
                 return self.presence.log_all_out()
         return []
 
     def _warn_of_key_change(self, name: NodeName) -> list[Effect]:
-        """Tell those who have written to *name* that it has another key now."""
-        lost = self.directory.pop_undeliverable_count(name)
-        if lost is None:
+        """Warn if a node that local users have written to now has a different key."""
+        lost_count = self.directory.pop_undeliverable_count(name)
+        if lost_count is None:
             return []
-        what = "has a new key: check with its owner that the node was reinstalled"
-        if lost:
-            many = f"{lost} messages" if lost > 1 else "1 message"
-            what += f"; {many} to the old key cannot be decrypted by the new one"
-        return [Notify(effects.WarningRaised(name, what, "key"))]
+        warning = "has a new key: check with its owner that the node was reinstalled"
+        if lost_count:
+            amount = f"{lost_count} messages" if lost_count > 1 else "1 message"
+            warning += f"; {amount} to the old key cannot be decrypted by the new one"
+        return [Notify(effects.WarningRaised(name, warning, "key"))]
 
-    # --- what is said here ----------------------------------------------------
+    # --- Local messages ---------------------------------------------------------------
 
-    def _handle_say(self, asked: events.SayRequest) -> list[Effect]:
-        is_cast = asked.kind == messages.BROADCAST
+    def _handle_say(self, request: events.SayRequest) -> list[Effect]:
+        is_broadcast = request.kind == messages.BROADCAST
         try:
-            asked = asked if is_cast else self.moderation.authorize(asked)
-            self._local_feed.enqueue(asked)
-        except UsageError as refusal:
-            wait = refusal.retry_after if isinstance(refusal, RateLimitError) else None
-            return [RequestRejected(asked.request_id, str(refusal), wait)]
-        is_unseen = is_cast or asked.room.startswith("&")
-        here = [] if is_unseen else self.presence.record_speaker(asked)
-        return [*self._sign(), *here]
+            request = request if is_broadcast else self.moderation.authorize(request)
+            self._local_feed.enqueue(request)
+        except UsageError as exc:
+            wait = exc.retry_after if isinstance(exc, RateLimitError) else None
+            return [RequestRejected(request.request_id, str(exc), wait)]
+        skip_presence = is_broadcast or request.room.startswith("&")
+        presence_effects = (
+            [] if skip_presence else self.presence.record_speaker(request)
+        )
+        return [*self._sign(), *presence_effects]
 
     def _sign(self) -> list[Effect]:
-        """Sign what waits and write it, now or in a moment."""
+        """Sign and persist the queued messages, as soon as the signing rate allows."""
         if ChatTimer(self._sign) in self._state.timers:
             return []
         if wait := self._local_feed.signing_delay():
             return self._state.call_later(wait, self._sign)
-        stored, refused = self._local_feed.sign()
-        return [*self._write([stored] if stored else [], own=True), *refused]
+        stored, rejections = self._local_feed.sign()
+        return [*self._write([stored] if stored else [], is_local=True), *rejections]
 
     def _after_local_write(self, stored: StoredBatch) -> Iterator[Effect]:
-        """Sign the next run, and follow how far this one gets."""
+        """Sign the next batch, and start tracking receipts for this one."""
         if stored.records:
             self.private_rooms.add_records(stored.batch)
             yield from self._apply_room_changes()
         yield from self._sign()
-        ends = {  # in a private room: among its members
-            line.room if line.room in self.private_rooms.by_name else None: line.id
-            for line in stored.messages
-            if line.kind not in messages.PRIVATE_ROOM_KINDS
+        # Each private room is tracked separately, because only its members count.
+        last_ids = {
+            message.room
+            if message.room in self.private_rooms.by_name
+            else None: message.id
+            for message in stored.messages
+            if message.kind not in messages.PRIVATE_ROOM_KINDS
         }
-        for room, id in list(ends.items())[-MAX_TALLIES:]:
+        for room, id in list(last_ids.items())[-MAX_TALLIES:]:
             yield from self.receipts.track(id, room)
 
-    # --- what others say ------------------------------------------------------
+    # --- Remote messages --------------------------------------------------------------
 
     def _handle_batches(self, arrived: effects.BatchesArrived) -> list[Effect]:
         self._local_feed.signing_limiter.record_remote_spending(
             len(arrived.batches), self._state.now
         )
-        came, failed = [], []
-        for run in arrived.batches:
+        arrivals, failed = [], []
+        for batch in arrived.batches:
             try:
-                came.append(
-                    incoming.receive_batch(self._state, self.private_rooms, run)
+                arrivals.append(
+                    incoming.receive_batch(self._state, self.private_rooms, batch)
                 )
-            except Exception as problem:  # those that came with it stand
-                failed.append(Notify(effects.HandlingFailed(run, problem)))
-        follows = self._apply_room_changes()
-        follows += self._sign() if follows else []
-        for run in (one.batch for one in came):
-            follows += self.private_rooms.request_missing_keys(
-                run, self._log.contiguous_end(run.feed)
+            except Exception as exc:  # Keep the other batches.
+                failed.append(Notify(effects.HandlingFailed(batch, exc)))
+        room_effects = self._apply_room_changes()
+        room_effects += self._sign() if room_effects else []
+        for batch in (arrival.batch for arrival in arrivals):
+            room_effects += self.private_rooms.request_missing_keys(
+                batch, self._log.contiguous_end(batch.feed)
             )
-        return [*failed, *follows, *self._admit(*came)]
+        return [*failed, *room_effects, *self._admit(*arrivals)]
 
-    def _admit(self, *came: incoming.IncomingBatch) -> list[Effect]:
-        """Write what need not wait, or has waited long enough, for what it answers."""
-        state, read, failed = self._state, [], []
-        for one in self._buffer.admit(came, state.now):
+    def _admit(self, *arrivals: incoming.IncomingBatch) -> list[Effect]:
+        """Persist the batches whose dependencies have arrived or whose wait is over."""
+        state, decoded, failed = self._state, [], []
+        for arrival in self._buffer.admit(arrivals, state.now):
             try:
-                read.append(
+                decoded.append(
                     self._with_current_feed(
-                        incoming.decode_batch(state, self.private_rooms, one)
+                        incoming.decode_batch(state, self.private_rooms, arrival)
                     )
                 )
-            except Exception as problem:
-                failed.append(Notify(effects.HandlingFailed(one, problem)))
+            except Exception as exc:
+                failed.append(Notify(effects.HandlingFailed(arrival, exc)))
         timer = state.call_later(self._buffer.deadline - state.now, self._admit)
-        return [*failed, *self._write(read, own=False), *timer]
+        return [*failed, *self._write(decoded, is_local=False), *timer]
 
     def _with_current_feed(self, stored: StoredBatch) -> StoredBatch:
-        """*stored* with the feed that it belongs to by now, as that may have forked."""
-        run = self._log.with_current_feed(stored.batch)
-        return stored if run is stored.batch else replace(stored, batch=run)
+        """Update a batch's feed ID, which changes if the feed has forked meanwhile."""
+        batch = self._log.with_current_feed(stored.batch)
+        return stored if batch is stored.batch else replace(stored, batch=batch)
 
-    # --- private rooms ----------------------------------------------------------
+    # --- Private rooms ----------------------------------------------------------------
 
     def _apply_room_changes(self) -> list[Effect]:
-        """Changes and keys were taken in."""
-        follows = self.private_rooms.apply_changes()
-        for effect in follows:
+        """Apply new room records, and queue removals for members who have left."""
+        room_effects = self.private_rooms.apply_changes()
+        for effect in room_effects:
             match effect:
                 case Notify(events.PrivateRoomChanged(room)):
                     self._local_feed.enqueue_bodies(
                         self.room_actions.removals_for_departed(room)
                     )
-        return follows
+        return room_effects
 
     def _reread(self) -> list[Effect]:
-        """Go on with the lines that are to be read again, or note that none are."""
+        """Start the next reread, or tell the store that none is left."""
         if ChatTimer(self._reread) in self._state.timers:
             return []
         if step := self.private_rooms.next_reread(self._state.wall_ms):
@@ -262,7 +276,7 @@ class Chat:
         if not (self._needs_reread and self.private_rooms.is_up_to_date):
             return []
         self._needs_reread = any(
-            one.needs_reread for one in self._pending_writes.values()
+            write.needs_reread for write in self._pending_writes.values()
         )
         return [] if self._needs_reread else [events.RereadsFinished()]
 
@@ -275,108 +289,129 @@ class Chat:
             self.rules.replace(room, rules)
         return [shown, *self._reread()]
 
-    # --- the disk ---------------------------------------------------------------
+    # --- Persistence ------------------------------------------------------------------
 
-    def _write(self, runs: Iterable[StoredBatch], own: bool) -> list[Effect]:
-        runs, rooms = tuple(runs), self.private_rooms
-        if not runs:
+    def _write(self, batches: Iterable[StoredBatch], is_local: bool) -> list[Effect]:
+        batches, rooms = tuple(batches), self.private_rooms
+        if not batches:
             return []
-        unsettles = any(
-            one.records or rooms.may_validate_removed_messages(one.batch)
-            for one in runs
+        needs_reread = any(
+            stored.records or rooms.may_validate_removed_messages(stored.batch)
+            for stored in batches
         )
-        self._needs_reread |= unsettles
-        batch = Persist(
-            self._next_write_number, runs, own, self._state.wall_ms, unsettles
+        self._needs_reread |= needs_reread
+        write = Persist(
+            self._next_write_number,
+            batches,
+            is_local,
+            self._state.wall_ms,
+            needs_reread,
         )
         self._next_write_number += 1
-        self._pending_writes[batch.number] = batch
-        return [batch]
+        self._pending_writes[write.number] = write
+        return [write]
 
     def _handle_write_done(
-        self, batch: Persist, done: events.Persisted
+        self, write: Persist, done: events.Persisted
     ) -> list[Effect]:
-        """*batch* is on disk: what is new is shown, and what is our own travels."""
-        shown = self._index_and_deliver(batch, done)
-        if batch.is_local:
-            (stored,) = batch.batches
+        """Show the persisted messages, and publish them if they are local."""
+        shown = self._index_and_deliver(write, done)
+        if write.is_local:
+            (stored,) = write.batches
             publish = effects.Publish(stored.batch)
-            answers = self._local_feed.handle_write_done(stored.batch)
-            return [publish, *answers, *shown, *self._after_local_write(stored)]
+            responses = self._local_feed.handle_write_done(stored.batch)
+            return [publish, *responses, *shown, *self._after_local_write(stored)]
         feeds = dict.fromkeys(
             stored.batch.feed
-            for stored in batch.batches
-            if stored.messages[-1].wall_ms >= batch.arrived_ms - RECENT_MS
-            # lines of a private room are reported by its members alone
-            and any(line.kind != messages.ROOM_MESSAGE for line in stored.messages)
+            for stored in write.batches
+            if stored.messages[-1].wall_ms >= write.arrived_ms - RECENT_MS
+            # In a private room, only members send receipts, and only on request.
+            and any(
+                message.kind != messages.ROOM_MESSAGE for message in stored.messages
+            )
         )
         reports = self.receipts.handle_persisted(feeds)
-        kept = effects.BatchesPersisted(tuple(stored.batch for stored in batch.batches))
-        return [kept, *shown, *self._reveal_later(), *reports]
+        persisted = effects.BatchesPersisted(
+            tuple(stored.batch for stored in write.batches)
+        )
+        return [persisted, *shown, *self._reveal_later(), *reports]
 
     def _index_and_deliver(
-        self, batch: Persist, done: events.Persisted
+        self, write: Persist, done: events.Persisted
     ) -> list[Effect]:
-        """Put what is written in its place in the rooms, show it, and obey it."""
-        next_n, lines, obeyed = done.first_n, [], []
-        is_doubtful = (
-            not batch.is_local and batch.number <= self._last_write_after_failure
+        """Index and show persisted messages, and apply any rules among them."""
+        next_n, chat_messages, rule_effects = done.first_n, [], []
+        may_have_gaps = (
+            not write.is_local and write.number <= self._last_write_after_failure
         )
-        for place, stored in enumerate(map(self._with_current_feed, batch.batches)):
+        for index, stored in enumerate(map(self._with_current_feed, write.batches)):
             incoming.index_batch(self._state, stored)
-            self.private_rooms.handle_write_done(run := stored.batch)
-            for line in incoming.messages_of(stored, next_n, batch.arrived_ms):
-                if place not in done.already_stored:
-                    lines.append(self._with_gap(run, line) if is_doubtful else line)
-                if line.kind in RULE_KINDS:
-                    obeyed += self._apply_rule(line)
-            due = (line.due_ms for line in stored.messages if line.due_ms is not None)
+            self.private_rooms.handle_write_done(batch := stored.batch)
+            for message in incoming.messages_of(stored, next_n, write.arrived_ms):
+                if index not in done.already_stored:
+                    chat_messages.append(
+                        self._with_gap(batch, message) if may_have_gaps else message
+                    )
+                if message.kind in RULE_KINDS:
+                    rule_effects += self._apply_rule(message)
+            due = (
+                message.due_ms
+                for message in stored.messages
+                if message.due_ms is not None
+            )
             self._next_due_ms = min([self._next_due_ms, *due])
-            next_n += run.count
-        return [Deliver(tuple(lines)), *obeyed]
+            next_n += batch.count
+        return [Deliver(tuple(chat_messages)), *rule_effects]
 
-    def _with_gap(self, run: Batch, line: ChatMessage) -> ChatMessage:
-        """*line*, marked if what it answers was in a batch that failed."""
-        is_whole = all(map(self._log.holds, incoming.dependencies_of(run, line.id.seq)))
-        return line if is_whole else replace(line, gap=True)
+    def _with_gap(self, batch: Batch, message: ChatMessage) -> ChatMessage:
+        """Set ``gap`` on a message if one of its dependencies failed to persist."""
+        has_dependencies = all(
+            map(self._log.holds, incoming.dependencies_of(batch, message.id.seq))
+        )
+        return message if has_dependencies else replace(message, gap=True)
 
-    def _apply_rule(self, line: ChatMessage) -> list[Effect]:
-        """*line* is about the rules of a room; who is kicked here leaves."""
-        self.rules.add(line)
-        _, user, why = parse_target(line.text)
+    def _apply_rule(self, message: ChatMessage) -> list[Effect]:
+        """Apply a rule entry. If it kicks a local user, remove them from the room."""
+        self.rules.add(message)
+        _, user, reason = parse_target(message.text)
         if (
-            line.kind == "kick"
-            and line.room
+            message.kind == "kick"
+            and message.room
             and user
             and user.author == self._state.local_key
         ):
-            return self.presence.kick(user.account, line.room, why, line.wall_ms)
+            return self.presence.kick(
+                user.account, message.room, reason, message.wall_ms
+            )
         return []
 
-    def _handle_write_failed(self, batch: Persist, why: str) -> list[Effect]:
-        runs = tuple(stored.batch for stored in batch.batches)
-        if batch.is_local:
-            return [*self._local_feed.handle_write_failed(runs[0], why)]
+    def _handle_write_failed(self, write: Persist, reason: str) -> list[Effect]:
+        batches = tuple(stored.batch for stored in write.batches)
+        if write.is_local:
+            return [*self._local_feed.handle_write_failed(batches[0], reason)]
         self._last_write_after_failure = self._next_write_number - 1
-        self._buffer.handle_write_failed(runs)
-        return [effects.BatchesNotPersisted(runs)]
+        self._buffer.handle_write_failed(batches)
+        return [effects.BatchesNotPersisted(batches)]
 
     def _persisted_up_to(self, feed: FeedId) -> int:
-        """Up to which entry *feed* is on disk here without a gap."""
-        runs = (
-            one.batch
-            for batch in self._pending_writes.values()
-            for one in batch.batches
+        """Return the sequence number up to which a feed is on disk without gaps."""
+        writing = (
+            stored.batch
+            for write in self._pending_writes.values()
+            for stored in write.batches
         )
-        waiting = self._buffer.waiting(feed) + [run for run in runs if run.feed == feed]
+        waiting = self._buffer.waiting(feed) + [
+            batch for batch in writing if batch.feed == feed
+        ]
         return min(
-            [self._log.contiguous_end(feed), *(run.first - 1 for run in waiting)]
+            [self._log.contiguous_end(feed), *(batch.first - 1 for batch in waiting)]
         )
 
-    # --- what is dated too far ahead waits, on disk, until its time has come ------
+    # --- Future-dated messages --------------------------------------------------------
     #
-    # Its time is that of the reference: our clock, and the neighbours'. What was put
-    # aside because that was wrong is shown as soon as it is set right.
+    # A message that is dated too far ahead stays hidden on disk until it is due. The
+    # reference time takes the neighbors' clocks into account. If a message was hidden
+    # because the reference time was wrong, it is shown as soon as that is corrected.
 
     def _reveal_later(self) -> list[Effect]:
         if self._next_due_ms == inf:
@@ -387,16 +422,18 @@ class Chat:
         )
 
     def _reveal(self) -> list[Effect]:
-        """Ask the disk for what may be shown by now, if there is any."""
+        """Ask the store for the messages that are now due, if there are any."""
         if self._next_due_ms > self._state.reference_ms:
             return self._reveal_later()
         return [events.Reveal(self._state.reference_ms, self._state.wall_ms)]
 
-    def _redeliver(self, lines: tuple[ChatMessage, ...]) -> Deliver:
-        """*lines* were on disk before, and count as seen from now on."""
-        for line in lines:
-            self._state.clock.witness(line.hlc)
-            if line.room is not None and line.kind != messages.VOID:
-                self._state.heads.add(line.room, OrderKey(line.hlc, *line.id), ())
-            self.rules.add(line)
-        return Deliver(lines)
+    def _redeliver(self, chat_messages: tuple[ChatMessage, ...]) -> Deliver:
+        """Index and show messages that were already on disk but hidden or encrypted."""
+        for message in chat_messages:
+            self._state.clock.witness(message.hlc)
+            if message.room is not None and message.kind != messages.VOID:
+                self._state.heads.add(
+                    message.room, OrderKey(message.hlc, *message.id), ()
+                )
+            self.rules.add(message)
+        return Deliver(chat_messages)

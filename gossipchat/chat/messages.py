@@ -1,8 +1,9 @@
 """
-The kinds of entries, what their bodies say, and what a user may put into them.
+Entry kinds, the formats of their bodies, and validation of user input.
 
-A body is a msgpack map (docs/reference/wire-format.md), of which keys that we do not know are skipped.
-An entry whose body makes no sense is kept and passed on; it only shows nothing.
+A body is a msgpack map (docs/reference/wire-format.md) in which unknown keys are
+ignored. An entry with a malformed body is still stored and forwarded, but shows
+nothing.
 """
 
 import unicodedata
@@ -16,42 +17,43 @@ from gossipchat.log.entry import MAX_SEQ
 from gossipchat.types import escape_invisible, is_blank, is_invisible
 
 TEXT_KINDS = ("say", "emote", "notice", "topic")
-"""The kinds that a user can say in a room."""
+"""The kinds of text message that a user can send to a room."""
 
 REFERRING_KINDS = ("edit", "redact", "react", "hide")
-"""The kinds that are about another entry. ``hide``: an operator of the room redacts
-what somebody else has said."""
+"""The kinds that refer to another entry. With ``hide``, a room operator redacts another
+user's message."""
 
 TAGMSG = "tagmsg"
-"""The kind of what has no text: client-only tags of IRC are all of it."""
+"""The kind of a message that has IRC client-only tags but no text."""
 
 DIRECT_MESSAGE_KINDS = ("emote", "notice", TAGMSG, "edit", "redact", "react")
-"""The kinds that a private message can have, beside that of what is plainly said."""
+"""The kinds that a direct message can have, apart from plain text."""
 
 PRIVATE = "private"
-"""The kind of an encrypted entry, and of a plain message that was in one."""
+"""The kind of an encrypted direct message, and of a plain text one after decryption."""
 
 ROOM_CHANGE, ROOM_KEY, ROOM_WELCOME = "room-change", "room-key", "room-welcome"
 ROOM_MESSAGE = "sealed"
 PRIVATE_ROOM_KINDS = (ROOM_MESSAGE, ROOM_CHANGE, ROOM_KEY, ROOM_WELCOME)
 
 ROOM_KINDS = (*TEXT_KINDS, *REFERRING_KINDS, TAGMSG, "mode", "invite", "kick")
-"""All kinds that a line of a room can have."""
+"""Every kind that a message in a room can have."""
 
 OPTIONAL_TEXT_KINDS = ("topic", "redact", "hide", TAGMSG)
 
 VOID = "void"
-"""The kind of a line in a private room whose author had no right to it."""
+"""The kind given to a private room message that its author had no right to send."""
 
 BROADCAST = "x-cast"
-"""The kind of what a program tells all others through the log; people see nothing."""
+"""The kind of a broadcast sent through the library API. It is not shown to users."""
 
 HISTORY_KINDS = (*TEXT_KINDS, PRIVATE)
-"""The kinds that carry text of their own: what a history shows."""
+"""The kinds that have text of their own and therefore appear in history."""
 
 EDITABLE_KINDS = ("say", "emote", "notice", PRIVATE)
 REDACTABLE_KINDS = (*EDITABLE_KINDS, "react", TAGMSG)
-"""What its own user may replace, or take back. (A new topic replaces the old.)"""
+"""The kinds that their author can edit or redact. A topic is changed by setting a new
+one."""
 
 MAX_EMOJI_CHARACTERS = 32
 INVALID_EMOJI_CATEGORIES = ("Cc", "Cs", "Zs", "Zl", "Zp")
@@ -66,7 +68,7 @@ Seq = Annotated[int, Meta(ge=1, le=MAX_SEQ)]
 
 
 class MessageBody(Struct, frozen=True, omit_defaults=True):
-    """The body of what a user says, be it in the open or encrypted."""
+    """The body of a user's message. Encrypted messages use the same format inside."""
 
     nick: str = ""
     text: str = ""
@@ -74,35 +76,37 @@ class MessageBody(Struct, frozen=True, omit_defaults=True):
     tags: Annotated[str, Meta(max_length=MAX_TAGS_BYTES)] = ""
     target: tuple[Bytes32, Unsigned, Seq] | None = None
     of: Unsigned | None = None
-    """The hybrid time of *target*."""
+    """The hybrid timestamp of ``target``."""
     room: str = ""
-    """In an open room only."""
+    """Set only in a public room."""
     kind: str = "say"
-    """Where it is encrypted: the kind that its entry would have in an open room."""
+    """In an encrypted message, the kind that the entry would have in a public room."""
     peer: str = ""
-    """In a private message: whom its author wrote to, as that was typed."""
+    """In a direct message, the name of the recipient."""
 
 
 class BroadcastBody(Struct, frozen=True):
-    """The body of ``x-cast``."""
+    """The body of an ``x-cast`` entry."""
 
     topic: str = ""
     payload: bytes = b""
 
 
 class AuthorIntroduction(Struct, frozen=True):
-    """The body of ``open``: what the first entry of an epoch tells of its author."""
+    """
+    The body of an ``open`` entry, which starts each epoch and describes its author.
+    """
 
     name: Annotated[str, Meta(max_length=512)]
     last: tuple[int, int, bytes] | None = None
-    """(epoch, seq, hash) of the last entry that the author knew of itself."""
+    """The epoch, sequence number and hash of the author's last known previous entry."""
     program: str = ""
     nick: str = ""
-    """Of the user who speaks there when nobody else is named."""
+    """The nick of the node's owner, who is the default sender on that node."""
 
 
 def try_decode(packed: bytes, kind: type[Value]) -> Value | None:
-    """*packed* as a value of *kind*; None: it is none."""
+    """Decode msgpack as the given type, or return None if it is malformed."""
     try:
         return msgpack.decode(packed, type=kind)
     except (DecodeError, ValueError, RecursionError):
@@ -110,14 +114,16 @@ def try_decode(packed: bytes, kind: type[Value]) -> Value | None:
 
 
 def decode_introduction(body: bytes) -> AuthorIntroduction | None:
-    """Name and nick that an ``open`` tells; None: it makes no sense."""
-    told = try_decode(body, AuthorIntroduction)
-    nick = clean_nick(told.nick) if told and told.nick else ""
-    return told and AuthorIntroduction(told.name, nick=nick)
+    """
+    Decode the name and nick in an ``open`` entry, or return None if it is malformed.
+    """
+    introduction = try_decode(body, AuthorIntroduction)
+    nick = clean_nick(introduction.nick) if introduction and introduction.nick else ""
+    return introduction and AuthorIntroduction(introduction.name, nick=nick)
 
 
 def validate_nick(nick: str) -> str:
-    """*nick* as others will see it. Raises UsageError when it can't be one."""
+    """Return a nick in normalized form, or raise UsageError if it is invalid."""
     nick = unicodedata.normalize("NFC", nick)
     if not 1 <= len(nick) <= MAX_NICK_CHARACTERS:
         raise UsageError(
@@ -132,7 +138,7 @@ def validate_nick(nick: str) -> str:
 
 
 def validate_token_and_tags(token: str | None, tags: str) -> None:
-    """Raises UsageError for a token, or client tags, that can't be said along."""
+    """Raise UsageError if a message's token or client tags are invalid."""
     if token is not None and not 1 <= len(token) <= MAX_TOKEN_CHARACTERS:
         raise UsageError(f"a token must be 1 to {MAX_TOKEN_CHARACTERS} characters long")
     if token and token.encode(errors="replace").decode() != token:
@@ -144,7 +150,12 @@ def validate_token_and_tags(token: str | None, tags: str) -> None:
 
 
 def validate_text(text: str, limit: int) -> str:
-    """Raises UsageError for a text that is blank, invalid or above *limit* bytes."""
+    """
+    Return a message's text without trailing line breaks.
+
+    Raises:
+        UsageError: The text is blank, invalid or longer than ``limit`` bytes.
+    """
     text = text.rstrip("\r\n")
     try:
         size = len(text.encode())
@@ -155,18 +166,18 @@ def validate_text(text: str, limit: int) -> str:
     if "\0" in text:
         raise UsageError("the message contains a NUL character")
     if is_blank(text):
-        what = "has no visible characters" if text else "is empty"
-        raise UsageError(f"the message {what}")
+        problem = "has no visible characters" if text else "is empty"
+        raise UsageError(f"the message {problem}")
     return text
 
 
 def validate_emoji(text: str) -> str:
-    """Raises UsageError unless *text* is short and without space."""
-    unfit = any(
+    """Return a reaction, or raise UsageError if it is blank, too long or has spaces."""
+    has_invalid = any(
         unicodedata.category(character) in INVALID_EMOJI_CATEGORIES
         for character in text
     )
-    if len(text) > MAX_EMOJI_CHARACTERS or unfit or is_blank(text):
+    if len(text) > MAX_EMOJI_CHARACTERS or has_invalid or is_blank(text):
         raise UsageError(
             f"invalid reaction {text!r}: must be 1 to {MAX_EMOJI_CHARACTERS} characters"
             " long with no spaces"
@@ -179,24 +190,28 @@ def _is_invalid_in_nick(character: str) -> bool:
 
 
 def clean_text(text: str) -> str:
-    """Somebody else's text; where nothing can be seen, it is empty."""
+    """
+    Remove NUL characters from remote text. Text with nothing visible becomes empty.
+    """
     return "" if is_blank(text) else text.replace("\0", "")
 
 
 def clean_nick(nick: str) -> str:
-    """Somebody else's nick: what can't be shown in one line is left out."""
+    """Remove invalid characters from a remote nick, and truncate it."""
     return _clean_nick_cached(nick[: 2 * MAX_NICK_CHARACTERS])
 
 
 @lru_cache(maxsize=4096)
 def _clean_nick_cached(nick: str) -> str:
-    """The same few nicks come with every line."""
-    kept = [character for character in nick if not _is_invalid_in_nick(character)]
-    return "".join(kept)[:MAX_NICK_CHARACTERS] or "?"
+    """Clean a nick. The result is cached because the same few nicks keep recurring."""
+    valid = [character for character in nick if not _is_invalid_in_nick(character)]
+    return "".join(valid)[:MAX_NICK_CHARACTERS] or "?"
 
 
 @lru_cache(maxsize=4096)
 def casefold_name(name: str) -> str:
-    """What two names share when people would take them for one, as rooms' names."""
-    once = unicodedata.normalize("NFC", name).casefold()
-    return unicodedata.normalize("NFC", once)
+    """
+    Normalize a name for case-insensitive comparison, in the same way as room names.
+    """
+    folded = unicodedata.normalize("NFC", name).casefold()
+    return unicodedata.normalize("NFC", folded)

@@ -1,10 +1,12 @@
 """
-How far a message has got, as the members themselves say.
+Track which nodes have persisted a message.
 
-Each member tells an author, by UDP, up to which entry it has the author's feed on disk
-without a gap. The author counts what is told of its own messages, and anybody may ask
-who has an entry. A datagram's sender is its own claim (``wire.datagrams``): receipts
-inform people, and nothing is decided by them.
+Each member reports to an author, over UDP, the sequence number up to which it has the
+author's feed on disk without gaps. The author tallies these reports for its own
+messages, and any node can ask which members have a given entry.
+
+The sender of a datagram is not authenticated (see ``wire.datagrams``), so receipts are
+only shown to users. No protocol decision depends on them.
 """
 
 from collections.abc import Callable, Hashable, Iterable
@@ -30,31 +32,33 @@ from gossipchat.wire.datagrams import (
 )
 
 FIRST_REPORT_DELAY = 0.125
-"""Seconds until an author is told that its run is here: what is said shall be
-everywhere before nodes are busy with telling that they have it."""
+"""Seconds before the first receipt is sent to an author. The delay lets the message
+spread before receipts compete with it."""
 
 REPORT_INTERVAL = 1.0
-"""Seconds between the reports to those who go on talking; they are sent together."""
+"""Seconds between receipts to authors that keep sending. They are sent together."""
 
 FOLLOW_UP_INTERVAL, FOLLOW_UP_TIMEOUT = 2.0, 30.0
-"""Seconds: how often, and how long, those are asked that lack an own message."""
+"""How often, and for how long, members that have not confirmed one of our messages are
+queried, in seconds."""
 
 MAX_TALLIES = 64
-"""Own batches that are followed at once; and questions that wait for an answer."""
+"""Maximum number of tracked local batches, and also of pending receipt requests."""
 
 MAX_REPORTERS = 64
-"""Of more members only the lowest in hash(author, member) tell, and are counted: both
-sides come to the same by themselves."""
+"""Maximum number of members that send receipts to an author. Those with the lowest
+hash(author, member) are chosen, so both sides agree without coordinating."""
 
 RESPONSE_TIMEOUTS = (0.3, 0.5, 1.0)
-"""Seconds until those who are silent are asked once more; then the answer is given."""
+"""Seconds to wait after each round of queries. After the last, the request
+completes."""
 
 TIMER_SLACK = 1e-6
-"""Seconds: a timer may come by so much too early."""
+"""Seconds by which a timer may fire early."""
 
 
 class Tally(NamedTuple):
-    """Who has the entry *id* of *room*, and who has not, as far as they have told."""
+    """The members that have reported on an entry, and whether each of them has it."""
 
     id: EntryId
     room: RoomName | None
@@ -64,37 +68,38 @@ class Tally(NamedTuple):
 
 class Receipts:
     """
-    Tells authors what is on disk here, and counts what others tell of their own.
+    Send receipts to other authors, and tally the receipts for local messages.
 
     Args:
-        reach: up to which entry a feed is on disk here without a gap.
-        nodes: those of the members of a private room; None of any other room.
+        state: The shared chat state.
+        persisted_up_to: Returns how far a feed is on disk without gaps.
+        room_nodes: Returns the nodes in a private room, or None for any other room.
     """
 
     def __init__(
         self,
         state: ChatState,
-        reach: Callable[[FeedId], int],
-        nodes: Callable[[RoomName | None], frozenset[AuthorKey] | None],
+        persisted_up_to: Callable[[FeedId], int],
+        room_nodes: Callable[[RoomName | None], frozenset[AuthorKey] | None],
     ) -> None:
         self._state, self._local_key, self._persisted_up_to, self._room_nodes = (
             state,
             state.local_key,
-            reach,
-            nodes,
+            persisted_up_to,
+            room_nodes,
         )
         self._members = {state.local_key: (state.name, True)}
-        """Who has not left: their name, and whether they are reachable."""
+        """The name and reachability of each member that has not left."""
         self._counted = lru_cache(maxsize=256)(self._choose_counted)
         self.tallies = BoundedDict[EntryId, Tally](MAX_TALLIES)
         self.pending_requests: dict[Hashable, Tally] = {}
         self._unreported: dict[AuthorKey, FeedId] = {}
-        """The feed that each author is to be told of."""
+        """The feed for which each author is owed a receipt."""
         self._reported: set[AuthorKey] = set()
-        """Who was told in this ``REPORT_INTERVAL``."""
+        """The authors that were sent a receipt in the current ``REPORT_INTERVAL``."""
 
     def handle_member(self, member: MemberIdentified) -> None:
-        """*member* is there, has left, or is otherwise than before."""
+        """Record that a member has joined, left or changed."""
         if member.left or member.key not in self._members:
             self._counted.cache_clear()
         self._members[member.key] = member.name, member.reachable
@@ -102,38 +107,47 @@ class Receipts:
             del self._members[member.key]
 
     def forget(self, name: NodeName) -> None:
-        """The member *name* counts no more."""
-        for key, (its, _) in list(self._members.items()):
-            if its == name and key != self._local_key:
+        """Stop counting a member that has been forgotten."""
+        for key, (member_name, _) in list(self._members.items()):
+            if member_name == name and key != self._local_key:
                 del self._members[key]
                 self._counted.cache_clear()
 
     def handle_datagram(self, received: DatagramMessage) -> list[Effect]:
-        """A member asks, or tells."""
-        sender, told = received.sender, received.datagram
-        if isinstance(told, ReceiptQueryDatagram):
+        """Respond to a receipt query, or tally a receipt."""
+        sender, datagram = received.sender, received.datagram
+        if isinstance(datagram, ReceiptQueryDatagram):
             return [
                 SendDatagram(
-                    sender, ReceiptDatagram(told.feed, self._persisted_up_to(told.feed))
+                    sender,
+                    ReceiptDatagram(
+                        datagram.feed, self._persisted_up_to(datagram.feed)
+                    ),
                 )
             ]
         effects: list[Effect] = []
-        if not isinstance(told, ReceiptDatagram):
+        if not isinstance(datagram, ReceiptDatagram):
             return effects
         for id, tally in self.tallies.items():
-            if sender not in tally.has and id.seq <= told.end and id.feed == told.feed:
+            if (
+                sender not in tally.has
+                and id.seq <= datagram.end
+                and id.feed == datagram.feed
+            ):
                 tally.has[sender] = True
                 effects.append(Notify(events.ReceiptChanged(id, self._receipt(tally))))
-        for ask, tally in list(self.pending_requests.items()):
-            if sender not in tally.has and tally.id.feed == told.feed:
-                tally.has[sender] = tally.id.seq <= told.end
-                effects += [] if self._unresponsive(tally) else self._respond(ask)
+        for request_id, tally in list(self.pending_requests.items()):
+            if sender not in tally.has and tally.id.feed == datagram.feed:
+                tally.has[sender] = tally.id.seq <= datagram.end
+                effects += (
+                    [] if self._unresponsive(tally) else self._respond(request_id)
+                )
         return effects
 
-    # --- what others said: their authors are told that it is here -----------------
+    # --- Sending receipts for remote messages -----------------------------------------
 
     def handle_persisted(self, feeds: Iterable[FeedId]) -> list[Effect]:
-        """Something new of others' *feeds* is on disk."""
+        """Schedule receipts for the remote feeds that have newly persisted entries."""
         for feed in feeds:
             if feed.author in self._members and self._local_key in self._counted(
                 feed.author
@@ -160,73 +174,87 @@ class Receipts:
             )
         return effects
 
-    # --- what was said here: followed until all have it, for half a minute ---------
+    # --- Tracking local messages ------------------------------------------------------
 
     def track(self, id: EntryId, room: RoomName | None) -> list[Effect]:
-        """*id* travels: the last of its batch in the private *room*, or in none."""
+        """
+        Track receipts for a batch's last entry in a private room, or outside of any.
+        """
         if len(self._members) == 1:
             return []
         tally = Tally(id, room, {self._local_key: True}, self._state.now)
         self.tallies.put(id, tally)
-        told = Notify(events.ReceiptChanged(id, self._receipt(tally)))
-        return [told, *self._state.call_later(FOLLOW_UP_INTERVAL, self._follow_up)]
+        notification = Notify(events.ReceiptChanged(id, self._receipt(tally)))
+        return [
+            notification,
+            *self._state.call_later(FOLLOW_UP_INTERVAL, self._follow_up),
+        ]
 
     def _follow_up(self) -> list[Effect]:
-        """Ask those that have not told of the newest; forget what is settled."""
-        lacking, now = {}, self._state.now
+        """Drop finished tallies, and query the members that have not confirmed yet."""
+        unconfirmed, now = {}, self._state.now
         for id, tally in list(self.tallies.items()):
             if now >= tally.since + FOLLOW_UP_TIMEOUT or not (
-                silent := self._unresponsive(tally)
+                unresponsive := self._unresponsive(tally)
             ):
                 del self.tallies[id]
-            elif (
-                now + TIMER_SLACK >= tally.since + FOLLOW_UP_INTERVAL
-            ):  # else they will tell
-                lacking[tally.room], newest = (
-                    silent,
+            elif now + TIMER_SLACK >= tally.since + FOLLOW_UP_INTERVAL:
+                unconfirmed[tally.room], newest = (
+                    unresponsive,
                     ReceiptQueryDatagram(id.feed, id.seq),
                 )
-        asked = dict.fromkeys(key for silent in lacking.values() for key in silent)
-        again = (
+        recipients = dict.fromkeys(
+            key for unresponsive in unconfirmed.values() for key in unresponsive
+        )
+        timer = (
             self._state.call_later(FOLLOW_UP_INTERVAL, self._follow_up)
             if self.tallies
             else []
         )
-        return [*(SendDatagram(key, newest) for key in asked), *again]
+        return [*(SendDatagram(key, newest) for key in recipients), *timer]
 
-    # --- on demand: all that are counted are asked, three times --------------------
+    # --- Receipt requests -------------------------------------------------------------
 
-    def handle_request(self, asked: events.ReceiptRequest) -> list[Effect]:
-        """``Answered`` follows, or ``Declined`` if too many ask at once."""
+    def handle_request(self, request: events.ReceiptRequest) -> list[Effect]:
+        """Start querying the members, or reject the request if too many are pending."""
         if len(self.pending_requests) >= MAX_TALLIES:
-            busy = "too many receipt requests are in progress; try again later"
-            return [RequestRejected(asked.request_id, busy)]
-        is_here = self._persisted_up_to(asked.id.feed) >= asked.id.seq
-        self.pending_requests[asked.request_id] = Tally(
-            asked.id, asked.room, {self._local_key: is_here}
+            reason = "too many receipt requests are in progress; try again later"
+            return [RequestRejected(request.request_id, reason)]
+        is_here = self._persisted_up_to(request.id.feed) >= request.id.seq
+        self.pending_requests[request.request_id] = Tally(
+            request.id, request.room, {self._local_key: is_here}
         )
-        return self._poll_unresponsive(asked.request_id, 0)
+        return self._poll_unresponsive(request.request_id, 0)
 
-    def _poll_unresponsive(self, ask: Hashable, tries: int) -> list[Effect]:
-        """Ask those once more who are silent, or give the answer without them."""
-        tally = self.pending_requests.get(ask)
+    def _poll_unresponsive(self, request_id: Hashable, attempts: int) -> list[Effect]:
+        """Query the members that have not responded, or finish without them."""
+        tally = self.pending_requests.get(request_id)
         if tally is None:
             return []
-        if tries == len(RESPONSE_TIMEOUTS) or not (silent := self._unresponsive(tally)):
-            return self._respond(ask)
-        question = ReceiptQueryDatagram(tally.id.feed, tally.id.seq)
-        again = self._state.call_later(
-            RESPONSE_TIMEOUTS[tries], self._poll_unresponsive, ask, tries + 1
+        if attempts == len(RESPONSE_TIMEOUTS) or not (
+            unresponsive := self._unresponsive(tally)
+        ):
+            return self._respond(request_id)
+        query = ReceiptQueryDatagram(tally.id.feed, tally.id.seq)
+        timer = self._state.call_later(
+            RESPONSE_TIMEOUTS[attempts],
+            self._poll_unresponsive,
+            request_id,
+            attempts + 1,
         )
-        return [*(SendDatagram(key, question) for key in silent), *again]
+        return [*(SendDatagram(key, query) for key in unresponsive), *timer]
 
-    def _respond(self, ask: Hashable) -> list[Effect]:
-        return [RequestCompleted(ask, self._receipt(self.pending_requests.pop(ask)))]
+    def _respond(self, request_id: Hashable) -> list[Effect]:
+        return [
+            RequestCompleted(
+                request_id, self._receipt(self.pending_requests.pop(request_id))
+            )
+        ]
 
-    # --- whose word counts ---------------------------------------------------------
+    # --- Choosing the members to count ------------------------------------------------
 
     def _choose_counted(self, author: AuthorKey) -> list[AuthorKey]:
-        """Who tells *author*, and the author itself if it is a member."""
+        """Return the members that report to an author, plus the author if a member."""
         others = [key for key in self._members if key != author]
         if len(others) > MAX_REPORTERS:
             others.sort(key=lambda key: sha256(author + key).digest())
@@ -234,17 +262,21 @@ class Receipts:
         return [author, *others] if author in self._members else others
 
     def _unresponsive(self, tally: Tally) -> list[AuthorKey]:
-        """Who is counted, could tell, and has not."""
-        among = self._room_nodes(tally.room)
-        counted = self._counted(tally.id.author) if among is None else sorted(among)
+        """Return the counted members that are reachable but have not reported."""
+        room_nodes = self._room_nodes(tally.room)
+        counted = (
+            self._counted(tally.id.author) if room_nodes is None else sorted(room_nodes)
+        )
         keys = (key for key in counted if key not in tally.has and key in self._members)
         return [key for key in keys if self._members[key][1]]
 
     def _receipt(self, tally: Tally) -> Receipt:
-        among = self._room_nodes(tally.room)
-        counted = self._counted(tally.id.author) if among is None else among
+        room_nodes = self._room_nodes(tally.room)
+        counted = self._counted(tally.id.author) if room_nodes is None else room_nodes
         have = filter(tally.has.get, counted)
         names = [self._members[key][0] for key in have if key in self._members]
-        if among is None:
+        if room_nodes is None:
             return Receipt(tuple(names), len(counted), len(self._members))
-        return Receipt(tuple(sorted(names)), len(among), len(among), tally.room)
+        return Receipt(
+            tuple(sorted(names)), len(room_nodes), len(room_nodes), tally.room
+        )

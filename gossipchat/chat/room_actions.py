@@ -1,9 +1,9 @@
 """
-What users of this node do in private rooms, and what they see of them.
+Carry out the actions of local users in private rooms, and describe the rooms to them.
 
-Nothing is decided when it is typed. ``LocalFeed`` asks here when something gets its
-number: then it is looked who is a member, who may do it, and whether the last key went
-to exactly these members.
+Decisions are made when a request is signed, not when it is queued. At that point,
+``LocalFeed`` calls this module to check who is a member, whether the action is allowed,
+and whether the current key was shared with exactly the current members.
 """
 
 from collections import Counter
@@ -30,26 +30,32 @@ from gossipchat.errors import NotAdmittedError, RefusedError
 from gossipchat.types import AuthorKey, EntryId, FeedId, NodeName, RoomName
 
 ACTIONS = ("found", "join", "leave", "invite", "kick", "mode")
-"""Kinds of ``SayRequest`` that may be more, or less, than a line."""
+"""Kinds of ``SayRequest`` that need not result in exactly one message."""
 
 WITH_HISTORY = "history"
-"""Behind the nick in an ``invite``: the older keys go along."""
+"""The word after the nick in an ``invite`` that shares the older keys with the
+invitee."""
 
 MAX_RETAINED_CHANGES = 400
 MAX_REMOVAL_BYTES = 30_000
-"""A removal is one entry: it keeps so many changes, and the newest epochs that fit."""
+"""A removal must fit in one entry, so it retains at most ``MAX_RETAINED_CHANGES``
+changes and as many of the newest epochs as fit in this size."""
 
 MAX_LISTED_VOID_CHANGES = 10
 MAX_WELCOME_RULES = 4 * MAX_MEMBERS
 
 Body = tuple[str, bytes]
-"""Kind and body of an entry."""
+"""The kind and body of an entry."""
 Steps = list[Body | SayRequest]
-"""Entries, and lines that are still to be sealed."""
+"""Finished entries, and messages that have yet to be encrypted."""
 
 
 class RoomActions:
-    """A method that raises UsageError or Refused, with a sentence, changes nothing."""
+    """
+    The actions of local users in private rooms.
+
+    A method that raises UsageError or RefusedError leaves the room unchanged.
+    """
 
     def __init__(
         self, state: ChatState, rooms: private_rooms.PrivateRooms, presence: Presence
@@ -62,18 +68,19 @@ class RoomActions:
         )
         self._directory, self._clock = state.directory, state.clock
         self._owner = self.owner_nick = casefold_name(state.introduction.nick)
-        """The account of the user who runs this node, and their nick."""
+        """The account and the current nick of the user who runs this node."""
         self._keys: dict[bytes, tuple[MessageCipher, object]] = {}
-        """Of each seat here, with ``MemberList.readers`` of the time when it was made.
-        None is kept from one start to the next."""
+        """The current key of each local seat, with the ``MemberList.key_generation``
+        that it was created for. A restart always creates new keys."""
         self._in_flight: set[EntryId | bytes] = set()
-        """Changes that were repeated, and seats that were closed."""
+        """Changes that we have republished, and seats that we have queued a removal
+        for."""
         self._automatic_change_bytes = rooms.stored_bytes[self._local_key, ROOM_CHANGE]
 
-    # --- who is who -----------------------------------------------------------------
+    # --- Members ----------------------------------------------------------------------
 
     def account_of(self, nick: str) -> str:
-        """Of who speaks at this node as *nick*."""
+        """Return the account of the local user who sends with this nick."""
         if casefold_name(nick) == casefold_name(self.owner_nick):
             return self._owner
         return self._presence.account_of(nick) or casefold_name(nick)
@@ -90,53 +97,68 @@ class RoomActions:
         return casefold_name(self._directory.owner_nick(node))
 
     def _seats(self, room: KnownRoom, user: UserId, ever: bool = False) -> list[Seat]:
-        """Two members may have invited the same user; the seat in use is first."""
-        among = room.members.seats.values() if ever else room.members.members
-        there = (seat for seat in among if seat.node == user.author)
-        seats = [seat for seat in there if self._user(room, seat) == user]
+        """
+        Return a user's seats, the one in use first. Each invitation creates a seat.
+        """
+        candidates = room.members.seats.values() if ever else room.members.members
+        on_node = (seat for seat in candidates if seat.node == user.author)
+        seats = [seat for seat in on_node if self._user(room, seat) == user]
         return sorted(seats, key=room.precedence) if len(seats) > 1 else seats
 
     def _local_seat(self, room: KnownRoom, joined: bool = False) -> Seat | None:
-        """The first of the seats at this node, or of those that have *joined*."""
-        here = (seat for seat in room.members.members if seat.node == self._local_key)
-        seats = filter(room.has_joined, here) if joined else here
+        """Return the first local seat, optionally only among those that have joined."""
+        local_seats = (
+            seat for seat in room.members.members if seat.node == self._local_key
+        )
+        seats = filter(room.has_joined, local_seats) if joined else local_seats
         return min(seats, key=room.precedence, default=None)
 
     def _room(self, name: str) -> KnownRoom:
-        """One that is not known here has no members."""
+        """Return the named room, or an empty room if the name is unknown."""
         return self._rooms.by_name.get(RoomName(name)) or KnownRoom(b"")
 
     def require_member(self, name: str, account: str) -> tuple[KnownRoom, Seat]:
-        """The room *name*, and the seat of the local *account* there."""
+        """Return a room and a local account's seat in it, or raise NotAdmittedError."""
         room = self._room(name)
         if seats := self._seats(room, UserId(self._local_key, account)):
             return room, seats[0]
-        same = self._room_with_same_name(name, account)
-        hint = f"did you mean {same}?" if same else "ask a member to invite you"
+        namesake = self._room_with_same_name(name, account)
+        hint = f"did you mean {namesake}?" if namesake else "ask a member to invite you"
         raise NotAdmittedError(f"you are not a member of {name}; {hint}", "i")
 
     def _room_with_same_name(self, name: str, account: str) -> RoomName | None:
-        """The newest room that is called *name*, too, with a mark behind it."""
-        same = [one for one in self._rooms.by_name if one.startswith(name + "~")]
-        return next((one for one in same[::-1] if self.may_read(one, account)), None)
+        """
+        Return the newest readable room that is named ``name`` plus a suffix, if any.
+        """
+        namesakes = [
+            room for room in self._rooms.by_name if room.startswith(name + "~")
+        ]
+        return next(
+            (room for room in namesakes[::-1] if self.may_read(room, account)), None
+        )
 
     def _check_unambiguous(
-        self, room: KnownRoom, seat: Seat, asked: SayRequest
+        self, room: KnownRoom, seat: Seat, request: SayRequest
     ) -> None:
-        """Anybody can take a name first, by inviting to a room that is called so."""
-        if room.has_joined(seat) or asked.kind in ("join", "leave"):
+        """Guard against an attacker who takes a room's name by inviting us first."""
+        if room.has_joined(seat) or request.kind in ("join", "leave"):
             return
-        if other := self._room_with_same_name(asked.room, asked.account):
-            (host,) = self._room_members(room, [room.members.seats[seat.invitation.by]])
+        if other := self._room_with_same_name(request.room, request.account):
+            (inviter,) = self._room_members(
+                room, [room.members.seats[seat.invitation.by]]
+            )
             raise RefusedError(
-                f"{host.nick} has invited you to {asked.room}, but you also have"
-                f" access to {other}; use that name, or join {asked.room} first"
+                f"{inviter.nick} has invited you to {request.room}, but you also have"
+                f" access to {other}; use that name, or join {request.room} first"
             )
 
     def may_read(self, name: str | None, account: str) -> bool:
         """
-        Members may; and who runs the node keeps what was said while they were one,
-        unless it goes on for another account here. All may what is no private room.
+        Return whether a local account may read a conversation.
+
+        Only private rooms are restricted, and their members can read them. The node's
+        owner keeps access after leaving or being removed, unless another local account
+        is still a member, in which case the node still decrypts new messages.
         """
         if name is None or not name.startswith("&"):
             return True
@@ -145,12 +167,12 @@ class RoomActions:
         return bool(self._seats(room, UserId(self._local_key, account), ever))
 
     def member_nodes(self, name: str | None) -> frozenset[AuthorKey] | None:
-        """The nodes of the members of *name*; None: that is no private room."""
+        """Return the nodes of a private room's members, or None for any other room."""
         room = self._rooms.by_name.get(RoomName(name or ""))
         return None if room is None else room.members.nodes
 
     def room_created_by(self, id: EntryId) -> RoomName:
-        """The name of the room that the own entry *id* has made."""
+        """Return the name of the room that the local entry ``id`` created."""
         return next(
             name
             for name, room in reversed(self._rooms.by_name.items())
@@ -158,62 +180,86 @@ class RoomActions:
         )
 
     def rules(self, name: RoomName) -> RoomRules:
-        """What holds in *name*; its operators are those whom the founder has made."""
+        """Return a private room's rules. Its operators come from its member list."""
         room = self._room(name)
         operators = [seat for seat in room.members.members if seat.is_operator]
-        users = (self._user(room, one) for one in operators)
+        users = (self._user(room, seat) for seat in operators)
         hlc, welcomes = self._trusted_welcomes(room)
-        told = (change for one in welcomes for change in parse_mode_entry(one.rules))
-        said = self._state.rules.for_room(name)
-        return said.for_private_room(users, islice(told, MAX_WELCOME_RULES), hlc)
+        changes = (
+            change for welcome in welcomes for change in parse_mode_entry(welcome.rules)
+        )
+        room_rules = self._state.rules.for_room(name)
+        return room_rules.for_private_room(
+            users, islice(changes, MAX_WELCOME_RULES), hlc
+        )
 
     def has_rules(self, name: RoomName) -> bool:
-        """False: nothing keeps a member of *name* from speaking."""
-        told = self._room(name).opened_welcomes.values()
-        is_told = any(one.rules for some in told for one in some.values())
-        return is_told or self._state.rules.for_room(name).created_ms is not None
+        """Return whether a private room has any rules that could restrict sending."""
+        by_invitation = self._room(name).opened_welcomes.values()
+        in_welcome = any(
+            welcome.rules for welcomes in by_invitation for welcome in welcomes.values()
+        )
+        return in_welcome or self._state.rules.for_room(name).created_ms is not None
 
     def welcome_topic(self, name: RoomName) -> tuple[int, str]:
-        """Hybrid time and text of the topic that came with an invitation."""
+        """
+        Return the hybrid timestamp and text of the topic sent with our invitation.
+        """
         hlc, welcomes = self._trusted_welcomes(self._room(name))
-        topic = max((one.topic for one in welcomes), default="")
+        topic = max((welcome.topic for welcome in welcomes), default="")
         return hlc if topic else 0, topic
 
     def _trusted_welcomes(self, room: KnownRoom) -> tuple[int, list[RoomWelcome]]:
         """
-        When this node was invited, and what came with that. Only the invitation in use
-        is believed, and no date ahead: or anybody could set rules by inviting again.
+        Return the timestamp of this node's invitation and the welcomes sent with it.
+
+        Only the invitation in use is trusted, and a timestamp in the future counts as
+        0. Otherwise, any member could set the rules by inviting this node again.
         """
         if not room.opened_welcomes or not (seat := self._local_seat(room)):
             return 0, []
-        hlc, told = seat.invitation.hlc, room.opened_welcomes.get(seat.id, {})
-        return hlc if hlc <= self._clock.value else 0, [told[id] for id in sorted(told)]
+        hlc, welcomes = seat.invitation.hlc, room.opened_welcomes.get(seat.id, {})
+        return hlc if hlc <= self._clock.value else 0, [
+            welcomes[id] for id in sorted(welcomes)
+        ]
 
     def view(self, name: str, account: str) -> PrivateRoom | None:
-        """*name* as *account* sees it; None: not at all."""
+        """
+        Describe a room as a local account sees it, or return None if it has no access.
+        """
         if name not in self._rooms.by_name or not self.may_read(name, account):
             return None
         room, name = self._room(name), RoomName(name)
-        listed, me = room.members, UserId(self._local_key, account)
-        own = self._seats(room, me, ever=True)
-        seat = max(own, key=lambda one: (one.is_member, one.invitation.hlc))
-        (host,) = self._room_members(room, [listed.seats.get(seat.invitation.by, seat)])
+        member_list, local_user = room.members, UserId(self._local_key, account)
+        own_seats = self._seats(room, local_user, ever=True)
+        seat = max(own_seats, key=lambda own: (own.is_member, own.invitation.hlc))
+        (inviter,) = self._room_members(
+            room, [member_list.seats.get(seat.invitation.by, seat)]
+        )
         if not seat.is_member:
             state = "left" if seat.leaves else "removed"
-            return PrivateRoom(name, room.id, state, host)
-        members = self._room_members(room, listed.members)
-        has_joined = any(one.joined for one in members if one.id == me)
+            return PrivateRoom(name, room.id, state, inviter)
+        members = self._room_members(room, member_list.members)
+        has_joined = any(member.joined for member in members if member.id == local_user)
         state = "joined" if has_joined else "invited"
-        counted = {one.node for one in listed.seats.values() if one.is_valid}
-        void = [one for one in listed.seats.values() if one.node not in counted]
-        spared = [
-            it for it in filter(seat.may_remove, listed.not_removed) if it.is_member
+        valid_nodes = {
+            other.node for other in member_list.seats.values() if other.is_valid
+        }
+        not_invited = [
+            other
+            for other in member_list.seats.values()
+            if other.node not in valid_nodes
         ]
-        undone = (
-            self._room_members(room, some[-MAX_LISTED_VOID_CHANGES:])
-            for some in (void, spared)
+        not_removed = [
+            other
+            for other in filter(seat.may_remove, member_list.not_removed)
+            if other.is_member
+        ]
+        void_changes = (
+            self._room_members(room, seats[-MAX_LISTED_VOID_CHANGES:])
+            for seats in (not_invited, not_removed)
         )
-        return PrivateRoom(name, room.id, state, host, members, *undone)
+        return PrivateRoom(name, room.id, state, inviter, members, *void_changes)
 
     def _room_members(
         self, room: KnownRoom, seats: Iterable[Seat]
@@ -221,13 +267,15 @@ class RoomActions:
         users: dict[UserId, list[Seat]] = {}
         for seat in seats:
             users.setdefault(self._user(room, seat), []).append(seat)
-        nicks = {id: self._nick(room, id, its[0]) for id, its in users.items()}
-        taken = Counter(map(casefold_name, nicks.values()))
+        nicks = {
+            id: self._nick(room, id, user_seats[0]) for id, user_seats in users.items()
+        }
+        nick_counts = Counter(map(casefold_name, nicks.values()))
         return tuple(
             RoomMember(
                 id,
                 disambiguated_nick(nick, id.author)
-                if taken[casefold_name(nick)] > 1
+                if nick_counts[casefold_name(nick)] > 1
                 else nick,
                 NodeName(self._directory.node_name(id.author)),
                 any(seat.is_founder for seat in users[id]),
@@ -244,34 +292,51 @@ class RoomActions:
         nick = clean_nick(note.nick if note else self._directory.owner_nick(id.author))
         return self._presence.display_nick(id.author, nick)
 
-    def find_member(self, name: str, account: str, who: str) -> RoomMember:
-        """The member of *name* whom *who* means: a nick, a node, or NICK@NODE."""
+    def find_member(self, name: str, account: str, target: str) -> RoomMember:
+        """Find a room member by nick, node or ``NICK@NODE``, or raise RefusedError."""
         room, _ = self.require_member(name, account)
-        id, wanted = parse_target(who)[1], casefold_name(who.removeprefix("@"))
+        id, wanted = parse_target(target)[1], casefold_name(target.removeprefix("@"))
         found = []
-        for one in self._room_members(room, room.members.members):
-            nick = one.nick.partition("~")[0]
-            names = map(casefold_name, (one.nick, nick, f"{nick}@{one.node}"))
-            if one.id == id or wanted in names or wanted == casefold_name(one.node):
-                found.append(one)
-        if len({one.id.author for one in found}) == 1:  # a node is named as its user
-            found = [one for one in found if casefold_name(one.nick) == wanted] or found
+        for member in self._room_members(room, room.members.members):
+            nick = member.nick.partition("~")[0]
+            names = map(casefold_name, (member.nick, nick, f"{nick}@{member.node}"))
+            if (
+                member.id == id
+                or wanted in names
+                or wanted == casefold_name(member.node)
+            ):
+                found.append(member)
+        # If all matches are on one node, prefer the user whose nick matches over those
+        # that match only by node name.
+        if len({member.id.author for member in found}) == 1:
+            found = [
+                member for member in found if casefold_name(member.nick) == wanted
+            ] or found
         if len(found) > 1:
-            ways = [f"{one.nick.partition('~')[0]}@{one.node}" for one in found[:8]]
-            if len(set(ways)) < len(ways):
-                ways = [one.qualified_nick for one in found[:8]]
-            raise RefusedError(f"{who} is ambiguous; use one of {', '.join(ways)}")
+            alternatives = [
+                f"{member.nick.partition('~')[0]}@{member.node}" for member in found[:8]
+            ]
+            if len(set(alternatives)) < len(alternatives):
+                alternatives = [member.qualified_nick for member in found[:8]]
+            raise RefusedError(
+                f"{target} is ambiguous; use one of {', '.join(alternatives)}"
+            )
         if not found:
-            raise RefusedError(f"{who} is not a member of {name}")
+            raise RefusedError(f"{target} is not a member of {name}")
         return found[0]
 
-    def _resolve_invitee(self, who: str) -> tuple[str, UserId]:
-        """Whom a private message to *who* would reach, be they here or not."""
-        nick, id, _ = parse_target(who)
+    def _resolve_invitee(self, target: str) -> tuple[str, UserId]:
+        """Resolve an invitee, who may be offline, like a direct message's recipient."""
+        nick, id, _ = parse_target(target)
         if id is not None and len(id.author) == 32 and len(id.account) <= 256:
             return clean_nick(nick.partition("~")[0]), id
-        place = self._directory.expand_nick_suffix(types.direct_conversation_name(who))
-        node, nick = self._directory.resolve(place), place[1:].partition("@")[0]
+        conversation = self._directory.expand_nick_suffix(
+            types.direct_conversation_name(target)
+        )
+        node, nick = (
+            self._directory.resolve(conversation),
+            conversation[1:].partition("@")[0],
+        )
         for user in self._presence.users():
             if (user.author, casefold_name(user.nick.partition("~")[0])) == (
                 node,
@@ -288,44 +353,50 @@ class RoomActions:
         note = private_rooms.SeatNote(nick, account, name.partition("~")[0])
         return msgpack.encode(note)
 
-    # --- lines ----------------------------------------------------------------------
+    # --- Messages ---------------------------------------------------------------------
 
-    def encrypt(self, asked: SayRequest, plain: bytes, id: EntryId) -> list[Body]:
+    def encrypt(self, request: SayRequest, plaintext: bytes, id: EntryId) -> list[Body]:
         """
-        The line *plain*, and before it a new key if one is needed; the first of them
-        will be the entry *id*. Without *plain*, a key alone.
+        Encrypt a message, and return its entry, preceded by a new key if needed.
+
+        ``id`` is the ID that the first returned entry will get. If ``plaintext`` is
+        empty, only a new key is returned.
         """
-        room, seat = self.require_member(asked.room, asked.account)
-        (key, readers), bodies = self._keys.get(seat.id, (None, None)), []
+        room, seat = self.require_member(request.room, request.account)
+        (key, generation), bodies = self._keys.get(seat.id, (None, None)), []
         if key is None:
-            self._check_unambiguous(room, seat, asked)
-        is_old = not plain or readers != room.members.key_generation
-        if not key or is_old or key.id.feed != id.feed or self._is_trimmed(key.id):
+            self._check_unambiguous(room, seat, request)
+        is_stale = not plaintext or generation != room.members.key_generation
+        if not key or is_stale or key.id.feed != id.feed or self._is_trimmed(key.id):
             if len(room.members.nodes) > MAX_MEMBERS:
                 raise RefusedError(
                     f"{room.name} has more than {MAX_MEMBERS} members; no messages can"
                     " be sent until an operator removes some members"
                 )
-            note = self._note(asked.nick, UserId(self._local_key, asked.account))
+            note = self._note(request.nick, UserId(self._local_key, request.account))
             secret, envelope = self.cipher.make_envelope(
                 room.id, room.members.nodes, note
             )
-            told = RoomKey(room.id, seat.id, envelope)
-            key = MessageCipher(secret, id, told)
+            room_key = RoomKey(room.id, seat.id, envelope)
+            key = MessageCipher(secret, id, room_key)
             self._keys[seat.id] = key, room.members.key_generation
-            bodies.append((messages.ROOM_KEY, msgpack.encode(told)))
-        if plain:
+            bodies.append((messages.ROOM_KEY, msgpack.encode(room_key)))
+        if plaintext:
             nonce = self.cipher.random_bytes(NONCE_BYTES)
-            bodies.append((messages.ROOM_MESSAGE, key.encrypt(plain, nonce)))
+            bodies.append((messages.ROOM_MESSAGE, key.encrypt(plaintext, nonce)))
         return bodies
 
     def handle_write_failed(self) -> None:
-        """What was made last is not on disk, and nobody will have it."""
+        """
+        Discard the current keys and queued changes, which may not have been written.
+        """
         self._keys.clear()
         self._in_flight.clear()
 
     def changes_to_republish(self, name: str) -> Iterator[Body]:
-        """Changes that newcomers can't fetch from here, for retention has had them."""
+        """
+        Yield the changes that new members need but that retention has deleted here.
+        """
         room = self._rooms.by_name[RoomName(name)]
         for id in room.members.required_changes():
             record = room.records[id]
@@ -336,53 +407,62 @@ class RoomActions:
 
     def _reserve_automatic_change(self, body: bytes) -> bool:
         """
-        Whether to write a change that no user has asked for: others must not use up
-        what this node needs for its own removals.
+        Charge an automatic change to its quota, and return whether it may be written.
+
+        The quota stops other members from using up the space that this node needs for
+        its own removals.
         """
         self._automatic_change_bytes += len(body) + private_rooms.RECORD_OVERHEAD_BYTES
         return self._automatic_change_bytes <= MAX_RECORD_BYTES // 3
 
     def _is_trimmed(self, id: EntryId) -> bool:
         feeds = self._state.log.feeds_of(id.feed)
-        if id.feed == self._author.feed:  # replication hears of the last run later
+        # Replication may not know of our latest batch yet.
+        if id.feed == self._author.feed:
             return any(id.seq <= feed.floor for feed in feeds)
-        # a database that was set aside has left no floors
+        # Check `holds` too, because floors are lost when a database is replaced.
         return not any(id.seq > feed.floor and feed.holds(id.seq) for feed in feeds)
 
-    # --- changes --------------------------------------------------------------------
+    # --- Membership changes -----------------------------------------------------------
 
-    def plan(self, asked: SayRequest) -> Steps:
-        """What *asked*, one of ``ACTIONS``, consists of: entries, and lines to seal."""
+    def plan(self, request: SayRequest) -> Steps:
+        """Expand a request of one of the ``ACTIONS`` kinds into the steps to sign."""
         self._state.tick()
         used = self._rooms.stored_bytes[self._local_key, ROOM_CHANGE]
-        may = MAX_RECORD_BYTES * (0.9 if asked.kind in ("kick", "leave") else 0.5)
-        if used > may and asked.kind != "join":
+        quota = MAX_RECORD_BYTES * (0.9 if request.kind in ("kick", "leave") else 0.5)
+        if used > quota and request.kind != "join":
             raise RefusedError(
                 "this node has reached its limit on membership changes in private rooms"
             )
-        me = UserId(self._local_key, asked.account)
-        if asked.kind == "found":
+        local_user = UserId(self._local_key, request.account)
+        if request.kind == "found":
             id = self._local_key + self.cipher.random_bytes(16)
-            note = self._note(asked.nick, me, types.new_private_room_name(asked.room))
+            note = self._note(
+                request.nick, local_user, types.new_private_room_name(request.room)
+            )
             _, envelope = self.cipher.make_envelope(id, [self._local_key], note)
             hlc = self._clock.value
             found = RoomChange(
                 id, self._local_key, "found", hlc, self._local_key, note=envelope
             )
             return [self._signed(found)]
-        room, seat = self.require_member(asked.room, asked.account)
-        self._check_unambiguous(room, seat, asked)
-        match asked.kind:
+        room, seat = self.require_member(request.room, request.account)
+        self._check_unambiguous(room, seat, request)
+        match request.kind:
             case "invite":
-                return self._invite(room, seat, asked)
+                return self._invite(room, seat, request)
             case "kick":
-                return self._kick(room, seat, asked)
+                return self._kick(room, seat, request)
             case "mode":
-                return [*self._operator_changes(room, seat, asked.text), asked]
+                return [*self._operator_changes(room, seat, request.text), request]
             case "leave":
-                own = self._seats(room, me)
-                return [body for one in own for body in self._leave(room, one)]
-        return [asked]
+                own_seats = self._seats(room, local_user)
+                return [
+                    body
+                    for own_seat in own_seats
+                    for body in self._leave(room, own_seat)
+                ]
+        return [request]
 
     def _change(self, room: KnownRoom, by: Seat, act: Act, to: bytes) -> RoomChange:
         return RoomChange(room.id, self._local_key, act, self._clock.value, to, by.id)
@@ -390,58 +470,67 @@ class RoomActions:
     def _signed(self, change: RoomChange) -> Body:
         return ROOM_CHANGE, room_members.encode_change(self._author, change)
 
-    def _invite(self, room: KnownRoom, by: Seat, asked: SayRequest) -> Steps:
-        who, _, more = asked.text.partition(" ")
-        (nick, guest), members = self._resolve_invitee(who), room.members.members
-        if self._seats(room, guest):
+    def _invite(self, room: KnownRoom, by: Seat, request: SayRequest) -> Steps:
+        target, _, option = request.text.partition(" ")
+        (nick, invitee), members = self._resolve_invitee(target), room.members.members
+        if self._seats(room, invitee):
             raise RefusedError(f"{nick} is already a member of {room.name}")
         if len(members) >= MAX_MEMBERS:
             raise RefusedError(f"{room.name} is full ({MAX_MEMBERS} members)")
-        readers = [*room.members.nodes, guest.author]
-        plain = self._note(nick, guest, asked.room)
-        _, note = self.cipher.make_envelope(room.id, readers, plain)
-        told = islice(
-            self._welcomes(room, asked, more == WITH_HISTORY), MAX_RETAINED_CHANGES
+        readers = [*room.members.nodes, invitee.author]
+        plaintext = self._note(nick, invitee, request.room)
+        _, note = self.cipher.make_envelope(room.id, readers, plaintext)
+        contents = islice(
+            self._welcomes(room, request, option == WITH_HISTORY), MAX_RETAINED_CHANGES
         )
-        packed = map(msgpack.encode, told)
+        packed = map(msgpack.encode, contents)
         welcomes = [
-            self.cipher.make_envelope(room.id, [guest.author], one)[1] for one in packed
+            self.cipher.make_envelope(room.id, [invitee.author], data)[1]
+            for data in packed
         ]
-        hashes = tuple(sha256(sealed.box).digest() for sealed in welcomes)
-        change = self._change(room, by, "invite", guest.author)
+        hashes = tuple(sha256(envelope.box).digest() for envelope in welcomes)
+        change = self._change(room, by, "invite", invitee.author)
         invitation = self._signed(replace(change, note=note, welcomes=hashes))
         id = room_members.change_id(invitation[1])
-        bodies = (msgpack.encode(RoomKey(room.id, id, sealed)) for sealed in welcomes)
-        line = replace(asked, text=guest.to_token(nick))
-        return [invitation, *((messages.ROOM_WELCOME, one) for one in bodies), line]
+        bodies = (
+            msgpack.encode(RoomKey(room.id, id, envelope)) for envelope in welcomes
+        )
+        message = replace(request, text=invitee.to_token(nick))
+        return [
+            invitation,
+            *((messages.ROOM_WELCOME, body) for body in bodies),
+            message,
+        ]
 
     def _welcomes(
-        self, room: KnownRoom, asked: SayRequest, with_history: bool
+        self, room: KnownRoom, request: SayRequest, with_history: bool
     ) -> Iterator[RoomWelcome]:
-        """Each is small enough for an entry, whatever members have made of the room."""
-        if topic := asked.topic.encode()[:16384].decode(errors="ignore"):
+        """
+        Yield the room's state as welcomes that are each small enough for an entry.
+        """
+        if topic := request.topic.encode()[:16384].decode(errors="ignore"):
             yield RoomWelcome(topic=topic)
-        rules = self.rules(RoomName(asked.room)).as_changes()
+        rules = self.rules(RoomName(request.room)).as_changes()
         for changes in types.batched(rules[:MAX_WELCOME_RULES], 8):
             yield RoomWelcome(rules=" ".join(map(str, changes)))
         for seats in types.batched(room.members.members, 12):
             notes = {seat.id: self._rooms.note_of(room, seat) for seat in seats}
-            people = {id: replace(one, name="") for id, one in notes.items() if one}
+            people = {id: replace(note, name="") for id, note in notes.items() if note}
             yield RoomWelcome(people=people)
         secrets = [
             secret
             for seat in (room.members.seats.values() if with_history else ())
-            for record, told in room.keys_of(seat).items()
-            if (secret := self._rooms.secret_of(room, record.id, told))
+            for record, room_key in room.keys_of(seat).items()
+            if (secret := self._rooms.secret_of(room, record.id, room_key))
         ]
         for keys in types.batched(secrets, 800):
             yield RoomWelcome(keys=keys)
 
-    def _kick(self, room: KnownRoom, by: Seat, asked: SayRequest) -> Steps:
+    def _kick(self, room: KnownRoom, by: Seat, request: SayRequest) -> Steps:
         if not by.is_operator:
             raise RefusedError(f"you are not an operator of {room.name}")
-        who, _, why = asked.text.partition(" ")
-        member = self.find_member(asked.room, asked.account, who)
+        target, _, reason = request.text.partition(" ")
+        member = self.find_member(request.room, request.account, target)
         seats = self._seats(room, member.id)
         if member.founder:
             raise RefusedError(f"the founder of {room.name} cannot be removed")
@@ -451,21 +540,24 @@ class RoomActions:
             )
         node = member.id.author
         if node != self._local_key and member.id.account == self._owner_of(node):
-            # who runs a node would read on as any account that it has invited itself
-            for one in filter(by.may_remove, room.members.members):
-                if one.node == one.invitation.author == node and one not in seats:
-                    seats.append(one)
-        # the line goes first, so that who is removed reads why
-        line = replace(asked, text=f"{member.qualified_nick} {why}".rstrip())
-        lines = [line] if len(room.members.nodes) <= MAX_MEMBERS else []
-        ends = [
+            # Also remove any account that the node invited itself, or its owner could
+            # keep reading through that account.
+            for other in filter(by.may_remove, room.members.members):
+                if other.node == other.invitation.author == node and other not in seats:
+                    seats.append(other)
+        # Send the message first, so that the removed member can read the reason.
+        message = replace(request, text=f"{member.qualified_nick} {reason}".rstrip())
+        announcements = [message] if len(room.members.nodes) <= MAX_MEMBERS else []
+        removals = [
             self._signed(self._ending_change(room, by, "remove", seat))
             for seat in seats
         ]
-        return [*lines, *ends]
+        return [*announcements, *removals]
 
     def _leave(self, room: KnownRoom, seat: Seat) -> Iterator[Body]:
-        """What the member has changed goes along, so that ``closings`` has it all."""
+        """
+        Republish the member's changes and then leave, so that a removal retains them.
+        """
         leave = self._ending_change(room, seat, "leave", seat)
         yield from ((ROOM_CHANGE, room.records[id].body) for id in leave.kept)
         yield self._signed(replace(leave, kept=()))
@@ -492,12 +584,15 @@ class RoomActions:
 
     def removals_for_departed(self, name: RoomName) -> Iterator[Body]:
         """
-        Operators remove who has left, keeping all that they have seen. Leaving can't
-        draw that line itself, or who leaves could undo what they did; and without one
-        they could go on to speak and to invite.
+        Yield removals for members who have left, if a local user is an operator.
+
+        A removal fixes which of the member's entries remain valid. Without one, the
+        member could go on sending and inviting. The leave itself cannot fix that,
+        because members could then undo their own actions by leaving.
         """
         room = self._rooms.by_name[name]
-        # not in a stranger's room, which would use up what ``_reserve_automatic_change``
+        # Act only in rooms that we joined, so that a stranger cannot use up the quota
+        # for automatic changes by inviting us.
         by = self._local_seat(room, joined=True)
         for seat in room.members.seats.values():
             is_due = seat.leaves and seat.is_valid and not seat.removals
@@ -511,36 +606,37 @@ class RoomActions:
     def _ending_change(
         self, room: KnownRoom, by: Seat, act: Act, seat: Seat
     ) -> RoomChange:
-        """A change that names all that this node holds of what *seat* has done."""
-        done = dict(room.members.changes_by(seat, "remove", "invite"))
-        kept = list(done)
-        if (
-            len(kept) > MAX_RETAINED_CHANGES
-        ):  # those that came first: dates can be made up
-            kept = [id for id in room.changes if id in done]
-        feeds = dict.fromkeys(one.id.feed for one in reversed(room.keys_of(seat)))
+        """
+        Build a change that ends a seat or rank and retains all its known activity.
+        """
+        changes = dict(room.members.changes_by(seat, "remove", "invite"))
+        retained = list(changes)
+        if len(retained) > MAX_RETAINED_CHANGES:
+            retained = [id for id in room.changes if id in changes]
+        feeds = dict.fromkeys(record.id.feed for record in reversed(room.keys_of(seat)))
         spans = [span for feed in feeds for span in self._held_spans(feed)]
         for leave in seat.leaves[:1]:
             spans += [span for span in leave.spans if span.tip]
-        del kept[MAX_RETAINED_CHANGES:]
-        left, fitting = MAX_REMOVAL_BYTES - len(msgpack.encode(kept)), []
+        del retained[MAX_RETAINED_CHANGES:]
+        bytes_left, fitting = MAX_REMOVAL_BYTES - len(msgpack.encode(retained)), []
         for span in dict.fromkeys(spans):
-            left -= len(msgpack.encode(span))
-            if left >= 0:
+            bytes_left -= len(msgpack.encode(span))
+            if bytes_left >= 0:
                 fitting.append(span)
         change = self._change(room, by, act, seat.id)
         rank = min(by.ranks, default=b"")
-        return replace(change, rank=rank, kept=tuple(kept), spans=tuple(fitting))
+        return replace(change, rank=rank, kept=tuple(retained), spans=tuple(fitting))
 
     def _held_spans(self, signed: FeedId) -> Iterator[HeldSpan]:
         size = room_members.TIP_BYTES
-        if signed == self._author.feed:  # replication hears of the last run later
+        # Replication may not know of our latest batch yet.
+        if signed == self._author.feed:
             last, tip = self._author.next_seq - 1, self._author.tip
             yield HeldSpan(signed.epoch, 1, last, tip[:size])
             return
         for feed in self._state.log.feeds_of(signed):
             if feed.floor and not feed.holds(feed.floor + 1):
                 yield HeldSpan(signed.epoch, 1, feed.floor, b"")
-            for one in feed.segments:
-                first = 1 if one.first == feed.floor + 1 else one.first
-                yield HeldSpan(signed.epoch, first, one.last, one.tip[:size])
+            for segment in feed.segments:
+                first = 1 if segment.first == feed.floor + 1 else segment.first
+                yield HeldSpan(signed.epoch, first, segment.last, segment.tip[:size])

@@ -1,19 +1,20 @@
 """
-Who is a member of a private room, and which of their lines count.
+Compute the members of a private room, and which of their messages are valid.
 
-Both follow from the *set* of a room's changes, never from their order or their dates
-(``MemberList``). A change is known by its SHA-256, and an invitation's is the name of
-that membership. No rule depends on one that comes after it here, so there is no circle:
+Both depend only on the *set* of the room's changes, not on the order of arrival
+(``MemberList``). A change is identified by its SHA-256. Each invitation creates a
+*seat*, which has the invitation's ID. The rules below are not circular, because none of
+them depends on a later one:
 
-1. All that the founder does counts. Who was ever made an operator needs no other
-   invitation, and can be removed by the founder alone.
-2. A removal by an operator counts unless the founder has ended that membership or rank
-   without keeping it.
-3. An invitation counts if that of its author does, and every removal of its author has
-   kept it.
+1. Every change by the founder is valid. A member who was ever made an operator has a
+   valid seat, whoever invited them, and can be removed only by the founder.
+2. A removal by an operator is valid unless the founder has ended that operator's seat
+   or rank without retaining the removal.
+3. An invitation is valid if its author's seat is valid and every removal of its author
+   retains it.
 
-A removal names what it keeps by hashes, since who is removed can sign other entries
-under old numbers and dates.
+A removal lists what it retains by hash, because the removed member could sign new
+entries with old sequence numbers and dates.
 """
 
 from __future__ import annotations
@@ -36,109 +37,119 @@ MAX_MEMBERS = 100
 TIP_BYTES = 16
 
 MAX_CHANGE_BYTES = 32_000
-"""Less than fits an entry: a change has to fit that of whoever repeats it, too."""
+"""Maximum size of a change. It leaves room for the entry of any member who republishes
+the change."""
 
 MAX_REMOVALS_PER_SEAT = 8
-"""Removals of one member that have a say in what is kept, the founder's first: each of
-that member's lines is held against all of them."""
+"""Maximum number of removals that apply to one seat, starting with the founder's. Each
+of the member's messages is checked against all of them."""
 
 MAX_SPANS = 64
-"""Of one epoch that count in a removal; a feed that has not forked has far fewer."""
+"""Maximum number of spans per epoch in a removal. An unforked feed has far fewer."""
 
 Act = Literal["found", "invite", "op", "deop", "remove", "leave"]
 
 
 class HeldSpan(NamedTuple):
-    """Entries of one epoch that a node holds without a gap."""
+    """A range of consecutive entries of one epoch that a node holds."""
 
     epoch: int
     first: Seq
     last: Seq
     tip: bytes
-    """How the hash of the last one begins; empty: retention has let go of them."""
+    """A prefix of the last entry's hash. Empty if retention has deleted the entries."""
 
 
 class RoomChange(Struct, frozen=True, omit_defaults=True):
     """
-    What somebody does to the members of a room.
+    A change to the members or operators of a private room.
 
-    It has a signature of its own, so that any member can repeat it for newcomers when
-    retention has let go of the run that it came in.
+    A change has its own signature, so any member can republish it for new members after
+    retention has deleted the original batch.
     """
 
     room: RoomId
     author: Bytes32
     act: Act
     hlc: Unsigned
-    """Orders lists for people; it decides nothing."""
+    """The hybrid timestamp. It orders the changes, but is not evidence of when one was
+    made."""
     to: Bytes32
-    """``found``, ``invite``: a node's key. ``deop``: an ``op``. Else: an invitation."""
+    """The subject: a node's key for ``found`` and ``invite``, the ID of an ``op`` for
+    ``deop``, and otherwise the ID of a seat."""
     by: bytes = b""
-    """The invitation of who does it."""
+    """The ID of the author's seat."""
     rank: bytes = b""
-    """In a removal: the ``op`` that made its author an operator."""
+    """In a removal, the ID of the ``op`` that made its author an operator."""
     note: Envelope | None = None
-    """``found``, ``invite``: what the room and the new member are called."""
+    """In ``found`` and ``invite``, the encrypted names of the room and the new
+    member."""
     kept: tuple[Bytes32, ...] = ()
-    """Where something ends: that member's changes which go on to count."""
+    """In a change that ends a seat or rank, that member's changes that remain valid."""
     spans: tuple[HeldSpan, ...] = ()
-    """The same of their lines."""
+    """Likewise, that member's messages that remain valid."""
     welcomes: tuple[Bytes32, ...] = ()
-    """``invite``: the SHA-256 of the box of each, so that none can be added later."""
+    """In ``invite``, the SHA-256 of each welcome's box, so none can be added later."""
 
 
 def encode_change(author: Author, change: RoomChange) -> bytes:
-    """The body of ``room-change``: a signature, then the change."""
+    """Build the body of a ``room-change`` entry: a signature followed by the change."""
     packed = msgpack.encode(change)
     return author.sign_change(packed) + packed
 
 
 def change_id(body: bytes) -> bytes:
-    """By what other changes name the one in *body*."""
+    """Return the ID by which other changes refer to the change in ``body``."""
     return sha256(body[SIGNATURE_BYTES:]).digest()
 
 
 def decode_change(body: bytes, is_verified: bool = False) -> RoomChange | None:
-    """What *body* says; None: nothing, or its author has not signed it."""
+    """
+    Decode a change, or return None if it is malformed or its signature is invalid.
+    """
     signature, packed = body[:SIGNATURE_BYTES], body[SIGNATURE_BYTES:]
     change = try_decode(packed, RoomChange) if len(body) <= MAX_CHANGE_BYTES else None
     if change is None or is_verified:
         return change
-    is_true = is_valid_signature(change.author, signature, CHANGE_DOMAIN + packed)
-    return change if is_true else None
+    is_authentic = is_valid_signature(change.author, signature, CHANGE_DOMAIN + packed)
+    return change if is_authentic else None
 
 
 class Seat(Struct, dict=True):
-    """One invitation, and what has become of it."""
+    """The membership that one invitation created, and its current status."""
 
     id: bytes
     invitation: RoomChange
     is_valid: bool = False
     ranks: list[bytes] = field(default_factory=list)
-    """The ``op`` changes that hold now."""
+    """The IDs of the ``op`` changes that are still in force."""
     was_operator: bool = False
-    """Now or ever."""
+    """Whether the member is an operator or has ever been one."""
     removals: list[RoomChange] = field(default_factory=list)
     leaves: list[RoomChange] = field(default_factory=list)
 
     @property
     def node(self) -> AuthorKey:
+        """The key of the invited node."""
         return AuthorKey(self.invitation.to)
 
     @property
     def is_founder(self) -> bool:
+        """Whether this member created the room."""
         return self.invitation.act == "found"
 
     @property
     def is_operator(self) -> bool:
+        """Whether this member is currently an operator."""
         return self.is_founder or bool(self.ranks)
 
     @property
     def is_member(self) -> bool:
+        """Whether the invitation is valid and no removal or leave has ended it."""
         return self.is_valid and not self.removals and not self.leaves
 
     def spans_in(self, epoch: int) -> list[list[HeldSpan]]:
-        """What each of the removals keeps of *epoch*."""
+        """Return, for each removal, the spans of an epoch that it retains."""
         return [spans.get(epoch, [])[:MAX_SPANS] for spans in self._spans]
 
     @cached_property
@@ -150,40 +161,44 @@ class Seat(Struct, dict=True):
         return found
 
     def may_remove(self, other: Seat) -> bool:
-        """Whether a removal of *other* by this member would count."""
+        """Return whether this member is allowed to remove ``other``."""
         if other.was_operator:
             return self.is_founder and not other.is_founder
         return self.is_operator
 
 
 class MemberList:
-    """What *changes*, all of one room and by their ids, come to."""
+    """The members that result from a room's changes, which are given by ID."""
 
     def __init__(self, changes: Mapping[bytes, RoomChange]) -> None:
         self._changes_by_actor: dict[
             tuple[bytes, bytes, Act], dict[bytes, RoomChange]
         ] = {}
-        for id, change in sorted(changes.items(), key=lambda one: (one[1].hlc, one[0])):
+        for id, change in sorted(
+            changes.items(), key=lambda item: (item[1].hlc, item[0])
+        ):
             self._changes_by_actor.setdefault(
                 (change.by, change.author, change.act), {}
             )[id] = change
         self.seats = {seat.id: seat for seat in self._build_seats(changes)}
-        """All whose invitations lead back to the founder, be they void or over."""
+        """Every seat that traces back to the founder, including void and ended ones."""
         self.not_removed: list[Seat] = []
-        """Those of whom a removal does not count."""
+        """The seats that are the subject of a void removal."""
         self._ranks: dict[bytes, tuple[Seat, list[RoomChange]]] = {}
-        """Of each ``op``: whose rank it is, and what has ended it."""
+        """For each ``op``, the seat that it promoted and the changes that revoked
+        it."""
         self._apply_founder()
         self._apply_operators()
         self._apply_members()
         self.members = [seat for seat in self.seats.values() if seat.is_member]
         self.nodes = frozenset(seat.node for seat in self.members)
         self.key_generation = len(self.seats), tuple(seat.id for seat in self.members)
-        """When this is another, keys are made anew. Who came and went meanwhile counts
-        for that, too: they may have been given the last key with the older ones."""
+        """Members create new keys whenever this value changes. It includes the number
+        of seats, because someone who joined and left in the meantime may have received
+        the current key along with the history."""
 
     def required_changes(self) -> Iterator[bytes]:
-        """The changes from which somebody else comes to the same members."""
+        """Yield the IDs of the changes that another node needs to compute this list."""
         for seat in self.seats.values():
             yield seat.id
             yield from (id for id, _ in islice(self.changes_by(seat, "leave"), 1))
@@ -193,19 +208,19 @@ class MemberList:
                 )
 
     def changes_by(self, seat: Seat, *acts: Act) -> Iterator[tuple[bytes, RoomChange]]:
-        """The changes that name *seat* and are signed by its node, act by act."""
+        """Yield the changes that a seat's node signed for it, grouped by act."""
         for act in acts:
             yield from self._changes_by_actor.get((seat.id, seat.node, act), {}).items()
 
     def _build_seats(self, changes: Mapping[bytes, RoomChange]) -> list[Seat]:
-        """Each comes after who has invited it."""
+        """Create the seats, ordered so that each comes after its inviter's."""
         seats = [
-            Seat(id, one, is_valid=True, was_operator=True)
-            for id, one in sorted(changes.items())
-            if one.act == "found" and one.author == one.to == one.room[:32]
+            Seat(id, change, is_valid=True, was_operator=True)
+            for id, change in sorted(changes.items())
+            if change.act == "found" and change.author == change.to == change.room[:32]
         ]
-        for seat in seats:  # grows while it is walked
-            seats.extend(Seat(*one) for one in self.changes_by(seat, "invite"))
+        for seat in seats:  # The list grows during the loop.
+            seats.extend(Seat(*item) for item in self.changes_by(seat, "invite"))
         return seats
 
     def _apply_founder(self) -> None:
@@ -221,16 +236,18 @@ class MemberList:
                     _add_removal(seat.removals, change)
 
     def _apply_operators(self) -> None:
-        for rank, (operator, ends) in self._ranks.items():
-            if not ends:
+        for rank, (operator, endings) in self._ranks.items():
+            if not endings:
                 operator.ranks.append(rank)
         for operator in [seat for seat in self.seats.values() if seat.was_operator]:
             for id, change in self.changes_by(operator, "remove"):
                 seat = self.seats.get(change.to)
-                whose, ends = self._ranks.get(change.rank, (None, []))
-                if seat is None or seat.is_founder or whose is not operator:
+                holder, endings = self._ranks.get(change.rank, (None, []))
+                if seat is None or seat.is_founder or holder is not operator:
                     continue
-                if not seat.was_operator and _is_retained(id, ends + operator.removals):
+                if not seat.was_operator and _is_retained(
+                    id, endings + operator.removals
+                ):
                     _add_removal(seat.removals, change)
                 else:
                     self.not_removed.append(seat)
@@ -239,40 +256,46 @@ class MemberList:
         for seat in self.seats.values():
             seat.leaves = [change for _, change in self.changes_by(seat, "leave")]
             if not seat.is_valid:
-                host = self.seats[seat.invitation.by]
-                seat.is_valid = host.is_valid and _is_retained(seat.id, host.removals)
+                inviter = self.seats[seat.invitation.by]
+                seat.is_valid = inviter.is_valid and _is_retained(
+                    seat.id, inviter.removals
+                )
 
 
-def _add_removal(ends: list[RoomChange], end: RoomChange) -> None:
-    if len(ends) < MAX_REMOVALS_PER_SEAT:
-        ends.append(end)
+def _add_removal(endings: list[RoomChange], ending: RoomChange) -> None:
+    if len(endings) < MAX_REMOVALS_PER_SEAT:
+        endings.append(ending)
 
 
-def _is_retained(id: bytes, ends: Iterable[RoomChange]) -> bool:
-    return all(id in end.kept for end in ends)
+def _is_retained(id: bytes, endings: Iterable[RoomChange]) -> bool:
+    return all(id in ending.kept for ending in endings)
 
 
-# --- Which lines of somebody who was removed count.
+# --- Validity of a removed member's messages ------------------------------------------
 
 
 class HashChain(NamedTuple):
-    """The runs that lead up to the end of a span, as far down as they are held."""
+    """The batches that lead to the end of a span, as far back as this node has them."""
 
     tips: frozenset[bytes]
     first: int
-    """Where the lowest of them begins."""
+    """The first sequence number of the earliest batch."""
 
 
 Chains = Mapping[HeldSpan, HashChain]
 
 
-def chain_of(span: HeldSpan, runs: Iterable[tuple[int, bytes, bytes]]) -> HashChain:
+def chain_of(span: HeldSpan, batches: Iterable[tuple[int, bytes, bytes]]) -> HashChain:
     """
-    *runs*: first number, hash before and last hash of those that are held in *span*, of
-    whatever branch; the highest first.
+    Follow the hash chain backward from the end of a span.
+
+    Args:
+        span: The span whose tip starts the chain.
+        batches: The first sequence number, previous hash and last hash of each stored
+            batch in the span, from any branch, in descending order.
     """
     tips, lowest, wanted = set(), span.last + 1, span.tip
-    for first, prev, tip in runs:
+    for first, prev, tip in batches:
         if wanted in (tip, tip[:TIP_BYTES]):
             tips.add(tip)
             lowest, wanted = first, prev
@@ -280,19 +303,20 @@ def chain_of(span: HeldSpan, runs: Iterable[tuple[int, bytes, bytes]]) -> HashCh
 
 
 def is_in_spans(
-    run: Batch, tip: bytes, spans: Iterable[HeldSpan], chains: Chains
+    batch: Batch, tip: bytes, spans: Iterable[HeldSpan], chains: Chains
 ) -> bool | None:
     """
-    Whether *run*, whose last hash is *tip*, is one of those that *spans* mean; None:
-    that can't be told until more of its feed is here.
+    Return whether a batch, whose last hash is ``tip``, is covered by the spans.
+
+    Returns None if that cannot be decided until more of the feed arrives.
     """
     found: bool | None = False
     for span in spans:
-        if span.epoch == run.signed.epoch and span.first <= run.last <= span.last:
+        if span.epoch == batch.signed.epoch and span.first <= batch.last <= span.last:
             chain = chains.get(span)
-            is_trimmed = not span.tip and run.feed == run.signed
+            is_trimmed = not span.tip and batch.feed == batch.signed
             if is_trimmed or (chain and tip in chain.tips):
                 return True
-            if chain is None or run.last < chain.first:
+            if chain is None or batch.last < chain.first:
                 found = None
     return found

@@ -1,20 +1,20 @@
 """
-Rules of rooms: operators, modes, bans, kicks and invitations, alike on all nodes.
+The rules of rooms: operators, modes, bans, kicks and invitations.
 
-Who sets a rule says so in an entry of the log, as everything else is said:
+A rule change is a log entry, like any other message. Its text has one of these forms:
 
-    mode     ``+m -l +b:*!*@laptop.91c0f3aa +o:bert=KEY/ACCOUNT``, one word a change
+    mode     ``+m -l +b:*!*@laptop.91c0f3aa +o:bert=KEY/ACCOUNT``, one word per change
     invite   ``bert=KEY/ACCOUNT``
-    kick     ``bert=KEY/ACCOUNT why``
+    kick     ``bert=KEY/ACCOUNT reason``
 
-Each mode, each mask of a list and each operator is a register of its own, and the last
-writer in the one order has it. So both sides of a split merge rule by rule, whatever
-comes first. Who may change and say what is asked at the node of whoever does it
-(``objection_…``), before it is said: rules keep order among people who share a key, and
-hold nobody who changes his node's program.
+Each mode, mask and rank is a separate last-writer-wins register, decided by the total
+order of entries. The two sides of a partition therefore merge rule by rule, regardless
+of the order of arrival. Rules refer to users by ``UserId``, so they survive a nick
+change.
 
-Users are known by the key of their node and their account there, and so keep their
-rights when they take another nick.
+The sender's node checks permissions before it sends anything (see ``moderation``).
+Rules keep order among people who share a cluster key. They do not restrain anyone who
+runs a modified node.
 """
 
 from __future__ import annotations
@@ -31,75 +31,76 @@ from gossipchat.log.clock import milliseconds
 from gossipchat.types import AuthorKey, BoundedDict, EntryId, NodeName, RoomName
 
 RULE_KINDS = ("mode", "invite", "kick")
-"""The kinds of entries that are about rules."""
+"""The kinds of entry that change a room's rules."""
 
 FLAG_MODES = "imnst"
-"""Invited users only; moderated; no messages from outside; secret; operators alone set
-the topic."""
+"""Invite-only, moderated, no external messages, secret, and topic set by operators."""
 VALUE_MODES = "kl"
-"""A key (a word to enter with), and how many users fit."""
+"""The room key (a password for joining) and the user limit."""
 LIST_MODES = "beI"
-"""Masks of who is banned, excepted from that, and as good as invited."""
+"""Lists of masks: bans, ban exceptions and invite exceptions."""
 RANKS = {"o": "@", "v": "+"}
-"""Operators, and who may speak in a moderated room."""
+"""The prefixes of operators and of voiced users, who can send in a moderated room."""
 
 MODES = (*FLAG_MODES, *VALUE_MODES, *LIST_MODES, *RANKS)
 PRIVATE_ROOM_MODES = "mtbev"
 """The modes that the operators of a private room can change."""
 
 MAX_MASKS = 100
-"""In each list of a room."""
+"""Maximum number of masks in each of a room's lists."""
 MAX_MASK_CHARACTERS = 200
 MAX_REGISTERS = 4096
-"""Of one room that are remembered."""
+"""Maximum number of rules that are remembered per room."""
 
 _CHANGE = re.compile(r"([+-][imnst]|-[kl])(:.*)?|([+-][beIov]|\+k):.+|\+l:[0-9]+", re.S)
-"""A word of a ``mode`` that has the value which it needs."""
+"""Matches one word of a ``mode`` entry, including the value if the mode needs one."""
 
 _ID_SEPARATOR = re.compile("=(?=[0-9a-f]{64}/)")
-"""What stands between a nick, which may hold the same sign, and a ``UserId``."""
+"""Matches the ``=`` between a nick and a ``UserId``. The nick can contain ``=`` too."""
 
 
 class RuleSubject(NamedTuple):
-    """A user as rules see them."""
+    """A user, in the form that rules are checked against."""
 
     id: UserId
     mask: str
-    """``nick!user@host``."""
+    """The user's ``nick!user@host``."""
 
 
 def host_of(node: NodeName, author: AuthorKey) -> str:
-    """A node as the host in masks: its name and eight hex digits of its key."""
+    """Return a node's host for masks: its name and eight hex digits of its key."""
     name = re.sub("[^a-z0-9]", "-", node.lower())
     return f"{name.strip('-')[:40] or 'node'}.{author.hex()[:8]}"
 
 
 def login_of(account: str) -> str:
-    """*account* as the user in masks; those without a login have a ``~`` in front."""
+    """
+    Return the user part of a mask. It keeps the ``~`` of an unauthenticated account.
+    """
     return re.sub(r"[^\w~.-]", "", account.partition("/")[0])[:20] or "user"
 
 
 def matches(mask: str, text: str) -> bool:
-    """Whether *text* is as *mask* says, where * is anything and ? any character."""
+    """Match text against a mask with ``*`` and ``?`` wildcards, ignoring case."""
     mask, text = mask.casefold(), text.casefold()
-    at, star, mark, i = 0, -1, 0, 0
-    while i < len(text):
-        if at < len(mask) and mask[at] == "*":
-            at, star, mark = at + 1, at, i
-        elif at < len(mask) and mask[at] in ("?", text[i]):
-            at, i = at + 1, i + 1
-        elif star >= 0:  # let the last star take one character more
-            at, mark, i = star + 1, mark + 1, mark + 1
+    mask_index, star, star_end, text_index = 0, -1, 0, 0
+    while text_index < len(text):
+        if mask_index < len(mask) and mask[mask_index] == "*":
+            mask_index, star, star_end = mask_index + 1, mask_index, text_index
+        elif mask_index < len(mask) and mask[mask_index] in ("?", text[text_index]):
+            mask_index, text_index = mask_index + 1, text_index + 1
+        elif star >= 0:  # Backtrack: let the last star match one more character.
+            mask_index, star_end, text_index = star + 1, star_end + 1, star_end + 1
         else:
             return False
-    return not mask[at:].strip("*")
+    return not mask[mask_index:].strip("*")
 
 
-# --- What an entry says.
+# --- The text of rule entries ---------------------------------------------------------
 
 
 class ModeChange(NamedTuple):
-    """One change of a mode; *value*: of those that have one."""
+    """A change to one mode. ``value`` is empty if the mode has none."""
 
     on: bool
     mode: str
@@ -111,7 +112,7 @@ class ModeChange(NamedTuple):
 
     @property
     def register(self) -> str:
-        """What it is written to."""
+        """The name of the register that this change writes to."""
         if self.mode in RANKS:
             return f"{self.mode} {_nick_and_id(self.value)[1]}"
         is_mask = self.mode in LIST_MODES
@@ -119,134 +120,159 @@ class ModeChange(NamedTuple):
 
     @property
     def user(self) -> UserId | None:
-        """Whose rank it changes."""
+        """The user whose rank is changed, if any."""
         return parse_target(escape_spaces(self.value))[1]
 
     @property
     def display_value(self) -> str:
-        """The value as people see it."""
+        """The value as it is shown to users."""
         return _nick_and_id(self.value)[0] if self.mode in RANKS else self.value
 
 
 def parse_mode_entry(text: str) -> list[ModeChange]:
-    """What the text of a ``mode`` says; words that make no sense are left out."""
+    """Parse the text of a ``mode`` entry, skipping malformed words."""
     words = filter(_CHANGE.fullmatch, text.split(" "))
     changes = (
-        ModeChange(one[0] == "+", one[1], unescape_spaces(one[3:])) for one in words
+        ModeChange(word[0] == "+", word[1], unescape_spaces(word[3:])) for word in words
     )
-    return [one for one in changes if len(one.value) <= 4 * MAX_MASK_CHARACTERS]
+    return [
+        change for change in changes if len(change.value) <= 4 * MAX_MASK_CHARACTERS
+    ]
 
 
 def parse_target(text: str) -> tuple[str, UserId | None, str]:
-    """Nick, user and the rest of the text of an ``invite`` or a ``kick``."""
-    who, _, why = text.partition(" ")
-    nick, id = _nick_and_id(who)
+    """Split the text of an ``invite`` or ``kick`` into nick, user ID and reason."""
+    target, _, reason = text.partition(" ")
+    nick, id = _nick_and_id(target)
     key, _, account = id.partition("/")
     try:
         return (
             nick,
             UserId(AuthorKey(bytes.fromhex(key)), unescape_spaces(account)),
-            why,
+            reason,
         )
     except ValueError:
-        return nick, None, why
+        return nick, None, reason
 
 
-def _nick_and_id(who: str) -> tuple[str, str]:
-    """What ``named`` has put together; the id is empty where there is none."""
-    nick, *id = _ID_SEPARATOR.split(who, maxsplit=1)
+def _nick_and_id(target: str) -> tuple[str, str]:
+    """Split the output of ``format_user``. The ID is empty if there is none."""
+    nick, *id = _ID_SEPARATOR.split(target, maxsplit=1)
     return nick, id[0] if id else ""
 
 
-# --- What holds in a room.
+# --- The current rules of a room ------------------------------------------------------
 
 
 class Register(NamedTuple):
-    """The last that was written of one rule."""
+    """The latest write to one rule."""
 
     position: tuple[int, EntryId]
-    """Where that stands in the one order."""
+    """The position of the write in the total order."""
     value: str | None
-    """None: it holds no more."""
+    """None if the rule has been unset."""
     nick: str
-    """Who wrote it."""
+    """The nick of the user who made the change."""
     wall_ms: int
 
 
 class RoomRules:
-    """What holds in one room. Faces read it, ``Rules`` alone writes it."""
+    """The current rules of one room. Frontends must treat them as read-only."""
 
     def __init__(self) -> None:
         self._registers: dict[str, Register] = {}
         self.created_ms: int | None = None
-        """Wall time of the first rule that is known."""
+        """The wall time of the earliest known rule."""
 
     def has(self, mode: str) -> bool:
-        """Whether *mode*, one without a list, holds."""
+        """Return whether a mode is set. This does not apply to list modes."""
         return self.value(mode) is not None
 
     def value(self, mode: str) -> str | None:
-        """The value of ``k`` or ``l``; empty for a flag; None: it does not hold."""
+        """
+        Return a mode's value, which is empty for a flag and None if it is not set.
+        """
         register = self._registers.get(mode)
         return None if register is None else register.value
 
     @property
     def flags(self) -> str:
-        """The letters that hold, those with a value last."""
+        """
+        The letters of the modes that are set, ending with those that have a value.
+        """
         return "".join(mode for mode in (*FLAG_MODES, *VALUE_MODES) if self.has(mode))
 
     def masks(self, mode: str) -> list[Register]:
-        """What the list *mode* holds, oldest first; what two sides of a split have
-        added is all there, more is not."""
-        its = (one for name, one in self._registers.items() if name[:2] == mode + " ")
-        held = (one for one in its if one.value is not None)
-        return sorted(held, key=lambda one: one.position)[: 2 * MAX_MASKS]
+        """
+        Return the masks in a list, oldest first.
+
+        The limit is twice ``MAX_MASKS``, which leaves room for the additions from both
+        sides of a partition.
+        """
+        in_list = (
+            register
+            for name, register in self._registers.items()
+            if name[:2] == mode + " "
+        )
+        active = (register for register in in_list if register.value is not None)
+        return sorted(active, key=lambda register: register.position)[: 2 * MAX_MASKS]
 
     def ranks(self, id: UserId) -> str:
-        """The signs of what *id* is here, the highest first: ``@``, ``+``, both."""
+        """
+        Return a user's rank prefixes, highest first: ``@``, ``+``, both or neither.
+        """
         return "".join(sign for mode, sign in RANKS.items() if self.has(f"{mode} {id}"))
 
     def is_overruled(self, change: ModeChange, by: EntryId) -> bool:
-        """Whether *change*, of the entry *by*, has lost to a later one in the order."""
+        """
+        Return whether a later entry has overridden a change made by the entry ``by``.
+        """
         register = self._registers.get(change.register)
         return register is not None and register.position[1] != by
 
     def is_invited(self, id: UserId) -> bool:
-        """Whether somebody has invited *id*."""
+        """Return whether a user has been invited."""
         return self.has(f"invite {id}")
 
-    def matches_list(self, mode: str, person: RuleSubject) -> bool:
-        """Whether a mask of the list *mode* means *person*."""
-        return any(matches(one.value or "", person.mask) for one in self.masks(mode))
+    def matches_list(self, mode: str, subject: RuleSubject) -> bool:
+        """Return whether any mask in a list matches a user."""
+        return any(matches(mask.value or "", subject.mask) for mask in self.masks(mode))
 
-    def is_banned(self, person: RuleSubject) -> bool:
-        """Whether *person* is banned, and no exception is made."""
-        return self.matches_list("b", person) and not self.matches_list("e", person)
+    def is_banned(self, subject: RuleSubject) -> bool:
+        """Return whether a user matches a ban and no ban exception."""
+        return self.matches_list("b", subject) and not self.matches_list("e", subject)
 
     def for_private_room(
-        self, operators: Iterable[UserId], told: Iterable[ModeChange], hlc: int
+        self,
+        operators: Iterable[UserId],
+        welcome_changes: Iterable[ModeChange],
+        hlc: int,
     ) -> RoomRules:
         """
-        These as a private room has them, where no entry says who may come in; with
-        those that an invitation has *told* of at the hybrid time *hlc*.
+        Return a copy for a private room, where modes do not control who can join.
+
+        Args:
+            operators: The room's operators, from its member list.
+            welcome_changes: The rules that were sent with this node's invitation.
+            hlc: The hybrid timestamp of that invitation.
         """
         rules = RoomRules()
         rules.created_ms = self.created_ms
         nobody = EntryId(AuthorKey(b""), 0, 0)
-        held = Register((hlc, nobody), "", "?", milliseconds(hlc))
-        kept = (
-            one for one in self._registers.items() if one[0][0] in PRIVATE_ROOM_MODES
+        initial = Register((hlc, nobody), "", "?", milliseconds(hlc))
+        retained = (
+            item for item in self._registers.items() if item[0][0] in PRIVATE_ROOM_MODES
         )
-        always = [*"ins", *(f"o {id}" for id in operators)]
-        rules._registers = dict(kept) | dict.fromkeys(always, held)
-        for change in told:
+        implied = [*"ins", *(f"o {id}" for id in operators)]
+        rules._registers = dict(retained) | dict.fromkeys(implied, initial)
+        for change in welcome_changes:
             if change.mode in PRIVATE_ROOM_MODES:
                 value = change.value if change.on else None
-                rules.write(change.register, held._replace(value=value))
+                rules.write(change.register, initial._replace(value=value))
         return rules
 
     def as_changes(self) -> list[ModeChange]:
-        """What somebody needs who comes into a private room; flags first."""
+        """Return the rules to send to a new member of a private room, flags first."""
         values = ((name, self.value(name)) for name in sorted(self._registers, key=len))
         return [
             ModeChange(value is not None, name[0], value or "")
@@ -254,35 +280,37 @@ class RoomRules:
             if name[0] in PRIVATE_ROOM_MODES and (len(name) == 1 or value)
         ]
 
-    # --- who may do what -------------------------------------------------------
+    # --- Permissions ------------------------------------------------------------------
 
     def mode_blocking_join(
-        self, person: RuleSubject, key: str | None, users: int
+        self, subject: RuleSubject, key: str | None, users: int
     ) -> str:
-        """The mode that keeps *person* out, where *users* are; empty: none does."""
-        if "@" in self.ranks(person.id) or self.is_invited(person.id):
+        """Return the mode that stops a user from joining, or an empty string."""
+        if "@" in self.ranks(subject.id) or self.is_invited(subject.id):
             return ""
-        if self.is_banned(person):
+        if self.is_banned(subject):
             return "b"
-        if self.has("i") and not self.matches_list("I", person):
+        if self.has("i") and not self.matches_list("I", subject):
             return "i"
         if self.has("k") and key != self.value("k"):
             return "k"
         limit = self.value("l")
         return "l" if limit is not None and users >= int(limit) else ""
 
-    def mode_blocking_send(self, person: RuleSubject, is_in: bool) -> str:
-        """The mode by which *person* may not speak; empty: they may."""
-        if self.has("n") and not is_in:
+    def mode_blocking_send(self, subject: RuleSubject, is_in_room: bool) -> str:
+        """Return the mode that stops a user from sending, or an empty string."""
+        if self.has("n") and not is_in_room:
             return "n"
-        if self.ranks(person.id):
+        if self.ranks(subject.id):
             return ""
         if self.has("m"):
             return "m"
-        return "b" if self.is_banned(person) else ""
+        return "b" if self.is_banned(subject) else ""
 
     def write(self, name: str, register: Register) -> None:
-        """The last one in the order counts."""
+        """
+        Write to a register, unless it already has a write that is later in the order.
+        """
         if self.created_ms is None or register.wall_ms < self.created_ms:
             self.created_ms = register.wall_ms
         known = self._registers.get(name)
@@ -291,15 +319,19 @@ class RoomRules:
 
     def evict_excess(self) -> None:
         """
-        Forget what was written longest ago where there is too much, invitations first:
-        so all nodes remember the same, whatever came first.
+        Evict the oldest registers above the limit, starting with invitations.
+
+        The choice depends on the total order and not on the order of arrival, so all
+        nodes retain the same rules.
         """
 
-        def worth(name: str) -> tuple[bool, tuple[int, EntryId], str]:
+        def priority(name: str) -> tuple[bool, tuple[int, EntryId], str]:
             return not name.startswith("invite "), self._registers[name].position, name
 
         excess = len(self._registers) - MAX_REGISTERS
-        for name in nsmallest(excess, self._registers, key=worth) if excess > 0 else ():
+        for name in (
+            nsmallest(excess, self._registers, key=priority) if excess > 0 else ()
+        ):
             del self._registers[name]
 
 
@@ -307,7 +339,7 @@ NO_RULES = RoomRules()
 
 
 class Rules:
-    """The rules of all rooms, made from the entries that are on disk here."""
+    """The rules of all rooms, derived from the entries on this node's disk."""
 
     def __init__(self, max_rooms: int, known: Iterable[ChatMessage] = ()) -> None:
         self._rooms = BoundedDict[RoomName, RoomRules](max_rooms)
@@ -315,46 +347,48 @@ class Rules:
             self.add(entry)
 
     def for_room(self, room: RoomName) -> RoomRules:
-        """What holds in *room*."""
+        """Return the current rules of a room."""
         return self._rooms.get(room, NO_RULES)
 
     def invitations(self, user: UserId) -> list[str]:
-        """The open rooms that *user* is invited to."""
-        rooms = [room for room, one in self._rooms.items() if one.is_invited(user)]
+        """Return the public rooms that a user is invited to."""
+        rooms = [room for room, rules in self._rooms.items() if rules.is_invited(user)]
         return sorted(room for room in rooms if room.startswith("#"))
 
     def replace(self, room: RoomName, entries: Iterable[ChatMessage]) -> None:
-        """*entries* are all that counts in *room*."""
+        """Rebuild a room's rules from the given entries alone."""
         self._rooms.pop(room, None)
         for entry in entries:
             self.add(entry)
 
     def add(self, entry: ChatMessage) -> None:
-        """*entry* is on disk: if it is about rules, it counts from now on."""
+        """Apply a persisted entry. Entries that are not about rules are ignored."""
         changes: dict[str, str | None] = {}
         if entry.kind == "mode":
             for change in parse_mode_entry(entry.text):
                 changes[change.register] = change.value if change.on else None
         elif entry.kind in RULE_KINDS and (id := parse_target(entry.text)[1]):
-            # who was kicked needs another invitation
+            # A kick cancels any earlier invitation.
             changes[f"invite {id}"] = "" if entry.kind == "invite" else None
         if not changes or entry.room is None:
             return
         rules = self._rooms.get(entry.room) or RoomRules()
         self._rooms.put(entry.room, rules)
-        place = entry.hlc, entry.id
+        position = entry.hlc, entry.id
         for name, value in changes.items():
-            rules.write(name, Register(place, value, entry.nick, entry.wall_ms))
+            rules.write(name, Register(position, value, entry.nick, entry.wall_ms))
         rules.evict_excess()
 
 
-# --- What a user asks for, as ``MODE`` of IRC has it.
+# --- Mode commands, in the syntax of IRC's MODE ---------------------------------------
 
 
 def parse_mode_command(text: str) -> list[ModeChange]:
     """
-    ``+mo-b bert *!*@host`` as single changes, values still as they were typed. Raises
-    UsageError with what is wrong with it.
+    Split a command such as ``+mo-b bert *!*@host`` into changes, with values as typed.
+
+    Raises:
+        UsageError: A mode is unknown or its argument is missing.
     """
     letters, *values = text.split() or [""]
     changes, sign = [], "+"
@@ -364,16 +398,18 @@ def parse_mode_command(text: str) -> list[ModeChange]:
             continue
         if letter not in MODES:
             raise UsageError(f"unknown mode {letter}; the modes are {' '.join(MODES)}")
-        needs = letter not in FLAG_MODES and (sign == "+" or letter not in VALUE_MODES)
-        if needs and not values:
+        needs_value = letter not in FLAG_MODES and (
+            sign == "+" or letter not in VALUE_MODES
+        )
+        if needs_value and not values:
             raise UsageError(f"mode {sign}{letter} needs an argument")
-        value = values.pop(0) if needs or (letter == "k" and values) else ""
-        changes.append(ModeChange(sign == "+", letter, value if needs else ""))
+        value = values.pop(0) if needs_value or (letter == "k" and values) else ""
+        changes.append(ModeChange(sign == "+", letter, value if needs_value else ""))
     return changes
 
 
 def full_mask(mask: str) -> str:
-    """*mask* as ``nick!user@host``: what is left out matches anything."""
+    """Expand a mask to ``nick!user@host``, using ``*`` for the missing parts."""
     nick, bang, rest = mask.partition("!")
     if not bang and "@" in nick:
         nick, rest = "*", nick
@@ -382,7 +418,7 @@ def full_mask(mask: str) -> str:
 
 
 def validate_change(change: ModeChange) -> ModeChange:
-    """*change* with a whole mask, or a number. Raises UsageError for a bad value."""
+    """Normalize a change's mask or user limit, or raise UsageError if it is invalid."""
     on, mode, value = change
     if mode == "l" and on:
         if not (value.isascii() and value.isdigit()):

@@ -1,4 +1,6 @@
-"""What all parts of chat share: who we are, the clocks, timers, and what was seen."""
+"""
+State shared by all parts of chat: identity, clocks, timers and the heads of rooms.
+"""
 
 from collections.abc import Callable, Hashable, Mapping, Sequence
 from math import inf
@@ -17,39 +19,48 @@ from gossipchat.log.feed import Author, Feed
 from gossipchat.types import AuthorKey, BoundedDict, EntryId, FeedId, NodeName, RoomName
 
 MAX_ROOMS = 10_000
-"""Of so many the newest entries, and the rules, are remembered."""
+"""Maximum number of rooms whose heads and rules are kept in memory."""
 
 TimerCallback = Callable[..., list[Effect]]
 
 
 class ChatTimer(NamedTuple):
-    """When it is due, *then* is called with what it is *about*."""
+    """A timer key. When the timer fires, ``callback`` is called with ``args``."""
 
     callback: TimerCallback
     args: tuple[Hashable, ...] = ()
 
 
 class LogView(Protocol):
-    """What chat asks of the log, which replication keeps."""
+    """Chat's read-only view of the log, which replication maintains."""
 
     def holds(self, entry: EntryId) -> bool:
-        """Whether *entry* is on disk, or on its way there."""
+        """Return whether an entry is on disk or waiting to be written."""
 
     def contiguous_end(self, feed: FeedId) -> int:
-        """Up to which entry *feed* is held (or on its way to disk) without a gap."""
+        """Return how far a feed is complete, including entries not yet persisted."""
 
-    def with_current_feed(self, run: Batch) -> Batch:
-        """*run*, on its way to disk, with the feed that it belongs to by now."""
+    def with_current_feed(self, batch: Batch) -> Batch:
+        """Return a batch that is not yet persisted, labeled with its current feed."""
 
     def feeds_of(self, signed: FeedId) -> Sequence[Feed]:
-        """What is held of the feed *signed*, and of its branches."""
+        """Return the feed that was signed with this ID, and its branches."""
 
     def registers_of(self, author: AuthorKey) -> Sequence[Batch]:
-        """The last run of each register of *author*."""
+        """Return the latest batch of each of an author's registers."""
 
 
 class ChatState:
-    """*author*: this process's feed, in a fresh epoch; *opening*: its first entry."""
+    """
+    The state that the parts of the chat state machine share.
+
+    Args:
+        author: Writes the feed of this process, in a new epoch.
+        introduction: The body of that feed's first entry.
+        config: The chat settings.
+        stored: The state that was loaded from disk.
+        log: The view of the replicated log.
+    """
 
     def __init__(
         self,
@@ -69,7 +80,8 @@ class ChatState:
         self.now, self.wall_ms = 0.0, 0
         """The ``Moment`` of the event that is being handled."""
         self.ahead_ms: int | None = None
-        """As ``ClocksCompared`` has told; None: there was nobody to compare with."""
+        """The offset from the last ``ClocksCompared``, or None if there has been
+        none."""
         self.clock = HybridClock(stored.highest_hlc, stored.highest_local_hlc)
         self.timers: set[ChatTimer] = set()
         self.heads = Heads(stored.rooms)
@@ -80,27 +92,31 @@ class ChatState:
         )
 
     def call_later(
-        self, delay: float, callback: TimerCallback, *about: Hashable
+        self, delay: float, callback: TimerCallback, *args: Hashable
     ) -> list[Effect]:
-        """Have *then* called in *delay* seconds, unless the same call waits already."""
-        if (timer := ChatTimer(callback, about)) in self.timers or delay == inf:
+        """Start a timer, unless it is already running or the delay is infinite."""
+        if (timer := ChatTimer(callback, args)) in self.timers or delay == inf:
             return []
         self.timers.add(timer)
         return [StartTimer(timer, delay)]
 
     def tick(self) -> int:
-        """A hybrid time that is later than all before."""
+        """Return a hybrid timestamp that is later than all previous ones."""
         return self.clock.tick(self.wall_ms)
 
     @property
     def reference_ms(self) -> int:
-        """What our wall clock and the neighbours' say together."""
+        """
+        The wall time, adjusted to the median of our clock and our neighbors' clocks.
+        """
         return self.wall_ms + (self.ahead_ms or 0)
 
     def correct_clock(self) -> None:
         """
-        Before something is said: what a wrong clock said before counts no more. With
-        nobody to compare with, ours is believed unless it has lost the time altogether.
+        Undo the effect of a wall clock that was far ahead. Call this before signing.
+
+        If there are no neighbors to compare with, the local clock is trusted unless it
+        is implausibly far in the past.
         """
         if self.ahead_ms is not None or self.wall_ms >= MIN_PLAUSIBLE_WALL_MS:
             self.clock.correct(self.reference_ms)
@@ -108,43 +124,51 @@ class ChatState:
 
 class Heads:
     """
-    Of each room: the entries that no other one known here comes after. An entry names
-    up to four (`after`), so that no node shows it before them, whatever the clocks say.
+    The *heads* of each room: the entries that no other known entry depends on.
+
+    A new entry lists up to four heads in its ``after`` field, so that other nodes show
+    those entries first, regardless of their clocks.
     """
 
     def __init__(self, newest: Mapping[RoomName, list[OrderKey]]) -> None:
         self._heads = BoundedDict[RoomName, list[OrderKey]](MAX_ROOMS)
-        """Each list is sorted; the room that was spoken in last comes last."""
+        """Each list is sorted. The most recently active room comes last."""
         for room in newest:
-            for place in newest[room]:
-                self.add(room, place, ())
+            for position in newest[room]:
+                self.add(room, position, ())
 
-    def has_newer(self, line: ChatMessage) -> bool:
-        """Whether *line* sorts before one that is known in its room."""
-        heads = self._heads.get(line.room) if line.room else None
-        return heads is not None and (line.hlc, *line.id) < heads[-1]
+    def has_newer(self, message: ChatMessage) -> bool:
+        """Return whether the message's room has a known message that sorts after it."""
+        heads = self._heads.get(message.room) if message.room else None
+        return heads is not None and (message.hlc, *message.id) < heads[-1]
 
     def dependencies_for(self, feed: FeedId, room: RoomName) -> tuple[EntryId, ...]:
-        """What *feed* names as `after` now; its own entries the chain names already."""
-        ids = {place.id for place in self._heads.get(room, ())}
+        """
+        Return the heads to reference, omitting the feed's own, which its chain implies.
+        """
+        ids = {position.id for position in self._heads.get(room, ())}
         return tuple(sorted(id for id in ids if id.feed != feed))
 
-    def add(self, room: RoomName, place: OrderKey, after: Sequence[EntryId]) -> None:
-        """*place* is known here now; it supersedes *after* and its own feed's."""
+    def add(self, room: RoomName, position: OrderKey, after: Sequence[EntryId]) -> None:
+        """
+        Add a head, which replaces those in ``after`` and earlier ones from its feed.
+        """
         known, heads = self._heads.get(room, []), []
         self._heads.put(room, known)
-        if len(known) == MAX_AFTER and place < known[0]:
-            return  # of the past: it is older than all that would be named
+        if len(known) == MAX_AFTER and position < known[0]:
+            return  # A backfilled entry that is older than all of the current heads.
         for head in known:
-            if head.epoch == place.epoch and head.author == place.author:
-                place = head if head.seq > place.seq else place
+            if head.epoch == position.epoch and head.author == position.author:
+                position = head if head.seq > position.seq else position
             elif not after or head.id not in after:
                 heads.append(head)
-        self._heads[room] = sorted([*heads, place])[-MAX_AFTER:]
+        self._heads[room] = sorted([*heads, position])[-MAX_AFTER:]
 
     def rename(self, old: FeedId, new: FeedId, first: int) -> None:
-        """What was called *old* from entry *first* on is called *new* now."""
+        """
+        Update the heads after a feed's entries from ``first`` on move to a branch.
+        """
         for heads in self._heads.values():
-            for at, head in enumerate(heads):
+            for index, head in enumerate(heads):
                 if (head.author, head.epoch) == old and head.seq >= first:
-                    heads[at] = head._replace(epoch=new.epoch)
+                    heads[index] = head._replace(epoch=new.epoch)
