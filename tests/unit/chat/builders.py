@@ -1,4 +1,4 @@
-"""What the chat tests are not about."""
+"""Test data and a fake node for the chat tests."""
 
 import os
 from collections.abc import Iterable
@@ -32,42 +32,49 @@ BOB = Ed25519PrivateKey.from_private_bytes(b"b" * 32)
 CARL = Ed25519PrivateKey.from_private_bytes(b"c" * 32)
 WALL = 1_790_000_000_000
 LOBBY = RoomName("#lobby")
-HERE = Address("127.0.0.1", 7946)
+ADDRESS = Address("127.0.0.1", 7946)
 Kind = TypeVar("Kind")
 
 
-def key_of(signing: Ed25519PrivateKey) -> AuthorKey:
-    return AuthorKey(signing.public_key().public_bytes_raw())
+def key_of(private_key: Ed25519PrivateKey) -> AuthorKey:
+    return AuthorKey(private_key.public_key().public_bytes_raw())
 
 
 def at(seconds: float) -> Moment:
     return Moment(seconds, WALL + int(seconds * 1000))
 
 
-def only(kind: type[Kind], effects: Iterable[object]) -> list[Kind]:
+def of_type(kind: type[Kind], effects: Iterable[object]) -> list[Kind]:
     return [effect for effect in effects if isinstance(effect, kind)]
 
 
-def say(text: str, kind: str = "say", room: str = "lobby", **more: Any) -> SayRequest:
-    asked: Any = {"request_id": text, "nick": "ann", **more}
-    return SayRequest(kind=kind, room=room, text=text, **asked)
+def say(
+    text: str, kind: str = "say", room: str = "lobby", **overrides: Any
+) -> SayRequest:
+    fields: Any = {"request_id": text, "nick": "ann", **overrides}
+    return SayRequest(kind=kind, room=room, text=text, **fields)
 
 
-def login(account: str, *rooms: RoomName, **more: Any) -> events.SessionsChanged:
-    more = {"nick": account, "sessions": [events.Profile(account, rooms=rooms)]} | more
-    return events.SessionsChanged(account, **more)
+def login(account: str, *rooms: RoomName, **overrides: Any) -> events.SessionsChanged:
+    overrides = {
+        "nick": account,
+        "sessions": [events.Profile(account, rooms=rooms)],
+    } | overrides
+    return events.SessionsChanged(account, **overrides)
 
 
-def run_of(author: Author, text: str, *after: Batch, wall_ms: int = WALL) -> Batch:
-    """What *author* says next, having seen *after*."""
-    seen = tuple(EntryId(*run.feed, run.last) for run in after)
+def next_batch(author: Author, text: str, *after: Batch, wall_ms: int = WALL) -> Batch:
+    """
+    Build an author's next batch: one message that depends on the batches ``after``.
+    """
+    seen = tuple(EntryId(*batch.feed, batch.last) for batch in after)
     hlc = (wall_ms << 16) + author.next_seq
     body = encode(MessageBody("bob", text, room=LOBBY))
     return author.compose([Entry(hlc, wall_ms, seen, "say", body)])
 
 
-class World:
-    """A chat and its disk, which answers at once unless it *is_busy*."""
+class FakeChatNode:
+    """A chat state machine with a fake disk, whose writes finish unless ``is_busy``."""
 
     def __init__(
         self, key: Any = ANN, stored: Any = (), name: str = "node", **settings: Any
@@ -77,71 +84,92 @@ class World:
         self.effects, self.timers = list[Effect](), dict[Any, float]()
         self.now, self.next_n, self.is_busy = 0.0, 1, False
         log = SimpleNamespace(
-            holds=self.held.__contains__, with_current_feed=lambda run: run
+            holds=self.held.__contains__, with_current_feed=lambda batch: batch
         )
         log.contiguous_end = lambda feed: int((*feed, 1) in self.held)
         log.feeds_of = lambda signed: ()
-        log.registers_of = lambda of: [r for f, r in self.registers.items() if of in f]
-        config, more = ChatConfig(**{"speaker_linger": 0} | settings), dict(stored)
-        opening = AuthorIntroduction(name, more.pop("last", None))
-        found = events.StoredChat(**more)
-        self.chat = Chat(Author(key, 7), opening, config, found, os.urandom, log=log)
+        log.registers_of = lambda author: [
+            r for f, r in self.registers.items() if author in f
+        ]
+        config, stored_fields = (
+            ChatConfig(**{"speaker_linger": 0} | settings),
+            dict(stored),
+        )
+        introduction = AuthorIntroduction(name, stored_fields.pop("last", None))
+        stored_chat = events.StoredChat(**stored_fields)
+        self.chat = Chat(
+            Author(key, 7), introduction, config, stored_chat, os.urandom, log=log
+        )
 
-    def feed(self, *happen: Event, after: float = 0) -> list[Effect]:
-        """All that follows when these *happen*, *after* so many seconds."""
+    def feed(self, *inputs: Event, after: float = 0) -> list[Effect]:
+        """
+        Advance time by ``after`` seconds, handle the events and return all effects.
+        """
         start, until = len(self.effects), self.now + after
         while after and self.timers and min(self.timers.values()) <= until:
-            self.wait()
+            self.fire_next_timer()
         self.now = until
-        for event in happen:
+        for event in inputs:
             self.effects += (new := self.chat.handle(event, at(self.now)))
-            self.timers |= {one.key: until + one.delay for one in only(StartTimer, new)}
-            for batch in [] if self.is_busy else only(Persist, new):
-                self.write(batch)
+            self.timers |= {
+                timer.key: until + timer.delay for timer in of_type(StartTimer, new)
+            }
+            for write in [] if self.is_busy else of_type(Persist, new):
+                self.finish_write(write)
         return self.effects[start:]
 
-    def write(self, batch: Persist) -> list[Effect]:
+    def finish_write(self, write: Persist) -> list[Effect]:
         self.is_busy, first_n = False, self.next_n
-        self.next_n += sum(len(stored.messages) for stored in batch.batches)
-        return self.feed(events.Persisted(batch.number, first_n))
+        self.next_n += sum(len(stored.messages) for stored in write.batches)
+        return self.feed(events.Persisted(write.number, first_n))
 
-    def fail(self, batch: Persist) -> list[Effect]:
+    def fail_write(self, write: Persist) -> list[Effect]:
         self.is_busy = False
-        effects = self.feed(events.PersistFailed(batch.number, "full"))
-        self.held -= {line.id for stored in batch.batches for line in stored.messages}
+        effects = self.feed(events.PersistFailed(write.number, "full"))
+        self.held -= {
+            message.id for stored in write.batches for message in stored.messages
+        }
         return effects
 
-    def begin(self, what: SayRequest | Batch) -> Persist:
-        """The batch of *what*, which keeps the disk busy; nothing else has followed."""
+    def begin_write(self, source: SayRequest | Batch) -> Persist:
+        """Start a write and leave it pending. It must be the only effect."""
         self.is_busy = True
-        (batch,) = self.bring(what) if isinstance(what, Batch) else self.feed(what)
-        assert isinstance(batch, Persist)
-        return batch
+        (write,) = (
+            self.receive(source) if isinstance(source, Batch) else self.feed(source)
+        )
+        assert isinstance(write, Persist)
+        return write
 
-    def bring(self, *runs: Batch) -> list[Effect]:
-        for run in runs:
-            self.held |= {EntryId(*run.feed, n) for n in range(run.first, run.last + 1)}
-        return self.feed(BatchesArrived(runs))
+    def receive(self, *batches: Batch) -> list[Effect]:
+        for batch in batches:
+            self.held |= {
+                EntryId(*batch.feed, n) for n in range(batch.first, batch.last + 1)
+            }
+        return self.feed(BatchesArrived(batches))
 
-    def wait(self) -> list[Effect]:
-        """Until the next timer fires."""
+    def fire_next_timer(self) -> list[Effect]:
+        """Advance to the next timer and fire it."""
         self.now = self.timers.pop(key := min(self.timers, key=self.timers.__getitem__))
         return self.feed(TimerFired(key))
 
-    def told(self, kind: type[Kind]) -> list[Kind]:
-        return only(kind, (one.event for one in only(Notify, self.effects)))
+    def notifications(self, kind: type[Kind]) -> list[Kind]:
+        return of_type(kind, (notify.event for notify in of_type(Notify, self.effects)))
 
     @property
-    def posted(self) -> list[Batch]:
-        return [one.batch for one in only(Publish, self.effects)]
+    def published(self) -> list[Batch]:
+        return [publish.batch for publish in of_type(Publish, self.effects)]
 
-    def refuses(self, text: str, kind: str = "say", **more: Any) -> str:
-        """Why that can't be said; empty: it is taken."""
-        refusals = only(RequestRejected, self.feed(say(text, kind, **more)))
-        return "".join(one.reason for one in refusals)
+    def rejection(self, text: str, kind: str = "say", **overrides: Any) -> str:
+        """Send a message and return why it was rejected, or an empty string."""
+        rejections = of_type(RequestRejected, self.feed(say(text, kind, **overrides)))
+        return "".join(rejection.reason for rejection in rejections)
 
     @property
-    def lines(self) -> list[ChatMessage]:
-        """All that was shown, but for openings."""
-        shown = (x for one in only(events.Deliver, self.effects) for x in one.messages)
-        return [line for line in shown if line.kind != "open"]
+    def messages(self) -> list[ChatMessage]:
+        """The messages that were shown, except for ``open`` entries."""
+        shown = (
+            delivered
+            for deliver in of_type(events.Deliver, self.effects)
+            for delivered in deliver.messages
+        )
+        return [message for message in shown if message.kind != "open"]

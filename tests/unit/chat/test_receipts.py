@@ -1,4 +1,4 @@
-"""Receipts: who has an entry on disk, as the members say."""
+"""Tests for receipts, which report the nodes that have an entry on disk."""
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
@@ -7,100 +7,132 @@ from gossipchat.effects import MemberForgotten, MemberIdentified, RequestComplet
 from gossipchat.log.feed import Author
 from gossipchat.types import EntryId, FeedId, NodeName
 from gossipchat.wire.datagrams import DatagramMessage, ReceiptDatagram, SendDatagram
-from tests.unit.chat.builders import HERE, World, key_of, only, run_of, say
+from tests.unit.chat.builders import (
+    ADDRESS,
+    FakeChatNode,
+    key_of,
+    next_batch,
+    of_type,
+    say,
+)
 
 SIGNING = [Ed25519PrivateKey.from_private_bytes(bytes([n]) * 32) for n in range(80)]
 KEYS = list(map(key_of, SIGNING))
-MINE = FeedId(KEYS[0], 7)
+LOCAL_FEED = FeedId(KEYS[0], 7)
 
 
-def among(members: int, me: int = 0) -> World:
-    """Members are called by their numbers."""
-    world = World(SIGNING[me], name=str(me), say_rate=0, signing_interval=0)
-    world.feed(*(member(n) for n in range(members)[:: -1 if me else 1]))
-    return world
+def node_in_cluster(members: int, local: int = 0) -> FakeChatNode:
+    """Start a node in a cluster whose members are named by number."""
+    node = FakeChatNode(SIGNING[local], name=str(local), say_rate=0, signing_interval=0)
+    node.feed(*(member(n) for n in range(members)[:: -1 if local else 1]))
+    return node
 
 
-def member(number: int, **standing: bool) -> MemberIdentified:
-    return MemberIdentified(NodeName(str(number)), KEYS[number], HERE, **standing)
+def member(number: int, **status: bool) -> MemberIdentified:
+    return MemberIdentified(NodeName(str(number)), KEYS[number], ADDRESS, **status)
 
 
-def has(number: int, end: int, feed: FeedId = MINE) -> DatagramMessage:
+def receipt_from(number: int, end: int, feed: FeedId = LOCAL_FEED) -> DatagramMessage:
     return DatagramMessage(KEYS[number], ReceiptDatagram(feed, end))
 
 
 def sent_to(effects: list[Effect]) -> list[int]:
-    return [KEYS.index(one.to) for one in only(SendDatagram, effects)]
+    return [KEYS.index(send.to) for send in of_type(SendDatagram, effects)]
 
 
-def shown(world: World) -> list[str]:
-    """Who has it, and of how many: asked, then unasked."""
-    told = [
-        one.result
-        for one in only(RequestCompleted, world.effects)
-        if one.request_id == "who"
+def receipts(node: FakeChatNode) -> list[str]:
+    """Format the requested receipts, and then the notified ones, as ``names/total``."""
+    results = [
+        response.result
+        for response in of_type(RequestCompleted, node.effects)
+        if response.request_id == "who"
     ]
-    told += [one.receipt for one in world.told(ReceiptChanged)]
-    return [f"{' '.join(one.have)}/{one.of}" for one in told]
+    results += [change.receipt for change in node.notifications(ReceiptChanged)]
+    return [f"{' '.join(receipt.have)}/{receipt.of}" for receipt in results]
 
 
-def test_authors_are_told_a_moment_later_and_then_together_once_a_second() -> None:
-    world, authors, told = among(3), [Author(key, 9) for key in SIGNING[1:3]], {}
+def test_first_receipt_is_sent_promptly_and_later_ones_once_a_second() -> None:
+    node, authors, sent = (
+        node_in_cluster(3),
+        [Author(key, 9) for key in SIGNING[1:3]],
+        {},
+    )
     for eighth in range(24):
-        world.bring(*(run_of(one, "hi") for one in authors[: 1 + eighth // 3]))
-        if to := sent_to(world.feed(after=0.125)):
-            told[world.now] = to
-    assert told == {0.125: [1], 0.5: [2], 1.125: [1, 2], 2.125: [1, 2]}
-    assert sent_to(world.feed(after=2)) == [1, 2] and not world.timers
+        node.receive(
+            *(next_batch(author, "hi") for author in authors[: 1 + eighth // 3])
+        )
+        if to := sent_to(node.feed(after=0.125)):
+            sent[node.now] = to
+    assert sent == {0.125: [1], 0.5: [2], 1.125: [1, 2], 2.125: [1, 2]}
+    assert sent_to(node.feed(after=2)) == [1, 2] and not node.timers
 
 
-def test_who_has_an_own_entry_whole_is_counted_once() -> None:
-    world = among(3)
-    world.feed(say("hi"), has(1, 1), has(2, 9, FeedId(KEYS[1], 7)), *2 * [has(2, 9)])
-    assert shown(world) == ["0/3", "0 2/3"]
+def test_member_is_counted_once_and_only_if_its_receipt_covers_the_entry() -> None:
+    node = node_in_cluster(3)
+    node.feed(
+        say("hi"),
+        receipt_from(1, 1),
+        receipt_from(2, 9, FeedId(KEYS[1], 7)),
+        *2 * [receipt_from(2, 9)],
+    )
+    assert receipts(node) == ["0/3", "0 2/3"]
 
 
-def test_the_living_that_have_not_told_are_asked_for_half_a_minute() -> None:
-    """Datagrams get lost. Of what was just said they will tell by themselves."""
-    world = among(4)
-    world.feed(say("one"), has(1, 2), member(3, reachable=False))
-    world.feed(say("two"), after=1.5)
-    assert sent_to(world.feed(after=0.5)) == [2]
-    assert sent_to(world.feed(after=60)) == 14 * [1, 2] and not world.timers
+def test_live_members_that_have_not_confirmed_are_queried_for_30_seconds() -> None:
+    """
+    Receipts can be lost. Members are not queried about a very recent message, because
+    they are about to report it anyway.
+    """
+    node = node_in_cluster(4)
+    node.feed(say("one"), receipt_from(1, 2), member(3, reachable=False))
+    node.feed(say("two"), after=1.5)
+    assert sent_to(node.feed(after=0.5)) == [2]
+    assert sent_to(node.feed(after=60)) == 14 * [1, 2] and not node.timers
 
 
-def test_the_dead_are_counted_and_those_who_left_are_not() -> None:
-    world, dead, left = among(3), member(2, reachable=False), member(2, left=True)
+def test_total_includes_dead_members_but_not_members_that_left() -> None:
+    node, dead, left = (
+        node_in_cluster(3),
+        member(2, reachable=False),
+        member(2, left=True),
+    )
     for change in (dead, left, MemberForgotten(NodeName("1")), member(2)):
-        world.feed(change, say("hi"))
-    assert shown(world) == ["0/3", "0/2", "0/2"]
+        node.feed(change, say("hi"))
+    assert receipts(node) == ["0/3", "0/2", "0/2"]
 
 
-def test_on_demand_all_are_asked_and_who_stays_silent_thrice() -> None:
-    world, feed = among(3), FeedId(KEYS[1], 9)
-    asked = ReceiptRequest("who", EntryId(*feed, 1))
-    assert sent_to(world.feed(asked, has(1, 1, feed))) == [1, 2] and not shown(world)
-    assert sent_to(world.feed(after=2)) == [2, 2]
-    world.held.add(asked.id)
-    world.feed(asked, has(1, 1, feed), has(2, 0, feed))
-    assert shown(world) == ["1/3", "1 0/3"] and world.feed(after=2) == []
+def test_receipt_request_queries_unresponsive_members_three_times() -> None:
+    node, feed = node_in_cluster(3), FeedId(KEYS[1], 9)
+    request = ReceiptRequest("who", EntryId(*feed, 1))
+    assert sent_to(node.feed(request, receipt_from(1, 1, feed))) == [
+        1,
+        2,
+    ] and not receipts(node)
+    assert sent_to(node.feed(after=2)) == [2, 2]
+    node.held.add(request.id)
+    node.feed(request, receipt_from(1, 1, feed), receipt_from(2, 0, feed))
+    assert receipts(node) == ["1/3", "1 0/3"] and node.feed(after=2) == []
 
 
-def test_above_64_members_the_same_64_tell_and_are_counted() -> None:
-    asked = sent_to(among(80).feed(ReceiptRequest(1, EntryId(*MINE, 1))))
-    telling = [
-        n for n in range(1, 80) if among(80, n).chat.receipts.handle_persisted([MINE])
+def test_author_and_members_choose_the_same_64_reporters_in_a_large_cluster() -> None:
+    queried = sent_to(
+        node_in_cluster(80).feed(ReceiptRequest(1, EntryId(*LOCAL_FEED, 1)))
+    )
+    reporters = [
+        n
+        for n in range(1, 80)
+        if node_in_cluster(80, n).chat.receipts.handle_persisted([LOCAL_FEED])
     ]
-    assert sorted(asked) == telling and len(telling) == 64
+    assert sorted(queried) == reporters and len(reporters) == 64
 
 
-def test_what_is_remembered_is_bounded() -> None:
-    world = among(2)
+def test_tallies_and_pending_requests_are_bounded() -> None:
+    node = node_in_cluster(2)
     for number in range(70):
-        last = world.feed(say("hi"), ReceiptRequest(number, EntryId(*MINE, 1)))[-1]
+        last = node.feed(say("hi"), ReceiptRequest(number, EntryId(*LOCAL_FEED, 1)))[-1]
     assert (
-        len(world.chat.receipts.tallies)
-        == len(world.chat.receipts.pending_requests)
+        len(node.chat.receipts.tallies)
+        == len(node.chat.receipts.pending_requests)
         == 64
     )
     assert "too many receipt requests" in str(last)
