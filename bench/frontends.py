@@ -147,16 +147,18 @@ def measure_faults(lab: Lab, node: NodeProcess) -> Report:
     lab.wait_for_all_alive([node, bob, carol])
     with open_browsers(node) as (browser,):
 
-        def ui_lag(action: Callable[[], None], status: str, ui_text: str) -> int:
+        def ui_lag(action: Callable[[], None], status: str) -> int:
             action()
             _time_until(lambda: node.status_of("bob") == status)
-            return _time_until(lambda: ui_text in browser.status_text)
+            # The status line names only the members that are missing.
+            is_missing = status == "dead"
+            return _time_until(lambda: ("bob" in browser.status_text) == is_missing)
 
         return {
-            "killed": ui_lag(bob.kill, "dead", "bob"),
-            "restarted": ui_lag(bob.restart, "alive", "3 online"),
-            "frozen": ui_lag(bob.freeze, "dead", "bob"),
-            "thawed": ui_lag(bob.thaw, "alive", "3 online"),
+            "killed": ui_lag(bob.kill, "dead"),
+            "restarted": ui_lag(bob.restart, "alive"),
+            "frozen": ui_lag(bob.freeze, "dead"),
+            "thawed": ui_lag(bob.thaw, "alive"),
         }
 
 
