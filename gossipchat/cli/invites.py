@@ -12,7 +12,8 @@ import click
 from gossipchat.client.connection import Client, JsonObject, connect
 from gossipchat.client.formatting import escape_controls
 from gossipchat.errors import NodeNotRunningError, NodeStoppedError, RefusedError
-from gossipchat.tui.main import OwnNode, chat_on
+from gossipchat.tui.background_node import BackgroundNode
+from gossipchat.tui.main import run_chat
 
 
 def create_invite(client: Client, *, assume_yes: bool) -> JsonObject:
@@ -48,11 +49,11 @@ def accept_invite(
     try:
         client = connect(data_dir)
     except NodeNotRunningError:
-        client = OwnNode(data_dir, node_options).wait_until_up()
+        client = BackgroundNode(data_dir, node_options).wait_until_ready()
     with client:
         client.request("accept", code=code)
         _wait_for_restart(client)
-    chat_on(data_dir, (), plain)
+    run_chat(data_dir, (), plain=plain)
 
 
 def _confirm_restart(explanation: str) -> None:

@@ -10,7 +10,7 @@ from pathlib import Path
 
 from gossipchat.client.connection import connect, default_data_dir
 from gossipchat.errors import NodeNotRunningError, RefusedError
-from gossipchat.tui.main import OwnNode
+from gossipchat.tui.background_node import BackgroundNode
 
 OPENER_TIMEOUT = 2.0
 """Seconds to wait for the program that opens a URL to fail. If it is still running
@@ -32,7 +32,9 @@ def open_web_ui(
     try:
         client = connect(data_dir)
     except NodeNotRunningError:
-        client = OwnNode(data_dir, node_options, stays=True).wait_until_up()
+        client = BackgroundNode(
+            data_dir, node_options, stop_when_idle=False
+        ).wait_until_ready()
         option = "" if data_dir == default_data_dir() else f" --data {data_dir}"
         lines.append(
             f"Started a background node. Stop it with `gossipchat leave{option}`."

@@ -1,13 +1,13 @@
 """
-One user at a terminal: text is said, a slash begins a command.
+Interpret what the user types: send ordinary text as a message and run slash commands.
 
-To add a command, add a row to ``COMMANDS`` and its method to ``Talk``.
+To add a command to both modes, add a method to ``ChatSession`` and list it in
+``COMMANDS``.
 """
 
 from __future__ import annotations
 
 import re
-import secrets
 from collections.abc import Callable
 from functools import partial
 from typing import Any
@@ -21,440 +21,594 @@ from gossipchat.client.formatting import (
     format_room_modes,
 )
 from gossipchat.errors import UsageError
-from gossipchat.tui.view import (
-    MembersView,
+from gossipchat.tui.notices import notice
+from gossipchat.tui.requests import (
+    PendingRequest,
     PendingRequests,
+    ResponseHandler,
+    new_token,
+)
+from gossipchat.tui.views import (
+    ConversationView,
+    MembersView,
+    PlainRoomView,
     PrivateRoomsView,
     ReceiptsView,
-    RoomView,
-    ShownRooms,
+    Sender,
     UsersView,
 )
 from gossipchat.types import any_room_name
 
 LOBBY = "#lobby"
 
-FOUND_LINES = 20
-"""Of what is searched for, the newest."""
+MAX_SEARCH_RESULTS = 20
+"""Maximum number of messages that ``/search`` prints in the plain mode."""
 
 ALIASES = {
-    **dict.fromkeys(("/j", "/channel"), "/join"),
-    **dict.fromkeys(("/leave", "/close", "/wc"), "/part"),
-    **dict.fromkeys(("/names", "/n", "/whois", "/wi"), "/who"),
-    **dict.fromkeys(("/window", "/win", "/w", "/buffer"), "/go"),
-    **dict.fromkeys(("/exit", "/bye", "/signoff"), "/quit"),
-    "/m": "/msg",
-    "/t": "/topic",
-    "/ignore": "/mute",
-    "/unignore": "/unmute",
-    "/q": "/query",
-    "/list": "/rooms",
-    "/lastlog": "/search",
     "/action": "/me",
     "/back": "/away",
+    "/buffer": "/go",
+    "/bye": "/quit",
+    "/channel": "/join",
+    "/close": "/part",
+    "/exit": "/quit",
+    "/ignore": "/mute",
+    "/j": "/join",
+    "/lastlog": "/search",
+    "/leave": "/part",
+    "/list": "/rooms",
+    "/m": "/msg",
+    "/n": "/who",
+    "/names": "/who",
+    "/q": "/query",
     "/receipt": "/cluster",
+    "/redact": "/delete",
+    "/signoff": "/quit",
+    "/t": "/topic",
+    "/unignore": "/unmute",
+    "/w": "/go",
+    "/wc": "/part",
+    "/whois": "/who",
+    "/wi": "/who",
+    "/win": "/go",
+    "/window": "/go",
 }
-"""What fingers remember from irssi and weechat."""
+"""Alternative command names, most of them familiar from irssi and WeeChat."""
 
-LEAVING = (":q", ":quit")
+VI_QUIT_COMMANDS = (":q", ":quit")
 
-COMMAND = re.compile("/[^/\\W]")
-"""How a command begins; what else does with a slash, as pasted code may, is text."""
+COMMAND_PATTERN = re.compile(r"/\w")
+"""The start of a command. Other text that starts with a slash, such as a comment in
+pasted code, is sent as a message."""
 
-NO_TEXT = '""'
-"""An empty text, as in a shell: what is typed has no other way to say so."""
+EMPTY_ARGUMENT = '""'
+"""What the user types to pass an empty string to a command, as in a shell."""
+
+HELP_LABEL_WIDTH = 24
 
 
-class Talk:
+class ChatSession:
     """
-    A user's conversation with a node. Each call gives the lines that are to be shown.
+    One user's session with a node, independent of how it is displayed.
+
+    The caller passes in each line that the user enters and each response from the node.
+    Both calls return the lines to display. Each ``do_*`` method implements a slash
+    command. It takes the text after the command's name and also returns lines.
 
     Args:
-        send: sends a request, and says under which number (``Client.send``).
-        me: the name of the node, of whose own changes nothing is told.
-        author: its identity, in hex.
-        nick: what the user is called.
-        since: the number of the last line that was there before.
+        send: A function that sends a request and returns its ID (``Client.send``).
+        greeting: The node's greeting, which identifies the node and its default user.
+        since: The arrival number of the node's latest message. The session follows
+            the messages after it.
     """
 
     def __init__(
-        self,
-        send: Callable[..., int],
-        me: str,
-        author: str = "",
-        nick: str = "",
-        since: int = 0,
+        self, send: Callable[..., int], greeting: JsonObject, since: int = 0
     ) -> None:
-        self.over = False
-        """Whether the user wants to leave."""
+        self.quit_requested = False
         self.commands = COMMANDS
-        self._requests = requests = PendingRequests(send)
+        self._requests = PendingRequests(send)
         self._receipts = ReceiptsView()
-        self._members = MembersView(me)
-        self._private = PrivateRoomsView()
-        self._users = UsersView(author, nick)
-        self._view = self._new_view()
-        self._away = ""
-        self._since = since
-        self._tail = requests.follow("tail", self._said, follow=True, since=since)
-        requests.follow("members", self._members.changed, follow=True)
+        self._members = MembersView(greeting["name"])
+        self._private_rooms = PrivateRoomsView()
+        self._users = UsersView(Sender(author=greeting["id"], nick=greeting["nick"]))
+        self._view = self._create_view()
+        self._away_message = ""
+        self._last_message_number = since
+
+        self._message_subscription = self._subscribe_to_messages()
+        self._requests.subscribe("members", self._members.handle_update, follow=True)
         self._view.open(LOBBY)
         self._log_in()
-        requests.follow("users", self._user_changed, follow=True)
-        requests.follow("receipts", self._got_further)
-        requests.follow("private_rooms", self._readers_changed, follow=True)
-
-    def _user_changed(self, user: JsonObject) -> list[str]:
-        return self._users.changed(user, self._view.room)
-
-    def _readers_changed(self, room: JsonObject) -> list[str]:
-        return self._private.changed(room)
-
-    def _new_view(self) -> ShownRooms:
-        return RoomView(self._requests)
-
-    def _got_further(self, receipt: JsonObject) -> list[str]:
-        return self._receipts.changed(receipt)
-
-    def _log_in(self) -> None:
-        problem = "others can't see that you are here"
-        self._requests.ask("login", problem)
-        for room in self._rooms_joined():
-            self._requests.ask("join", problem, room=room)
-        if self._away:
-            self.away(self._away)
-
-    def _rooms_joined(self) -> list[str]:
-        """Where others see the user."""
-        return [self._view.room]
-
-    def _said(self, line: JsonObject) -> list[str]:
-        self._since = line["n"]
-        return self._view.said(line)
-
-    def resume(self) -> None:
-        """The node was started again: go on where its last answer left off."""
-        self._requests.drop(self._tail)
-        self._users.forget()
-        self._requests.resume(self._log_in)
-        self._tail = self._requests.follow(
-            "tail", self._said, follow=True, since=self._since
+        self._requests.subscribe("users", self._handle_user_update, follow=True)
+        self._requests.subscribe("receipts", self._handle_receipt)
+        self._requests.subscribe(
+            "private_rooms", self._handle_private_room_update, follow=True
         )
 
     @property
     def prompt(self) -> str:
-        """``#lobby 7/9> ``: the room, and who has what was said last."""
-        return (
-            f"{escape_controls(self._view.room)} {self._receipts.of_the_last}".rstrip()
-            + "> "
-        )
+        """The room and the last message's delivery count, as in ``#lobby 7/9> ``."""
+        room = escape_controls(self._view.current_name)
+        count = self._receipts.last_sent_count
+        return f"{room} {count}> " if count else f"{room}> "
 
     @property
-    def unanswered(self) -> int:
-        """How many requests are under way, those apart that never end."""
-        return self._requests.unanswered
+    def pending_count(self) -> int:
+        """The number of incomplete requests, excluding subscriptions."""
+        return self._requests.pending_count
 
     @property
     def retry_after(self) -> float | None:
-        """Seconds until ``retry`` is to be called; None: nothing came too fast."""
+        """Seconds to wait before calling ``retry``, or None if no retry is needed."""
         return self._requests.retry_after
 
     def retry(self) -> None:
-        """Say again what came too fast."""
+        """Resend the request that was rate limited."""
         self._requests.retry()
 
-    def answered(self, message: JsonObject) -> list[str]:
-        """The node has sent *message*."""
-        return self._requests.answered(message)
+    def resume(self) -> None:
+        """Restore the session after a reconnect, without missing any messages."""
+        self._requests.discard(self._message_subscription)
+        self._users.clear()
+        self._requests.resume(self._log_in)
+        self._message_subscription = self._subscribe_to_messages()
 
-    def typed(self, line: str) -> list[str]:
+    def handle_response(self, response: JsonObject) -> list[str]:
+        """Handle a response from the node and return the lines to display."""
+        return self._requests.handle_response(response)
+
+    def handle_input(self, line: str) -> list[str]:
         """
-        The user has ended a line. Call it when nothing is ``unanswered``: then what is
-        said comes in order, however much was pasted.
+        Handle a line that the user has entered and return the lines to display.
+
+        A command can depend on the result of the previous one. When the input is
+        scripted, wait until ``pending_count`` is zero before passing in the next line.
         """
         text = line.strip()
         if not text:
             return []
-        if text in LEAVING:
-            return self.quit()
-        if COMMAND.match(text) is None:
-            escaped = COMMAND.match(text[1:])  # //me says /me
-            return self._say("say", text[1:] if escaped else line.rstrip())
-        word, _, rest = text.partition(" ")
-        known = ALIASES.get(word.lower(), word.lower())
-        command = self.commands.get(known)
+        if text in VI_QUIT_COMMANDS:
+            return self.do_quit()
+        if COMMAND_PATTERN.match(text):
+            return self._run_command(text)
+        if COMMAND_PATTERN.match(text[1:]):
+            # The command is escaped: "//me" sends the text "/me".
+            return self._send_text("say", text[1:])
+        return self._send_text("say", line.rstrip())
+
+    def _run_command(self, text: str) -> list[str]:
+        typed_name, _, arguments = text.partition(" ")
+        arguments = arguments.strip()
+        name = typed_name.lower()
+        command = self.commands.get(ALIASES.get(name, name))
         if command is None:
-            return [
-                f"-- there is no {escape_controls(word)}; /help lists what there is"
-            ]
-        rest = rest.strip()
-        if command.needs and not rest:
-            return [f"-- {word} needs {command.needs}"]
-        if word.lower().endswith("ignore") and rest[:1].isalnum():
-            rest = f"@{rest}"  # irssi's takes a nick, where ours takes a room
-        return command.run(self, rest)
+            return [notice(f"Unknown command {typed_name}. Type /help for a list.")]
+        if command.requires_arguments and not arguments:
+            return [notice(f"Usage: {typed_name} {command.usage}")]
+        if name in ("/ignore", "/unignore") and arguments[:1].isalnum():
+            # A bare name is a nick to irssi's /ignore, but a room to /mute.
+            arguments = f"@{arguments}"
+        return command.run(self, arguments)
 
-    # --- speaking -----------------------------------------------------------
+    # --- Hooks that the full-screen mode overrides ------------------------------------
 
-    def _say(self, do: str, text: str, room: str | None = None) -> list[str]:
-        then = self._receipts.said if room is None else partial(self._wrote, room[1:])
-        fields = {"room": room or self._view.room, "text": text, "token": new_token()}
-        return self._requests.ask(do, f"not said: {text}", then, **fields)
+    def _create_view(self) -> ConversationView:
+        return PlainRoomView(self._requests)
 
-    def act(self, text: str) -> list[str]:
-        return self._say("me", text)
+    def _joined_rooms(self) -> list[str]:
+        """Return the rooms to join when logging in."""
+        return [self._view.current_name]
 
-    def tell(self, rest: str) -> list[str]:
-        nick, text = self._members.split(rest)
+    def _handle_user_update(self, user: JsonObject) -> list[str]:
+        return self._users.handle_update(user, self._view.current_name)
+
+    def _handle_private_room_update(self, room: JsonObject) -> list[str]:
+        return self._private_rooms.handle_update(room)
+
+    def _handle_receipt(self, receipt: JsonObject) -> list[str]:
+        return self._receipts.handle_receipt(receipt)
+
+    def _handle_mute_list(self, result: JsonObject) -> list[str]:
+        if not result["muted"]:
+            return [notice("No rooms or users are muted.")]
+        return [notice(f"Muted: {', '.join(result['muted'])}")]
+
+    def _send_text(
+        self, request_name: str, text: str, conversation: str | None = None
+    ) -> list[str]:
+        """Send text to a direct conversation, or by default to the current room."""
+        on_result: ResponseHandler = self._receipts.handle_sent
+        if conversation is not None:
+            on_result = partial(self._handle_direct_message_sent, conversation)
+        self._requests.call(
+            request_name,
+            not_sent_text(text),
+            on_result,
+            room=conversation or self._view.current_name,
+            text=text,
+            token=new_token(),
+        )
+        return []
+
+    # --- The connection ---------------------------------------------------------------
+
+    def _log_in(self) -> None:
+        self._requests.call("login", "Could not sign in")
+        for room in self._joined_rooms():
+            self._join_room(room)
+        if self._away_message:
+            self.do_away(self._away_message)
+
+    def _join_room(self, room: str) -> None:
+        self._requests.call("join", f"Could not join {room}", room=room)
+
+    def _subscribe_to_messages(self) -> PendingRequest:
+        return self._requests.subscribe(
+            "tail", self._handle_message, follow=True, since=self._last_message_number
+        )
+
+    def _handle_message(self, message: JsonObject) -> list[str]:
+        self._last_message_number = message["n"]
+        return self._view.handle_message(message)
+
+    # --- Messages ---------------------------------------------------------------------
+
+    def do_me(self, text: str) -> list[str]:
+        """Send an action, such as ``* anna waves``."""
+        return self._send_text("me", text)
+
+    def do_msg(self, arguments: str) -> list[str]:
+        """Send a direct message without leaving the current conversation."""
+        nick, text = self._members.split_recipient(arguments)
         if not text:
-            return ["-- /msg needs NICK TEXT"]
-        if nick.startswith("&"):  # were it refused, it would be offered for this room
-            return [
-                f"-- /msg is for people: /join {escape_controls(nick)}, and say it there"
-            ]
-        return self._say("say", text.strip(), self._users.place(nick.removeprefix("@")))
+            return [notice("Usage: /msg NICK TEXT")]
+        if nick.startswith("&"):
+            # If the node refused the message, the full-screen mode would put it back in
+            # the input box, and the user might then send it to the current room.
+            return [notice(f"/msg is for direct messages. Use /join {nick} instead.")]
+        conversation = self._users.direct_conversation(nick.removeprefix("@"))
+        return self._send_text("say", text.strip(), conversation)
 
-    def _wrote(self, nick: str, answer: JsonObject) -> list[str]:
-        """A private message to *nick* is on disk: is anybody there to read it?"""
-        self._receipts.said(answer)
+    def _handle_direct_message_sent(
+        self, conversation: str, result: JsonObject
+    ) -> list[str]:
+        self._receipts.handle_sent(result)
+        nick = conversation.removeprefix("@")
         if self._members.is_reachable(nick) or self._users.is_reachable(nick):
             return []
-        return [f"-- {escape_controls(nick)} is not here now, and gets it later"]
+        return [notice(f"{nick} is offline and will get your message later.")]
 
-    def topic(self, text: str) -> list[str]:
-        if text:
-            return self._say("topic", "" if text == NO_TEXT else text)
-        here: list[str] = [f"-- {escape_controls(self._view.room)} has no topic"]
+    def do_edit(self, text: str) -> list[str]:
+        """Replace the text of the user's last message."""
+        message = self._view.last_editable_message(self._users.local_user)
+        return self._amend("edit", message, verb="edit", text=text)
 
-        def look(room: JsonObject) -> list[str]:
-            if room["room"] == self._view.room and room["topic"]:
-                here[:] = [f"-- the topic is: {escape_controls(room['topic'])}"]
-            return []
+    def do_delete(self, arguments: str) -> list[str]:
+        """Delete the user's last message."""
+        message = self._view.last_editable_message(self._users.local_user)
+        return self._amend("redact", message, verb="delete")
 
-        self._requests.fetch("rooms", "the topic is unknown", look, lambda _: here)
+    def do_react(self, arguments: str) -> list[str]:
+        """React to the last message, or to the last message from a given nick."""
+        emoji, _, nick = arguments.partition(" ")
+        message = self._view.last_message_from(nick.strip())
+        return self._amend("react", message, verb="react to", text=emoji)
+
+    def _amend(
+        self, request_name: str, target: JsonObject | None, verb: str, **fields: str
+    ) -> list[str]:
+        """Send an edit, deletion or reaction. ``verb`` is used in error messages."""
+        if target is None:
+            return [notice(f"There is no message to {verb}.")]
+        self._requests.call(
+            request_name,
+            f"Could not {verb} the message",
+            self._receipts.handle_sent,
+            target=target["id"],
+            token=new_token(),
+            **fields,
+        )
         return []
 
-    # --- about lines --------------------------------------------------------
+    def do_search(self, words: str) -> list[str]:
+        """List the most recent messages that contain all of the given words."""
 
-    def edit(self, text: str) -> list[str]:
-        return self._refer("edit", self._view.last_own(*self._users.me), text=text)
-
-    def redact(self, _: str) -> list[str]:
-        return self._refer("redact", self._view.last_own(*self._users.me))
-
-    def react(self, rest: str) -> list[str]:
-        emoji, _, nick = rest.partition(" ")
-        return self._refer("react", self._view.last_of(nick.strip()), text=emoji)
-
-    def _refer(self, do: str, line: JsonObject | None, **text: str) -> list[str]:
-        if line is None:
-            return [f"-- there is no line here to {do}"]
-        problem, then = f"could not {do} that line", self._receipts.said
-        fields = {"target": line["id"], "token": new_token(), **text}
-        return self._requests.ask(do, problem, then, **fields)
-
-    # --- rooms and people ---------------------------------------------------
-
-    def _unclear(self, room: str) -> list[str]:
-        """``family`` is short for ``#family``, but not for who has a ``&family``."""
-        bare = room.casefold()
-        if f"&{bare}" not in self._private.known or bare.isdecimal():
-            return []
-        return [f"-- write &{bare} for the private room, or #{bare} for the open one"]
-
-    def join(self, room: str) -> list[str]:
-        if told := self._unclear(room):
-            return told
-        try:
-            name = any_room_name(room)
-        except UsageError as mistake:
-            return [f"-- {escape_controls(str(mistake))}"]
-        if name[0] == "#":
-            self._requests.ask("join", "others can't see that you are there", room=name)
-        self._view.open(name)
-        readers = self._enter_private(name) if name[0] == "&" else []
-        return [f"-- now in {escape_controls(name)}", *readers]
-
-    def _enter_private(self, name: str) -> list[str]:
-        """Take the invitation, if there is one; tell who can read the room."""
-        if self._private.known.get(name, {}).get("state") != "invited":
-            return self._private.rows(name)
-
-        def joined(room: JsonObject) -> list[str]:
-            return [*self._readers_changed(room), *self._private.rows(name)]
-
-        problem = f"could not join {name}"
-        return self._requests.ask("room", problem, joined, room=name, join=True)
-
-    def private(self, name: str) -> list[str]:
-        problem = "there is no new room"
-        return self._requests.ask(
-            "room", problem, self._founded, room=name, private=True
-        )
-
-    def again(self, nicks: str) -> list[str]:
-        fields = {"room": self._view.room, "recreate": nicks.split()}
-        return self._requests.ask(
-            "room", "there is no new room", self._founded, **fields
-        )
-
-    def _founded(self, room: JsonObject) -> list[str]:
-        self._readers_changed(room)
-        return [*self.join(room["room"]), "-- /invite NICK lets somebody in"]
-
-    def resign(self, room: str) -> list[str]:
-        return self._requests.ask("room", "nothing has changed", room=room, leave=True)
-
-    def rooms(self, _: str) -> list[str]:
-        def listed(room: JsonObject) -> list[str]:
-            topic = f": {escape_controls(room['topic'])}" if room["topic"] else ""
-            return [
-                f"-- {escape_controls(room['room'])} ({room.get('users', 0)}){topic}"
-            ]
-
-        self._requests.fetch("rooms", "the rooms are unknown", listed, lambda _: [])
-        return []
-
-    def search(self, words: str) -> list[str]:
-        def found(line: JsonObject) -> list[str]:
-            text = format_message(line, show_room=True)
+        def format_result(message: JsonObject) -> list[str]:
+            text = format_message(message, show_room=True)
             return [text] if text else []
 
-        fields = {"words": words, "limit": FOUND_LINES, "display": True}
-        self._requests.fetch("search", "can't search", found, lambda _: [], **fields)
-        return []
-
-    def who(self, name: str) -> list[str]:
-        room = name.casefold() or self._view.room
-        if room[0] not in "#&":
-            nick = room.removeprefix("@")
-            return self._users.about(nick) or [
-                f"-- {escape_controls(nick)} is not here now"
-            ]
-        if room[0] == "&":
-            return self._private.rows(room)
-        here = self._users.names(room)
-        listed = f"-- in {escape_controls(room)}: {', '.join(here)}"
-        return [*([listed] if here else []), *self._members.by_status()]
-
-    def mute(self, place: str) -> list[str]:
-        problem = f"could not mute {place}" if place else "what is muted is unknown"
-        return self._requests.ask("mute", problem, self._muted, room=place or None)
-
-    def unmute(self, place: str) -> list[str]:
-        problem = f"could not unmute {place}"
-        return self._requests.ask("unmute", problem, self._muted, room=place)
-
-    def _muted(self, answer: JsonObject) -> list[str]:
-        names = ", ".join(map(escape_controls, answer["muted"]))
-        return [f"-- muted: {names or 'nobody, nothing'}"]
-
-    def nick(self, nick: str) -> list[str]:
-        def renamed(answer: JsonObject) -> list[str]:
-            return [f"-- you are {escape_controls(answer['nick'])} now"]
-
-        return self._requests.ask("nick", "you keep your nick", renamed, nick=nick)
-
-    def away(self, why: str) -> list[str]:
-        self._away = why
-        self._requests.ask("away", "others can't see that", text=why or None)
-        return ["-- you are away" if why else "-- you are back"]
-
-    # --- rules of the room --------------------------------------------------
-
-    def mode(self, modes: str) -> list[str]:
-        def told(rules: JsonObject) -> list[str]:
-            return [f"-- {row}" for row in format_room_modes(rules)]
-
-        room, problem = self._view.room, "the rules stay as they are"
-        return self._requests.ask("mode", problem, told, room=room, text=modes or None)
-
-    def kick(self, words: str) -> list[str]:
-        who, _, why = words.partition(" ")
-        room, problem = self._view.room, f"{who} stays"
-        return self._requests.ask("kick", problem, room=room, user=who, text=why)
-
-    def invite(self, words: str) -> list[str]:
-        who, *more = words.split()
-        if more not in ([], ["history"]):
-            return ["-- /invite takes one NICK, and perhaps the word history"]
-        problem = f"{who} is not invited"
-        return self._requests.ask(
-            "invite_to",
-            problem,
-            None,
-            room=self._view.room,
-            user=who,
-            **dict.fromkeys(more, True),
+        self._requests.stream(
+            "search",
+            "Search failed",
+            on_item=format_result,
+            words=words,
+            limit=MAX_SEARCH_RESULTS,
+            display=True,
         )
-
-    # --- the rest -----------------------------------------------------------
-
-    def help(self, _: str) -> list[str]:
-        listed = [
-            f"   {f'{name} {one.needs or one.takes}':<20} {one.what}"
-            for name, one in self.commands.items()
-        ]
-        ways_out = f"   {' or '.join(LEAVING)} leave too"
-        return ["-- what you type is said, except:", *listed, ways_out]
-
-    def quit(self, _: str = "") -> list[str]:
-        self.over = True
         return []
 
+    # --- Rooms ------------------------------------------------------------------------
 
-def new_token() -> str:
-    """With it something is said once, though the node ends before it can answer."""
-    return secrets.token_hex(8)
+    def do_join(self, room: str) -> list[str]:
+        """Switch to a room. For a private room, this also accepts a pending invite."""
+        if self._is_ambiguous_room(room):
+            return [ambiguous_room_notice(room)]
+        try:
+            name = any_room_name(room)
+        except UsageError as exc:
+            return [notice(str(exc))]
+        if name.startswith("#"):
+            self._join_room(name)
+        self._view.open(name)
+        lines = [notice(f"You are now in {name}.")]
+        if name.startswith("&"):
+            lines += self._enter_private_room(name)
+        return lines
+
+    def _is_ambiguous_room(self, room: str) -> bool:
+        """Return whether a name without ``#`` or ``&`` could mean a private room."""
+        name = room.casefold()
+        return f"&{name}" in self._private_rooms.by_name and not name.isdecimal()
+
+    def do_rooms(self, arguments: str) -> list[str]:
+        """List the rooms, with their user counts and topics."""
+
+        def format_room(room: JsonObject) -> list[str]:
+            topic = f": {room['topic']}" if room["topic"] else ""
+            return [notice(f"{room['room']} ({room.get('users', 0)} online){topic}")]
+
+        self._requests.stream("rooms", "Could not list the rooms", on_item=format_room)
+        return []
+
+    def do_topic(self, text: str) -> list[str]:
+        """Set or clear the current room's topic, or show it if there is no argument."""
+        if text:
+            return self._send_text("topic", "" if text == EMPTY_ARGUMENT else text)
+        reply = f"{self._view.current_name} has no topic."
+
+        def check_room(room: JsonObject) -> list[str]:
+            nonlocal reply
+            if room["room"] == self._view.current_name and room["topic"]:
+                reply = f"Topic: {room['topic']}"
+            return []
+
+        self._requests.stream(
+            "rooms",
+            "Could not load the topic",
+            on_item=check_room,
+            on_end=lambda _: [notice(reply)],
+        )
+        return []
+
+    def do_mode(self, modes: str) -> list[str]:
+        """Change the current room's modes, or show them if there is no argument."""
+        self._requests.call(
+            "mode",
+            "Could not change the modes" if modes else "Could not load the modes",
+            lambda result: [notice(line) for line in format_room_modes(result)],
+            room=self._view.current_name,
+            text=modes or None,
+        )
+        return []
+
+    def do_kick(self, arguments: str) -> list[str]:
+        """Remove a user from the current room."""
+        nick, _, reason = arguments.partition(" ")
+        self._requests.call(
+            "kick",
+            f"Could not remove {nick}",
+            room=self._view.current_name,
+            user=nick,
+            text=reason,
+        )
+        return []
+
+    def do_invite(self, arguments: str) -> list[str]:
+        """Invite a user to the current room, optionally sharing its history."""
+        nick, *options = arguments.split()
+        if options not in ([], ["history"]):
+            return [notice("Usage: /invite NICK [history]")]
+        fields: JsonObject = {"room": self._view.current_name, "user": nick}
+        if options:
+            fields["history"] = True
+        self._requests.call("invite_to", f"Could not invite {nick}", **fields)
+        return []
+
+    # --- Private rooms ----------------------------------------------------------------
+
+    def do_private(self, name: str) -> list[str]:
+        """Create a private room and switch to it."""
+        self._requests.call(
+            "room",
+            "Could not create the room",
+            self._handle_room_created,
+            room=name,
+            private=True,
+        )
+        return []
+
+    def do_recreate(self, nicks: str) -> list[str]:
+        """Replace the current private room with a new one for the given users."""
+        self._requests.call(
+            "room",
+            "Could not recreate the room",
+            self._handle_room_created,
+            room=self._view.current_name,
+            recreate=nicks.split(),
+        )
+        return []
+
+    def do_leave_private(self, room: str) -> list[str]:
+        """Give up membership of a private room, or decline an invite to it."""
+        self._requests.call("room", f"Could not leave {room}", room=room, leave=True)
+        return []
+
+    def _handle_room_created(self, room: JsonObject) -> list[str]:
+        self._handle_private_room_update(room)
+        return [*self.do_join(room["room"]), notice("Add people with /invite NICK.")]
+
+    def _enter_private_room(self, name: str) -> list[str]:
+        """Accept the invite to a private room, if any, and list the room's members."""
+        if self._private_rooms.by_name.get(name, {}).get("state") != "invited":
+            return self._private_rooms.describe(name)
+
+        def on_joined(room: JsonObject) -> list[str]:
+            changes = self._handle_private_room_update(room)
+            return changes + self._private_rooms.describe(name)
+
+        self._requests.call(
+            "room", f"Could not join {name}", on_joined, room=name, join=True
+        )
+        return []
+
+    # --- Users ------------------------------------------------------------------------
+
+    def do_who(self, argument: str) -> list[str]:
+        """Describe a user, or list the users in a room and the cluster's members."""
+        name = argument.casefold() or self._view.current_name
+        if name.startswith("&"):
+            return self._private_rooms.describe(name)
+        if not name.startswith("#"):
+            nick = name.removeprefix("@")
+            return self._users.whois(nick) or [notice(f"{nick} is not online.")]
+
+        lines = []
+        nicks = self._users.names_in(name)
+        if nicks:
+            lines.append(notice(f"Users in {name}: {', '.join(nicks)}"))
+        return lines + self._members.list_by_status()
+
+    def do_mute(self, name: str) -> list[str]:
+        """Mute a room or user, and list everything that is muted."""
+        self._requests.call(
+            "mute",
+            f"Could not mute {name}" if name else "Could not load the mute list",
+            self._handle_mute_list,
+            room=name or None,
+        )
+        return []
+
+    def do_unmute(self, name: str) -> list[str]:
+        """Unmute a room or user, and list everything that is still muted."""
+        self._requests.call(
+            "unmute", f"Could not unmute {name}", self._handle_mute_list, room=name
+        )
+        return []
+
+    def do_nick(self, nick: str) -> list[str]:
+        """Change the user's nick. The node remembers it across restarts."""
+        self._requests.call(
+            "nick",
+            "Could not change your nick",
+            lambda result: [notice(f"You are now known as {result['nick']}.")],
+            nick=nick,
+        )
+        return []
+
+    def do_away(self, reason: str) -> list[str]:
+        """Mark the user as away, or as back if there is no reason."""
+        self._away_message = reason
+        self._requests.call("away", "Could not set your status", text=reason or None)
+        return [notice("You are now away." if reason else "You are no longer away.")]
+
+    # --- Other commands ---------------------------------------------------------------
+
+    def do_help(self, arguments: str = "") -> list[str]:
+        """List the commands."""
+        lines = [notice("Commands (any other text is sent as a message):")]
+        for name, command in self.commands.items():
+            label = f"{name} {command.usage}"
+            lines.append(f"   {label:<{HELP_LABEL_WIDTH}}{command.description}")
+        return lines
+
+    def do_quit(self, arguments: str = "") -> list[str]:
+        """End the session."""
+        self.quit_requested = True
+        return []
 
 
 class SlashCommand(Struct, frozen=True):
-    """A line that begins with a slash; *needs* names what must follow, if anything."""
+    """
+    An entry in the table of commands.
+
+    Attributes:
+        run: The session method that implements the command.
+        usage: The command's arguments, with the optional ones in brackets.
+        description: The help text, which should fit on an 80-column screen.
+    """
 
     run: Callable[[Any, str], list[str]]
-    what: str
-    needs: str = ""
-    takes: str = ""
-    """What may follow."""
+    usage: str
+    description: str
+
+    @property
+    def requires_arguments(self) -> bool:
+        """Whether the command's first argument is mandatory."""
+        return bool(self.usage) and not self.usage.startswith("[")
 
 
 COMMANDS = {
-    "/join": SlashCommand(Talk.join, "look into ROOM and speak there", "ROOM"),
-    "/msg": SlashCommand(Talk.tell, "tell one user alone", "NICK TEXT"),
-    "/me": SlashCommand(Talk.act, "say what you do", "TEXT"),
+    "/join": SlashCommand(ChatSession.do_join, "ROOM", "Join a room"),
+    "/msg": SlashCommand(ChatSession.do_msg, "NICK TEXT", "Send a direct message"),
+    "/me": SlashCommand(ChatSession.do_me, "TEXT", "Send an action, as in /me waves"),
     "/topic": SlashCommand(
-        Talk.topic, 'show the topic, or set it; "" removes it', takes="[TEXT]"
+        ChatSession.do_topic, "[TEXT]", 'Show or set the topic ("" clears it)'
     ),
-    "/edit": SlashCommand(Talk.edit, "put TEXT in the place of your last line", "TEXT"),
-    "/redact": SlashCommand(Talk.redact, "take your last line back"),
+    "/edit": SlashCommand(ChatSession.do_edit, "TEXT", "Edit your last message"),
+    "/delete": SlashCommand(ChatSession.do_delete, "", "Delete your last message"),
     "/react": SlashCommand(
-        Talk.react, "answer the last line, or NICK's", "EMOJI [NICK]"
+        ChatSession.do_react, "EMOJI [NICK]", "React to the last message (from NICK)"
     ),
-    "/nick": SlashCommand(Talk.nick, "be called NICK, and at the next start", "NICK"),
-    "/away": SlashCommand(Talk.away, "be away; without WHY be back", takes="[WHY]"),
+    "/nick": SlashCommand(ChatSession.do_nick, "NICK", "Change your nick"),
+    "/away": SlashCommand(
+        ChatSession.do_away, "[REASON]", "Set your away message, or clear it"
+    ),
     "/mode": SlashCommand(
-        Talk.mode, "the rules of the room, or change them: +m, +o NICK", takes="[MODES]"
+        ChatSession.do_mode, "[MODES]", "Show or set the room's modes (+m, +o NICK)"
     ),
-    "/kick": SlashCommand(Talk.kick, "put somebody out of the room", "NICK [WHY]"),
+    "/kick": SlashCommand(
+        ChatSession.do_kick, "NICK [REASON]", "Remove a user from the room"
+    ),
     "/invite": SlashCommand(
-        Talk.invite, "let somebody in, and read a private room's past", "NICK [history]"
+        ChatSession.do_invite,
+        "NICK [history]",
+        "Invite a user (and share the room's history)",
     ),
-    "/private": SlashCommand(
-        Talk.private, "new private room: its members alone read it", "NAME"
+    "/private": SlashCommand(ChatSession.do_private, "NAME", "Create a private room"),
+    "/leave-private": SlashCommand(
+        ChatSession.do_leave_private,
+        "&ROOM",
+        "Leave a private room or decline an invite",
     ),
-    "/resign": SlashCommand(Talk.resign, "be its member no more, or decline", "&ROOM"),
-    "/again": SlashCommand(
-        Talk.again, "leave it for a new one with these members", "NICK..."
+    "/recreate": SlashCommand(
+        ChatSession.do_recreate,
+        "NICK...",
+        "Move to a new private room with these users",
     ),
     "/mute": SlashCommand(
-        Talk.mute, "see nothing more of a room or user", takes="[ROOM|@NICK]"
+        ChatSession.do_mute, "[ROOM|@NICK]", "Mute a room or user, or list muted ones"
     ),
-    "/unmute": SlashCommand(Talk.unmute, "see them again", "ROOM|@NICK"),
+    "/unmute": SlashCommand(
+        ChatSession.do_unmute, "ROOM|@NICK", "Unmute a room or user"
+    ),
     "/who": SlashCommand(
-        Talk.who, "who is here and in the cluster, or where NICK is", takes="[NICK]"
+        ChatSession.do_who, "[NICK]", "Show who is online, or look up a user"
     ),
-    "/rooms": SlashCommand(Talk.rooms, "the rooms, how many are there, the topics"),
-    "/search": SlashCommand(Talk.search, "the last lines with all WORDS", "WORDS"),
-    "/help": SlashCommand(Talk.help, "this list"),
-    "/quit": SlashCommand(Talk.quit, "leave"),
+    "/rooms": SlashCommand(ChatSession.do_rooms, "", "List all rooms"),
+    "/search": SlashCommand(ChatSession.do_search, "WORDS", "Search messages"),
+    "/help": SlashCommand(ChatSession.do_help, "", "Show this help"),
+    "/quit": SlashCommand(ChatSession.do_quit, "", "Quit (also :q or :quit)"),
 }
+"""The commands that are available in both modes, in the order that /help lists them."""
+
+
+def not_sent_text(text: str) -> str:
+    """Describe a failed send. The text is included so that the user can recover it."""
+    return f'Not sent: "{text}"'
+
+
+def ambiguous_room_notice(room: str) -> str:
+    """Ask the user to choose between the private and public rooms with this name."""
+    name = room.casefold()
+    return notice(f"Type &{name} for the private room or #{name} for the public one.")

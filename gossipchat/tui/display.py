@@ -1,6 +1,8 @@
 """
-The full-screen terminal on a real screen: urwid draws what ``rows.py`` makes, and
-hands keys on. Everything that is decided is in ``full.py`` and ``rooms.py``.
+The full-screen mode's urwid application: widgets, keyboard input and the event loop.
+
+The chat logic is in ``full_screen`` and ``conversations``, and ``render`` produces the
+rows that are drawn here.
 """
 
 from __future__ import annotations
@@ -21,543 +23,680 @@ from urwid.display.raw import Screen
 from gossipchat.client.connection import RECONNECT_INTERVAL, RECONNECT_TIMEOUT, Client
 from gossipchat.client.formatting import escape_controls
 from gossipchat.errors import NodeNotRunningError, NodeStoppedError
-from gossipchat.tui.full import RUNS, FullTalk, Panel
-from gossipchat.tui.rooms import OpenRoom, Row
-from gossipchat.tui.rows import (
-    ALONE,
-    RoomWindow,
-    cluster_state,
-    marked,
-    room_bar,
-    top_bar,
+from gossipchat.tui.conversations import OpenConversation, Row
+from gossipchat.tui.full_screen import KEY_ACTIONS, FullScreenSession, Panel
+from gossipchat.tui.notices import RECONNECTED, RECONNECTING, pluralize
+from gossipchat.tui.render import (
+    INVITE_HINT,
+    Viewport,
+    cluster_status,
+    highlight,
+    status_bar,
+    title_bar,
 )
 
 PALETTE: list[Any] = [
-    ("time", "default", "default"),
-    ("own", "default,bold", "default", "bold"),
-    ("call", "light magenta,bold", "default", "standout"),
+    # Style name, foreground, background, and attributes for monochrome terminals.
+    ("meta", "default", "default"),
+    ("bold", "default,bold", "default", "bold"),
+    ("mention", "light magenta,bold", "default", "standout"),
     ("nick1", "dark cyan", "default"),
     ("nick2", "dark green", "default"),
     ("nick3", "brown", "default"),
     ("nick4", "dark magenta", "default"),
-    ("note", "dark cyan", "default"),
-    ("problem", "light red", "default", "bold"),
-    ("rule", "dark red", "default"),
-    ("marked", "standout", "default", "standout"),
+    ("notice", "dark cyan", "default"),
+    ("error", "light red", "default", "bold"),
+    ("divider", "dark red", "default"),
+    ("highlight", "standout", "default", "standout"),
     ("bar", "standout", "default", "standout"),
-    ("bar here", "standout,bold", "default", "standout,bold"),
-    ("bar news", "standout,bold", "default", "standout,bold"),
-    ("bar call", "light magenta,bold", "default", "bold"),
-    ("bar problem", "white,bold", "dark red", "bold"),
+    ("bar current", "standout,bold", "default", "standout,bold"),
+    ("bar unread", "standout,bold", "default", "standout,bold"),
+    ("bar mention", "light magenta,bold", "default", "bold"),
+    ("bar error", "white,bold", "dark red", "bold"),
 ]
-"""The terminal's own colours, so that dark and light backgrounds both work."""
+"""The styles use the terminal's own colors, so they suit dark and light themes."""
 
-NO_WRAP, WRAP = "\x1b[?7l", "\x1b[?7h"
-"""
-Whether a terminal goes on in the next row by itself. It must not: some disagree with us
-about how wide an emoji is, and would scroll the whole screen.
-"""
+DISABLE_AUTOWRAP = "\x1b[?7l"
+ENABLE_AUTOWRAP = "\x1b[?7h"
+ENTER_ALTERNATE_SCREEN = "\x1b[?1049h"
+LEAVE_ALTERNATE_SCREEN = "\x1b[?1049l"
+CLEAR_SCREEN = "\x1b[H\x1b[2J"
 
-WHEEL_KEYS = 3
-"""So many arrow keys at once are a notch of the wheel: the mouse is not captured, so
-that the terminal selects text and opens links."""
+MIN_WHEEL_KEYS = 3
+"""Number of identical arrow keys in one read that is treated as a mouse wheel event."""
 
-WHEEL_ROWS = 3
+WHEEL_SCROLL_ROWS = 3
 
-PASTED_LINES = 5
-"""From so many on a paste is said only when the user says so."""
+PASTE_CONFIRMATION_LINES = 5
+"""Number of pasted lines at which the user has to confirm before they are sent."""
 
 MAX_PASTED_LINES = 1000
 
-MAX_TYPED = 200
-"""Lines that can be had again with the arrow up."""
+MAX_INPUT_HISTORY = 200
+"""Maximum number of earlier input lines that the Up key can recall."""
 
-PING_EVERY = 3.0
-"""Seconds. A node that has sent nothing from one ping to the next hangs."""
+MAX_NOTIFICATION_LENGTH = 100
 
-ASK_WHO_HAS_IT = 20.0
-"""Seconds between questions for an own line that not everybody has."""
+ESCAPE_PREFIX_TIMEOUT = 1.0
+"""Seconds after Esc during which the next key is treated as if Alt were held."""
 
-ALONE_AFTER = 3.0
-"""Seconds that a node has to find others before the user is told how to bring some."""
+PING_INTERVAL = 3.0
+"""Seconds between pings. A node that sends nothing for a whole interval after a ping is
+reported as not responding."""
 
-SOON_SEEN = 3
-"""Screens from the end of what is in memory at which more is fetched."""
+RECEIPT_POLL_INTERVAL = 20.0
+"""Seconds between checks on a message that has not reached every member."""
+
+INVITE_HINT_DELAY = 3.0
+"""Seconds that the node gets to find other members before the invite hint is shown."""
+
+PREFETCH_SCREENS = 3
+"""Distance, in screens, from either end of the loaded rows at which more are loaded."""
+
+NARROW_SCREEN_COLUMNS = 70
+"""Width below which the status bar abbreviates its scroll hint."""
 
 
-class SteadyScreen(Screen):
-    """A terminal that never wraps or scrolls by itself."""
+class FullScreenApp:
+    """
+    The full-screen terminal UI.
 
-    def start(self, *args: Any, **options: Any) -> Any:
-        context = super().start(*args, **options)
+    From top to bottom, the screen consists of a title bar, the timeline or a panel, a
+    status bar and the input box.
+
+    Args:
+        client: The connection to the node.
+        restart_node: Called after each failed attempt to reconnect.
+        screen: The urwid screen to draw on. The default is the real terminal.
+    """
+
+    def __init__(
+        self, client: Client, restart_node: Callable[[], None], screen: Any = None
+    ) -> None:
+        self._client = client
+        self._restart_node = restart_node
+        self._socket_watch: object = None
+        self._is_disconnected = False
+        self._reconnect_deadline = 0.0
+        self._is_awaiting_pong = False
+        self._is_unresponsive = False
+        self._is_retry_scheduled = False
+        self._is_quitting = False
+
+        self.session = FullScreenSession(
+            self._send, client.hello, since=client.latest_message_number()
+        )
+        self._conversations = self.session.conversations
+
+        self._input_history: list[str] = []
+        self._history_index = 0
+        self._is_pasting = False
+        self._paste_buffer: list[str] = []
+        self._unconfirmed_paste: list[str] = []
+        self._input_owner: OpenConversation | Panel = self._conversations.current
+        """The conversation or panel that the text in the input box belongs to."""
+        self._escape_pressed_at = 0.0
+
+        # The first redraw replaces these with values for the real size of the screen.
+        self._body_height = 1
+        self._viewport = Viewport(self._conversations, columns=80, height=1)
+
+        self._input = self._create_input_box()
+        self.loop = self._create_loop(screen)
+        self._update_input_box()
+
+    def run(self) -> None:
+        """
+        Run the UI until the user quits.
+
+        Raises:
+            NodeNotRunningError: The node stopped and did not restart in time.
+        """
+        self._watch_socket()
+        self.loop.set_alarm_in(RECEIPT_POLL_INTERVAL, self._poll_receipts)
+        self.loop.set_alarm_in(PING_INTERVAL, self._ping)
+        self.loop.set_alarm_in(INVITE_HINT_DELAY, self._show_invite_hint_if_alone)
+        greeting = self._client.hello
+        self.session.show_notice(
+            f"You are {greeting['nick']} on {greeting['name']}. Press F1 for help or"
+            " type /quit to quit."
+        )
+        self.read_responses(is_readable=False)
+        self.loop.run()
+
+    def _create_input_box(self) -> urwid.Edit:
+        # Enable readline's editing keys, except for the two that switch conversations.
+        urwid.command_map.restore_defaults()
+        for key in ("ctrl n", "ctrl p"):
+            del urwid.command_map[key]
+        urwid.command_map.bind_readline()
+        input_box = urwid.Edit(
+            wrap="clip", text_completer=self._complete, undo_limit=100, kill_buffer=[]
+        )
+        urwid.connect_signal(input_box, "postchange", self._handle_input_changed)
+        return input_box
+
+    def _create_loop(self, screen: Any) -> urwid.MainLoop:
+        status = RowsWidget(self._draw_status_bar, is_box=False)
+        frame = urwid.Frame(
+            RowsWidget(self._draw_body, is_box=True),
+            header=RowsWidget(self._draw_title_bar, is_box=False),
+            footer=urwid.Pile([status, self._input], focus_item=1),
+            focus_part="footer",
+        )
+        if screen is None:
+            screen = NonWrappingScreen(
+                alternate_scroll=True, bracketed_paste_mode=True, focus_reporting=True
+            )
+        return urwid.MainLoop(
+            KeyInterceptor(urwid.Padding(frame, right=1), self._handle_key),
+            PALETTE,
+            screen,
+            handle_mouse=False,
+            input_filter=_detect_mouse_wheel,
+        )
+
+    # --- The connection to the node ---------------------------------------------------
+
+    def read_responses(self, *, is_readable: bool = True) -> None:
+        """
+        Handle the responses that have arrived from the node.
+
+        Args:
+            is_readable: Whether the socket is known to be readable. If not, only the
+                responses that the client has already buffered are handled.
+        """
+        self._is_awaiting_pong = False
+        self._is_unresponsive = False
+        try:
+            while is_readable or self._client.has_buffered_responses:
+                is_readable = False
+                for response in self._client.receive():
+                    self.session.handle_response(response)
+        except NodeStoppedError:
+            self._handle_disconnect()
+        self._after_event()
+
+    def try_reconnect(self, *alarm_args: object) -> None:
+        """Resume the session if the node is back, or schedule another attempt."""
+        try:
+            self._client.reconnect()
+        except (NodeNotRunningError, NodeStoppedError):
+            if time.monotonic() > self._reconnect_deadline:
+                raise
+            self._restart_node()
+            self.loop.set_alarm_in(RECONNECT_INTERVAL, self.try_reconnect)
+            return
+        self._is_disconnected = False
+        self._watch_socket()
+        self.session.show_notice(RECONNECTED)
+        self.session.resume()
+        self.read_responses(is_readable=False)
+
+    def _send(self, request_name: str, **fields: object) -> int:
+        if self._is_disconnected:
+            raise NodeStoppedError("the node has stopped")
+        return self._client.send(request_name, **fields)
+
+    def _watch_socket(self) -> None:
+        self._socket_watch = self.loop.watch_file(
+            self._client.fileno(), self.read_responses
+        )
+
+    def _handle_disconnect(self) -> None:
+        if self._is_disconnected:
+            return
+        self._is_disconnected = True
+        if self._socket_watch is not None:
+            self.loop.remove_watch_file(self._socket_watch)
+        self.session.show_notice(RECONNECTING)
+        self._reconnect_deadline = time.monotonic() + RECONNECT_TIMEOUT
+        self.loop.set_alarm_in(RECONNECT_INTERVAL, self.try_reconnect)
+
+    # --- Timers -----------------------------------------------------------------------
+
+    def _ping(self, *alarm_args: object) -> None:
+        """Detect a stalled node, so that the status bar does not show stale data."""
+        self._is_unresponsive = self._is_awaiting_pong
+        self._is_awaiting_pong = True
+        if not self._is_unresponsive:
+            # If the node has stopped, ``read_responses`` will handle that.
+            with suppress(NodeStoppedError):
+                self._send("version")
+        self.loop.set_alarm_in(PING_INTERVAL, self._ping)
+
+    def _poll_receipts(self, *alarm_args: object) -> None:
+        if not self._is_disconnected:
+            self.session.refresh_delivery_status()
+        self.loop.set_alarm_in(RECEIPT_POLL_INTERVAL, self._poll_receipts)
+
+    def _show_invite_hint_if_alone(self, *alarm_args: object) -> None:
+        if self.session.cluster_summary.member_count == 1:
+            self.session.show_notice(INVITE_HINT)
+
+    def _retry(self, *alarm_args: object) -> None:
+        self.session.retry()
+        self._is_retry_scheduled = False
+        self._after_event()
+
+    def _quit_when_sent(self, *alarm_args: object) -> None:
+        if not self.session.unsent_count:
+            raise urwid.ExitMainLoop
+        self.loop.set_alarm_in(RECONNECT_INTERVAL, self._quit_when_sent)
+
+    # --- Applying changes to the session ----------------------------------------------
+
+    def _after_event(self) -> None:
+        """Act on any changes that a key press or a response made to the session."""
+        session = self.session
+        if session.retry_after is not None and not self._is_retry_scheduled:
+            self._is_retry_scheduled = True
+            self.loop.set_alarm_in(session.retry_after, self._retry)
+        self._notify()
+        self._conversations.mark_read_if_visible()
+        if session.bare_view_requested:
+            session.bare_view_requested = False
+            self._show_bare_view()
+        self._update_input_box()
+        if session.quit_requested:
+            session.quit_requested = False
+            self._quit()
+
+    def _quit(self) -> None:
+        """Exit once all messages have been sent, or immediately on a second request."""
+        unsent_count = self.session.unsent_count
+        if not unsent_count or self._is_disconnected or self._is_quitting:
+            raise urwid.ExitMainLoop
+        self.session.show_notice(
+            f"Still sending {pluralize(unsent_count, 'message')}. Type /quit again to"
+            " quit now."
+        )
+        self._is_quitting = True
+        self.loop.set_alarm_in(RECONNECT_INTERVAL, self._quit_when_sent)
+
+    def _notify(self) -> None:
+        """Ring the bell and send a desktop notification (OSC 9) for the last alert."""
+        alerts = self._conversations.alerts
+        self._conversations.alerts = []
+        screen = self.loop.screen
+        if alerts and self.session.notifications_enabled and isinstance(screen, Screen):
+            message = alerts[-1]
+            text = f"{message['nick']}: {message['text']}"[:MAX_NOTIFICATION_LENGTH]
+            screen.write(f"\a\x1b]9;{escape_controls(text)}\x1b\\")
+            screen.flush()
+
+    def _update_input_box(self) -> None:
+        """Update the prompt, and swap drafts if the conversation or panel changed."""
+        owner = self.session.panel or self._conversations.current
+        if owner is not self._input_owner:
+            if isinstance(self._input_owner, OpenConversation):
+                self._input_owner.draft = self._input.edit_text
+            self._set_input(owner.draft if isinstance(owner, OpenConversation) else "")
+            self._input_owner = owner
+        if self.session.prefill and not self._input.edit_text:
+            self._set_input(self.session.prefill)
+        self.session.prefill = ""
+        self._input.set_caption(self._prompt())
+
+    def _prompt(self) -> str:
+        if self._unconfirmed_paste:
+            messages = pluralize(len(self._unconfirmed_paste), "message")
+            return f"Send {messages}? Enter to send, Esc to cancel "
+        if self.session.panel is not None:
+            return self.session.panel.prompt
+        return f"{escape_controls(self._conversations.current_name)}> "
+
+    def _set_input(self, text: str) -> None:
+        self._input.set_edit_text(text, edit_pos=len(text))
+
+    def _show_bare_view(self) -> None:
+        """
+        Show recent messages without bars or indentation until a key is pressed.
+
+        The terminal wraps the lines itself, so a long URL can be copied in one piece.
+        """
+        lines = self._viewport.unwrapped_lines(2 * self._body_height)
+        with self.loop.paused():
+            print(ENTER_ALTERNATE_SCREEN + CLEAR_SCREEN + "\n".join(lines), flush=True)
+            print("\n-- Press any key to return.", end="", flush=True)
+            _wait_for_key()
+            print(LEAVE_ALTERNATE_SCREEN, end="", flush=True)
+
+    # --- Drawing ----------------------------------------------------------------------
+
+    def _draw_title_bar(self, columns: int, height: int) -> list[Row]:
+        if self.session.panel is not None:
+            row = [("bar current", f" {self.session.panel.title} ")]
+        else:
+            row = title_bar(self._conversations.current)
+        return [[*row, ("bar", " " * columns)]]
+
+    def _draw_status_bar(self, columns: int, height: int) -> list[Row]:
+        return [status_bar(self._conversations, self._status(columns), columns)]
+
+    def _status(self, columns: int) -> Row:
+        if self._is_disconnected:
+            return [("bar error", " Reconnecting… ")]
+        if self._is_unresponsive:
+            return [("bar error", " Node not responding ")]
+        status = cluster_status(self.session.cluster_summary, columns)
+        rows_below = self._viewport.rows_below
+        if not rows_below:
+            return status
+        hint = "(End)" if columns < NARROW_SCREEN_COLUMNS else "Jump to latest (End)"
+        return [("bar unread", f" ↓{rows_below} {hint}  "), *status]
+
+    def _draw_body(self, columns: int, height: int) -> list[Row]:
+        self._body_height = height
+        self._viewport = Viewport(self._conversations, columns, height)
+        if self.session.panel is None:
+            return self._viewport.visible_rows()
+        return self._draw_panel(self.session.panel, height)
+
+    def _draw_panel(self, panel: Panel, height: int) -> list[Row]:
+        """Draw a panel, scrolled to keep the selected row near the middle."""
+        rows = [entry.row for entry in panel.get_rows(self._input.edit_text)]
+        selected = _clamp_index(panel.selected_index, len(rows))
+        panel.selected_index = selected
+        rows[selected : selected + 1] = highlight(rows[selected : selected + 1])
+
+        first = max(0, min(selected - height // 2, len(rows) - height))
+        visible = rows[first : first + height]
+        # Pad at the bottom, because the widget would otherwise pad at the top.
+        blank_row: Row = [("", "")]
+        return visible + [blank_row] * (height - len(visible))
+
+    # --- Keyboard input ---------------------------------------------------------------
+
+    def _handle_key(self, key: str) -> bool:
+        """Handle a key press. Return False to pass the key on to the input box."""
+        is_handled = self._dispatch_key(key)
+        self._after_event()
+        return is_handled
+
+    def _dispatch_key(self, key: str) -> bool:
+        if self._is_pasting or key == "begin paste":
+            self._handle_paste_key(key)
+            return True
+        if key == "esc":
+            self._cancel()
+            return True
+
+        follows_escape = (
+            time.monotonic() - self._escape_pressed_at < ESCAPE_PREFIX_TIMEOUT
+        )
+        self._escape_pressed_at = 0.0
+        if follows_escape and f"meta {key}" in KEY_ACTIONS:
+            key = f"meta {key}"
+        if key in KEY_ACTIONS:
+            KEY_ACTIONS[key](self.session)
+            return True
+        return (
+            self._handle_editing_key(key)
+            or self._handle_scrolling_key(key)
+            or self._handle_focus_change(key)
+        )
+
+    def _handle_editing_key(self, key: str) -> bool:
+        text = self._input.edit_text
+        match key:
+            case "enter":
+                self._submit(text)
+            case "ctrl d" if text:
+                return False  # The input box deletes a character, as readline does.
+            case "ctrl c" | "ctrl d":
+                self._interrupt(text)
+            case "up":
+                self._move_vertically(-1)
+            case "down":
+                self._move_vertically(1)
+            case "tab" if not text.strip():
+                self._input.insert_text("\t")
+            case _:
+                return False
+        return True
+
+    def _handle_scrolling_key(self, key: str) -> bool:
+        page_rows = self._body_height - 1
+        distances = {
+            "page up": page_rows,
+            "page down": -page_rows,
+            "wheel up": WHEEL_SCROLL_ROWS,
+            "wheel down": -WHEEL_SCROLL_ROWS,
+        }
+        if key in distances:
+            self._scroll_up(distances[key])
+        elif key == "end" and self._viewport.rows_below and self.session.panel is None:
+            self._conversations.jump_to_latest()
+        elif key == "meta u":
+            self._viewport.scroll_to_first_unread()
+        else:
+            return False
+        return True
+
+    def _handle_focus_change(self, key: str) -> bool:
+        if key == "focus in":
+            self._conversations.has_focus = True
+            self._conversations.mark_read_if_visible()
+        elif key == "focus out":
+            self._conversations.reset_divider()
+            self._conversations.has_focus = False
+        else:
+            return False
+        return True
+
+    def _cancel(self) -> None:
+        """Cancel a pending paste, close the panel or jump to the latest message."""
+        if self._unconfirmed_paste:
+            self._unconfirmed_paste = []
+        elif self.session.panel is not None:
+            self.session.panel = None
+        elif self._conversations.current.scroll_anchor is not None:
+            self._conversations.jump_to_latest()
+        else:
+            self._escape_pressed_at = time.monotonic()
+
+    def _interrupt(self, text: str) -> None:
+        """Handle Ctrl-C: cancel what is in progress, or else offer to quit."""
+        if text or self.session.panel or self._unconfirmed_paste:
+            self._cancel()
+            self._input.set_edit_text("")
+        else:
+            self.session.handle_ctrl_c()
+
+    def _submit(self, text: str) -> None:
+        if self._unconfirmed_paste:
+            lines = self._unconfirmed_paste
+            self._unconfirmed_paste = []
+            self.session.send_pasted(lines)
+        elif self.session.panel is not None:
+            self._select_panel_row(self.session.panel, text)
+        else:
+            self._input.set_edit_text("")
+            if text.strip():
+                self._input_history = [*self._input_history, text][-MAX_INPUT_HISTORY:]
+            self._history_index = len(self._input_history)
+            self._conversations.jump_to_latest()
+            self.session.handle_input(text)
+
+    def _select_panel_row(self, panel: Panel, filter_text: str) -> None:
+        rows = panel.get_rows(filter_text)
+        self.session.panel = None
+        if rows:
+            on_select = rows[_clamp_index(panel.selected_index, len(rows))].on_select
+            if on_select is not None:
+                on_select()
+
+    def _move_vertically(self, step: int) -> None:
+        """Move the selection in a panel, or else move through the input history."""
+        if self.session.panel is not None:
+            self.session.panel.selected_index += step
+            return
+        entries = [*self._input_history, ""]
+        index = self._history_index + step
+        if 0 <= index < len(entries):
+            self._history_index = index
+            self._set_input(entries[index])
+
+    def _scroll_up(self, row_count: int) -> None:
+        """Scroll the panel or the timeline. A negative count scrolls down."""
+        if self.session.panel is not None:
+            self.session.panel.selected_index -= row_count
+            return
+        self._viewport.scroll_up(row_count)
+        prefetch_rows = PREFETCH_SCREENS * self._body_height
+        if row_count > 0 and self._viewport.rows_above < prefetch_rows:
+            self._conversations.load_older()
+        elif row_count < 0 and self._viewport.rows_below < prefetch_rows:
+            self._conversations.load_newer()
+
+    def _complete(self, text: str, cursor: int) -> list[tuple[str, int]]:
+        return [] if self.session.panel else self.session.completions(text, cursor)
+
+    def _handle_input_changed(self, *signal_args: object) -> None:
+        if self.session.panel is not None:
+            self.session.panel.on_filter_changed(self._input.edit_text)
+
+    # --- Pasting ----------------------------------------------------------------------
+
+    def _handle_paste_key(self, key: str) -> None:
+        """Collect the keys of a bracketed paste, and handle the text when it ends."""
+        if key == "begin paste":
+            self._is_pasting = True
+        elif key == "end paste":
+            text = "".join(self._paste_buffer)
+            self._paste_buffer = []
+            self._is_pasting = False
+            self._handle_paste(text)
+        elif key == "enter":
+            self._paste_buffer.append("\n")
+        elif key == "tab":
+            self._paste_buffer.append("\t")
+        elif len(key) == 1:
+            self._paste_buffer.append(key)
+
+    def _handle_paste(self, text: str) -> None:
+        if "\n" not in text or self.session.panel is not None:
+            self._input.insert_text(text.replace("\n", " "))
+            return
+        *complete_lines, partial_line = text.split("\n")
+        complete_lines[0] = self._input.edit_text + complete_lines[0]
+        if len(complete_lines) < PASTE_CONFIRMATION_LINES:
+            self._set_input(partial_line)
+            self.session.send_pasted(complete_lines)
+            return
+
+        self._input.set_edit_text("")
+        lines = [line for line in [*complete_lines, partial_line] if line.strip()]
+        if len(lines) > MAX_PASTED_LINES:
+            self.session.show_notice(
+                f"Not sent: you pasted {len(lines)} lines, and the limit is"
+                f" {MAX_PASTED_LINES}. To send a whole file, run"
+                " `gossipchat say ROOM - < FILE`."
+            )
+        else:
+            self._unconfirmed_paste = lines
+
+
+class NonWrappingScreen(Screen):
+    """
+    A terminal screen with automatic line wrapping turned off.
+
+    Some terminals draw certain emoji wider than urwid expects. If such a row wrapped,
+    it would scroll the whole screen.
+    """
+
+    def start(self, *args: Any, **kwargs: Any) -> Any:
+        """Take over the terminal, and receive Ctrl-C as a key instead of a signal."""
+        context = super().start(*args, **kwargs)
         self.tty_signal_keys(intr="undefined")
-        self.write(NO_WRAP)
+        self.write(DISABLE_AUTOWRAP)
         return context
 
     def stop(self) -> None:
-        if self._started:
-            self.write(WRAP)
+        """Restore the terminal's settings."""
+        if self.started:
+            self.write(ENABLE_AUTOWRAP)
         super().stop()
 
 
-class Painted(urwid.Widget):
-    """The rows that *paint* gives for so many columns and rows; one row as a flow."""
+class RowsWidget(urwid.Widget):
+    """
+    A widget that gets its rows from a callback on every redraw.
+
+    Args:
+        draw: A function that takes the width and height and returns the rows.
+        is_box: Whether the widget fills the available height. If not, it has one row.
+    """
 
     no_cache = ("render",)
 
-    def __init__(self, paint: Callable[[int, int], list[Row]], is_box: bool) -> None:
+    def __init__(self, draw: Callable[[int, int], list[Row]], *, is_box: bool) -> None:
         super().__init__()
-        self._paint = paint
+        self._draw = draw
         self._is_box = is_box
 
     def sizing(self) -> frozenset[urwid.Sizing]:
+        """Return whether urwid should treat this as a box widget or a flow widget."""
         return frozenset([urwid.BOX if self._is_box else urwid.FLOW])
 
     def rows(self, size: tuple[int], focus: bool = False) -> int:
+        """Return the height of the widget when it is a flow widget."""
         return 1
 
     def render(self, size: tuple[int, ...], focus: bool = False) -> urwid.Canvas:
-        columns, height = size[0], size[1] if self._is_box else 1
-        rows = self._paint(columns, height)[:height]
+        """Draw the rows, aligned to the bottom and clipped to the width."""
+        columns = size[0]
+        height = size[1] if self._is_box else 1
         markup: list[Any] = []
-        for row in rows:
-            markup += ["\n", *row] if markup else [("", ""), *row]
+        for row in self._draw(columns, height)[:height]:
+            markup.append("\n" if markup else ("", ""))
+            markup += row
         text = urwid.Text(markup or "", wrap="clip")
         canvas = urwid.CompositeCanvas(text.render((columns,)))
         canvas.pad_trim_top_bottom(height - canvas.rows(), 0)
         return canvas
 
 
-class Display:
-    """
-    A user at a terminal, who talks through *client*.
+class KeyInterceptor(urwid.WidgetWrap[Any]):
+    """A wrapper that offers each key to a handler before the wrapped widget sees it."""
 
-    Args:
-        look_after: called while the node can't be reached.
-    """
-
-    def __init__(
-        self, client: Client, look_after: Callable[[], None], screen: Any = None
-    ) -> None:
-        self._client = client
-        self._look_after = look_after
-        self._is_lost = False
-        self._is_pinged = self._hangs = False
-        self._watch: object = None
-        hello = client.hello
-        me = hello["name"], hello["id"], hello["nick"]
-        self.talk = FullTalk(self._send, *me, client.latest_message_number())
-        self._typed: list[str] = []
-        self._typed_at = 0
-        self._is_pasting = False
-        self._pasted: list[str] = []
-        self._held: list[str] = []
-        """Pasted lines of which the user is asked whether they are to be said."""
-        self._typing_in: object = self.talk.open_rooms.current
-        self._escaped_at = 0.0
-        self._is_leaving = False
-        self._height = 1
-        self._window = RoomWindow(self.talk.open_rooms, 80, 1)
-        urwid.command_map.restore_defaults()
-        for key in ("ctrl n", "ctrl p"):
-            del urwid.command_map[key]
-        urwid.command_map.bind_readline()
-        self._input = urwid.Edit(
-            wrap="clip",
-            text_completer=self._completions,
-            undo_limit=100,
-            kill_buffer=[],
-        )
-        urwid.connect_signal(self._input, "postchange", self._changed)
-        bars = urwid.Pile([Painted(self._rooms, False), self._input], focus_item=1)
-        frame = urwid.Frame(
-            Painted(self._middle, True),
-            header=Painted(self._top, False),
-            footer=bars,
-            focus_part="footer",
-        )
-        self.loop = urwid.MainLoop(
-            Keyboard(urwid.Padding(frame, right=1), self._key),
-            PALETTE,
-            screen
-            or SteadyScreen(
-                alternate_scroll=True, bracketed_paste_mode=True, focus_reporting=True
-            ),
-            handle_mouse=False,
-            input_filter=self._wheel,
-        )
-        self._caption()
-
-    def run(self) -> None:
-        """Until the user has left. Raises NodeStoppedError when the node has for good."""
-        self._watch = self.loop.watch_file(self._client.fileno(), self.take_answers)
-        self.loop.set_alarm_in(ASK_WHO_HAS_IT, self._ask_who_has_it)
-        self.loop.set_alarm_in(PING_EVERY, self._ping)
-        name, nick = self._client.hello["name"], self._client.hello["nick"]
-        self.talk.inform(
-            f"you are {escape_controls(nick)} at {escape_controls(name)}; F1 lists keys and commands, /quit"
-            " leaves"
-        )
-        self.loop.set_alarm_in(ALONE_AFTER, self._tell_if_alone)
-        self.take_answers(wait=False)
-        self.loop.run()
-
-    def _tell_if_alone(self, *_: object) -> None:
-        names, _lost, _missing = self.talk.members
-        if len(names) == 1:
-            self.talk.inform(ALONE)
-
-    # --- the node ---------------------------------------------------------------
-
-    def _send(self, do: str, **fields: object) -> int:
-        if self._is_lost:
-            raise NodeStoppedError("the node has stopped")
-        return self._client.send(do, **fields)
-
-    def take_answers(self, wait: bool = True) -> None:
-        """Show what the node has sent; *wait*: there is something to read."""
-        self._is_pinged = self._hangs = False
-        try:
-            while wait or self._client.has_buffered_responses:
-                wait = False
-                for message in self._client.receive():
-                    self.talk.answered(message)
-        except NodeStoppedError:
-            self._lost()
-        self._settle()
-
-    def _lost(self) -> None:
-        if self._is_lost:
-            return
-        self._is_lost = True
-        if self._watch is not None:
-            self.loop.remove_watch_file(self._watch)
-        self.talk.inform("the node has stopped; this goes on when it runs again")
-        self._give_up_at = time.monotonic() + RECONNECT_TIMEOUT
-        self.loop.set_alarm_in(RECONNECT_INTERVAL, self.look_for_node)
-
-    def look_for_node(self, *_: object) -> None:
-        """Go on if the node is there again; else look once more, soon."""
-        try:
-            self._client.reconnect()
-        except (NodeNotRunningError, NodeStoppedError):
-            if time.monotonic() > self._give_up_at:
-                raise
-            self._look_after()
-            self.loop.set_alarm_in(RECONNECT_INTERVAL, self.look_for_node)
-            return
-        self._is_lost = False
-        self._watch = self.loop.watch_file(self._client.fileno(), self.take_answers)
-        self.talk.inform("the node is back")
-        self.talk.resume()
-        self.take_answers(wait=False)
-
-    def _ping(self, *_: object) -> None:
-        """Else the bar would go on saying "whole" for a node that stands still."""
-        self._hangs, self._is_pinged = self._is_pinged, True
-        if not self._hangs:
-            with suppress(NodeStoppedError):  # whoever reads learns it, too
-                self._send("version")
-        self.loop.set_alarm_in(PING_EVERY, self._ping)
-
-    def _ask_who_has_it(self, *_: object) -> None:
-        if not self._is_lost:
-            self.talk.ask_who_has_it()
-        self.loop.set_alarm_in(ASK_WHO_HAS_IT, self._ask_who_has_it)
-
-    def _retry(self, *_: object) -> None:
-        self.talk.retry()
-        self._retries = False
-        self._settle()
-
-    _retries = False
-
-    def _settle(self) -> None:
-        """After whatever has happened: what follows from it for this screen."""
-        talk = self.talk
-        if talk.retry_after is not None and not self._retries:
-            self._retries = True
-            self.loop.set_alarm_in(talk.retry_after, self._retry)
-        self._ring()
-        talk.open_rooms.seen()
-        if talk.wants_bare:
-            talk.wants_bare = False
-            self._show_bare()
-        self._caption()
-        if talk.over and self._may_leave():
-            raise urwid.ExitMainLoop
-
-    def _may_leave(self) -> bool:
-        """What was typed shall be said first; asked twice, the user means it."""
-        self.talk.over = False
-        if not self.talk.unsaid or self._is_lost or self._is_leaving:
-            return True
-        self.talk.inform(
-            f"saying the last {self.talk.unsaid} lines; /quit again leaves"
-        )
-        self._is_leaving = True
-        self.loop.set_alarm_in(RECONNECT_INTERVAL, self._leave_soon)
-        return False
-
-    def _leave_soon(self, *_: object) -> None:
-        if not self.talk.unsaid:
-            raise urwid.ExitMainLoop
-        self.loop.set_alarm_in(RECONNECT_INTERVAL, self._leave_soon)
-
-    def _ring(self) -> None:
-        alerts, self.talk.open_rooms.alerts = self.talk.open_rooms.alerts, []
-        if alerts and self.talk.rings:
-            line = alerts[-1]
-            said = escape_controls(f"{line['nick']}: {line['text']}"[:100])
-            self._write(f"\a\x1b]9;{said}\x1b\\")
-
-    def _write(self, text: str) -> None:
-        if isinstance(self.loop.screen, Screen):
-            self.loop.screen.write(text)
-            self.loop.screen.flush()
-
-    # --- what is seen -------------------------------------------------------------
-
-    def _top(self, columns: int, _: int) -> list[Row]:
-        panel = self.talk.panel
-        if panel is not None:
-            row = [("bar here", f" {panel.title} ")]
-        else:
-            row = top_bar(self.talk.open_rooms.current)
-        return [[*row, ("bar", " " * columns)]]
-
-    def _rooms(self, columns: int, _: int) -> list[Row]:
-        state = cluster_state(*self.talk.members, columns)
-        if self._is_lost:
-            state = [("bar problem", " the node has stopped ")]
-        elif self._hangs:
-            state = [("bar problem", " the node does not answer ")]
-        elif self._window.below:
-            state = [("bar news", f" {self._window.below} rows below: End "), *state]
-        return [room_bar(self.talk.open_rooms, state, columns)]
-
-    def _middle(self, columns: int, height: int) -> list[Row]:
-        self._height = height
-        self._window = RoomWindow(self.talk.open_rooms, columns, height)
-        panel = self.talk.panel
-        return self._window.rows() if panel is None else self._listed(panel, height)
-
-    def _listed(self, panel: Panel, height: int) -> list[Row]:
-        rows = panel.choices(self._input.edit_text)
-        panel.at = max(0, min(panel.at, len(rows) - 1))
-        first = max(0, min(panel.at - height // 2, len(rows) - height))
-        seen = [one.row for one in rows[first : first + height]]
-        at = panel.at - first
-        seen[at : at + 1] = marked(seen[at : at + 1])
-        return [*seen, *([[("", "")]] * (height - len(seen)))]
-
-    def _caption(self) -> None:
-        """Have the input belong to what is looked at now."""
-        talk = self.talk
-        place: object = talk.panel or talk.open_rooms.current
-        if place is not self._typing_in:
-            if isinstance(self._typing_in, OpenRoom):
-                self._typing_in.draft = self._input.edit_text
-            self._type(place.draft if isinstance(place, OpenRoom) else "")
-            self._typing_in = place
-        if talk.to_type and not self._input.edit_text:
-            self._type(talk.to_type)
-        talk.to_type = ""
-        prompt = (
-            talk.panel.prompt
-            if talk.panel
-            else f"{escape_controls(talk.open_rooms.room)}> "
-        )
-        if self._held:
-            prompt = f"say these {len(self._held)} lines? Enter: yes, Esc: no "
-        self._input.set_caption(prompt)
-
-    def _changed(self, *_: object) -> None:
-        if self.talk.panel is not None:
-            self.talk.panel.typed(self._input.edit_text)
-
-    def _type(self, text: str) -> None:
-        """Have *text* in the input, as if it had been typed."""
-        self._input.set_edit_text(text, edit_pos=len(text))
-
-    def _show_bare(self) -> None:
-        """The last lines without rows and bars, which the terminal itself wraps."""
-        lines = self._window.bare(2 * self._height)
-        with self.loop.paused():
-            print("\x1b[?1049h\x1b[H\x1b[2J" + "\n".join(lines), flush=True)
-            print("\n-- any key ends this", end="", flush=True)
-            keyboard = sys.stdin.fileno()
-            saved = termios.tcgetattr(keyboard)
-            tty.setcbreak(keyboard)
-            select.select([keyboard], [], [])
-            os.read(keyboard, 4096)
-            termios.tcsetattr(keyboard, termios.TCSADRAIN, saved)
-            print("\x1b[?1049l", end="", flush=True)
-
-    # --- keys -----------------------------------------------------------------------
-
-    def _wheel(self, keys: list[Any], _: list[int]) -> list[Any]:
-        """Have arrow keys that come at once scroll."""
-        is_wheel = len(keys) >= WHEEL_KEYS and keys[0] in ("up", "down")
-        if is_wheel and set(keys) == {keys[0]}:
-            return [f"wheel {keys[0]}"]
-        return keys
-
-    def _key(self, key: str) -> bool:
-        """Whether *key* was for us, not for the input."""
-        is_ours = self._taken(key)
-        self._settle()
-        return is_ours
-
-    def _taken(self, key: str) -> bool:
-        talk, text = self.talk, self._input.edit_text
-        if self._is_pasting or key == "begin paste":
-            self._paste(key)
-            return True
-        if key == "esc":
-            self._close()
-            return True
-        if time.monotonic() - self._escaped_at < 1 and f"meta {key}" in RUNS:
-            key = f"meta {key}"
-        self._escaped_at = 0.0
-        if key in RUNS:
-            RUNS[key](talk)
-            return True
-        match key:
-            case "enter":
-                self._enter(text)
-            case "ctrl c" | "ctrl d" if text or talk.panel or self._held:
-                if key == "ctrl d" and text:
-                    return False
-                self._close()
-                self._input.set_edit_text("")
-            case "ctrl c" | "ctrl d":
-                talk.ctrl_c()
-            case "page up" | "page down" | "wheel up" | "wheel down":
-                rows = WHEEL_ROWS if key.startswith("wheel") else self._height - 1
-                self._scroll(rows if key.endswith("up") else -rows)
-            case "up" | "down":
-                step = -1 if key == "up" else 1
-                if talk.panel:
-                    talk.panel.at += step
-                else:
-                    self._type_again(step)
-            case "end" if self._window.below and talk.panel is None:
-                talk.open_rooms.to_the_end()
-            case "meta u":
-                self._window.show_first_unread()
-            case "tab" if not text.strip():
-                self._input.insert_text("\t")
-            case "focus in":
-                talk.open_rooms.is_watched = True
-                talk.open_rooms.seen()
-            case "focus out":
-                talk.open_rooms.leave_alone()
-                talk.open_rooms.is_watched = False
-            case _:
-                return False
-        return True
-
-    def _close(self) -> None:
-        """Close what is open last."""
-        talk = self.talk
-        if self._held:
-            self._held = []
-        elif talk.panel is not None:
-            talk.panel = None
-        elif talk.open_rooms.current.bottom is not None:
-            talk.open_rooms.to_the_end()
-        else:
-            self._escaped_at = time.monotonic()
-
-    def _enter(self, text: str) -> None:
-        talk = self.talk
-        if self._held:
-            lines, self._held = self._held, []
-            talk.pasted(lines)
-            return
-        if talk.panel is not None:
-            rows = talk.panel.choices(text)
-            at = max(0, min(talk.panel.at, len(rows) - 1))
-            chosen = rows[at] if rows else None
-            talk.panel = None
-            if chosen and chosen.pick:
-                chosen.pick()
-            return
-        self._input.set_edit_text("")
-        if text.strip():
-            self._typed = [*self._typed[1 - MAX_TYPED :], text]
-        self._typed_at = len(self._typed)
-        talk.open_rooms.to_the_end()
-        talk.typed(text)
-
-    def _scroll(self, up: int) -> None:
-        if self.talk.panel is not None:
-            self.talk.panel.at -= up
-            return
-        self._window.scroll(up)
-        if up > 0 and self._window.above < SOON_SEEN * self._height:
-            self.talk.open_rooms.load_older()
-        elif up < 0 and self._window.below < SOON_SEEN * self._height:
-            self.talk.open_rooms.load_newer()
-
-    def _type_again(self, step: int) -> None:
-        """Put into the input what was typed before."""
-        at = self._typed_at + step
-        if 0 <= at <= len(self._typed):
-            self._typed_at = at
-            text = [*self._typed, ""][at]
-            self._type(text)
-
-    def _completions(self, text: str, at: int) -> list[tuple[str, int]]:
-        return [] if self.talk.panel else self.talk.completions(text, at)
-
-    def _paste(self, key: str) -> None:
-        """What comes between ``begin paste`` and ``end paste``."""
-        if key == "begin paste":
-            self._is_pasting = True
-        elif key != "end paste":
-            named = {"enter": "\n", "tab": "\t"}
-            self._pasted.append(named.get(key, key if len(key) == 1 else ""))
-        else:
-            text, self._pasted, self._is_pasting = "".join(self._pasted), [], False
-            self._take_paste(text)
-
-    def _take_paste(self, text: str) -> None:
-        *lines, rest = text.split("\n")
-        if not lines or self.talk.panel is not None:
-            self._input.insert_text(" ".join([*lines, rest]))
-            return
-        lines[0] = self._input.edit_text + lines[0]
-        if len(lines) < PASTED_LINES:
-            self._type(rest)
-            self.talk.pasted(lines)
-            return
-        self._input.set_edit_text("")
-        lines = [line for line in (*lines, rest) if line.strip()]
-        if len(lines) > MAX_PASTED_LINES:
-            self.talk.inform(
-                f"{len(lines)} lines are too many to paste: {MAX_PASTED_LINES} at most;"
-                " `gossipchat say ROOM - < FILE` says a whole file"
-            )
-        else:
-            self._held = lines
-
-
-class Keyboard(urwid.WidgetWrap[Any]):
-    """Gives each key to *take* first; what that does not want goes to the widget."""
-
-    def __init__(self, widget: Any, take: Callable[[str], bool]) -> None:
+    def __init__(self, widget: Any, handle_key: Callable[[str], bool]) -> None:
         super().__init__(widget)
-        self._take = take
+        self._handle_key = handle_key
 
     def keypress(self, size: Any, key: str) -> str | None:
-        if self._take(key):
+        """Dispatch a key, and return it if it was not handled."""
+        if self._handle_key(key):
             return None
-        left: str | None = super().keypress(size, key)
-        return left
+        unhandled_key: str | None = super().keypress(size, key)
+        return unhandled_key
 
 
-def talk_on_screen(client: Client, look_after: Callable[[], None]) -> None:
-    """Talk through *client* until the user leaves."""
-    Display(client, look_after).run()
+def _detect_mouse_wheel(keys: list[Any], raw: list[int]) -> list[Any]:
+    """
+    Convert a burst of identical arrow keys into a wheel event.
+
+    The mouse is not captured, so that the terminal can still select text and open
+    links. The terminal therefore reports each step of the wheel as several arrow keys.
+    """
+    if (
+        len(keys) >= MIN_WHEEL_KEYS
+        and keys[0] in ("up", "down")
+        and len(set(keys)) == 1
+    ):
+        return [f"wheel {keys[0]}"]
+    return keys
+
+
+def _clamp_index(index: int, length: int) -> int:
+    return max(0, min(index, length - 1))
+
+
+def _wait_for_key() -> None:
+    stdin_fd = sys.stdin.fileno()
+    saved_settings = termios.tcgetattr(stdin_fd)
+    tty.setcbreak(stdin_fd)
+    select.select([stdin_fd], [], [])
+    os.read(stdin_fd, 4096)
+    termios.tcsetattr(stdin_fd, termios.TCSADRAIN, saved_settings)

@@ -48,9 +48,9 @@ def chat(data_dir: Path, plain: bool, node_options: tuple[str, ...]) -> None:
     node`). That node stops shortly after its last client disconnects.
     """
     with defer_interrupts():
-        from gossipchat.tui.main import chat_on
+        from gossipchat.tui.main import run_chat
 
-    chat_on(data_dir, node_options, plain)
+    run_chat(data_dir, node_options, plain=plain)
 
 
 @click.command(

@@ -1,0 +1,152 @@
+"""Start a node in the background, for commands that need one when none is running."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import subprocess
+import sys
+import time
+from collections.abc import Sequence
+from pathlib import Path
+
+from gossipchat.client.connection import Client, connect
+from gossipchat.errors import NodeNotRunningError, RefusedError, UsageError
+
+STARTUP_TIMEOUT = 30.0
+"""Seconds to wait for the node to start. This allows for a large database on a slow
+disk."""
+
+STARTUP_POLL_INTERVAL = 0.05
+"""Seconds between attempts to connect to a node that is starting."""
+
+USAGE_ERROR_STATUS = 2
+"""The exit status of a node that was given invalid options."""
+
+IDLE_TIMEOUT_VARIABLE = "GOSSIPCHAT_IDLE_TIMEOUT"
+"""The environment variable that makes a node stop when idle (see ``node.process``)."""
+
+IDLE_TIMEOUT = 30
+"""Seconds for which a background node keeps running after its last user logs out."""
+
+
+class BackgroundNode:
+    """
+    A node that runs as a child process and logs to ``node.log`` in its data directory.
+
+    Several terminals can share the node, so it has to outlive the one that started it.
+    It therefore runs in its own session and stops itself when it is idle.
+
+    Args:
+        data_dir: The node's data directory, which is created if necessary.
+        options: Command-line options for ``gossipchat node``.
+        stop_when_idle: Whether the node stops once it has had no users for
+            ``IDLE_TIMEOUT`` seconds.
+
+    Raises:
+        RefusedError: The data directory or the log file cannot be created.
+    """
+
+    def __init__(
+        self, data_dir: Path, options: Sequence[str], *, stop_when_idle: bool = True
+    ) -> None:
+        self._data_dir = data_dir
+        self._options = options
+        self._stop_when_idle = stop_when_idle
+        self._log_path = data_dir / "node.log"
+        self._start()
+
+    def wait_until_ready(self) -> Client:
+        """
+        Wait for the node to start and connect to it. The node is stopped on failure.
+
+        Raises:
+            UsageError: The node rejected its options.
+            RefusedError: The node exited for another reason or did not start in time.
+        """
+        try:
+            return self._poll_until_connected()
+        except BaseException:
+            self._process.terminate()
+            raise
+
+    def restart_if_crashed(self) -> None:
+        """Restart the node if it crashed or was killed, but not after a clean exit."""
+        if self._process.poll() not in (None, 0):
+            self._start()
+
+    def _start(self) -> None:
+        environment = dict(os.environ)
+        if self._stop_when_idle:
+            environment.setdefault(IDLE_TIMEOUT_VARIABLE, str(IDLE_TIMEOUT))
+
+        log_fd = self._open_log()
+        try:
+            self._log_offset = os.fstat(log_fd).st_size
+            self._process = subprocess.Popen(  # noqa: S603
+                _node_command(self._data_dir, self._options),
+                stdin=subprocess.DEVNULL,
+                env=environment,
+                stdout=log_fd,
+                stderr=subprocess.STDOUT,
+                start_new_session=True,
+            )
+        finally:
+            os.close(log_fd)
+
+    def _open_log(self) -> int:
+        # If someone else created the directory, the log could be a symlink to one of
+        # this user's files. O_NOFOLLOW prevents us from writing to that file.
+        flags = os.O_WRONLY | os.O_CREAT | os.O_APPEND | os.O_CLOEXEC | os.O_NOFOLLOW
+        try:
+            # If the path exists but is not a directory, os.open reports the error.
+            with contextlib.suppress(FileExistsError):
+                self._data_dir.mkdir(mode=0o700, parents=True)
+            return os.open(self._log_path, flags, 0o600)
+        except OSError as exc:
+            raise RefusedError(
+                f"cannot use the data directory {self._data_dir}: {exc.strerror};"
+                " choose another with --data DIR"
+            ) from None
+
+    def _poll_until_connected(self) -> Client:
+        deadline = time.monotonic() + STARTUP_TIMEOUT
+        while time.monotonic() < deadline:
+            exit_status = self._process.poll()
+            if exit_status == USAGE_ERROR_STATUS:
+                raise UsageError(self._exit_message())
+            if exit_status is not None:
+                raise RefusedError(self._exit_message())
+            with contextlib.suppress(NodeNotRunningError):
+                return connect(self._data_dir)
+            time.sleep(STARTUP_POLL_INTERVAL)
+        raise RefusedError(
+            f"the node in {self._data_dir} did not start within {STARTUP_TIMEOUT:.0f}"
+            f" seconds; see {self._log_path}"
+        )
+
+    def _exit_message(self) -> str:
+        """Return the last line that the node logged, which explains why it exited."""
+        try:
+            with self._log_path.open("rb") as log:
+                log.seek(self._log_offset)
+                output = log.read().decode("utf-8", "replace").strip()
+        except OSError:
+            output = ""
+        last_line = output.rpartition("\n")[2].removeprefix("gossipchat: ")
+        return last_line or f"the node exited during startup; see {self._log_path}"
+
+
+def was_started_with(pid: int, data_dir: Path, options: Sequence[str]) -> bool:
+    """Return whether a process is a background node with exactly these options."""
+    try:
+        command_line = Path(f"/proc/{pid}/cmdline").read_bytes()
+    except OSError:
+        return False
+    expected = [os.fsencode(argument) for argument in _node_command(data_dir, options)]
+    return command_line.split(b"\0")[:-1] == expected
+
+
+def _node_command(data_dir: Path, options: Sequence[str]) -> list[str]:
+    gossipchat = [sys.executable, "-P", "-m", "gossipchat.cli"]
+    return [*gossipchat, "node", "--data", str(data_dir), *options]

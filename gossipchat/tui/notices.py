@@ -1,0 +1,101 @@
+"""
+Notices: lines of output that come from the terminal UI itself, not from another user.
+
+All output is passed around as lists of strings. Two kinds of notice are subclasses of
+``str``, so that the full-screen mode can treat them specially while the plain mode just
+prints them.
+"""
+
+from __future__ import annotations
+
+from gossipchat.client.connection import JsonObject
+from gossipchat.client.formatting import escape_controls, format_time
+
+NOTICE_PREFIX = "-- "
+
+RECONNECTING = "The node stopped. Reconnecting… Messages will be sent automatically."
+RECONNECTED = "Reconnected."
+
+JOINED = "joined"
+
+PLURAL_ACTIONS = {
+    JOINED: JOINED,
+    "is back": "are back",
+    "is online": "are online",
+    "is back online": "are back online",
+    "is unreachable": "are unreachable",
+    "went offline": "went offline",
+    "left the cluster": "left the cluster",
+}
+"""The plural of each action whose notices can be merged. Without merging, a partition
+could produce a separate line for half of the members."""
+
+
+def notice(text: str) -> str:
+    """Format text as a notice, escaping any control characters in it."""
+    return NOTICE_PREFIX + escape_controls(text)
+
+
+class ErrorNotice(str):
+    """A notice about a failure. The full-screen mode displays it in red."""
+
+    __slots__ = ()
+
+
+class PresenceNotice(str):
+    """
+    A notice about users or members, such as ``14:02 -- anna, bert went offline``.
+
+    Attributes:
+        update: The API's user or member object for the most recent change.
+        names: The escaped names of the users or members.
+        action: What happened to them, in the singular.
+    """
+
+    update: JsonObject
+    names: tuple[str, ...]
+    action: str
+
+    def __new__(
+        cls, update: JsonObject, names: tuple[str, ...], action: str
+    ) -> PresenceNotice:
+        """Format the text of the notice and store the values that it was made from."""
+        predicate = PLURAL_ACTIONS[action] if len(names) > 1 else action
+        time = format_time(update["time"])
+        text = f"{time} {NOTICE_PREFIX}{', '.join(names)} {predicate}"
+        instance = super().__new__(cls, text)
+        instance.update = update
+        instance.names = names
+        instance.action = action
+        return instance
+
+    @property
+    def is_about_user(self) -> bool:
+        """Whether the notice is about a user, as opposed to a cluster member."""
+        return "nick" in self.update
+
+    def merged_with(self, previous: str) -> PresenceNotice | None:
+        """
+        Combine this notice with the previous one.
+
+        Returns:
+            The combined notice, or None unless both notices report the same action
+            for different names in the same minute.
+        """
+        if not isinstance(previous, PresenceNotice):
+            return None
+        can_merge = (
+            self.action in PLURAL_ACTIONS
+            and self.action == previous.action
+            and self.is_about_user == previous.is_about_user
+            and format_time(self.update["time"]) == format_time(previous.update["time"])
+            and self.names[0] not in previous.names
+        )
+        if not can_merge:
+            return None
+        return PresenceNotice(self.update, previous.names + self.names, self.action)
+
+
+def pluralize(count: int, noun: str) -> str:
+    """Format a count with a regular noun, as in ``1 link`` or ``3 links``."""
+    return f"{count} {noun}" if count == 1 else f"{count} {noun}s"

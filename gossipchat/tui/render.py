@@ -1,0 +1,462 @@
+"""
+Render the full-screen mode's timeline, bars and member table as rows of styled text.
+
+Message text is untrusted. Only the first row of a message starts in the first column,
+so no text can imitate a message from someone else. Nothing is aligned to the right of a
+message either, because terminals disagree about the width of some characters.
+"""
+
+from __future__ import annotations
+
+import zlib
+from bisect import bisect_right
+from collections.abc import Iterable, Sequence
+from datetime import date
+from typing import NamedTuple
+
+from gossipchat.client.connection import JsonObject
+from gossipchat.client.formatting import (
+    LOCK,
+    display_width,
+    escape_controls,
+    format_message,
+    format_table,
+    format_time,
+    wrap_text,
+)
+from gossipchat.tui.conversations import (
+    ConversationList,
+    OpenConversation,
+    RenderedItem,
+    Row,
+    SortKey,
+    TimelineItem,
+)
+from gossipchat.tui.notices import pluralize
+from gossipchat.tui.views import ALIVE, DEAD, LEFT, SUSPECT
+from gossipchat.types import escape_invisible
+
+CLOCK_WIDTH = len("12:03")
+
+UNLIMITED_WIDTH = 1_000_000
+"""A screen width at which no message is wrapped."""
+
+NICK_STYLES = ("nick1", "nick2", "nick3", "nick4")
+
+MAX_LISTED_OFFLINE = 4
+"""Maximum number of offline members that the status bar lists by name."""
+
+MEMBER_ORDER = (DEAD, SUSPECT, ALIVE, LEFT)
+"""The order of the member table, which puts the members with problems first."""
+
+MEMBER_STYLES = {DEAD: "error", SUSPECT: "mention"}
+
+INVITE_HINT = "No one else is here yet. Run `gossipchat invite` to invite someone."
+
+# A divider belongs to the item below it, so it has a negative row index in that item.
+UNREAD_DIVIDER_INDEX = -2
+DATE_DIVIDER_INDEX = -1
+
+
+class ClusterSummary(NamedTuple):
+    """The state of the cluster, as the status bar reports it."""
+
+    member_count: int
+    """The number of members, including dead ones but not those that have left."""
+    offline_names: list[str]
+    missing_count: int
+    """The number of log entries that the node knows of but has not received."""
+
+
+# --- The timeline ---------------------------------------------------------------------
+
+
+class Viewport:
+    """
+    The current conversation laid out as rows, of which ``height`` are visible.
+
+    A new viewport is created for every redraw. The scroll position is stored in the
+    conversation, so it survives redraws and switching between conversations.
+    """
+
+    def __init__(
+        self, conversations: ConversationList, columns: int, height: int
+    ) -> None:
+        self._conversations = conversations
+        self._conversation = conversations.current
+        self._columns = columns
+        self._height = height
+        self._rows: list[Row] = []
+        self._anchors: list[tuple[SortKey, int]] = []
+        """For each row, the key of its item and its index within that item."""
+        self._lay_out()
+
+        highlighted = self._conversation.highlighted
+        if highlighted is not None:
+            index = bisect_right(self._anchors, (highlighted, 0))
+            self._scroll_to(index + height // 2)
+
+    @property
+    def rows_above(self) -> int:
+        """The number of loaded rows above the visible ones."""
+        return max(0, self._end - self._height)
+
+    @property
+    def rows_below(self) -> int:
+        """The number of loaded rows below the visible ones."""
+        return len(self._rows) - self._end
+
+    def visible_rows(self) -> list[Row]:
+        """Return the rows that are on the screen."""
+        return self._rows[self.rows_above : self._end]
+
+    def unwrapped_lines(self, item_count: int) -> list[str]:
+        """Return the text of the items up to the last visible one, without wrapping."""
+        if not self._end:
+            return []
+        last_key, _ = self._anchors[self._end - 1]
+        items = [item for item in self._conversation.items if item.key <= last_key]
+        lines = []
+        for item in items[-item_count:]:
+            rendered = _render_item(
+                item, self._conversations, UNLIMITED_WIDTH, today=""
+            )
+            lines += ["".join(text for _, text in row) for row in rendered.rows]
+        return lines
+
+    def scroll_up(self, row_count: int) -> None:
+        """Scroll up by a number of rows, or down if the number is negative."""
+        self._conversation.highlighted = None
+        self._scroll_to(max(self._end - row_count, self._min_end))
+
+    def scroll_to_first_unread(self) -> None:
+        """Scroll so that the "New messages" divider is a third of the way down."""
+        for key, row_index in self._anchors:
+            if row_index == UNREAD_DIVIDER_INDEX:
+                index = bisect_right(self._anchors, (key, row_index))
+                self._scroll_to(index + self._height * 2 // 3)
+
+    @property
+    def _min_end(self) -> int:
+        """The value of ``_end`` when the view is scrolled to the top."""
+        return min(self._height, len(self._rows))
+
+    @property
+    def _end(self) -> int:
+        """The index after the last visible row."""
+        anchor = self._conversation.scroll_anchor
+        if anchor is None:
+            return len(self._rows)
+        return max(bisect_right(self._anchors, anchor), self._min_end)
+
+    def _scroll_to(self, end: int) -> None:
+        end = min(end, len(self._rows))
+        is_at_latest = end == len(self._rows) and not self._conversation.has_newer
+        if is_at_latest or end == 0:
+            self._conversation.scroll_anchor = None
+        else:
+            self._conversation.scroll_anchor = self._anchors[end - 1]
+
+    def _lay_out(self) -> None:
+        conversation = self._conversation
+        today = date.today().isoformat()
+        unread_item = self._find_unread_divider()
+        # An empty string means today, so a timeline that starts today has no divider.
+        previous_day = ""
+        for item in conversation.items:
+            rendered = self._render_cached(item, today)
+            if item.message and rendered.day != previous_day:
+                previous_day = rendered.day
+                divider = _divider(rendered.day or "Today", self._columns)
+                self._append(item, [divider], first_index=DATE_DIVIDER_INDEX)
+            if item is unread_item:
+                divider = _divider("New messages", self._columns)
+                self._append(item, [divider], first_index=UNREAD_DIVIDER_INDEX)
+            if item.key == conversation.highlighted:
+                self._append(item, highlight(rendered.rows))
+            else:
+                self._append(item, rendered.rows)
+
+    def _find_unread_divider(self) -> TimelineItem | None:
+        """Return the first new message, unless the user sent it."""
+        divider_after = self._conversation.divider_after
+        if divider_after is None:
+            return None
+        for item in self._conversation.items:
+            if item.message and item.message["n"] > divider_after:
+                return None if self._conversations.is_from_user(item.message) else item
+        return None
+
+    def _render_cached(self, item: TimelineItem, today: str) -> RenderedItem:
+        cached = item.rendered
+        if (
+            cached is not None
+            and cached.columns == self._columns
+            and cached.today == today
+        ):
+            return cached
+        item.rendered = _render_item(item, self._conversations, self._columns, today)
+        return item.rendered
+
+    def _append(
+        self, item: TimelineItem, rows: list[Row], first_index: int = 0
+    ) -> None:
+        for index, row in enumerate(rows, start=first_index):
+            self._rows.append(row)
+            self._anchors.append((item.key, index))
+
+
+def highlight(rows: Iterable[Row]) -> list[Row]:
+    """Restyle rows to mark a selection or a search result."""
+    return [[("highlight", text) for _, text in row] for row in rows]
+
+
+def clock_time(iso_time: str) -> str:
+    """Format an ISO 8601 time as ``12:03`` in the local zone, without a date."""
+    return format_time(iso_time)[-CLOCK_WIDTH:]
+
+
+def _render_item(
+    item: TimelineItem, conversations: ConversationList, columns: int, today: str
+) -> RenderedItem:
+    if item.message:
+        day = format_time(item.message["time"])[: -CLOCK_WIDTH - 1]
+        rows = _message_rows(item, conversations, columns)
+    else:
+        day = ""
+        style = "error" if item.is_error else "notice"
+        rows = [[(style, line)] for line in wrap_text(item.notice, columns).split("\n")]
+    return RenderedItem(columns=columns, today=today, day=day, rows=rows)
+
+
+def _message_rows(
+    item: TimelineItem, conversations: ConversationList, columns: int
+) -> list[Row]:
+    message = item.message
+    if message["kind"] == "private":
+        # Direct messages have their own conversation, so they need no special format.
+        message = {**message, "kind": "say"}
+    text = format_message(message)
+    if text is None:
+        return []
+
+    # Drop the date, which appears in a divider instead.
+    timestamp = format_time(message["time"])
+    text = timestamp[-CLOCK_WIDTH:] + text[len(timestamp) :]
+    status = f"  {item.delivery_status}" if item.delivery_status else ""
+    first_line, *other_lines = wrap_text(text + status, columns).split("\n")
+
+    rows = [_style_first_line(first_line, message, conversations)]
+    rows += [[("", line)] for line in other_lines]
+    _, last_span = rows[-1][-1]
+    if status and last_span.endswith(status):
+        rows[-1][-1:] = [("", last_span.removesuffix(status)), ("meta", status)]
+    return rows
+
+
+def _style_first_line(
+    line: str, message: JsonObject, conversations: ConversationList
+) -> Row:
+    """Split a message's first line into spans for the time, the nick and the text."""
+    nick = escape_invisible(message.get("display_nick") or message["nick"])
+    nick_start = line.find(nick, CLOCK_WIDTH)
+    nick_end = nick_start + len(nick)
+    if nick_start == -1:  # The nick is too long to fit on the first line.
+        nick_start = nick_end = CLOCK_WIDTH
+    return [
+        ("meta", line[:nick_start]),
+        (_nick_style(nick, message, conversations), line[nick_start:nick_end]),
+        ("", line[nick_end:]),
+    ]
+
+
+def _nick_style(nick: str, message: JsonObject, conversations: ConversationList) -> str:
+    is_placeholder = not message["id"]
+    if is_placeholder or conversations.is_from_user(message):
+        return "bold"
+    if conversations.mentions_user(message):
+        return "mention"
+    return NICK_STYLES[zlib.crc32(nick.encode()) % len(NICK_STYLES)]
+
+
+def _divider(label: str, columns: int) -> Row:
+    line_width = columns - len(label) - 2
+    left = "─" * (line_width // 2)
+    right = "─" * (line_width - line_width // 2)
+    return [("divider", f"{left} {label} {right}")]
+
+
+# --- The title bar and the status bar -------------------------------------------------
+
+
+def title_bar(conversation: OpenConversation) -> Row:
+    """Render a conversation's name and topic, and a private room's member count."""
+    name = escape_controls(conversation.name)
+    if conversation.member_count:
+        name += f" {LOCK} {conversation.member_count}"
+    topic = escape_controls(conversation.topic)
+    return [("bar current", f" {name} "), ("bar", f" {topic}")]
+
+
+def status_bar(conversations: ConversationList, status: Row, columns: int) -> Row:
+    """
+    Render a tab for each open conversation, followed by a right-aligned status.
+
+    If the tabs do not all fit, the current conversation and those with unread messages
+    take priority. The rest are summarized as a count, such as ``+3``.
+    """
+    tabs = {
+        conversation: _tab(
+            conversation, is_current=conversation is conversations.current
+        )
+        for conversation in conversations.by_name.values()
+    }
+    available = columns - _row_width(status) - len("+200 ")
+    visible = set()
+    for conversation in sorted(tabs, key=lambda c: _tab_rank(c, conversations.current)):
+        available -= _row_width(tabs[conversation])
+        if available < 0:
+            break
+        visible.add(conversation)
+
+    row: Row = []
+    for conversation, tab in tabs.items():
+        if conversation in visible:
+            row += tab
+    if len(visible) < len(tabs):
+        row.append(("bar", f"+{len(tabs) - len(visible)}"))
+    padding = max(1, columns - _row_width(row) - _row_width(status) - 1)
+    return [*row, ("bar", " " * padding), *status]
+
+
+def cluster_status(summary: ClusterSummary, columns: int) -> Row:
+    """Render the number of members online, or the most important problem."""
+    offline = summary.offline_names
+    if offline:
+        names = ", ".join(map(escape_invisible, offline[:MAX_LISTED_OFFLINE]))
+        if len(offline) > MAX_LISTED_OFFLINE:
+            names += f" and {len(offline) - MAX_LISTED_OFFLINE} more"
+        text = f"Offline: {names} "
+        if display_width(text) > columns // 2:
+            text = f"{len(offline)} offline "
+        return [("bar error", text)]
+    if summary.missing_count:
+        return [
+            ("bar unread", f"Syncing {pluralize(summary.missing_count, 'message')}… ")
+        ]
+    if summary.member_count > 1:
+        return [("bar", f"{summary.member_count} online ")]
+    return [("bar", "Only you ")]
+
+
+def _tab(conversation: OpenConversation, *, is_current: bool) -> Row:
+    style = "bar current" if is_current else "bar"
+    label = (style, f" {conversation.number} {escape_controls(conversation.name)} ")
+    if not conversation.unread_count:
+        return [label]
+    if conversation.mention_count:
+        badge = ("bar mention", f"{conversation.unread_count}!")
+    else:
+        badge = ("bar unread", str(conversation.unread_count))
+    return [label, badge, ("bar", " ")]
+
+
+def _tab_rank(
+    conversation: OpenConversation, current: OpenConversation
+) -> tuple[bool, bool, bool, int]:
+    """Return a sort key that puts the most important tabs first."""
+    return (
+        conversation is not current,
+        not conversation.mention_count,
+        not conversation.unread_count,
+        conversation.number,
+    )
+
+
+def _row_width(row: Row) -> int:
+    return sum(display_width(text) for _, text in row)
+
+
+# --- The member table -----------------------------------------------------------------
+
+
+def member_table(
+    members: Iterable[JsonObject],
+    status: JsonObject,
+    sent_at: str,
+    delivered_to: Sequence[str] | None,
+) -> tuple[Row, dict[str, Row]]:
+    """
+    Render the members of the cluster as a table.
+
+    Args:
+        members: The API's member objects.
+        status: The API's status object, which is empty until it has been received.
+        sent_at: The time of the user's last message, as in ``12:03``.
+        delivered_to: The names of the members that have that message, or None to omit
+            the delivery column.
+
+    Returns:
+        The header row, and each member's row by name, in display order.
+    """
+    ordered = sorted(
+        members,
+        key=lambda member: (MEMBER_ORDER.index(member["status"]), member["name"]),
+    )
+    header = ["MEMBER", "STATUS", "RTT", "ADDRESS"]
+    if delivered_to is not None:
+        header.append(f"SENT {sent_at}")
+    table = []
+    for member in ordered:
+        name = member["name"]
+        rtt = "-" if member["rtt_ms"] is None else f"{member['rtt_ms']:.1f} ms"
+        cells = [escape_invisible(name), _member_status(member, status), rtt]
+        cells.append(member["address"])
+        if delivered_to is not None:
+            cells.append("Delivered" if name in delivered_to else "Pending")
+        table.append(cells)
+
+    header_line, *lines = format_table(header, table)
+    rows = {
+        member["name"]: [(MEMBER_STYLES.get(member["status"], ""), f" {line}")]
+        for member, line in zip(ordered, lines, strict=True)
+    }
+    return [("meta", f" {header_line}")], rows
+
+
+def member_table_title(members: Iterable[JsonObject], status: JsonObject) -> str:
+    """Summarize the cluster, as in ``9 members, 2 offline · 3 links · Up to date``."""
+    statuses = [member["status"] for member in members]
+    if len(statuses) == 1:
+        return INVITE_HINT
+    member_count = pluralize(len(statuses) - statuses.count(LEFT), "member")
+    offline_count = statuses.count(DEAD)
+    availability = f"{offline_count} offline" if offline_count else "all online"
+    links = pluralize(status.get("links", 0), "link")
+    missing_count = count_missing_entries(status)
+    if missing_count:
+        sync_state = f"{pluralize(missing_count, 'message')} missing"
+    else:
+        sync_state = "Up to date"
+    return f"{member_count}, {availability} · {links} · {sync_state}"
+
+
+def count_missing_entries(status: JsonObject) -> int:
+    """Return the number of log entries that the node knows of but has not received."""
+    return sum(status.get("behind", {}).values())
+
+
+def _member_status(member: JsonObject, status: JsonObject) -> str:
+    if member["status"] == ALIVE:
+        if member["name"] == status.get("name"):
+            return "This node"
+        is_linked = member["name"] in status.get("linked", ())
+        return "Online, linked" if is_linked else "Online"
+    if member["status"] == SUSPECT:
+        return "Not responding"
+    since = format_time(member["since"])
+    if member["status"] == LEFT:
+        return f"Left at {since}"
+    if member["cause"] == "crashed":
+        return f"Crashed at {since}"
+    return f"Offline since {since}"
