@@ -28,13 +28,13 @@ def test_bars_and_input_stay_whatever_is_said(lab: Lab, size: tuple[int, int]) -
     for text in HOSTILE:
         node.say(text)
     with closing(Tmux(lab, node, size)) as screen:
-        screen.wait_for("you are nina")
+        screen.wait_for("You are nina")
         for text in ("plain", HOSTILE[0][:40], "last"):
             screen.type(text)
         screen.wait_for("<nina> last")
         rows = screen.rows
         assert rows[0].startswith(" #lobby")
-        assert rows[-2].startswith(" 1 #lobby") and rows[-2].endswith("alone")
+        assert rows[-2].startswith(" 1 #lobby") and rows[-2].endswith("Only you")
         assert rows[-1].startswith("#lobby>")
         assert not [row for row in rows if row.startswith("12:03 <anna>")]
         screen.type("/quit")
@@ -46,9 +46,9 @@ def test_a_paste_arrives_whole_though_the_node_restarts_under_it(lab: Lab) -> No
     node = lab.start("node", "--nick", "nina")
     lines = [f"{('', '    ', chr(9))[n % 3]}/line {n}" for n in range(60)]
     with closing(Tmux(lab, node, (80, 24))) as screen:
-        screen.wait_for("you are nina")
+        screen.wait_for("You are nina")
         screen.paste("\n".join(lines))
-        screen.wait_for("say these 60 lines?")
+        screen.wait_for("Send 60 messages?")
         screen.press("Enter")
         lab.wait_for(lambda: len(node.texts()) > 20, "some are said")
         node.kill()
@@ -59,11 +59,11 @@ def test_a_paste_arrives_whole_though_the_node_restarts_under_it(lab: Lab) -> No
 def test_the_bar_tells_of_a_node_that_stands_still(lab: Lab) -> None:
     node, _ = lab.cluster("desk", "laptop")
     with closing(Tmux(lab, node, (80, 24))) as screen:
-        screen.wait_for("whole, 2 here")
+        screen.wait_for("2 online")
         node.freeze()
-        screen.wait_for("the node does not answer")
+        screen.wait_for("Node not responding")
         node.thaw()
-        screen.wait_for("whole, 2 here")
+        screen.wait_for("2 online")
 
 
 def test_somebody_of_the_same_nick_can_be_answered(lab: Lab) -> None:

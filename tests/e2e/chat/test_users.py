@@ -39,7 +39,7 @@ def test_who_talks_is_seen_everywhere_and_comes_back_with_the_node(lab: Lab) -> 
     bob.restart()
     bob.say("back again", "garden")
     lab.wait_for(lambda: len(users(ann)) == 2, "it is back with its node")
-    terminal.wait_for("bob (at bob) is here")
+    terminal.wait_for("bob (on bob) joined")
     terminal.type(":q")
     lab.wait_for(lambda: users(bob) == [("bob", "bob")], "who logs out is gone")
     terminal.close()

@@ -1,7 +1,7 @@
 """A conversation of a terminal with a node that only takes requests down."""
 
 from gossipchat.client.connection import JsonObject
-from gossipchat.tui.commands import Talk
+from gossipchat.tui.commands import ChatSession
 
 LIVE, MEMBERS, PAGE = 1, 2, 3
 USERS = 6
@@ -32,31 +32,33 @@ class Conversation:
 
     def __init__(self, fetched: bool = True) -> None:
         self.node = Node()
-        self.talk = Talk(self.node.send, "alice", ME, "ann")
+        self.talk = ChatSession(
+            self.node.send, {"name": "alice", "id": ME, "nick": "ann"}
+        )
         for number in (4, 5):
-            self.talk.answered({"id": number, "ok": {"nick": "ann"}})
+            self.talk.handle_response({"id": number, "ok": {"nick": "ann"}})
         if fetched:
-            self.talk.answered({"id": PAGE, "end": True})
+            self.talk.handle_response({"id": PAGE, "end": True})
 
     def type(self, text: str) -> list[str]:
-        return self.talk.typed(text)
+        return self.talk.handle_input(text)
 
     def line_comes(
         self, number: int, n: int, text: str, room: str = "#lobby"
     ) -> list[str]:
         """Line *n* comes under *number*."""
-        return self.talk.answered({"id": number, "item": line(n, text, room)})
+        return self.talk.handle_response({"id": number, "item": line(n, text, room)})
 
     def member(self, name: str, status: str, new: bool = True) -> list[str]:
         item: JsonObject = {"name": name, "status": status}
         if new:
             item["time"] = "2023-11-14T22:13:20.000Z"
-        return self.talk.answered({"id": MEMBERS, "item": item})
+        return self.talk.handle_response({"id": MEMBERS, "item": item})
 
     def own(self, n: int, text: str, kind: str = "say") -> list[str]:
         """What the user said comes as line *n*."""
         item = {**line(n, text, "#lobby"), "nick": "ann", "author": ME, "kind": kind}
-        return self.talk.answered({"id": LIVE, "item": item})
+        return self.talk.handle_response({"id": LIVE, "item": item})
 
     def user(
         self, nick: str, *rooms: str, new: bool = True, **more: object
@@ -71,7 +73,7 @@ class Conversation:
         item |= {"reachable": True, "id": "b0b", "account": "bob", "online": True}
         if new:
             item["time"] = "2023-11-14T22:13:20.000Z"
-        return self.talk.answered({"id": USERS, "item": {**item, **more}})
+        return self.talk.handle_response({"id": USERS, "item": {**item, **more}})
 
 
 def line(n: int, text: str, room: str) -> JsonObject:

@@ -8,8 +8,8 @@ from urwid.testing import ScriptedScreen
 
 from gossipchat.client.connection import Client, JsonObject
 from gossipchat.errors import NodeStoppedError
-from gossipchat.tui.display import Display
-from gossipchat.tui.full import FullTalk
+from gossipchat.tui.display import FullScreenApp
+from gossipchat.tui.full_screen import FullScreenSession
 from tests.fakes import FakeNode
 from tests.unit.api.builders import InMemoryClient
 
@@ -63,7 +63,9 @@ class Seat:
         self.node = node or FakeNode()
         self.client = MemoryClient(self.node)
         self.screen = ScriptedScreen(size=size, inputs=None)
-        self._display = Display(cast(Client, self.client), lambda: None, self.screen)
+        self._display = FullScreenApp(
+            cast(Client, self.client), lambda: None, self.screen
+        )
         self.press()
 
     def press(self, *keys: str) -> None:
@@ -78,17 +80,17 @@ class Seat:
 
     def look(self) -> None:
         """What has happened meanwhile comes to the screen."""
-        self._display.take_answers(wait=self.client.is_down)
+        self._display.read_responses(is_readable=self.client.is_down)
         self._display.loop.draw_screen()
 
     def reconnect(self) -> None:
         """The node is up again."""
-        self._display.look_for_node()
+        self._display.try_reconnect()
         self.look()
 
     @property
-    def talk(self) -> FullTalk:
-        return self._display.talk
+    def talk(self) -> FullScreenSession:
+        return self._display.session
 
     def resize(self, columns: int, rows: int) -> None:
         self.screen.size = columns, rows

@@ -4,7 +4,7 @@ import pytest
 from msgspec.structs import replace
 
 from gossipchat.membership.events import Status
-from gossipchat.tui.rooms import MAX_LINES, PAGE_LINES
+from gossipchat.tui.conversations import MAX_TIMELINE_ITEMS, PAGE_SIZE
 from tests.fakes import FakeNode
 from tests.unit.tui.seat import Seat
 
@@ -24,7 +24,7 @@ def test_it_opens_in_the_lobby_with_what_was_said() -> None:
     seat = Seat(node)
     assert seat.rows[0] == " #lobby  release on Friday"
     assert seat.said[-3:-1] == ["<bob> hello", "<bob> news"]
-    assert (seat.bar, seat.input) == ("1 #lobby alone", "#lobby>")
+    assert (seat.bar, seat.input) == ("1 #lobby Only you", "#lobby>")
 
 
 def test_what_is_typed_is_said_and_shown_once() -> None:
@@ -41,7 +41,7 @@ def test_what_is_said_to_a_conversation_not_yet_looked_into_is_shown_once() -> N
     seat.look()
     seat.type("/msg bob yes")
     everybody = {"have": ["alice", "bob"], "of": 2, "members": 2}
-    seat.talk.open_rooms.reached(
+    seat.talk.conversations.handle_receipt(
         {"id": str(seat.node.stored_messages[-1].id), **everybody}
     )
     seat.press("meta 2")
@@ -51,9 +51,9 @@ def test_what_is_said_to_a_conversation_not_yet_looked_into_is_shown_once() -> N
 def test_a_line_that_nobody_else_can_have_gets_no_tick() -> None:
     seat = Seat()
     seat.type("anybody?")
-    seat.talk.ask_who_has_it()
+    seat.talk.refresh_delivery_status()
     seat.look()
-    assert seat.said[-1] == "<alice> anybody?  only here"
+    assert seat.said[-1] == "<alice> anybody?  Not delivered yet"
 
 
 def test_what_is_refused_stays_in_the_input() -> None:
@@ -63,7 +63,7 @@ def test_what_is_refused_stays_in_the_input() -> None:
     seat = Seat()
     seat.node.next_error = StoreError("the disk is full")
     seat.type("hello")
-    assert seat.said[-1] == "-- not said: hello (the disk is full)"
+    assert seat.said[-1] == '-- Not sent: "hello" (the disk is full)'
     assert seat.input == "#lobby> hello"
 
 
@@ -74,13 +74,13 @@ def test_news_elsewhere_are_counted_and_followed() -> None:
     seat.node.receive_message("ops", "bob", "two")
     seat.node.receive_message("garden", "bob", "Alice: look")
     seat.look()
-    assert seat.bar == "1 #lobby 2 #ops 2 3 #garden 1! alone"
+    assert seat.bar == "1 #lobby 2 #ops 2 3 #garden 1! Only you"
     seat.press("meta a")
     assert seat.rows[0] == " #garden"
-    assert seat.said == ["─" * 37 + " new " + "─" * 37, "<bob> Alice: look"]
+    assert seat.said == ["─" * 32 + " New messages " + "─" * 33, "<bob> Alice: look"]
     seat.press("meta a")
     assert seat.rows[0] == " #ops"
-    assert seat.bar == "1 #lobby 2 #ops 3 #garden alone"
+    assert seat.bar == "1 #lobby 2 #ops 3 #garden Only you"
     seat.press("meta a")
     assert seat.rows[0] == " #lobby"
 
@@ -141,7 +141,7 @@ def test_a_paste_of_many_lines_is_said_when_one_agrees() -> None:
         paste += [*("tab" if one == "\t" else one for one in line), "enter"]
     seat = Seat()
     seat.press(*paste, "end paste")
-    assert seat.input == "say these 6 lines? Enter: yes, Esc: no"
+    assert seat.input == "Send 6 messages? Enter to send, Esc to cancel"
     seat.press("esc")
     assert not seat.node.stored_messages
     seat.press(*paste, "end paste", "enter")
@@ -154,12 +154,12 @@ def test_a_long_past_comes_page_by_page_and_is_forgotten_again() -> None:
     for _ in range(900 // 49):
         seat.press("page up")
     assert seat.said[0] == "<bob> line 0"
-    room = seat.talk.open_rooms.current
+    room = seat.talk.conversations.current
     for _ in range(900 // 49):
         last = int(seat.said[-1].split()[-1])
         seat.press("page down")
         assert int(seat.said[0].split()[-1]) <= last + 1
-        assert len(room.entries) <= MAX_LINES + PAGE_LINES
+        assert len(room.items) <= MAX_TIMELINE_ITEMS + PAGE_SIZE
     assert seat.said[-1] == "<bob> line 899"
 
 
@@ -170,7 +170,7 @@ def test_who_reads_above_is_not_moved_by_what_comes() -> None:
     seat.node.receive_message("lobby", "bob", "new")
     seat.look()
     assert seat.said == seen
-    assert "rows below" in seat.bar and "#lobby 1" in seat.bar
+    assert "Jump to latest" in seat.bar and "#lobby 1" in seat.bar
     seat.press("end")
     assert seat.said[-1] == "<bob> new"
     assert "#lobby 1" not in seat.bar
@@ -187,7 +187,7 @@ def test_what_comes_late_stands_where_it_belongs() -> None:
     first, between, last, note = seat.said[-4:]
     assert (first, last) == ("<bob> first", "<bob> last")
     assert between.startswith("<carol> between")
-    assert note == "-- 1 line came late, above"
+    assert note == "-- 1 delayed message inserted above"
 
 
 def test_the_cluster_shows_who_is_well_and_has_the_last_line() -> None:
@@ -197,12 +197,12 @@ def test_the_cluster_shows_who_is_well_and_has_the_last_line() -> None:
     node.update_member(node.member("bob", Status.DEAD))
     node.update_member(node.member("carol", Status.SUSPECT))
     seat.type("does everybody have this")
-    assert seat.bar == "1 #lobby no contact: bob"
+    assert seat.bar == "1 #lobby Offline: bob"
     seat.press("meta c")
     names = [row.split()[0] for row in seat.said]
     assert names == ["MEMBER", "bob", "carol", "alice"]
-    assert seat.said[1].split()[1:3] == ["no", "contact"]
-    assert seat.said[3].endswith("has it")
+    assert seat.said[1].split()[1:3] == ["Offline", "since"]
+    assert seat.said[3].endswith("Delivered")
     seat.press("enter")
     assert seat.rows[0] == " @bob"
 
@@ -216,11 +216,11 @@ def test_who_goes_at_once_is_told_in_one_line() -> None:
     for name in ("bob", "carol", "dave"):
         node.update_member(node.member(name, Status.DEAD))
     seat.look()
-    assert seat.said[0].endswith(" -- bob, carol, dave can't be reached")
+    assert seat.said[0].endswith(" -- bob, carol, dave are unreachable")
     node.update_member(node.member("dave"))
     node.update_member(node.member("bob"))
     seat.look()
-    assert seat.said[1].endswith(" -- dave, bob are back")
+    assert seat.said[1].endswith(" -- dave, bob are back online")
 
 
 def test_what_was_read_elsewhere_is_read_here() -> None:
@@ -228,10 +228,10 @@ def test_what_was_read_elsewhere_is_read_here() -> None:
     node = talked("one", "two", room="ops")
     node.read_marks.mark_read("alice", "#ops", 1)
     seat = Seat(node)
-    assert seat.bar == "1 #lobby 2 #ops 1 alone"
+    assert seat.bar == "1 #lobby 2 #ops 1 Only you"
     node.read_marks.mark_read("alice", "#ops", 2)
     seat.look()
-    assert seat.bar == "1 #lobby 2 #ops alone"
+    assert seat.bar == "1 #lobby 2 #ops Only you"
     seat.node.receive_message("lobby", "bob", "three")
     seat.look()
     assert node.read_marks.of("alice")["#lobby"] == 3
@@ -269,7 +269,7 @@ def test_nothing_that_is_said_moves_the_bars(size: tuple[int, int]) -> None:
     seat = Seat(node, size=size)
     assert len(seat.rows) == size[1]
     assert seat.rows[0].startswith(" #lobby")
-    assert (seat.bar, seat.input) == ("1 #lobby alone", "#lobby>")
+    assert (seat.bar, seat.input) == ("1 #lobby Only you", "#lobby>")
     assert all(row[-1:] in ("", " ") for row in seat.screen.last_text)
     assert not [row for row in seat.rows if row.startswith("12:03 <anna>")]
 
@@ -282,7 +282,7 @@ def test_it_goes_on_when_the_node_was_started_again() -> None:
     seat.press("meta 1", "meta 2")
     seat.client.is_down = True
     seat.look()
-    assert "the node has stopped" in seat.bar
+    assert "Reconnecting…" in seat.bar
     seat.press("meta 1")
     seat.type("typed meanwhile")
     seat.node.receive_message("lobby", "bob", "said meanwhile")
@@ -318,15 +318,15 @@ def test_who_was_named_while_away_is_shown_where() -> None:
     node.read_marks.mark_read("alice", "#garden", 1)
     node.receive_message("ops", "bob", "alice: look")
     node.receive_message("music", "bob", "no malice")
-    assert Seat(node).bar == "1 #lobby 2 #garden 1 3 #ops 1! alone"
+    assert Seat(node).bar == "1 #lobby 2 #garden 1 3 #ops 1! Only you"
 
 
 @pytest.mark.parametrize(
     ("typed", "seen"),
     [
-        ("/ignore bob", "muted: @bob"),
-        ("/whois Alice", "alice is at alice since"),
-        ("/whois zoe", "zoe is not here now"),
+        ("/ignore bob", "Muted: @bob"),
+        ("/whois Alice", "alice has been online on alice since"),
+        ("/whois zoe", "zoe is not online"),
         ("/win close", "#lobby>"),
         ("/part Ops", "#lobby>"),
     ],
@@ -363,11 +363,11 @@ def test_the_number_of_a_room_leads_out_of_a_list() -> None:
 
 def test_a_flood_that_is_muted_hides_nothing_of_what_was_before() -> None:
     node = talked("before")
-    for _ in range(2 * PAGE_LINES):
+    for _ in range(2 * PAGE_SIZE):
         node.receive_message("lobby", "mallory", "spam")
     seat = Seat(node)
     seat.type("/mute @mallory")
-    assert seat.said == ["<bob> before", "-- muted: @mallory"]
+    assert seat.said == ["<bob> before", "-- Muted: @mallory"]
 
 
 def test_what_came_while_the_node_was_down_is_counted_once() -> None:
@@ -379,12 +379,14 @@ def test_what_came_while_the_node_was_down_is_counted_once() -> None:
     seat.node.receive_message("ops", "bob", "alice: meanwhile")
     seat.client.is_down = False
     seat.reconnect()
-    assert seat.bar == "1 #lobby 2 #ops 2! alone"
+    assert seat.bar == "1 #lobby 2 #ops 2! Only you"
     seat.node.receive_message("ops", "bob", "faster than the node's count")
     seat.look()
-    seat.talk.open_rooms.marked({"room": "#ops", "n": 0, "unread": 2, "newest": 2})
+    seat.talk.conversations.handle_read_mark(
+        {"room": "#ops", "n": 0, "unread": 2, "newest": 2}
+    )
     seat.press("end")
-    assert seat.bar == "1 #lobby 2 #ops 3! alone"
+    assert seat.bar == "1 #lobby 2 #ops 3! Only you"
 
 
 def test_notes_that_only_end_alike_stay_apart() -> None:
@@ -394,8 +396,8 @@ def test_notes_that_only_end_alike_stay_apart() -> None:
     for why in ("until mum is back", None):
         seat.node.add_user("bob", "bob", "lobby", away=why)
         seat.look()
-    assert [row.partition("(at bob) ")[2] for row in seat.said if "bob" in row] == [
-        *("is here", "is away: until mum is back", "is back")
+    assert [row.partition("(on bob) ")[2] for row in seat.said if "bob" in row] == [
+        *("joined", "is away: until mum is back", "is back")
     ]
 
 
@@ -410,7 +412,7 @@ def test_who_comes_and_speaks_at_once_comes_first() -> None:
     seat.look()
     first, note, last = (row for row in seat.said if "bob" in row)
     assert (first, last) == ("<bob> earlier", "<bob> hello")
-    assert note.endswith("bob (at bob) is here")
+    assert note.endswith("bob (on bob) joined")
 
 
 @pytest.mark.parametrize("is_line_first", [False, True])
@@ -427,14 +429,14 @@ def test_a_conversation_follows_a_new_nick(is_line_first: bool) -> None:
     seat.look()
     seat.node.receive_message("@bob", "bob", "slow")
     seat.look()
-    assert seat.bar == "1 #lobby 2 @rob 3! alone"
+    assert seat.bar == "1 #lobby 2 @rob 3! Only you"
     seat.press("meta 2")
     assert seat.said[-3:] == ["<bob> one", "<bob> two", "<bob> slow"]
-    assert Seat(seat.node).bar == "1 #lobby alone", "it is read under both nicks"
+    assert Seat(seat.node).bar == "1 #lobby Only you", "it is read under both nicks"
     seat.node.add_user("bob", "bob2")
     seat.node.receive_message("@bob", "bob2", "I am another")
     seat.look()
-    assert seat.bar == "1 #lobby 2 @rob 3 @bob 1! alone"
+    assert seat.bar == "1 #lobby 2 @rob 3 @bob 1! Only you"
 
 
 def test_nobody_takes_a_conversation_along_that_was_with_another() -> None:
@@ -444,7 +446,7 @@ def test_nobody_takes_a_conversation_along_that_was_with_another() -> None:
     seat.look()
     seat.node.update_user(replace(mallory, nick="rob"))
     seat.look()
-    assert seat.bar == "1 #lobby 2 @bob 1! alone"
+    assert seat.bar == "1 #lobby 2 @bob 1! Only you"
 
 
 def test_what_one_said_under_an_earlier_nick_is_not_new() -> None:

@@ -5,7 +5,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from gossipchat.client.formatting import display_width
-from gossipchat.tui.plain import Typing, tail_of
+from gossipchat.tui.plain import LineEditor, truncate_left
 
 
 @pytest.mark.parametrize(
@@ -27,29 +27,29 @@ from gossipchat.tui.plain import Typing, tail_of
 def test_editing_keys_have_the_same_effect_together_or_byte_by_byte(
     keys: bytes, submitted_lines: list[str], remaining_text: str
 ) -> None:
-    together = Typing()
-    bytewise = Typing()
+    together = LineEditor()
+    bytewise = LineEditor()
 
-    lines_together = together.keys(keys)
-    lines_bytewise = [line for key in keys for line in bytewise.keys(bytes([key]))]
+    lines_together = together.feed(keys)
+    lines_bytewise = [line for key in keys for line in bytewise.feed(bytes([key]))]
 
     assert lines_together == lines_bytewise == submitted_lines
     assert together.text == bytewise.text == remaining_text
 
 
 def test_ctrl_d_ends_the_input_only_on_an_empty_line() -> None:
-    editor = Typing()
+    editor = LineEditor()
 
-    editor.keys(b"text\x04")
-    assert not editor.ended
+    editor.feed(b"text\x04")
+    assert not editor.at_eof
 
-    editor.keys(b"\x15\x04")
-    assert editor.ended
+    editor.feed(b"\x15\x04")
+    assert editor.at_eof
 
 
 @given(st.text(), st.integers(-2, 20))
 def test_visible_input_is_the_longest_suffix_that_fits(text: str, columns: int) -> None:
-    visible = tail_of(text, columns)
+    visible = truncate_left(text, columns)
 
     assert text.endswith(visible)
     assert not visible or display_width(visible) <= columns

@@ -27,7 +27,7 @@ def test_it_opens_in_the_lobby_with_the_last_20() -> None:
         ("receipts", {}),
         ("private_rooms", {"follow": True}),
     ]
-    assert chat.talk.unanswered == 1
+    assert chat.talk.pending_count == 1
 
 
 def test_lines_that_come_while_the_last_are_fetched_wait_for_them() -> None:
@@ -37,7 +37,7 @@ def test_lines_that_come_while_the_last_are_fetched_wait_for_them() -> None:
     assert said(chat.line_comes(PAGE, 1, "one")) == ["<bob> one"]
     assert said(chat.line_comes(PAGE, 2, "two")) == ["<bob> two"]
     assert chat.line_comes(LIVE, 3, "three") == []
-    assert said(chat.talk.answered({"id": PAGE, "end": True})) == ["<bob> three"]
+    assert said(chat.talk.handle_response({"id": PAGE, "end": True})) == ["<bob> three"]
     assert said(chat.line_comes(LIVE, 4, "four")) == ["<bob> four"]
 
 
@@ -79,7 +79,7 @@ def test_what_is_typed_is_asked(typed: str, asked: tuple[str, object]) -> None:
     chat = Conversation()
     chat.line_comes(LIVE, 1, "one")
     shown = {**line(2, "two", "#lobby"), "display_nick": "bob~b0b0"}
-    chat.talk.answered({"id": LIVE, "item": shown})
+    chat.talk.handle_response({"id": LIVE, "item": shown})
     chat.own(3, "wrong")
     chat.line_comes(LIVE, 4, "four")
     assert chat.type(typed) == []
@@ -111,21 +111,21 @@ def test_the_ways_out(typed: str) -> None:
     """Whoever knows vi, or IRC."""
     chat = Conversation()
     chat.type(typed)
-    assert chat.talk.over
+    assert chat.talk.quit_requested
 
 
 @pytest.mark.parametrize(
     ("typed", "word"),
     [
-        ("/nonsense", "there is no /nonsense"),
+        ("/nonsense", "Unknown command /nonsense"),
         ("/a\x1b[2J", r"\x1b[2J"),
         ("/join", "ROOM"),
         ("/join a,b", "comma"),
         ("/me", "TEXT"),
         ("/msg bob", "TEXT"),
-        ("/edit right", "no line"),
-        ("/redact", "no line"),
-        ("/react 👍", "no line"),
+        ("/edit right", "no message"),
+        ("/redact", "no message"),
+        ("/react 👍", "no message"),
     ],
 )
 def test_what_makes_no_sense_is_told(typed: str, word: str) -> None:
@@ -147,11 +147,11 @@ def test_join_looks_into_another_room() -> None:
     """Its last lines, and then its live ones without their room."""
     chat = Conversation()
     chat.line_comes(LIVE, 7, "before")
-    assert chat.type("/join Garden") == ["-- now in #garden"]
+    assert chat.type("/join Garden") == ["-- You are now in #garden."]
     number = len(chat.node.asked)
     assert chat.node.asked[-1] == ("tail", {"room": "#garden", "last": 20})
     assert said(chat.line_comes(number, 3, "old", "#garden")) == ["<bob> old"]
-    chat.talk.answered({"id": number, "end": True})
+    chat.talk.handle_response({"id": number, "end": True})
     assert said(chat.line_comes(LIVE, 8, "new", "#garden")) == ["<bob> new"]
     assert said(chat.line_comes(LIVE, 9, "back", "#lobby")) == ["#lobby <bob> back"]
 
@@ -167,11 +167,11 @@ def test_what_was_not_said_is_told_with_the_reason() -> None:
     """The text too: it may be long gone from the screen."""
     chat = Conversation()
     chat.type("hello")
-    assert chat.talk.unanswered == 1
+    assert chat.talk.pending_count == 1
     error = {"kind": "refused", "text": "too fast"}
-    told = chat.talk.answered({"id": BEGUN + 1, "error": error})
-    assert told == ["-- not said: hello (too fast)"]
-    assert chat.talk.unanswered == 0
+    told = chat.talk.handle_response({"id": BEGUN + 1, "error": error})
+    assert told == ['-- Not sent: "hello" (too fast)']
+    assert chat.talk.pending_count == 0
 
 
 def test_what_came_too_fast_is_said_again() -> None:
@@ -179,13 +179,13 @@ def test_what_came_too_fast_is_said_again() -> None:
     chat = Conversation()
     chat.type("hello")
     error = {"kind": "rate_limited", "text": "wait", "retry_after": 0.2}
-    assert chat.talk.answered({"id": BEGUN + 1, "error": error}) == []
-    assert (chat.talk.retry_after, chat.talk.unanswered) == (0.2, 1)
+    assert chat.talk.handle_response({"id": BEGUN + 1, "error": error}) == []
+    assert (chat.talk.retry_after, chat.talk.pending_count) == (0.2, 1)
     chat.talk.retry()
     assert chat.node.asked[-1] == chat.node.asked[-2]
     assert len(set(chat.node.tokens)) == 1
-    chat.talk.answered({"id": BEGUN + 2, "ok": {"id": "id-1"}})
-    assert (chat.talk.retry_after, chat.talk.unanswered) == (None, 0)
+    chat.talk.handle_response({"id": BEGUN + 2, "ok": {"id": "id-1"}})
+    assert (chat.talk.retry_after, chat.talk.pending_count) == (None, 0)
 
 
 def test_it_goes_on_when_the_node_was_started_again() -> None:
@@ -217,14 +217,14 @@ def test_what_is_muted_is_not_shown() -> None:
 
     def comes(n: int, room: str, muted: str) -> list[str]:
         item = {**line(n, "x", room), "muted": muted}
-        return said(chat.talk.answered({"id": LIVE, "item": item}))
+        return said(chat.talk.handle_response({"id": LIVE, "item": item}))
 
     assert comes(1, "#logs", "#logs") == comes(2, "#lobby", "@bob") == []
     assert comes(3, "#lobby", "#lobby") == ["<bob> x"]
     chat.type("/mute #logs")
     assert chat.node.asked[-1] == ("mute", {"room": "#logs"})
     answer = {"id": len(chat.node.asked), "ok": {"muted": ["#logs", "@bob"]}}
-    assert chat.talk.answered(answer) == ["-- muted: #logs, @bob"]
+    assert chat.talk.handle_response(answer) == ["-- Muted: #logs, @bob"]
 
 
 def test_rooms_are_listed() -> None:
@@ -232,21 +232,23 @@ def test_rooms_are_listed() -> None:
     chat = Conversation()
     chat.type("/rooms")
     room = {"room": "#lobby", "topic": "news", "users": 3}
-    listed = chat.talk.answered({"id": BEGUN + 1, "item": room})
-    assert listed == ["-- #lobby (3): news"]
+    listed = chat.talk.handle_response({"id": BEGUN + 1, "item": room})
+    assert listed == ["-- #lobby (3 online): news"]
 
 
 @pytest.mark.parametrize(
     ("topic", "shown"),
-    [("news", "-- the topic is: news"), ("", "-- #lobby has no topic")],
+    [("news", "-- Topic: news"), ("", "-- #lobby has no topic.")],
 )
 def test_the_topic_alone_is_shown(topic: str, shown: str) -> None:
     """That of the room one is in."""
     chat = Conversation()
     chat.type("/topic")
     for room, its in (("#garden", "roses"), ("#lobby", topic), ("#attic", "")):
-        chat.talk.answered({"id": BEGUN + 1, "item": {"room": room, "topic": its}})
-    assert chat.talk.answered({"id": BEGUN + 1, "end": True}) == [shown]
+        chat.talk.handle_response(
+            {"id": BEGUN + 1, "item": {"room": room, "topic": its}}
+        )
+    assert chat.talk.handle_response({"id": BEGUN + 1, "end": True}) == [shown]
 
 
 def test_who_lists_members_by_status() -> None:
@@ -254,7 +256,7 @@ def test_who_lists_members_by_status() -> None:
     chat = Conversation()
     for name, status in [("carol", "dead"), ("bob", "alive"), ("alice", "alive")]:
         chat.member(name, status, new=False)
-    assert chat.type("/who") == ["-- alive: alice, bob", "-- dead: carol"]
+    assert chat.type("/who") == ["-- Online: alice, bob", "-- Offline: carol"]
 
 
 def test_who_goes_and_comes_is_told_once() -> None:
@@ -263,12 +265,12 @@ def test_who_goes_and_comes_is_told_once() -> None:
     assert chat.member("bob", "alive", new=False) == []
     assert chat.member("bob", "suspect") == []
     assert chat.member("bob", "alive") == []
-    assert said(chat.member("bob", "dead")) == ["-- bob is gone"]
+    assert said(chat.member("bob", "dead")) == ["-- bob went offline"]
     assert chat.member("bob", "dead") == []
     assert chat.member("bob", "suspect") == []
-    assert said(chat.member("bob", "alive")) == ["-- bob is back"]
-    assert said(chat.member("bob", "left")) == ["-- bob has left"]
-    assert said(chat.member("carol", "alive")) == ["-- carol is here"]
+    assert said(chat.member("bob", "alive")) == ["-- bob is back online"]
+    assert said(chat.member("bob", "left")) == ["-- bob left the cluster"]
+    assert said(chat.member("carol", "alive")) == ["-- carol is online"]
     assert chat.member("alice", "left") == []
 
 
@@ -276,18 +278,18 @@ def test_who_comes_to_the_room_and_goes_is_told() -> None:
     """What is listed at first, and what happens elsewhere, is not."""
     chat = Conversation()
     assert chat.user("bob", "#garden", new=False) == []
-    assert chat.user("bob", "#garden", "#lobby")[0].endswith("bob (at n) is here")
+    assert chat.user("bob", "#garden", "#lobby")[0].endswith("bob (on n) joined")
     assert chat.user("bob", "#lobby") == []
     assert said(chat.user("bob", "#lobby", away="tea")) == [
-        "-- bob (at n) is away: tea"
+        "-- bob (on n) is away: tea"
     ]
-    assert said(chat.user("bob", "#lobby")) == ["-- bob (at n) is back"]
+    assert said(chat.user("bob", "#lobby")) == ["-- bob (on n) is back"]
     assert said(chat.user("bob~b0b0", "#lobby")) == [
-        "-- bob~b0b0 (at n) was called bob"
+        "-- bob~b0b0 (on n) changed their nick from bob"
     ]
-    assert chat.type("/who") == ["-- in #lobby: bob~b0b0"]
+    assert chat.type("/who") == ["-- Users in #lobby: bob~b0b0"]
     left = chat.user("bob", online=False, reason="good night")
-    assert said(left) == ["-- bob (at n) has left (good night)"]
+    assert said(left) == ["-- bob (on n) went offline (good night)"]
     assert chat.user("carol", "#garden", id="c") == []
 
 
@@ -296,9 +298,9 @@ def test_a_user_whose_node_died_is_gone_with_it() -> None:
     chat = Conversation()
     chat.user("bob", "#lobby")
     assert chat.user("bob", "#lobby", reachable=False) == []
-    assert chat.type("/who") == ["-- in #lobby: bob (unreachable)"]
+    assert chat.type("/who") == ["-- Users in #lobby: bob (unreachable)"]
     gone = chat.user("bob", "#lobby", reachable=False, online=False)
-    assert said(gone) == ["-- bob (at n) is gone with that node"]
+    assert said(gone) == ["-- bob (on n) lost connection"]
 
 
 def test_of_oneself_nothing_is_told() -> None:
@@ -311,15 +313,15 @@ def test_how_far_the_last_line_got_stands_in_the_prompt() -> None:
     chat = Conversation()
     item = {"id": "x", "have": ["a", "b"], "of": 3, "members": 3}
     chat.type("hello")
-    assert chat.talk.answered({"id": RECEIPTS, "item": item}) == []
+    assert chat.talk.handle_response({"id": RECEIPTS, "item": item}) == []
     assert chat.talk.prompt == "#lobby> "
-    chat.talk.answered({"id": BEGUN + 1, "ok": {"id": "x"}})
+    chat.talk.handle_response({"id": BEGUN + 1, "ok": {"id": "x"}})
     assert chat.talk.prompt == "#lobby 2/3> "
-    chat.talk.answered({"id": RECEIPTS, "item": {**item, "members": 90}})
+    chat.talk.handle_response({"id": RECEIPTS, "item": {**item, "members": 90}})
     assert chat.talk.prompt == "#lobby 2/3 of 90> "
 
 
-AWAY = "-- {} is not here now, and gets it later"
+AWAY = "-- {} is offline and will get your message later."
 
 
 @pytest.mark.parametrize(
@@ -342,7 +344,7 @@ def test_who_writes_to_somebody_away_is_told_so(to: str, there: bool) -> None:
     chat.member("carol", "alive")
     chat.member("dan", "dead")
     assert chat.type(f"/msg {to} hello") == []
-    told = chat.talk.answered({"id": BEGUN + 1, "ok": {"id": "id-9"}})
+    told = chat.talk.handle_response({"id": BEGUN + 1, "ok": {"id": "id-9"}})
     assert told == ([] if there else [AWAY.format(to)])
 
 
@@ -350,8 +352,8 @@ def test_what_was_not_said_waits_for_nobody() -> None:
     """The reason is told instead."""
     chat = Conversation()
     chat.type("/msg zoe hello")
-    told = chat.talk.answered({"id": BEGUN + 1, "error": {"text": "no zoe"}})
-    assert told == ["-- not said: hello (no zoe)"]
+    told = chat.talk.handle_response({"id": BEGUN + 1, "error": {"text": "no zoe"}})
+    assert told == ['-- Not sent: "hello" (no zoe)']
 
 
 def test_a_reaction_says_what_it_is_about_until_that_is_taken_back() -> None:
@@ -360,12 +362,12 @@ def test_a_reaction_says_what_it_is_about_until_that_is_taken_back() -> None:
 
     def comes(n: int, kind: str, text: str) -> str:
         about = {**line(n, text, "#lobby"), "kind": kind, "target": "id-1"}
-        (shown,) = said(chat.talk.answered({"id": LIVE, "item": about}))
+        (shown,) = said(chat.talk.handle_response({"id": LIVE, "item": about}))
         return shown
 
     chat.line_comes(LIVE, 1, "x" * 60)
     assert comes(2, "react", "+") == f"-- bob reacted to <bob> {'x' * 40}…: +"
-    assert comes(3, "redact", "").startswith("-- bob deleted the line of ")
+    assert comes(3, "redact", "").startswith("-- bob deleted the message sent at ")
     assert comes(4, "react", "+") == "-- bob reacted: +"
 
 
@@ -375,7 +377,7 @@ def test_the_last_line_is_the_last_that_was_not_taken_back() -> None:
     chat.own(1, "one")
     chat.own(2, "two")
     gone = {**line(3, "", "#lobby"), "kind": "redact", "target": "id-2", "nick": "ann"}
-    assert chat.talk.answered({"id": LIVE, "item": gone}) == []  # another ann
-    chat.talk.answered({"id": LIVE, "item": {**gone, "n": 4, "author": ME}})
+    assert chat.talk.handle_response({"id": LIVE, "item": gone}) == []  # another ann
+    chat.talk.handle_response({"id": LIVE, "item": {**gone, "n": 4, "author": ME}})
     chat.type("/redact")
     assert chat.node.asked[-1] == ("redact", {"target": "id-1"})

@@ -56,14 +56,14 @@ async def test_what_is_typed_is_said_and_what_comes_is_shown(
     for number in range(30):
         served.node.receive_message("lobby", "bob", f"line {number:02}")
     screen = open_chat(*data(served), term=term)
-    await screen.shows("line 29", "you are alice")
+    await screen.shows("line 29", "You are alice")
     assert "line 09" not in screen.text and "line 10" in screen.text
     screen.press("grüß dich\r/me waves\r".encode())
     await screen.shows("<alice> grüß dich", "* alice waves")
     served.node.receive_message("garden", "carol", "over here")
     await screen.shows("#garden <carol> over here")
     screen.press(b"/nonsense\r")
-    await screen.shows("there is no /nonsense")
+    await screen.shows("Unknown command /nonsense")
     screen.press(b":q\r")
     assert await screen.ended == 0
     assert [line.kind for line in list(served.node.stored_messages)[30:]] == [
@@ -114,12 +114,12 @@ async def test_it_outlives_a_restart_of_its_node(served: ServedNode) -> None:
     served.node.receive_message("lobby", "bob", "before")
     await screen.shows("before")
     await served.frontend.stopService()
-    await screen.shows("the node has stopped")
+    await screen.shows("Reconnecting…")
     served.node.receive_message("lobby", "bob", "meanwhile")
     screen.press(b"typed meanwhile\r")
     served.frontend = SocketFrontend(served.node, served.path, reactor)
     served.frontend.startService()
-    await screen.shows("the node is back", "<bob> meanwhile", "<alice> typed meanwhile")
+    await screen.shows("Reconnected.", "<bob> meanwhile", "<alice> typed meanwhile")
     assert (
         screen.text.count("<bob> before") == screen.text.count("<bob> meanwhile") == 1
     )
@@ -132,7 +132,7 @@ async def test_who_waits_for_a_node_can_leave(served: ServedNode) -> None:
     screen = open_chat(*data(served))
     await screen.shows("#lobby> ")
     await served.frontend.stopService()
-    await screen.shows("the node has stopped")
+    await screen.shows("Reconnecting…")
     screen.press(b":q\r")
     assert await screen.ended == 0
 
@@ -199,7 +199,7 @@ async def test_a_node_of_its_own_ends_after_it(
     """However it is ended, no process stays behind (talk/test_chat.py has ``:q``)."""
     home = tmp_path / "me"
     screen = open_chat("--data", str(home), "--listen", "127.0.0.1:0", "--name", "me")
-    await screen.shows(" at me; ", "#lobby> ")
+    await screen.shows(" on me. ", "#lobby> ")
     (child,) = child_pids(screen.transport.pid)
     assert (home / "node.log").stat().st_mode & 0o777 == 0o600
     leave(screen, how)
