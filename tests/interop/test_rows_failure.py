@@ -254,7 +254,7 @@ def test_who_is_muted_is_kept_by_tcp_and_then_suspected_and_refutes(
     one, two = SerfAgent(walled, "one"), SerfAgent(walled, "two")
     node = walled.start("node", seeds=[one])
     # The walls must fall between the suspicion and the verdict.
-    patient = walled.config_option("[membership]\nquorum_window = 10\n")
+    patient = walled.config_option("[membership]\nverification_window = 10\n")
     witness = walled.start("witness", "--seed", two.address, *patient)
     two.join(node)
     everyone = dict.fromkeys(wait_until_converged(one, two, node, witness), "alive")
