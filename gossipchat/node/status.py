@@ -270,7 +270,7 @@ class ClockWarnings(Struct):
     _reported_median_ms: int | None = None
 
     def handle_event(self, event: object) -> None:
-        """Compare the clocks again if one was measured or its link has closed."""
+        """Update the clock warnings after a new measurement or the loss of a link."""
         match event:
             case ClockOffsetMeasured(peer, offset):
                 self._offsets[peer] = offset

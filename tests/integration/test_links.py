@@ -244,7 +244,7 @@ class HelloTests(LinkTestCase):
         hello = Hello(version=2, mac=bytes(32), name=NodeName("carol"))
         self.assert_rejected(encode_frames(hello), "different cluster key")
 
-    def test_hello_with_a_wrong_mac_and_another_version_blames_the_version(
+    def test_version_mismatch_is_reported_even_if_the_mac_is_also_wrong(
         self,
     ) -> None:
         hello = Hello(version=3, mac=bytes(32), name=NodeName("carol"))

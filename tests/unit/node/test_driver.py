@@ -196,7 +196,7 @@ def test_query_replies_are_delivered_until_the_end_even_if_callback_raises() -> 
     assert results == ["done"]
 
 
-def test_settled_waits_a_limited_time_for_messages_but_not_other_requests() -> None:
+def test_shutdown_waits_briefly_for_pending_messages_but_not_other_requests() -> None:
     harness = Harness()
     harness.request(1)
     assert Deferred.fromCoroutine(harness.driver.settled()).called
