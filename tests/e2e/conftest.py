@@ -1,4 +1,6 @@
-"""What tests on processes get: a lab each, and the logs when one fails."""
+"""
+Fixtures that run real node processes, and a hook that shows their logs on failure.
+"""
 
 from collections.abc import Callable, Iterator
 from typing import Any
@@ -11,55 +13,56 @@ from tests.e2e.harness.namespaces import NamespaceLab, namespaces_unavailable_re
 
 @pytest.fixture
 def lab(request: pytest.FixtureRequest) -> Iterator[Lab]:
-    """Real nodes for one test; all have ended after it, and none met a bug."""
-    made = Lab(noter(request))
-    yield made
-    assert_clean(made)
+    """Provide a lab for one test, then stop its processes and check their logs."""
+    lab = Lab(noter(request))
+    yield lab
+    assert_clean(lab)
 
 
 @pytest.fixture(scope="module")
 def shared() -> Iterator[Lab]:
     """
-    One lab for the tests of a file that leave each other in peace. The file has the
-    mark ``xdist_group``, or each worker would start it anew.
+    Provide one lab for a module whose tests do not interfere with each other.
+
+    Mark the module with ``xdist_group``, or every xdist worker starts a lab of its own.
     """
-    made = Lab(lambda what, took: None)
-    yield made
-    assert_clean(made)
+    lab = Lab(lambda description, value: None)
+    yield lab
+    assert_clean(lab)
 
 
 @pytest.fixture
 def wired(request: pytest.FixtureRequest) -> Iterator[NamespaceLab]:
-    """A lab with a machine for every node, and a bridge that can be cut."""
-    if why := namespaces_unavailable_reason():
-        pytest.skip(why)
-    made = NamespaceLab(noter(request))
-    yield made
-    assert_clean(made)
+    """Provide a lab with one network namespace per node, for testing partitions."""
+    if reason := namespaces_unavailable_reason():
+        pytest.skip(reason)
+    lab = NamespaceLab(noter(request))
+    yield lab
+    assert_clean(lab)
 
 
 def assert_clean(lab: Lab) -> None:
-    """End what runs in *lab*; nobody in it met a bug."""
+    """Close the lab and assert that no process logged an unhandled exception."""
     tracebacks = lab.tracebacks()
     lab.close()
     assert not tracebacks, "\n".join(tracebacks)
 
 
 def noter(request: pytest.FixtureRequest) -> Callable[[str, float], None]:
-    """Keeps what was waited for with the test's report, for the run's end."""
+    """Return a callback that records a measurement for the end-of-run summary."""
 
-    def note(what: str, took: float) -> None:
-        request.node.user_properties.append(("figure", f"{what}: {took:.1f}"))
+    def record(description: str, value: float) -> None:
+        request.node.user_properties.append(("figure", f"{description}: {value:.1f}"))
 
-    return note
+    return record
 
 
 @pytest.hookimpl(hookwrapper=True)
 def pytest_runtest_makereport(item: pytest.Item) -> Iterator[None]:
-    """A failure on processes shows what they logged."""
+    """Attach the lab's logs to the report of a failed test."""
     outcome: Any = yield
     report = outcome.get_result()
     if report.when == "call" and report.failed:
-        for own in getattr(item, "funcargs", {}).values():
-            if isinstance(own, Lab):
-                report.sections.append(("logs", own.logs()))
+        for fixture in getattr(item, "funcargs", {}).values():
+            if isinstance(fixture, Lab):
+                report.sections.append(("logs", fixture.logs()))

@@ -1,8 +1,15 @@
 """
-Real nodes and what surrounds them: what a test on processes needs, at one door.
+The harness for end-to-end tests, which run real node processes.
 
-Beside it: ``serf`` (Debian's agents), ``wires`` (machines of their own, a bridge that
-is cut), ``screen`` (a terminal), ``programs`` (faketime, strace), ``past`` (long).
+This package exports the most commonly used names. Import the rest from these modules:
+
+- ``browser``: drives the web UI.
+- ``history``: generates a large message history.
+- ``irc_clients``: runs third-party IRC clients.
+- ``namespaces``: runs nodes in network namespaces that can be partitioned.
+- ``processes``: inspects processes and skews their clocks.
+- ``serf``: runs Serf agents.
+- ``terminal``: drives programs through a pty or tmux.
 """
 
 from tests.e2e.harness.lab import NO_FRONTENDS, TRACEBACK, Lab, loopback_host

@@ -1,6 +1,7 @@
 """
-A long past, written straight into a database by the store itself: no node could say
-as much while a test waits.
+Generate a large message history by writing directly to a node's store.
+
+Sending this many messages through a running node would take too long for a test.
 """
 
 import time
@@ -22,7 +23,7 @@ from gossipchat.types import EntryId, RoomName
 AUTHORS = 20
 ROOMS = ("#lobby", "#ops", "#garden", "#music", "#kitchen")
 MESSAGES_PER_BATCH = 8
-"""Lines that an author said in one breath, as a run holds them."""
+"""Number of consecutive messages that an author signs as one batch."""
 
 BATCHES_PER_WRITE = 250
 SECOND_MS = 1000
@@ -32,43 +33,45 @@ TEXT = "line {} of a long past: nothing much, but it was said and must be kept"
 
 def write_history(data_dir: Path, count: int, rooms: Sequence[str] = ROOMS) -> None:
     """
-    Fill the database of the node at *data* with *lines* lines: by 20 authors in
-    *rooms*, one a second until now.
+    Write ``count`` messages to the database in ``data_dir``.
+
+    The messages come from 20 authors and are spread over ``rooms``. Their timestamps
+    are one second apart and end at the current time.
     """
     data_dir.mkdir(mode=0o700, exist_ok=True)
     store = Store(data_dir / "gossipchat.db")
     store.open()
-    answers: SimpleQueue[Persisted | StoreError] = SimpleQueue()
-    asked = 0
-    for batch in persist_requests(count, rooms):
-        store.persist(batch, answers.put)
-        asked += 1
-    for _ in range(asked):
-        answer = answers.get()
-        assert isinstance(answer, Persisted), answer
+    results: SimpleQueue[Persisted | StoreError] = SimpleQueue()
+    request_count = 0
+    for request in persist_requests(count, rooms):
+        store.persist(request, results.put)
+        request_count += 1
+    for _ in range(request_count):
+        result = results.get()
+        assert isinstance(result, Persisted), result
     store.close()
 
 
 def persist_requests(count: int, rooms: Sequence[str] = ROOMS) -> Iterator[Persist]:
-    """All of it, as a node would hand it to its store."""
-    pens = [make_author(number) for number in range(AUTHORS)]
-    began_ms = int(time.time() * 1000) - count * SECOND_MS
-    runs: list[StoredBatch] = []
+    """Yield the requests that a node would send to its store to persist the history."""
+    authors = [make_author(number) for number in range(AUTHORS)]
+    start_ms = int(time.time() * 1000) - count * SECOND_MS
+    batches: list[StoredBatch] = []
     for first in range(0, count, MESSAGES_PER_BATCH):
-        turn = first // MESSAGES_PER_BATCH
-        author = pens[turn % AUTHORS]
+        batch_index = first // MESSAGES_PER_BATCH
+        author = authors[batch_index % AUTHORS]
         numbers = range(first, min(first + MESSAGES_PER_BATCH, count))
-        room = RoomName(rooms[turn % len(rooms)])
-        runs.append(stored_batch(author, numbers, room, began_ms))
-        if len(runs) == BATCHES_PER_WRITE:
-            yield Persist(1, tuple(runs), False, began_ms + first * SECOND_MS)
-            runs = []
-    if runs:
-        yield Persist(1, tuple(runs), False, began_ms + count * SECOND_MS)
+        room = RoomName(rooms[batch_index % len(rooms)])
+        batches.append(stored_batch(author, numbers, room, start_ms))
+        if len(batches) == BATCHES_PER_WRITE:
+            yield Persist(1, tuple(batches), False, start_ms + first * SECOND_MS)
+            batches = []
+    if batches:
+        yield Persist(1, tuple(batches), False, start_ms + count * SECOND_MS)
 
 
 def make_author(number: int) -> Author:
-    """One of those who spoke."""
+    """Create an author whose signing key is derived from ``number``."""
     secret = number.to_bytes(32)
     return Author(Ed25519PrivateKey.from_private_bytes(secret), 1)
 
@@ -76,32 +79,32 @@ def make_author(number: int) -> Author:
 def stored_batch(
     author: Author, numbers: range, room: RoomName, began_ms: int
 ) -> StoredBatch:
-    """The lines *numbers* as a run of *author*, and as the store keeps them."""
+    """Build a signed batch, ready to be stored, with one message for each number."""
     nick = f"user-{author.feed.author.hex()[:4]}"
-    first = author.next_seq
+    first_seq = author.next_seq
     texts = [TEXT.format(number) for number in numbers]
-    walls = [began_ms + number * SECOND_MS for number in numbers]
-    run = author.compose(
-        [
-            Entry(
-                wall << 16, wall, (), "say", encode(MessageBody(nick, text, room=room))
-            )
-            for text, wall in zip(texts, walls, strict=True)
-        ]
-    )
-    lines = tuple(
+    times_ms = [began_ms + number * SECOND_MS for number in numbers]
+    entries = []
+    for text, wall_ms in zip(texts, times_ms, strict=True):
+        body = encode(MessageBody(nick, text, room=room))
+        entries.append(Entry(wall_ms << 16, wall_ms, (), "say", body))
+    batch = author.compose(entries)
+
+    messages = tuple(
         ChatMessage(
             0,
-            EntryId(*run.feed, seq),
+            EntryId(*batch.feed, seq),
             room,
             nick,
             "say",
             text,
-            wall,
+            wall_ms,
             0,
             False,
-            hlc=wall << 16,
+            hlc=wall_ms << 16,
         )
-        for seq, (text, wall) in enumerate(zip(texts, walls, strict=True), first)
+        for seq, (text, wall_ms) in enumerate(
+            zip(texts, times_ms, strict=True), first_seq
+        )
     )
-    return StoredBatch(run, lines)
+    return StoredBatch(batch, messages)

@@ -1,9 +1,9 @@
 """
-The command `gossipchat` without a process of its own.
+Run the ``gossipchat`` command inside the test process.
 
-Tests ask nodes hundreds of times, and most of what a command takes is its start. What
-runs here is the whole command, from its words to what it prints; ``Lab.run`` starts
-it as a user does.
+Tests query nodes hundreds of times, and process startup dominates the cost of a
+command. This module skips the startup but runs everything else, from argument parsing
+to output. Use ``Lab.run`` to start a real process.
 """
 
 import signal
@@ -17,31 +17,31 @@ from tests.e2e.harness.output import CommandResult
 
 
 def run_in_process(*args: str, timeout: float) -> CommandResult:
-    """`gossipchat WORDS`, done in this process; TimeoutError after *within* seconds."""
+    """Run ``gossipchat ARGS``, raising TimeoutError after ``timeout`` seconds."""
     with (
-        TemporaryFile("w+", encoding="utf-8") as output,
-        TemporaryFile("w+", encoding="utf-8") as errors,
-        redirect_stdout(output),
-        redirect_stderr(errors),
+        TemporaryFile("w+", encoding="utf-8") as stdout,
+        TemporaryFile("w+", encoding="utf-8") as stderr,
+        redirect_stdout(stdout),
+        redirect_stderr(stderr),
         time_limit(timeout),
     ):
         status = run(args)
-        output.seek(0)
-        errors.seek(0)
-        return CommandResult(status, output.read(), errors.read())
+        stdout.seek(0)
+        stderr.seek(0)
+        return CommandResult(status, stdout.read(), stderr.read())
 
 
 @contextmanager
 def time_limit(seconds: float) -> Iterator[None]:
-    """TimeoutError when this has not ended after *seconds*."""
+    """Raise TimeoutError if the ``with`` block runs for longer than ``seconds``."""
 
-    def ring(number: int, frame: FrameType | None) -> None:
-        raise TimeoutError(f"no answer within {seconds:g} s")
+    def on_alarm(signum: int, frame: FrameType | None) -> None:
+        raise TimeoutError(f"timed out after {seconds:g} s")
 
-    before = signal.signal(signal.SIGALRM, ring)
+    previous_handler = signal.signal(signal.SIGALRM, on_alarm)
     signal.setitimer(signal.ITIMER_REAL, seconds)
     try:
         yield
     finally:
         signal.setitimer(signal.ITIMER_REAL, 0)
-        signal.signal(signal.SIGALRM, before)
+        signal.signal(signal.SIGALRM, previous_handler)

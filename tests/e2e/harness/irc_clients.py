@@ -1,7 +1,8 @@
 """
-The IRC clients that people have, each on the machine of its node, in ``#room``.
+Drive third-party IRC clients through a common interface.
 
-All are typed to with the same commands, and tell what their user can read.
+Each client runs on the same host as its node. All of them accept the same slash
+commands, and commands that imply a channel apply to ``#room``.
 """
 
 import os
@@ -17,10 +18,12 @@ NPM = Path(sys.prefix) / "irc-clients"
 
 
 class IrcClientProcess(ABC):
-    """Connects to port 6667 of *node*, with the name of that as its nick."""
+    """
+    An IRC client that connects to a node on port 6667, using its name as the nick.
+    """
 
     required_programs: tuple[str, ...]
-    """Programs."""
+    """The executables that must be installed to run this client."""
 
     def __init__(self, node: NodeProcess) -> None:
         self.node = node
@@ -34,16 +37,17 @@ class IrcClientProcess(ABC):
         return all(map(shutil.which, cls.required_programs))
 
     @abstractmethod
-    def start(self) -> None: ...
+    def start(self) -> None:
+        """Start the client and connect it to the node."""
 
     @abstractmethod
     def type(self, line: str) -> None:
-        """*line* and Enter."""
+        """Enter a line as if the user had typed it."""
 
     @property
     @abstractmethod
     def text(self) -> str:
-        """All that it has shown."""
+        """Everything that the client has displayed so far."""
 
     def close(self) -> None:
         with self._process:
@@ -52,8 +56,10 @@ class IrcClientProcess(ABC):
     def _spawn(self, *command: str) -> None:
         lab = self.node.lab
         with (self.home / "printed").open("ab") as output:
-            there = (*lab.command_prefix(self.node.name), *command)
-            self._process = lab.spawn(*there, output=output, stdin=subprocess.PIPE)
+            full_command = (*lab.command_prefix(self.node.name), *command)
+            self._process = lab.spawn(
+                *full_command, output=output, stdin=subprocess.PIPE
+            )
 
     def _read(self, pattern: str) -> str:
         paths = sorted(self.home.rglob(pattern))
@@ -61,15 +67,19 @@ class IrcClientProcess(ABC):
 
 
 class FifoClient(IrcClientProcess):
-    """One that is typed to through named pipes."""
+    """A client that reads its input from named pipes."""
 
     def __init__(self, node: NodeProcess) -> None:
         self._fifos: list[int] = []
         super().__init__(node)
 
     def _write(self, fifo: Path, line: str) -> None:
-        """It stays open: at its end the client opens it anew, and may lose a line."""
-        self.node.lab.wait_for(fifo.is_fifo, f"{self.nick} takes commands")
+        """
+        Write a line to a pipe and leave the pipe open.
+
+        On EOF the client would reopen the pipe, and could lose a line while doing so.
+        """
+        self.node.lab.wait_for(fifo.is_fifo, f"{self.nick} accepts commands")
         self._fifos.append(os.open(fifo, os.O_RDWR))
         os.write(self._fifos[-1], f"{line}\n".encode())
 
@@ -103,11 +113,13 @@ class Weechat(FifoClient):
 
 
 II_COMMANDS = {"/join": "/j", "/msg": "/j", "/nick": "/n", "/kick": "/KICK #room"}
-"""What is in capitals it sends as it is."""
+"""The ii equivalents of common commands. ii sends uppercase commands as raw IRC."""
 
 
 class Ii(FifoClient):
-    """It is folders: what is written into `in` is sent, `out` has what came."""
+    """
+    The ii client, which reads commands from ``in`` pipes and writes to ``out`` files.
+    """
 
     required_programs = ("ii",)
 
@@ -120,14 +132,16 @@ class Ii(FifoClient):
             case ["/connect"]:
                 self.start()
             case ["/disconnect"]:
-                self.close()  # without a word, as when it crashes
+                self.close()  # no QUIT is sent, as in a crash
             case ["/msg", "#room", text]:
                 self._write(server / "#room" / "in", text)
             case ["/topic", text]:
                 self._write(server / "#room" / "in", f"/t {text}")
             case [command, *words]:
-                typed = " ".join([II_COMMANDS.get(command, command.upper()), *words])
-                self._write(server / "in", typed)
+                ii_command = " ".join(
+                    [II_COMMANDS.get(command, command.upper()), *words]
+                )
+                self._write(server / "in", ii_command)
 
     @property
     def text(self) -> str:
@@ -142,7 +156,7 @@ IRSSI_SETTINGS = """settings = {
   };
   "fe-text" = { paste_detect_time = "0"; };
 };"""
-"""All is shown in one window, and nobody waits for a fast typist."""
+"""Show all output in one window, and disable flood control and paste detection."""
 
 
 class Irssi(IrcClientProcess):
@@ -150,16 +164,17 @@ class Irssi(IrcClientProcess):
 
     def start(self) -> None:
         (self.home / "config").write_text(IRSSI_SETTINGS, "ascii")
-        there = self.node.lab.command_prefix(self.node.name)
+        prefix = self.node.lab.command_prefix(self.node.name)
         irssi = ("irssi", f"--home={self.home}", "-c", "127.0.0.1", "-n", self.nick)
-        self._tmux("new-session", "-d", "-x", "250", "-y", "400", *there, *irssi)
+        self._tmux("new-session", "-d", "-x", "250", "-y", "400", *prefix, *irssi)
 
     def _tmux(self, *words: str) -> str:
-        own = ("-S", str(self.home / "tmux"), "-f", "/dev/null")
-        return self.node.lab.run("tmux", *own, *words).stdout
+        options = ("-S", str(self.home / "tmux"), "-f", "/dev/null")
+        return self.node.lab.run("tmux", *options, *words).stdout
 
     def type(self, line: str) -> None:
-        line += " 127.0.0.1" * (line == "/connect")
+        if line == "/connect":
+            line += " 127.0.0.1"
         self._tmux("send-keys", "-l", f"{line}\r")
 
     @property
@@ -171,7 +186,7 @@ class Irssi(IrcClientProcess):
 
 
 class Framework(IrcClientProcess):
-    """irc-framework, of which bots and Kiwi are made."""
+    """The irc-framework library, which Kiwi IRC and many bots are built on."""
 
     required_programs = ("node",)
 
@@ -180,9 +195,10 @@ class Framework(IrcClientProcess):
         return super().is_installed() and (NPM / "installed").exists()
 
     def start(self) -> None:
-        places = f"NODE_PATH={NPM}/node_modules", f"THELOUNGE_HOME={self.home}"
-        script, which = Path(__file__).with_suffix(".js"), type(self).__name__.lower()
-        self._spawn("env", *places, "node", str(script), which, self.nick)
+        variables = f"NODE_PATH={NPM}/node_modules", f"THELOUNGE_HOME={self.home}"
+        script = Path(__file__).with_suffix(".js")
+        client_name = type(self).__name__.lower()
+        self._spawn("env", *variables, "node", str(script), client_name, self.nick)
 
     def type(self, line: str) -> None:
         assert self._process.stdin is not None
@@ -194,7 +210,7 @@ class Framework(IrcClientProcess):
 
 
 class Lounge(Framework):
-    """The Lounge."""
+    """The Lounge, a web-based IRC client."""
 
 
 CLIENTS: tuple[type[IrcClientProcess], ...] = (Weechat, Irssi, Ii, Framework, Lounge)

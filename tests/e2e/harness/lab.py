@@ -1,8 +1,8 @@
 """
-Real nodes, started as a user starts them, with folders and addresses of their own.
+Start real nodes the way a user would, each with its own data directory and address.
 
-A :class:`Lab` owns what it starts: its processes end with it, its folder goes.
-Nothing here sleeps: whoever waits, waits for a condition, with a deadline.
+A :class:`Lab` owns everything it starts. Closing it kills its processes and removes its
+temporary directory.
 """
 
 import contextlib
@@ -46,23 +46,25 @@ NO_FRONTENDS = ("--irc", "none", "--web", "none")
 
 
 class Lab:
-    """A folder in /tmp, a loopback host of its own, and the nodes that live there."""
+    """
+    A group of test processes with a private temporary directory and loopback address.
+    """
 
     def __init__(self, record_timing: Callable[[str, float], None]) -> None:
-        # Not pytest's tmp_path: a socket's path may have 107 bytes.
+        # pytest's tmp_path can exceed the 107-byte limit on Unix socket paths.
         self.home = Path(tempfile.mkdtemp(prefix="gc-", dir="/tmp"))
         self.host = loopback_host()
         self.nodes: list[NodeProcess] = []
         self.record_timing = record_timing
         self.command_prefixes: dict[str, tuple[str, ...]] = {}
-        """What stands before the command of a node, by name."""
+        """Arguments to prepend to a node's command, keyed by node name."""
         self._processes: list[subprocess.Popen[bytes]] = []
-        self._settings = 0
+        self._config_count = 0
 
     def start(
         self, name: str, *options: str, seeds: Sequence[MemberProcess] = ()
     ) -> NodeProcess:
-        """A node named *name*, up, that knows *seeds*."""
+        """Start a node with the given seeds and wait until it is up."""
         node = self.launch(name, *options, seeds=seeds)
         node.wait_until_up()
         return node
@@ -70,15 +72,17 @@ class Lab:
     def launch(
         self, name: str, *options: str, seeds: Sequence[MemberProcess] = ()
     ) -> NodeProcess:
-        """A node that is being started; its folder is called *name* too."""
-        given = [part for seed in seeds for part in ("--seed", seed.address)]
-        node = NodeProcess(self, name, (*NO_FRONTENDS, *given, *options))
+        """Start a node without waiting for it. Its data directory is named after it."""
+        seed_options = [part for seed in seeds for part in ("--seed", seed.address)]
+        node = NodeProcess(self, name, (*NO_FRONTENDS, *seed_options, *options))
         self.nodes.append(node)
         node.launch()
         return node
 
     def cluster(self, *names: str, options: Sequence[str] = ()) -> list[NodeProcess]:
-        """Nodes that all know each other: the first is everyone's seed."""
+        """
+        Start nodes that join through the first one, and wait for them to converge.
+        """
         first = self.start(names[0], *options)
         rest = [self.launch(name, *options, seeds=[first]) for name in names[1:]]
         for node in rest:
@@ -88,61 +92,69 @@ class Lab:
         return nodes
 
     def host_of(self, name: str) -> str:
-        """The address that the node *name* listens on."""
+        """Return the IP address that the named node listens on."""
         return self.host
 
     def command_prefix(self, name: str) -> tuple[str, ...]:
-        """What stands before the command that starts the node *name*."""
+        """Return the arguments to prepend to the command that starts the named node."""
         return self.command_prefixes.get(name, ())
 
     def config_option(self, text: str) -> tuple[str, str]:
-        """The option that gives a node these settings, in TOML."""
-        path = self.home / f"settings-{self._settings}.toml"
-        self._settings += 1
+        """Write TOML settings to a file and return the ``--config`` option for it."""
+        path = self.home / f"settings-{self._config_count}.toml"
+        self._config_count += 1
         path.write_text(text, encoding="utf-8")
         return "--config", str(path)
 
     def no_rate_limit(self) -> tuple[str, str]:
-        """The option with which users may speak as fast as they can."""
+        """Return a ``--config`` option that disables the message rate limit."""
         return self.config_option("chat.say_rate = 0")
 
     def install_key(self, key: str, *names: str) -> None:
-        """These nodes find *key* in their folders at their next start."""
+        """Write a keyring for each named node to load the next time it starts."""
         for name in names:
-            ring = self.home / name / "keyring.json"
-            ring.parent.mkdir(mode=0o700, exist_ok=True)
-            ring.touch(mode=0o600)
-            ring.write_text(json.dumps([key]), encoding="ascii")
+            keyring = self.home / name / "keyring.json"
+            keyring.parent.mkdir(mode=0o700, exist_ok=True)
+            keyring.touch(mode=0o600)
+            keyring.write_text(json.dumps([key]), encoding="ascii")
 
     def wait_for_member(
         self, nodes: Sequence[NodeProcess], name: str, **fields: str
     ) -> None:
-        """Until each of *nodes* lists *name* as alive, with these *fields*."""
-        wanted = {"status": "alive", **fields}.items()
+        """
+        Wait until every node lists the member as alive, with the given field values.
+        """
+        expected = {"status": "alive", **fields}.items()
         self.wait_for_each(
-            nodes, lambda node: node.member(name).items() >= wanted, f"{name} is there"
+            nodes,
+            lambda node: node.member(name).items() >= expected,
+            f"{name} is alive",
         )
 
     def wait_for_all_alive(self, nodes: Sequence[NodeProcess]) -> None:
-        """Until each of *nodes* lists all of *nodes* as alive."""
+        """Wait until each of the nodes lists all of them as alive."""
         names = {node.name for node in nodes}
         self.wait_for_each(
             nodes,
             lambda node: node.names("alive") >= names,
-            f"all {len(nodes)} list all as alive",
+            f"all {len(nodes)} nodes see each other as alive",
         )
 
     def wait_for_texts(self, nodes: Sequence[NodeProcess], *texts: str) -> None:
-        """Until all tell one history, which has just these *texts*, in any order."""
-        wanted = sorted(texts)
+        """
+        Wait until all nodes have the same lobby history, with exactly these texts.
 
-        def agree() -> bool:
+        The order of ``texts`` does not matter.
+        """
+        expected = sorted(texts)
+
+        def histories_match() -> bool:
             first, *others = (node.comparable_history() for node in nodes)
             by_id = {row["id"]: row["text"] for row in first}
-            has_all = len(by_id) == len(first) and sorted(by_id.values()) == wanted
+            has_all = len(by_id) == len(first) and sorted(by_id.values()) == expected
             return has_all and all(other == first for other in others)
 
-        self.wait_for(agree, "all have all, once", 100)
+        self.wait_for(histories_match, "every node has each message once", timeout=100)
 
     def wait_for(
         self,
@@ -151,13 +163,18 @@ class Lab:
         timeout: float = DEFAULT_TIMEOUT,
     ) -> T:
         """
-        What *condition* gives, as soon as that is true; AssertionError after *deadline*
-        seconds. If *what* names it, it is among the figures at the end of the run.
+        Poll ``condition`` until it returns a truthy value, and return that value.
+
+        If a description is given, the time spent waiting is reported in the summary at
+        the end of the test run.
+
+        Raises:
+            AssertionError: The condition was not met within ``timeout`` seconds.
         """
-        began = time.monotonic()
+        started_at = time.monotonic()
         result = wait_until(condition, description or "the condition", timeout)
         if description:
-            self.record_timing(description, time.monotonic() - began)
+            self.record_timing(description, time.monotonic() - started_at)
         return result
 
     def wait_for_each(
@@ -167,27 +184,27 @@ class Lab:
         description: str = "",
         timeout: float = DEFAULT_TIMEOUT,
     ) -> None:
-        """Until *condition* has been true of each of *several*."""
-        left = list(items)
+        """Wait until ``condition`` has been true at least once for every item."""
+        pending = list(items)
 
-        def none_left() -> bool:
-            left[:] = [one for one in left if not condition(one)]
-            return not left
+        def all_done() -> bool:
+            pending[:] = [item for item in pending if not condition(item)]
+            return not pending
 
-        self.wait_for(none_left, description, timeout)
+        self.wait_for(all_done, description, timeout)
 
     def assert_holds(
         self, condition: Callable[[], bool], description: str, seconds: float
     ) -> None:
-        """*condition* holds at every look for *seconds*."""
-        ends = time.monotonic() + seconds
-        while time.monotonic() < ends:
-            assert condition(), f"{description}: no longer"
+        """Poll ``condition`` for ``seconds`` and assert that it is true every time."""
+        deadline = time.monotonic() + seconds
+        while time.monotonic() < deadline:
+            assert condition(), f"no longer true: {description}"
             pause(POLL_INTERVAL * 5)
 
     def run(self, *command: str, stdin: str | None = None) -> CommandResult:
-        """*command* to its end, with *text* as its standard input."""
-        done = subprocess.run(
+        """Run a command to completion and capture its output."""
+        result = subprocess.run(
             [find_program(command[0]), *command[1:]],
             input=stdin if stdin is not None else "",
             capture_output=True,
@@ -197,12 +214,12 @@ class Lab:
             timeout=COMMAND_TIMEOUT,
             check=False,
         )
-        return CommandResult(done.returncode, done.stdout, done.stderr)
+        return CommandResult(result.returncode, result.stdout, result.stderr)
 
     def spawn(
         self, *command: str, output: IO[bytes] | int, stdin: int | None = None
     ) -> subprocess.Popen[bytes]:
-        """*command* beside us; both its outputs go to *output*."""
+        """Start a background process that writes stdout and stderr to ``output``."""
         process = subprocess.Popen(
             [find_program(command[0]), *command[1:]],
             stdin=subprocess.DEVNULL if stdin is None else stdin,
@@ -216,14 +233,19 @@ class Lab:
         return process
 
     def environment(self) -> dict[str, str]:
-        """A user who has never been here, in this Python environment."""
-        here = {"PATH": f"{BIN}:{os.environ.get('PATH', os.defpath)}"}
-        user = {"HOME": str(self.home), "USER": "lab", "LOGNAME": "lab"}
-        rest = {"LANG": "C.UTF-8", "TERM": "dumb", "TMPDIR": str(self.home)}
-        return here | user | rest
+        """Return the environment variables of a new user whose home is the lab."""
+        return {
+            "PATH": f"{BIN}:{os.environ.get('PATH', os.defpath)}",
+            "HOME": str(self.home),
+            "USER": "lab",
+            "LOGNAME": "lab",
+            "LANG": "C.UTF-8",
+            "TERM": "dumb",
+            "TMPDIR": str(self.home),
+        }
 
     def logs(self) -> str:
-        """The ends of all logs, for whoever reads why a test failed."""
+        """Return the last lines of every log, for the report of a failed test."""
         return "\n".join(
             f"--- {path.name} ---\n{tail(path)}"
             for path in sorted(self.home.glob("*.log"))
@@ -231,25 +253,28 @@ class Lab:
 
     def tracebacks(self) -> list[str]:
         """
-        Where any log speaks of an exception nobody handled: that line, and those that
-        follow, since the log is gone when somebody reads of it.
+        Return an excerpt for each unhandled exception in the logs.
+
+        Each excerpt includes the lines after the match, because the log files are
+        deleted before anyone reads the test report.
         """
-        return [
-            f"{path.name}: {'; '.join(lines[number : number + TRACEBACK_LINES])}"
-            for path in sorted(self.home.glob("*.log"))
-            for lines in [path.read_text("utf-8", "replace").splitlines()]
-            for number, line in enumerate(lines)
-            if TRACEBACK.search(line)
-        ]
+        excerpts = []
+        for path in sorted(self.home.glob("*.log")):
+            lines = path.read_text("utf-8", "replace").splitlines()
+            for index, line in enumerate(lines):
+                if TRACEBACK.search(line):
+                    excerpt = "; ".join(lines[index : index + TRACEBACK_LINES])
+                    excerpts.append(f"{path.name}: {excerpt}")
+        return excerpts
 
     def close(self) -> None:
-        """End what was started here, and only that; remove the folder."""
+        """Kill the processes that this lab started and remove its directory."""
         for process in self._processes:
             if process.poll() is None:
                 process.kill()
                 process.wait()
         for pidfile in self.home.glob("*.pid"):
-            with contextlib.suppress(OSError, ValueError):  # it ends as we look
+            with contextlib.suppress(OSError, ValueError):  # it may have just exited
                 pid = int(pidfile.read_text(encoding="ascii"))
                 if is_running(pid) and str(self.home) in command_line_of(pid):
                     os.kill(pid, signal.SIGKILL)
@@ -257,23 +282,25 @@ class Lab:
 
 
 RESERVATIONS: list[socket.socket] = []
-"""What keeps the addresses of this process for it, until it ends."""
+"""Sockets that reserve this process's loopback addresses until it exits."""
 
 RESERVATION_PORT = 7945
-"""Nobody else's: whoever listens there has the whole address."""
+"""An otherwise unused port. The process that binds it owns that loopback address."""
 
 
 def loopback_host() -> str:
     """
-    An address in 127/8 that no other test of this machine has: so a node can come
-    back to its port, agents can have theirs, and tests run beside each other.
+    Reserve an address in 127.0.0.0/8 that no other test on this host is using.
+
+    With a private address, a node can restart on the same port, Serf agents can use
+    their default ports, and tests can run in parallel.
     """
-    chance = SystemRandom()
+    rng = SystemRandom()
     while True:
-        host = f"127.{chance.randint(1, 254)}.{chance.randint(0, 255)}.1"
+        host = f"127.{rng.randint(1, 254)}.{rng.randint(0, 255)}.1"
         try:
             RESERVATIONS.append(socket.create_server((host, RESERVATION_PORT)))
-        except OSError as problem:
-            assert problem.errno == errno.EADDRINUSE, problem
-            continue  # another test was there first
+        except OSError as exc:
+            assert exc.errno == errno.EADDRINUSE, exc
+            continue  # another test has reserved this address
         return host

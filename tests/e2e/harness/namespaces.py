@@ -1,8 +1,8 @@
 """
-A lab in which every node has a machine of its own: a network namespace, one card.
+A lab that simulates a separate host for each node with a network namespace.
 
-The cards meet at a bridge in one more namespace, which can lose what goes from some
-to others, as a cable that was pulled out does, and which counts every byte.
+Each host has one network interface, which is connected to a bridge in a separate
+namespace. The bridge counts traffic and can drop packets to simulate a partition.
 """
 
 import json
@@ -19,30 +19,31 @@ from tests.e2e.harness import NO_FRONTENDS, Lab, NodeProcess
 
 INTERFACE = "card0"
 TABLE = "bridge gossipchat"
+CHAIN = "partitions"
 OPEN = ("--open",)
-"""Beyond loopback a node wants a key, or to be told that none is needed."""
+"""Disables encryption. A node on a non-loopback address needs this option or a key."""
 
 
 @cache
 def namespaces_unavailable_reason() -> str:
-    """What is missing for such a lab; nothing, if it can be built."""
+    """Return why network namespaces cannot be used, or an empty string if they can."""
     if os.geteuid() != 0:
-        return "network namespaces need root: make test"
+        return "network namespaces require root; run `make test`"
     missing = [tool for tool in ("ip", "nft") if shutil.which(tool) is None]
     if missing:
         return f"not installed: {', '.join(missing)}"
     name = random_namespace_name()
     try:
         build_bridge(name)
-    except subprocess.CalledProcessError as problem:
-        return f"this kernel refuses: {problem.stderr.decode().strip()}"
+    except subprocess.CalledProcessError as exc:
+        return f"cannot create a bridge: {exc.stderr.decode().strip()}"
     finally:
         subprocess.run(["ip", "netns", "delete", name], capture_output=True)
     return ""
 
 
 class NamespaceLab(Lab):
-    """Nodes on machines of their own; start them with ``OPEN``, or with a key."""
+    """A lab with one namespace per node. Start the nodes with ``OPEN`` or a key."""
 
     def __init__(self, record_timing: Callable[[str, float], None]) -> None:
         super().__init__(record_timing)
@@ -52,16 +53,16 @@ class NamespaceLab(Lab):
         build_bridge(self._bridge)
 
     def host_of(self, name: str) -> str:
-        """See ``Lab``; the machine is built when it is first asked for."""
+        """Return the named node's IP address, creating its namespace on first use."""
         if name not in self._hosts:
             self._hosts.append(name)
-            self._build(name)
+            self._create_host(name)
         return f"{self._net}.0.{self._hosts.index(name) + 1}"
 
     def command_prefix(self, name: str) -> tuple[str, ...]:
-        """See ``Lab``."""
-        there = ("ip", "netns", "exec", self._namespace(name))
-        return (*there, *super().command_prefix(name))
+        """Return the prefix that runs a command in the named node's namespace."""
+        netns_exec = ("ip", "netns", "exec", self._namespace(name))
+        return (*netns_exec, *super().command_prefix(name))
 
     def start_with_key(
         self,
@@ -70,7 +71,9 @@ class NamespaceLab(Lab):
         key: bytes = bytes(32),
         listen: str = "0.0.0.0:7946",
     ) -> NodeProcess:
-        """A node that is up, and knows nothing of its cluster but the *key*."""
+        """
+        Start a node that has the cluster key but no seeds, and wait until it is up.
+        """
         node = NodeProcess(self, name, (*NO_FRONTENDS, *options))
         node.listen = listen
         node.data_dir.mkdir(mode=0o700)
@@ -79,52 +82,55 @@ class NamespaceLab(Lab):
         return node
 
     def add_default_route(self, name: str) -> None:
-        """Let the machine of *name* believe that the world lies behind its card."""
+        """Add a default route through the named node's network interface."""
         self.host_of(name)
-        where = self._namespace(name)
-        ip("-n", where, "route", "add", "default", "dev", INTERFACE)
+        namespace = self._namespace(name)
+        ip("-n", namespace, "route", "add", "default", "dev", INTERFACE)
 
     def partition(self, *groups: Iterable[str]) -> None:
-        """Nothing passes between nodes of different *groups*, until ``heal``."""
-        sets = [", ".join(map(self.host_of, group)) for group in groups]
+        """Drop all traffic between the groups of nodes until ``heal`` is called."""
+        address_sets = [", ".join(map(self.host_of, group)) for group in groups]
         rules = [
-            f"add rule {TABLE} wall ip saddr {{ {one} }} ip daddr {{ {other} }} drop"
-            for one in sets
-            for other in sets
-            if one != other
+            f"add rule {TABLE} {CHAIN} "
+            f"ip saddr {{ {source} }} ip daddr {{ {destination} }} drop"
+            for source in address_sets
+            for destination in address_sets
+            if source != destination
         ]
         self._nft("; ".join(rules))
 
     def heal(self) -> None:
-        """All cables are plugged in again."""
-        self._nft(f"flush chain {TABLE} wall")
+        """Remove all partitions."""
+        self._nft(f"flush chain {TABLE} {CHAIN}")
 
     def bytes_sent(self) -> dict[str, int]:
-        """What each machine's card has sent, with all headers."""
-        listed = ip("-n", self._bridge, "-s", "-j", "link")
+        """Return the number of bytes that each host has sent, including headers."""
+        links_json = ip("-n", self._bridge, "-s", "-j", "link")
         ports: dict[str, dict[str, Any]] = {
-            row["ifname"]: row["stats64"] for row in json.loads(listed)
+            row["ifname"]: row["stats64"] for row in json.loads(links_json)
         }
         return {
             name: int(ports[self._port(name)]["rx"]["bytes"]) for name in self._hosts
         }
 
     def close(self) -> None:
-        """See ``Lab.close``; the machines go too."""
+        """Close the lab and delete its namespaces."""
         super().close()
         for name in self._hosts:
             ip("netns", "delete", self._namespace(name))
         ip("netns", "delete", self._bridge)
 
-    def _build(self, name: str) -> None:
-        where, port = self._namespace(name), self._port(name)
-        ip("netns", "add", where)
-        peer = ("type", "veth", "peer", "name", INTERFACE, "netns", where)
+    def _create_host(self, name: str) -> None:
+        namespace = self._namespace(name)
+        port = self._port(name)
+        ip("netns", "add", namespace)
+        peer = ("type", "veth", "peer", "name", INTERFACE, "netns", namespace)
         ip("-n", self._bridge, "link", "add", port, *peer)
         ip("-n", self._bridge, "link", "set", port, "master", "bridge0", "up")
-        for card in ("lo", INTERFACE):
-            ip("-n", where, "link", "set", card, "up")
-        ip("-n", where, "address", "add", f"{self.host_of(name)}/16", "dev", INTERFACE)
+        for interface in ("lo", INTERFACE):
+            ip("-n", namespace, "link", "set", interface, "up")
+        address = f"{self.host_of(name)}/16"
+        ip("-n", namespace, "address", "add", address, "dev", INTERFACE)
 
     def _namespace(self, name: str) -> str:
         return f"{self._bridge}-{name}"
@@ -137,21 +143,21 @@ class NamespaceLab(Lab):
 
 
 def random_namespace_name() -> str:
-    """A namespace that nobody else is likely to have."""
+    """Return a namespace name that is unlikely to be in use."""
     return f"gclab-{SystemRandom().randrange(1 << 40):x}"
 
 
 def build_bridge(name: str) -> None:
-    """A namespace with a bridge, and a wall in it that has no stones yet."""
+    """Create a namespace with a bridge and an empty nftables chain for partitions."""
     ip("netns", "add", name)
     ip("-n", name, "link", "add", "bridge0", "type", "bridge")
     ip("-n", name, "link", "set", "bridge0", "up")
     hook = "{ type filter hook forward priority 0; }"
-    script = f"add table {TABLE}; add chain {TABLE} wall {hook}"
+    script = f"add table {TABLE}; add chain {TABLE} {CHAIN} {hook}"
     ip("netns", "exec", name, "nft", script)
 
 
 def ip(*words: str) -> str:
-    """What the command of that name prints; CalledProcessError when it fails."""
-    done = subprocess.run(["ip", *words], check=True, capture_output=True)
-    return done.stdout.decode()
+    """Run ``ip`` and return its output, or raise CalledProcessError if it fails."""
+    result = subprocess.run(["ip", *words], check=True, capture_output=True)
+    return result.stdout.decode()

@@ -1,6 +1,4 @@
-"""
-One real node, the user who asks it things, and what it shares with an agent.
-"""
+"""Control and query a node process. The base class is shared with Serf agents."""
 
 import re
 import signal
@@ -24,28 +22,31 @@ TWISTD_FOREGROUND = ("twistd", "-n", "--pidfile=", "gossipchat")
 
 
 class MemberProcess(ABC):
-    """A process that is a member of a cluster: a node, or an agent of Serf."""
+    """A process that is a cluster member: either a gossipchat node or a Serf agent."""
 
     address: str
-    """HOST:PORT; of a node as it said when it came up."""
+    """The member's HOST:PORT. For a node, this is read from its startup message."""
 
     def __init__(self, lab: "Lab", name: str, log: str) -> None:
-        self.lab, self.name, self.log = lab, name, lab.home / log
+        self.lab = lab
+        self.name = name
+        self.log = lab.home / log
         self._log_start = 0
 
     @abstractmethod
     def command(self) -> tuple[str, ...]:
-        """What a user types to start it."""
+        """Return the command line that starts the process."""
 
     @abstractmethod
-    def is_up(self) -> bool: ...
+    def is_up(self) -> bool:
+        """Return whether the process has finished starting."""
 
     @abstractmethod
     def members(self) -> dict[str, str]:
-        """The status of each, as seen from here."""
+        """Return the status of each member that this process knows, keyed by name."""
 
     def launch(self) -> None:
-        """Start the process; it is up later."""
+        """Start the process without waiting for it to come up."""
         with self.log.open("ab") as log:
             self._log_start = log.tell()
             command = (*self.lab.command_prefix(self.name), *self.command())
@@ -64,12 +65,12 @@ class MemberProcess(ABC):
 
     @property
     def socket_address(self) -> tuple[str, int]:
-        """Its address, for sockets."""
+        """The member's address as a ``(host, port)`` tuple."""
         host, _, port = self.address.rpartition(":")
         return host, int(port)
 
     def output(self) -> str:
-        """All that this process has printed and logged."""
+        """Return the process's output since it was last started."""
         with self.log.open("rb") as log:
             log.seek(self._log_start)
             return log.read().decode("utf-8", "replace")
@@ -78,37 +79,40 @@ class MemberProcess(ABC):
         self.process.send_signal(number)
 
     def kill(self) -> None:
-        """kill -9: no time to say goodbye."""
+        """Simulate a crash with SIGKILL and wait for the process to exit."""
         self.process.kill()
         self.process.wait()
 
     def freeze(self) -> None:
-        """SIGSTOP: it runs no more, but its sockets stay."""
+        """Pause the process with SIGSTOP. Its sockets stay open."""
         self.signal(signal.SIGSTOP)
 
     def thaw(self) -> None:
-        """SIGCONT."""
+        """Resume a paused process with SIGCONT."""
         self.signal(signal.SIGCONT)
 
     def stop(self) -> int:
-        """SIGTERM; the exit status."""
+        """Stop the process with SIGTERM and return its exit status."""
         self.signal(signal.SIGTERM)
         return self.wait_for_exit()
 
     def wait_for_exit(self) -> int:
-        """The exit status, as soon as there is one."""
+        """Wait for the process to exit and return its exit status."""
         self.lab.wait_for(
-            lambda: self.process.poll() is not None, f"{self.name} has ended"
+            lambda: self.process.poll() is not None, f"{self.name} has exited"
         )
         return self.process.returncode
 
     def log_lines(self, pattern: str = "") -> list[str]:
-        """The lines of its log, of all its starts, in which *pattern* is found."""
+        """
+        Return the log lines that match ``pattern``, including those of earlier runs.
+        """
         text = self.log.read_text(encoding="utf-8", errors="replace")
         return [line for line in text.splitlines() if re.search(pattern, line)]
 
     def names(self, status: str) -> set[str]:
-        return {name for name, has in self.members().items() if has == status}
+        """Return the names of the members that have this status."""
+        return {name for name, actual in self.members().items() if actual == status}
 
     def status_of(self, name: str) -> str | None:
         return self.members().get(name)
@@ -116,12 +120,12 @@ class MemberProcess(ABC):
     def wait_for_status(
         self, name: str, status: str, timeout: float = DEFAULT_TIMEOUT
     ) -> None:
-        what = f"{self.name} sees {name} {status}"
-        self.lab.wait_for(lambda: self.status_of(name) == status, what, timeout)
+        description = f"{self.name} sees {name} as {status}"
+        self.lab.wait_for(lambda: self.status_of(name) == status, description, timeout)
 
 
 class NodeProcess(MemberProcess):
-    """One node: its process, its folder, and the user who asks it things."""
+    """A gossipchat node process, with helpers that run client commands against it."""
 
     def __init__(self, lab: "Lab", name: str, options: Sequence[str]) -> None:
         super().__init__(lab, name, f"{name}.log")
@@ -130,7 +134,7 @@ class NodeProcess(MemberProcess):
         self.listen = f"{lab.host_of(name)}:0"
 
     def command(self) -> tuple[str, ...]:
-        own = (
+        node_options = (
             "--name",
             self.name,
             "--data",
@@ -138,19 +142,26 @@ class NodeProcess(MemberProcess):
             "--listen",
             self.listen,
         )
-        return (*TWISTD_FOREGROUND, *own, *self.options)
+        return (*TWISTD_FOREGROUND, *node_options, *self.options)
 
     def restart(self) -> None:
-        """Start again with the same folder, at the same address; wait until up."""
+        """Start the node again on the same address and wait until it is up."""
         self.listen = self.address
         self.start()
 
     def is_up(self) -> bool:
-        """Whether it has said so; AssertionError when the process ended without."""
-        ended = self.process.poll()
+        """
+        Return whether the node has printed its startup message.
+
+        Raises:
+            AssertionError: The process exited without printing the message.
+        """
+        exit_code = self.process.poll()
         if up := UP_LINE.search(self.output()):
             self.address = up[2]
-        assert up or ended is None, f"{self.name} ended with {ended}: {self.output()}"
+        assert up or exit_code is None, (
+            f"{self.name} exited with {exit_code}: {self.output()}"
+        )
         return bool(up)
 
     def leave(self) -> None:
@@ -158,32 +169,34 @@ class NodeProcess(MemberProcess):
         assert self.wait_for_exit() == 0
 
     def connect(self) -> Client:
-        """A connection to api.sock, cheaper than a command for each question."""
+        """Connect to the node's API socket, which is cheaper than running commands."""
         return connect(self.data_dir)
 
     def run_cli(self, *words: str) -> CommandResult:
-        """`gossipchat WORDS` about this node."""
+        """Run ``gossipchat WORDS`` against this node in a subprocess."""
         return self.lab.run("gossipchat", *words, "--data", str(self.data_dir))
 
     def run_in_process(self, *words: str) -> CommandResult:
-        """The same in this process: most of what a command takes is its start."""
+        """Run ``gossipchat WORDS`` against this node without starting a subprocess."""
         return run_in_process(
             *words, "--data", str(self.data_dir), timeout=COMMAND_TIMEOUT
         )
 
     def run_json(self, *words: str) -> list[Row]:
-        """`gossipchat WORDS --json` about this node, which must succeed."""
-        ran = self.run_in_process(*words, "--json")
-        assert ran.returncode == 0, f"gossipchat {words}: {ran}"
-        return ran.rows
+        """
+        Run ``gossipchat WORDS --json``, assert that it succeeds, and parse the output.
+        """
+        result = self.run_in_process(*words, "--json")
+        assert result.returncode == 0, f"gossipchat {words}: {result}"
+        return result.rows
 
     def say(self, text: str, room: str = "lobby") -> str:
-        """Say *text*; the message's id."""
+        """Send a message and return its ID."""
         return str(self.run_json("say", room, text)[0]["id"])
 
     def say_many(self, lines: Iterable[str], *words: str) -> list[Row]:
-        """`gossipchat say WORDS -`, as fast as the node takes *lines*."""
-        say = (
+        """Pipe lines to ``gossipchat say WORDS -``, which sends each as a message."""
+        command = (
             "gossipchat",
             "say",
             *(words or ["lobby"]),
@@ -191,12 +204,12 @@ class NodeProcess(MemberProcess):
             "--json",
             f"--data={self.data_dir}",
         )
-        ran = self.lab.run(*say, stdin="".join(f"{line}\n" for line in lines))
-        assert ran.returncode == 0, ran.stderr
-        return ran.rows
+        result = self.lab.run(*command, stdin="".join(f"{line}\n" for line in lines))
+        assert result.returncode == 0, result.stderr
+        return result.rows
 
     def comparable_history(self) -> list[Row]:
-        """All pages of the lobby, without what each node sees in its own way."""
+        """Return the full lobby history, blanking the fields that differ by node."""
         rows = page = self.history()
         while len(page) == 1000:
             page = self.run_json(
@@ -206,7 +219,7 @@ class NodeProcess(MemberProcess):
         return [row | dict.fromkeys(("n", "arrived", "late")) for row in rows]
 
     def history(self, room: str = "lobby") -> list[Row]:
-        """All that carries text, in the one order."""
+        """Return up to 1,000 of a room's latest messages, in history order."""
         return self.run_json("history", room, "--limit", "1000")
 
     def texts(self, room: str = "lobby") -> list[str]:
@@ -216,7 +229,7 @@ class NodeProcess(MemberProcess):
         return [row["id"] for row in self.history(room)]
 
     def messages_by_arrival(self, *room: str) -> list[Row]:
-        """All that was shown here, in order of arrival."""
+        """Return messages in the order in which they arrived at this node."""
         return self.run_json("tail", *room, "--since", "0")
 
     def members(self) -> dict[str, str]:
@@ -235,23 +248,31 @@ class NodeProcess(MemberProcess):
         return int(self.status()["counts"].get(what, 0))
 
     def member(self, name: str) -> Row:
-        """One member as seen from here; empty when unknown."""
+        """Return this node's record of a member, or an empty dict if it is unknown."""
         return next(
             (row for row in self.run_json("members") if row["name"] == name), {}
         )
 
     def follow_members(self) -> Follower:
-        """Returns when it has listed those that are known, and so misses no change."""
-        known, seen = len(self.run_json("members")), self.follow("members")
+        """
+        Follow membership changes.
+
+        This waits until the current members have been listed, so that no later change
+        is missed.
+        """
+        member_count = len(self.run_json("members"))
+        follower = self.follow("members")
         wait_until(
-            lambda: len(seen.rows) >= known, "members are followed", DEFAULT_TIMEOUT
+            lambda: len(follower.rows) >= member_count,
+            "the current members are listed",
+            DEFAULT_TIMEOUT,
         )
-        return seen
+        return follower
 
     def follow(self, *words: str) -> Follower:
-        """`gossipchat WORDS --follow --json` beside us."""
+        """Start ``gossipchat WORDS --follow --json`` in the background."""
         path = self.lab.home / f"{self.name}-{words[0]}-{time.monotonic_ns()}.log"
-        line = (
+        command = (
             "gossipchat",
             *words,
             "--follow",
@@ -260,11 +281,11 @@ class NodeProcess(MemberProcess):
             str(self.data_dir),
         )
         with path.open("wb") as output:
-            self.lab.spawn(*line, output=output)
+            self.lab.spawn(*command, output=output)
         return Follower(path)
 
     def memory(self) -> int:
-        """Resident bytes of the process."""
+        """Return the resident set size of the process in bytes."""
         status = Path(f"/proc/{self.pid}/status").read_text(encoding="ascii")
         kilobytes = re.search(r"^VmRSS:\s+(\d+) kB", status, re.MULTILINE)
         assert kilobytes is not None

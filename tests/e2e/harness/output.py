@@ -1,6 +1,4 @@
-"""
-What commands printed: of one that has ended, and of one that goes on.
-"""
+"""Access to the output of finished and running commands."""
 
 import json
 from pathlib import Path
@@ -10,7 +8,7 @@ Row = dict[str, Any]
 
 
 class CommandResult(NamedTuple):
-    """A command that has ended."""
+    """The exit status and output of a finished command."""
 
     returncode: int
     stdout: str
@@ -18,12 +16,12 @@ class CommandResult(NamedTuple):
 
     @property
     def rows(self) -> list[Row]:
-        """Its output as JSON, one object a line."""
+        """The standard output, parsed as one JSON object per line."""
         return [json.loads(line) for line in self.stdout.splitlines()]
 
     @property
     def last_line(self) -> str:
-        """What a person reads last: of the errors, or else of the output."""
+        """The last line of stderr, or of stdout if stderr is empty."""
         lines = (self.stderr.strip() or self.stdout.strip()).splitlines()
         return lines[-1] if lines else ""
 
@@ -32,21 +30,24 @@ class CommandResult(NamedTuple):
 
 
 class Follower:
-    """What a following command has printed."""
+    """Reads the output of a command that is running with ``--follow --json``."""
 
     def __init__(self, path: Path) -> None:
         self._path = path
 
     @property
     def rows(self) -> list[Row]:
-        """The whole lines so far."""
-        whole = self._path.read_bytes().rpartition(b"\n")[0]
-        return [json.loads(line) for line in whole.splitlines()]
+        """The JSON objects printed so far, ignoring an incomplete last line."""
+        complete_lines = self._path.read_bytes().rpartition(b"\n")[0]
+        return [json.loads(line) for line in complete_lines.splitlines()]
 
     @property
     def texts(self) -> list[str]:
+        """The text of each message printed so far."""
         return [row["text"] for row in self.rows]
 
     def names(self, status: str) -> list[str]:
-        """Whom a follower of members has shown as *status*, each time."""
+        """
+        Return the name from each member update with this status, including repeats.
+        """
         return [row["name"] for row in self.rows if row["status"] == status]

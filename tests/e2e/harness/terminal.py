@@ -1,6 +1,4 @@
-"""
-A person at a terminal: types into a pty and reads what appears there.
-"""
+"""Drive terminal programs by typing into a pty or tmux and reading the screen."""
 
 import contextlib
 import os
@@ -16,95 +14,97 @@ ESCAPES = re.compile(r"\x1b\[[0-9;?]*[A-Za-z]|\x1b[()][A-Z0-9]|[\r\x07]")
 
 
 class PtyProcess:
-    """One program in a terminal of its own."""
+    """A program that runs in its own 80x24 pseudoterminal."""
 
     def __init__(self, lab: Lab, *command: str) -> None:
         self._lab = lab
-        self._ours, theirs = pty.openpty()
-        termios.tcsetwinsize(theirs, (24, 80))
-        self.process = lab.spawn(*command, output=theirs, stdin=theirs)
-        os.close(theirs)
-        self._seen = b""
+        self._master_fd, slave_fd = pty.openpty()
+        termios.tcsetwinsize(slave_fd, (24, 80))
+        self.process = lab.spawn(*command, output=slave_fd, stdin=slave_fd)
+        os.close(slave_fd)
+        self._output = b""
 
     def type(self, line: str) -> None:
-        """*line* and Enter."""
-        os.write(self._ours, line.encode() + b"\r")
+        """Type a line and press Enter."""
+        os.write(self._master_fd, line.encode() + b"\r")
 
     @property
     def text(self) -> str:
-        """All that has appeared, without colours and cursor movements."""
-        # A pty whose program has ended reads as an error.
+        """All output so far, without color and cursor escape sequences."""
+        # Reading from a pty raises an error once its program has exited.
         with contextlib.suppress(OSError):
-            while select.select([self._ours], [], [], 0)[0]:
-                self._seen += os.read(self._ours, 65536)
-        return ESCAPES.sub("", self._seen.decode("utf-8", "replace"))
+            while select.select([self._master_fd], [], [], 0)[0]:
+                self._output += os.read(self._master_fd, 65536)
+        return ESCAPES.sub("", self._output.decode("utf-8", "replace"))
 
     def wait_for(self, words: str) -> None:
-        """Until *words* have appeared."""
+        """Wait until the output contains ``words``."""
         try:
             self._lab.wait_for(lambda: words in self.text, f"the screen has {words!r}")
-        except AssertionError as late:
-            raise AssertionError(f"{late}; it has:\n{self.text}") from None
+        except AssertionError as exc:
+            raise AssertionError(f"{exc}; the screen shows:\n{self.text}") from None
 
     def wait_for_exit(self) -> int:
-        """The program's exit status, as soon as there is one."""
+        """Wait for the program to exit and return its exit status."""
 
-        def has_ended() -> bool:
-            _ = self.text  # or it would block on a full pty
+        def has_exited() -> bool:
+            _ = self.text  # drain the pty so that the program cannot block on it
             return self.process.poll() is not None
 
-        self._lab.wait_for(has_ended, "the program has ended")
+        self._lab.wait_for(has_exited, "the program has exited")
         return self.process.returncode
 
     def close(self) -> None:
-        os.close(self._ours)
+        os.close(self._master_fd)
 
 
 class Tmux:
-    """`gossipchat chat` with *node*, on a screen of *size*."""
+    """
+    Runs ``gossipchat chat`` for a node in a tmux window of size ``(columns, rows)``.
+    """
 
     def __init__(self, lab: Lab, node: NodeProcess, size: tuple[int, int]) -> None:
         self._lab = lab
         self._tmux = ("tmux", "-S", str(lab.home / "tmux"), "-f", "/dev/null")
         columns, rows = map(str, size)
         chat = f"gossipchat chat --data {node.data_dir}; echo left with $?; read wait"
-        screen = ("new-session", "-d", "-x", columns, "-y", rows)
+        new_session = ("new-session", "-d", "-x", columns, "-y", rows)
         environment = {**lab.environment(), "TERM": "xterm-256color"}
-        self._run(*screen, "sh", "-c", chat, environment=environment)
+        self._run(*new_session, "sh", "-c", chat, environment=environment)
 
     def _run(self, *words: str, environment: dict[str, str] | None = None) -> str:
         command = [*self._tmux, *words]
-        ran = subprocess.run(
+        result = subprocess.run(
             command, capture_output=True, text=True, env=environment, check=True
         )
-        return ran.stdout
+        return result.stdout
 
     def type(self, text: str) -> None:
-        """*text* and Enter."""
+        """Type the text and press Enter."""
         self._run("send-keys", "-l", text)
         self.press("Enter")
 
     def press(self, *keys: str) -> None:
-        """*keys*, as tmux calls them."""
+        """Press keys, given by their tmux names."""
         self._run("send-keys", *keys)
 
     def paste(self, text: str) -> None:
-        """As with the mouse."""
+        """Insert the text as a bracketed paste."""
         self._run("set-buffer", text)
         self._run("paste-buffer", "-p")
 
     @property
     def shell_pid(self) -> int:
-        """The process whose child the terminal is."""
+        """The pid of the shell that started ``gossipchat chat``."""
         return int(self._run("display-message", "-p", "#{pane_pid}"))
 
     @property
     def rows(self) -> list[str]:
-        """What is seen."""
+        """The lines that are currently on the screen."""
         return self._run("capture-pane", "-p").split("\n")[:-1]
 
     def wait_for(self, words: str) -> None:
-        """Until *words* are seen."""
+        """Wait until a line on the screen contains ``words``."""
         self._lab.wait_for(
             lambda: any(words in row for row in self.rows), f"the screen has {words!r}"
         )

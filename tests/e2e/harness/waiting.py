@@ -1,6 +1,4 @@
-"""
-Waiting for a condition, with a deadline; nobody sleeps.
-"""
+"""Poll for a condition with a timeout, so that tests do not need fixed sleeps."""
 
 import threading
 import time
@@ -11,13 +9,13 @@ T = TypeVar("T")
 
 DEFAULT_TIMEOUT = 40.0
 """
-Plenty for what takes a second on a machine of its own. Tests share theirs: six workers
-that start a cluster each at one moment have two processors busy for 15 s.
+Seconds to wait for something that takes about a second on an idle host. Tests run in
+parallel, and six workers that each start a cluster can keep two CPUs busy for 15 s.
 """
 
 POLL_INTERVAL = 0.15
 MAX_POLL_INTERVAL = 0.5
-"""A look costs a program's start at times: who has waited for long looks less often."""
+"""Polling backs off to this interval, because each check may start a process."""
 
 COMMAND_TIMEOUT = 60.0
 
@@ -25,16 +23,22 @@ COMMAND_TIMEOUT = 60.0
 def wait_until(
     condition: Callable[[], T | None], description: str, timeout: float
 ) -> T:
-    """What *condition* gives, once true; AssertionError after *deadline* seconds."""
-    began = time.monotonic()
-    pause = threading.Event()
+    """
+    Poll ``condition`` until it returns a truthy value, and return that value.
+
+    Raises:
+        AssertionError: The condition was not met within ``timeout`` seconds.
+    """
+    started_at = time.monotonic()
     while not (result := condition()):
-        waited = time.monotonic() - began
-        assert waited < timeout, f"{description}: not within {timeout:g} s"
-        pause.wait(min(MAX_POLL_INTERVAL, max(POLL_INTERVAL, waited / 20)))
+        waited = time.monotonic() - started_at
+        assert waited < timeout, f"timed out after {timeout:g} s: {description}"
+        pause(min(MAX_POLL_INTERVAL, max(POLL_INTERVAL, waited / 20)))
     return result
 
 
 def pause(seconds: float) -> None:
-    """Let *seconds* pass: for a schedule that is played, never for a condition."""
+    """
+    Sleep between the steps of a timed scenario. Never use this to await a condition.
+    """
     threading.Event().wait(seconds)

@@ -1,22 +1,23 @@
 """
-A machine whose clock is wrong, for a Python that finds this on its path at start.
+Skew the wall clock of any Python process that has this directory on its path.
 
-libfaketime would be the tool for it, but its monotonic clock and Python 3.11 do not
-agree: sleeping fails, and threads wait too long or not at all.
+libfaketime is the usual tool for this, but its monotonic clock is incompatible with
+Python 3.11: sleeping fails, and threads wait too long or not at all.
 """
 
 import os
 import time
 
-_true, _true_ns = time.time, time.time_ns
-_OFF_FILE = os.environ["CLOCK_OFF_FILE"]
-"""Says by how many seconds, and may be changed while the program runs."""
+_real_time = time.time
+_real_time_ns = time.time_ns
+_OFFSET_FILE = os.environ["CLOCK_OFF_FILE"]
+"""The file that holds the offset in seconds. It may change while the process runs."""
 
 
-def _off_s() -> int:
-    with open(_OFF_FILE, encoding="ascii") as file:
+def _offset_seconds() -> int:
+    with open(_OFFSET_FILE, encoding="ascii") as file:
         return int(file.read())
 
 
-time.time = lambda: _true() + _off_s()
-time.time_ns = lambda: _true_ns() + _off_s() * 1_000_000_000
+time.time = lambda: _real_time() + _offset_seconds()
+time.time_ns = lambda: _real_time_ns() + _offset_seconds() * 1_000_000_000
