@@ -1,1 +1,1 @@
-"""What people say to each other, on real processes."""
+"""End-to-end tests of chat features, using real node processes."""

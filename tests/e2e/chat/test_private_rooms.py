@@ -1,4 +1,4 @@
-"""Private rooms on real nodes, by the commands that people type."""
+"""Tests for private rooms through the CLI, IRC, the web UI and the terminal."""
 
 import json
 import shutil
@@ -21,12 +21,12 @@ pytestmark = pytest.mark.processes
 ROOM = "&family"
 
 
-def people(lab: Lab, count: int, *options: str) -> list[NodeProcess]:
-    """A node for each, called as its user; all have heard of all."""
+def start_people(lab: Lab, count: int, *options: str) -> list[NodeProcess]:
+    """Start one node per person and wait until each has heard from all the others."""
     names = ("anna", "bert", "cleo", "dan", "eve")[:count]
     first = lab.start(names[0], "--nick", names[0], *options)
     rest = [
-        lab.launch(one, "--nick", one, *options, seeds=[first]) for one in names[1:]
+        lab.launch(name, "--nick", name, *options, seeds=[first]) for name in names[1:]
     ]
     for node in rest:
         node.wait_until_up()
@@ -34,134 +34,181 @@ def people(lab: Lab, count: int, *options: str) -> list[NodeProcess]:
     lab.wait_for_all_alive(nodes)
     for node in nodes:
         node.say("hello")
-    lab.wait_for_each(nodes, lambda node: len(node.texts()) == len(names), "all met")
+    lab.wait_for_each(
+        nodes,
+        lambda node: len(node.texts()) == len(names),
+        "all greetings have arrived",
+    )
     return nodes
 
 
-def found(founder: NodeProcess, *invited: NodeProcess) -> None:
+def create_room(founder: NodeProcess, *invited: NodeProcess) -> None:
     founder.run_json("room", "family", "--private")
     for node in invited:
         founder.run_json("invite-to", ROOM, node.name)
 
 
-def readers(node: NodeProcess, room: str = ROOM) -> dict[str, str]:
-    """The rank of each member, as *node* has it."""
-    ran = node.run_in_process("room", room, "--json")
-    return {one["nick"]: one["rank"] for row in ran.rows for one in row["members"]}
+def member_ranks(node: NodeProcess, room: str = ROOM) -> dict[str, str]:
+    """Return each room member's rank by nick, as seen by this node."""
+    result = node.run_in_process("room", room, "--json")
+    return {
+        member["nick"]: member["rank"]
+        for row in result.rows
+        for member in row["members"]
+    }
 
 
-def said(node: NodeProcess) -> list[str]:
+def room_texts(node: NodeProcess) -> list[str]:
+    """Return the current text of each message in the private room."""
     rows = node.run_in_process("history", ROOM, "--json").rows
     return [row.get("edited") or row["text"] for row in rows if row["kind"] == "say"]
 
 
-def have(lab: Lab, nodes: Sequence[NodeProcess], *texts: str) -> None:
-    lab.wait_for_each(nodes, lambda node: said(node) == list(texts), "members read", 90)
+def wait_for_room_texts(lab: Lab, nodes: Sequence[NodeProcess], *texts: str) -> None:
+    lab.wait_for_each(
+        nodes,
+        lambda node: room_texts(node) == list(texts),
+        "members have the messages",
+        90,
+    )
 
 
-def carry_the_same(lab: Lab, nodes: Sequence[NodeProcess]) -> None:
-    lab.wait_for(lambda: len({one.entries() for one in nodes}) == 1, "all carry it", 90)
+def wait_for_replication(lab: Lab, nodes: Sequence[NodeProcess]) -> None:
+    """Wait until all nodes have the same number of log entries."""
+    lab.wait_for(
+        lambda: len({node.entries() for node in nodes}) == 1, "the logs are in sync", 90
+    )
 
 
-def test_three_of_five_have_a_room_through_kills_splits_and_absence(
+def test_private_room_survives_crashes_and_partitions_and_stays_secret(
     wired: NamespaceLab,
 ) -> None:
-    nodes = people(wired, 5, *OPEN)
-    anna, bert, cleo, *others = nodes
+    """
+    Three of five nodes are members. Cleo is offline when she is invited, and later
+    catches up through a non-member. Non-members never see the room's name or contents.
+    """
+    nodes = start_people(wired, 5, *OPEN)
+    anna, bert, cleo, *outsiders = nodes
     cleo.stop()
-    anna.run_json("room", "family", "--private", "--topic", "hushed topic")
+    anna.run_json("room", "family", "--private", "--topic", "secret topic")
     anna.run_json("invite-to", ROOM, "bert")
     anna.run_json("invite-to", ROOM, "cleo")
-    anna.run_json("mode", ROOM, "+b", "hushed-mask")
-    anna.say("hushed one", ROOM)
+    anna.run_json("mode", ROOM, "+b", "secret-mask")
+    anna.say("secret one", ROOM)
     anna.kill()
     anna.restart()
-    have(wired, [anna, bert], "hushed one")
-    carry_the_same(wired, [anna, *others])
+    wait_for_room_texts(wired, [anna, bert], "secret one")
+    wait_for_replication(wired, [anna, *outsiders])
 
     wired.partition(["anna", "bert", "dan"], ["cleo", "eve"])
-    cleo.restart()  # all that she learns comes from a node that can't read it
-    have(wired, [cleo], "hushed one")
+    cleo.restart()  # she can only sync from Eve, who cannot decrypt the room
+    wait_for_room_texts(wired, [cleo], "secret one")
     (room,) = cleo.run_json("room", ROOM)
     assert (room["state"], room["invited_by"]["nick"]) == ("invited", "anna")
-    assert room["topic"] == "hushed topic"
-    cleo.say("hushed two", ROOM)
-    bert.say("hushed three", ROOM)
+    assert room["topic"] == "secret topic"
+    cleo.say("secret two", ROOM)
+    bert.say("secret three", ROOM)
     wired.heal()
-    have(wired, [anna, bert, cleo], "hushed one", "hushed two", "hushed three")
+    wait_for_room_texts(
+        wired, [anna, bert, cleo], "secret one", "secret two", "secret three"
+    )
 
-    carry_the_same(wired, nodes)
-    for node in others:
+    wait_for_replication(wired, nodes)
+    for node in outsiders:
         assert node.run_in_process("history", ROOM).returncode != 0
-        asked = (["rooms"], ["users"], ["tail"], ["search", "hushed"])
-        seen = repr([node.run_json(*words) for words in asked]).encode()
+        commands = (["rooms"], ["users"], ["tail"], ["search", "secret"])
+        exposed = repr([node.run_json(*args) for args in commands]).encode()
         node.kill()
         files = [
             path for path in [node.log, *node.data_dir.rglob("*")] if path.is_file()
         ]
-        seen += b"".join(path.read_bytes() for path in files)
-        assert b"hello" in seen
-        assert b"hushed" not in seen
-        assert b"family" not in seen
+        exposed += b"".join(path.read_bytes() for path in files)
+        assert b"hello" in exposed
+        assert b"secret" not in exposed
+        assert b"family" not in exposed
 
 
-def test_members_removed_on_both_sides_of_a_split_are_both_out(
+def test_removals_on_both_sides_of_a_partition_both_take_effect(
     wired: NamespaceLab,
 ) -> None:
-    anna, bert, cleo, dan = nodes = people(wired, 4, *OPEN)
-    found(anna, bert, cleo, dan)
+    """Cleo's message is hidden after the heal, because she had already been removed."""
+    anna, bert, cleo, dan = nodes = start_people(wired, 4, *OPEN)
+    create_room(anna, bert, cleo, dan)
     anna.run_json("mode", ROOM, "+o", "bert")
-    wired.wait_for_each(nodes, lambda n: readers(n).get("bert") == "operator", "ranked")
+    wired.wait_for_each(
+        nodes,
+        lambda node: member_ranks(node).get("bert") == "operator",
+        "bert is an operator",
+    )
+
     wired.partition(["anna", "dan"], ["bert", "cleo"])
     anna.run_json("kick", ROOM, "cleo")
-    cleo.say("she has not heard", ROOM)
-    have(wired, [bert], "she has not heard")
+    cleo.say("unaware of removal", ROOM)
+    wait_for_room_texts(wired, [bert], "unaware of removal")
     bert.run_json("kick", ROOM, "dan")
     wired.heal()
-    wired.wait_for_each([anna, bert], lambda n: len(readers(n)) == 2, "both out", 90)
+    wired.wait_for_each(
+        [anna, bert],
+        lambda node: len(member_ranks(node)) == 2,
+        "both removals have arrived",
+        90,
+    )
+
     bert.say("among us", ROOM)
-    have(wired, [anna, bert], "among us")
-    carry_the_same(wired, nodes)
-    assert "she has not heard" in repr(bert.run_json("history", ROOM, "--all"))
+    wait_for_room_texts(wired, [anna, bert], "among us")
+    wait_for_replication(wired, nodes)
+    assert "unaware of removal" in repr(bert.run_json("history", ROOM, "--all"))
     for node in (cleo, dan):
         assert "among us" not in repr(node.run_json("history", ROOM, "--all"))
         assert node.run_in_process("say", ROOM, "let me in").returncode != 0
 
 
-def test_who_is_still_catching_up_waits_before_removing(lab: Lab) -> None:
-    anna, bert = people(lab, 2, *lab.no_rate_limit())
-    found(anna, bert)
-    lab.wait_for(lambda: readers(bert), "bert is invited")
+def test_node_that_is_catching_up_delays_a_removal_until_it_has_the_history(
+    lab: Lab,
+) -> None:
+    """
+    Removing Bert too early would void the messages that Anna has not yet received.
+    """
+    anna, bert = start_people(lab, 2, *lab.no_rate_limit())
+    create_room(anna, bert)
+    lab.wait_for(lambda: member_ranks(bert), "bert is invited")
     anna.stop()
     bert.say_many(["while she was away"] * 10_000, ROOM)
+
     anna.restart()
-    lab.wait_for(lambda: anna.entries() > 50, "the first lines")
+    lab.wait_for(lambda: anna.entries() > 50, "anna has started to catch up")
     anna.run_json("kick", ROOM, "bert")
-    carry_the_same(lab, [anna, bert])
+    wait_for_replication(lab, [anna, bert])
     kinds = [row["kind"] for row in anna.messages_by_arrival(ROOM)]
     assert "void" not in kinds
     assert "say" in kinds
 
 
-def test_what_is_typed_after_a_removal_does_not_overtake_it(lab: Lab) -> None:
-    anna, bert = nodes = people(lab, 2)
-    found(anna, bert)
-    typed = (
+def test_message_pipelined_after_a_kick_is_not_readable_by_the_removed_member(
+    lab: Lab,
+) -> None:
+    anna, bert = nodes = start_people(lab, 2)
+    create_room(anna, bert)
+    requests = (
         {"do": "kick", "user": "bert", "token": "t"},
         {"do": "say", "text": "phew"},
     )
-    lines = [{"v": 1, "id": id, "room": ROOM, **one} for id, one in enumerate(typed, 1)]
+    lines = [
+        {"v": 1, "id": request_id, "room": ROOM, **request}
+        for request_id, request in enumerate(requests, 1)
+    ]
+
     with socket.socket(socket.AF_UNIX) as client:
         client.connect(str(anna.data_dir / "api.sock"))
         client.sendall("".join(json.dumps(line) + "\n" for line in lines).encode())
-        have(lab, [anna], "phew")
-        lab.wait_for(lambda: len(readers(anna)) == 1, "bert is out")
-    carry_the_same(lab, nodes)
-    assert said(bert) == []
+        wait_for_room_texts(lab, [anna], "phew")
+        lab.wait_for(lambda: len(member_ranks(anna)) == 1, "bert is removed")
+    wait_for_replication(lab, nodes)
+    assert room_texts(bert) == []
 
 
-def test_all_of_chat_works_in_a_private_room(lab: Lab) -> None:
-    anna, bert, cleo = people(lab, 3)
+def test_chat_commands_work_in_a_private_room(lab: Lab) -> None:
+    anna, bert, cleo = start_people(lab, 3)
     assert anna.run_in_process("room", "#lobby", "--private").returncode != 0
     assert anna.run_json("room", "ops", "--topic", "on") == [
         {"room": "#ops", "topic": "on"}
@@ -169,82 +216,106 @@ def test_all_of_chat_works_in_a_private_room(lab: Lab) -> None:
     anna.run_json("room", "family", "--private", "--topic", "Sunday")
     assert "'&family'" in anna.run_in_process("say", "family", "a secret").stderr
     anna.say("no secret", "#family")
-    first, second = anna.say("cake", ROOM), anna.say("oops", ROOM)
+
+    first = anna.say("cake", ROOM)
+    second = anna.say("oops", ROOM)
     anna.run_json("invite-to", ROOM, "bert", "--history")
     anna.run_json("edit", first, "apple pie")
     anna.run_json("redact", second)
-    have(lab, [anna, bert], "apple pie", "")
+    wait_for_room_texts(lab, [anna, bert], "apple pie", "")
     assert bert.run_json("room", ROOM, "--join")[0]["state"] == "joined"
     assert [row["id"] for row in bert.run_json("search", "pie")] == [first]
     bert.run_json("react", first, "👍")
-    lab.wait_for(lambda: "👍" in repr(anna.history(ROOM)), "the reaction")
+    lab.wait_for(lambda: "👍" in repr(anna.history(ROOM)), "the reaction arrives")
     receipt = [{"have": ["anna", "bert"], "of": 2, "members": 2, "room": ROOM}]
-    lab.wait_for(lambda: anna.run_json("receipt", first) == receipt, "members have it")
+    lab.wait_for(
+        lambda: anna.run_json("receipt", first) == receipt,
+        "both members have the message",
+    )
+
     anna.run_json("mode", ROOM, "+m")
     lab.wait_for(
-        lambda: bert.run_json("mode", ROOM)[0]["modes"] == "+imns", "moderated"
+        lambda: bert.run_json("mode", ROOM)[0]["modes"] == "+imns",
+        "the room is moderated",
     )
     assert bert.run_in_process("say", ROOM, "but").returncode != 0
 
     bert.run_json("invite-to", ROOM, "cleo")
-    lab.wait_for(lambda: readers(cleo), "the old room comes first")
-    (new,) = bert.run_json("room", ROOM, "--recreate", "cleo")
-    assert (new["room"][:8], new["topic"]) == ("&family~", "Sunday")
+    lab.wait_for(lambda: member_ranks(cleo), "cleo has the original room")
+    (new_room,) = bert.run_json("room", ROOM, "--recreate", "cleo")
+    assert (new_room["room"][:8], new_room["topic"]) == ("&family~", "Sunday")
     ranks = {"bert": "founder", "cleo": "member"}
-    lab.wait_for(lambda: readers(cleo, new["room"]) == ranks, "the new room")
-    assert new["room"] not in repr(anna.run_json("rooms"))
-    assert new["room"] in repr(bert.run_in_process("say", ROOM, "by habit"))
+    lab.wait_for(
+        lambda: member_ranks(cleo, new_room["room"]) == ranks, "cleo has the new room"
+    )
+    assert new_room["room"] not in repr(anna.run_json("rooms"))
+    assert new_room["room"] in repr(bert.run_in_process("say", ROOM, "by habit"))
 
 
-def with_account(node: NodeProcess, name: str, *more: str) -> Irc:
-    add = ("gossipchat", "account", "add", name, "--data", str(node.data_dir))
-    assert node.lab.run(*add, stdin="a long password\n").returncode == 0
-    proof = b64encode(f"\0{name}\0a long password".encode()).decode()
+def login_with_new_account(node: NodeProcess, name: str, *commands: str) -> Irc:
+    """Create an account on the node and log in to it over IRC with SASL."""
+    add_account = ("gossipchat", "account", "add", name, "--data", str(node.data_dir))
+    assert node.lab.run(*add_account, stdin="a long password\n").returncode == 0
+    credentials = b64encode(f"\0{name}\0a long password".encode()).decode()
     return Irc(
-        node, name, "CAP REQ sasl", "AUTHENTICATE PLAIN", f"AUTHENTICATE {proof}", *more
+        node,
+        name,
+        "CAP REQ sasl",
+        "AUTHENTICATE PLAIN",
+        f"AUTHENTICATE {credentials}",
+        *commands,
     )
 
 
-def test_by_irc_only_the_account_that_was_invited_has_the_room(lab: Lab) -> None:
-    home, shared = people(lab, 2, "--irc", "tcp:0")
-    modern = "CAP REQ :draft/chathistory draft/message-redaction message-tags"
-    anna = Irc(home, "anna")
+def test_irc_exposes_a_private_room_only_to_the_invited_account(lab: Lab) -> None:
+    """
+    Dora and Emil have accounts on the same node, but at first only Dora is invited.
+    """
+    annas_node, shared_node = start_people(lab, 2, "--irc", "tcp:0")
+    request_caps = "CAP REQ :draft/chathistory draft/message-redaction message-tags"
+    anna = Irc(annas_node, "anna")
     anna.send(
-        "JOIN &family", "TOPIC &family :hushed topic", "PRIVMSG &family :hushed 1"
+        "JOIN &family", "TOPIC &family :secret topic", "PRIVMSG &family :secret 1"
     )
     anna.send("INVITE dora@bert &family history")
-    dora, emil = (with_account(shared, name, modern) for name in ("dora", "emil"))
+    dora, emil = (
+        login_with_new_account(shared_node, name, request_caps)
+        for name in ("dora", "emil")
+    )
+
     dora.hears("INVITE dora &family")
     dora.send("JOIN &family")
-    dora.hears("hushed topic", "TOPIC &family")
-    dora.hears("hushed 1", "CHATHISTORY LATEST &family * 9")
+    dora.hears("secret topic", "TOPIC &family")
+    dora.hears("secret 1", "CHATHISTORY LATEST &family * 9")
     dora.hears("@anna dora")
     dora.hears("&family +ins", "MODE &family")
-    dora.send("PRIVMSG &family :hushed 2")
-    anna.hears("hushed 2")
-    ids = {row["text"]: row["id"] for row in home.history(ROOM)}
-    home.run_json("edit", ids["hushed 1"], "hushed one")
-    dora.hears("* hushed one")
-    dora.send(f"REDACT &family {ids['hushed 2']}")
-    have(lab, [home], "hushed one", "")
+    dora.send("PRIVMSG &family :secret 2")
+    anna.hears("secret 2")
+    ids = {row["text"]: row["id"] for row in annas_node.history(ROOM)}
+    annas_node.run_json("edit", ids["secret 1"], "secret one")
+    dora.hears("* secret one")
+    dora.send(f"REDACT &family {ids['secret 2']}")
+    wait_for_room_texts(lab, [annas_node], "secret one", "")
     dora.send("NICK doro")
     anna.hears(" NICK ")
 
+    # Emil cannot learn anything about the room.
     assert "family" not in repr(emil.send("LIST", "WHOIS doro", "NAMES") + emil.heard)
-    prying = ("JOIN", "NAMES", "WHO", "TOPIC", "MODE", "INVITE emil")
-    told = emil.send(*(f"{one} &family" for one in prying), "PRIVMSG &family :hi")
-    told += emil.send("CHATHISTORY LATEST &family * 9")
-    assert " 473 " in told[0]
-    guessed = ids["hushed 1"]  # ids count up
-    pried = emil.send(f"REDACT emil {guessed}")
-    emil.hears(" 404 ", f"@+draft/react=x;+draft/reply={guessed} TAGMSG emil")
-    pried += [one for one in emil.heard if " 404 " in one]
-    assert pried
-    assert not [one for one in pried if "family" in one or "anna" in one]
-    assert not [one for one in told if "hushed" in one or "anna" in one]
-    asked = (["rooms"], ["users"], ["tail"], ["search", "hushed"])
-    assert "family" not in repr([shared.run_json(*words) for words in asked])
+    probes = ("JOIN", "NAMES", "WHO", "TOPIC", "MODE", "INVITE emil")
+    replies = emil.send(*(f"{line} &family" for line in probes), "PRIVMSG &family :hi")
+    replies += emil.send("CHATHISTORY LATEST &family * 9")
+    assert " 473 " in replies[0]
+    guessed_id = ids["secret 1"]  # IDs are sequential, so Emil could guess this one
+    id_replies = emil.send(f"REDACT emil {guessed_id}")
+    emil.hears(" 404 ", f"@+draft/react=x;+draft/reply={guessed_id} TAGMSG emil")
+    id_replies += [line for line in emil.heard if " 404 " in line]
+    assert id_replies
+    assert not [line for line in id_replies if "family" in line or "anna" in line]
+    assert not [line for line in replies if "secret" in line or "anna" in line]
+    commands = (["rooms"], ["users"], ["tail"], ["search", "secret"])
+    assert "family" not in repr([shared_node.run_json(*args) for args in commands])
 
+    # Parting keeps Dora's membership, but being kicked ends it.
     dora.send("PART &family")
     assert " JOIN " in dora.send("JOIN &family")[0]
     dora.send("INVITE emil &family")
@@ -252,11 +323,11 @@ def test_by_irc_only_the_account_that_was_invited_has_the_room(lab: Lab) -> None
     anna.send("MODE &family +m")
     dora.hears("MODE &family +m")
     dora.hears(" 404 ", "PRIVMSG &family :but")
-    anna.send("KICK &family doro :enough", "PRIVMSG &family :hushed 3")
+    anna.send("KICK &family doro :enough", "PRIVMSG &family :secret 3")
     anna.hears("KICK &family doro")
-    emil.hears("hushed 3")
+    emil.hears("secret 3")
     dora.hears(" 473 ", "JOIN &family")
-    assert "hushed 3" not in repr(dora.heard)
+    assert "secret 3" not in repr(dora.heard)
     emil.send("KICK &family emil")
     anna.hears("No longer a member")
     for client in (anna, dora, emil):
@@ -265,18 +336,20 @@ def test_by_irc_only_the_account_that_was_invited_has_the_room(lab: Lab) -> None
 
 @pytest.mark.xdist_group("browser")
 @pytest.mark.skipif(shutil.which("tmux") is None, reason="there is no tmux")
-def test_a_page_and_a_terminal_share_private_rooms(lab: Lab) -> None:
-    anna, bert, _ = people(lab, 3, *WEB_UI_OPTIONS)
+def test_web_ui_and_terminal_users_can_share_private_rooms(lab: Lab) -> None:
+    anna, bert, _ = start_people(lab, 3, *WEB_UI_OPTIONS)
     with open_browsers(anna) as (page,), closing(Tmux(lab, bert, (100, 30))) as screen:
         page.click("button.private")
         page.type("input[name=room]", "family" + Keys.ENTER)
         page.type("input[name=who]", "bert" + Keys.ENTER)
         screen.wait_for("anna invited you to a private room. Accept with /join &family")
         page.press(Keys.ESCAPE)
-        page.wait_for(lambda: page.texts(".lock") == ["🔒 2 members"], "the lock")
+        page.wait_for(
+            lambda: page.texts(".lock") == ["🔒 2 members"], "the member count is shown"
+        )
         page.say("cake")
         page.wait_for(
-            lambda: page.texts(".say [title^='2 of 2']"), "both members have it"
+            lambda: page.texts(".say [title^='2 of 2']"), "the message is delivered"
         )
         screen.type("/msg &family psst")
         screen.wait_for("/msg is for direct messages")
@@ -284,65 +357,89 @@ def test_a_page_and_a_terminal_share_private_rooms(lab: Lab) -> None:
         screen.wait_for("Type &family for the private room")
         screen.type("/join &family")
         screen.wait_for("<anna> cake")
+
         page.say("/edit apple pie")
         screen.wait_for("<anna> apple pie")
         screen.type("tea")
         screen.wait_for("✓")
         screen.type("/edit coffee")
-        page.wait_for(lambda: "coffee" in page.messages, "the correction")
+        page.wait_for(lambda: "coffee" in page.messages, "the edit is shown")
         screen.type("/redact")
-        page.wait_for(lambda: "taken back" in page.messages, "it is taken back")
+        page.wait_for(lambda: "taken back" in page.messages, "the message is deleted")
         page.say("/mode +m")
         screen.wait_for("set mode +m")
+
         screen.type("/search pie")
         screen.wait_for("&family <anna> apple pie")
         screen.press("Enter")
         page.open()
         page.wait_for(
-            lambda: "apple pie" in page.messages and page.texts(".lock"), "history"
+            lambda: "apple pie" in page.messages and page.texts(".lock"),
+            "the history is loaded",
         )
         page.click("header .find")
         page.type("input[type=search]", "apple")
-        page.wait_for(lambda: "apple pie" in page.texts("#choices")[0], "it is found")
+        page.wait_for(
+            lambda: "apple pie" in page.texts("#choices")[0],
+            "the search result is shown",
+        )
         page.press(Keys.ENTER)
-        page.wait_for(lambda: not page.texts("dialog"), "the finder is closed")
+        page.wait_for(lambda: not page.texts("dialog"), "the search dialog is closed")
+
         page.click(".lock")
         page.type(".remove", Keys.ENTER)
         screen.press("End")
         screen.wait_for("You were removed from &family")
         page.click("dialog form[method] button")
 
+        # Swap roles: Bert creates a room in the terminal and invites Anna.
         screen.type("/private club")
         screen.wait_for("&club 🔒 1")
         screen.type("before anna")
         screen.wait_for("<bert> before anna")
         screen.type("/invite anna history")
-        page.wait_for(lambda: "invited" in page.texts(".rooms")[0], "the invitation")
+        page.wait_for(
+            lambda: "invited" in page.texts(".rooms")[0], "the invitation is shown"
+        )
         page.say("/join club")
         page.wait_for(
-            lambda: "bert has invited you" in page.texts(".standing")[0], "by whom"
+            lambda: "bert has invited you" in page.texts(".standing")[0],
+            "the inviter is shown",
         )
-        page.wait_for(lambda: "before anna" in page.messages, "the past")
+        page.wait_for(
+            lambda: "before anna" in page.messages, "earlier messages are shown"
+        )
         page.click(".standing .send")
-        page.wait_for(lambda: not page.texts(".standing"), "joined")
+        page.wait_for(lambda: not page.texts(".standing"), "anna has joined")
         screen.type("/leave-private &club")
         page.wait_for(lambda: page.texts(".lock") == ["🔒 1 member"], "bert has left")
         assert not page.console_errors()
 
 
 @pytest.mark.soak
-def test_all_faces_take_back_what_does_not_count_and_offer_to_repeat_it(
+def test_every_frontend_retracts_voided_actions_and_offers_to_redo_them(
     lab: Lab,
 ) -> None:
-    anna, bert, cleo, dan = nodes = people(lab, 4, *WEB_UI_OPTIONS, "--irc", "tcp:0")
-    found(anna, bert, cleo)
-    lab.wait_for_each([bert, cleo], lambda node: len(readers(node)) == 3, "invited")
+    """
+    Anna removes Bert while everyone else is offline. Unaware of this, Bert invites Dan
+    and sends a message. Both actions are voided when Anna comes back.
+    """
+    anna, bert, cleo, dan = nodes = start_people(
+        lab, 4, *WEB_UI_OPTIONS, "--irc", "tcp:0"
+    )
+    create_room(anna, bert, cleo)
+    lab.wait_for_each(
+        [bert, cleo],
+        lambda node: len(member_ranks(node)) == 3,
+        "the invitations arrive",
+    )
     for node in nodes[1:]:
         node.kill()
     anna.run_json("kick", ROOM, "bert")
     anna.kill()
     for node in nodes[1:]:
         node.restart()
+
     with open_browsers(cleo) as (page,), closing(Tmux(lab, cleo, (120, 30))) as screen:
         irc = Irc(cleo, "cleo", "CAP REQ :draft/message-redaction message-tags")
         irc.send("JOIN &family")
@@ -350,26 +447,33 @@ def test_all_faces_take_back_what_does_not_count_and_offer_to_repeat_it(
         screen.type("/join &family")
         page.say("/join &family")
         bert.run_json("invite-to", ROOM, "dan")
-        id = bert.say("too late", ROOM)
+        message_id = bert.say("too late", ROOM)
         screen.wait_for("too late")
-        page.wait_for(lambda: "too late" in page.messages, "the line")
+        page.wait_for(lambda: "too late" in page.messages, "the message is shown")
+
         anna.restart()
-        irc.hears(f"REDACT &family {id}")
+        irc.hears(f"REDACT &family {message_id}")
         irc.hears("to repeat it: /invite dan")
         irc.leave()
         screen.wait_for("To redo this: /invite dan")
-        lab.wait_for(lambda: "too late" not in repr(screen.rows), "it is gone")
+        lab.wait_for(
+            lambda: "too late" not in repr(screen.rows), "the message is hidden"
+        )
         assert "To redo this: gossipchat invite-to" in repr(
             cleo.run_in_process("room", ROOM)
         )
-        page.wait_for(lambda: "too late" not in page.messages, "it is gone")
-        page.wait_for(lambda: "1 change undone" in page.texts(".lock")[0], "the offer")
+        page.wait_for(lambda: "too late" not in page.messages, "the message is hidden")
+        page.wait_for(
+            lambda: "1 change undone" in page.texts(".lock")[0],
+            "the voided change is shown",
+        )
         page.click(".lock")
         page.type("dialog li .link", Keys.ENTER)
-        lab.wait_for(lambda: "dan" in readers(anna), "it is repeated")
+        lab.wait_for(lambda: "dan" in member_ranks(anna), "dan is invited again")
+
         page.click("dialog summary")
         page.click("input[value^=dan]")
         page.click("dialog details .act")
         lab.wait_for(
-            lambda: "&family~" in repr(dan.run_json("rooms")), "it is made again"
+            lambda: "&family~" in repr(dan.run_json("rooms")), "the room is recreated"
         )

@@ -1,0 +1,112 @@
+"""Tests for sending, editing, redacting and reacting to messages across nodes."""
+
+from pathlib import Path
+
+import pytest
+
+from gossipchat.errors import RateLimitError
+from tests.e2e.harness import Lab
+
+pytestmark = pytest.mark.processes
+
+
+def test_edits_redactions_and_reactions_reach_all_nodes_and_update_search(
+    lab: Lab,
+) -> None:
+    """Both nodes show the same history, and only the author can change a message."""
+    anna, ben = lab.cluster("anna", "ben")
+    edited_id = anna.say("helo")
+    redacted_id = anna.say("oops")
+    anna.run_json("edit", edited_id, "hello")
+    # Repeating a request with the same token returns the original result.
+    redaction = anna.run_json("redact", redacted_id, "--token=t")
+    assert anna.run_json("redact", redacted_id, "--token=t") == redaction
+    lab.wait_for(lambda: "helo" in ben.texts(), "ben has the message")
+    ben.run_json("react", edited_id, "\N{THUMBS UP SIGN}", "--nick", "benny")
+
+    def histories_match() -> bool:
+        histories = [node.comparable_history() for node in (anna, ben)]
+        return histories[0] == histories[1] and "reactions" in histories[0][0]
+
+    lab.wait_for(histories_match, "both nodes have the same history")
+    edited, redacted = ben.history()
+    assert (edited["text"], edited["edited"]) == ("helo", "hello")
+    assert edited["reactions"] == {"\N{THUMBS UP SIGN}": ["benny"]}
+    assert (redacted["text"], redacted["redacted"]) == ("", True)
+
+    for node in (anna, ben):
+        assert [row["id"] for row in node.run_json("search", "hello")] == [edited_id]
+        assert node.run_json("search", "oops") == []
+        assert node.run_json("search", "hello", "you") == []
+
+    for args in (["edit", edited_id, "mine"], ["redact", edited_id]):
+        assert ben.run_cli(*args).returncode == 1
+
+
+def test_direct_message_reaches_offline_recipient_after_its_author_crashes(
+    lab: Lab,
+) -> None:
+    """Ben's node stores and relays the encrypted message but cannot read it."""
+    anna, ben, cleo = lab.cluster("anna", "ben", "cleo")
+    lab.wait_for(
+        lambda: anna.run_in_process("say", "@cleo", "hi").returncode == 0,
+        "anna can send direct messages to cleo",
+    )
+
+    assert cleo.stop() == 0
+    message_id = anna.say("the key is under the mat", "@cleo")
+    lab.wait_for(
+        lambda: "ben" in anna.run_json("receipt", message_id)[0]["have"],
+        "ben has the message",
+    )
+    anna.kill()
+
+    cleo.restart()
+    lab.wait_for(lambda: len(cleo.history("@anna")) == 2, "cleo has the message")
+    row = cleo.history("@anna")[-1]
+    assert (row["text"], row["kind"]) == ("the key is under the mat", "private")
+    assert row["room"].startswith("@")
+
+    assert ben.run_json("tail") == []
+    assert ben.run_json("search", "mat") == []
+    assert ben.stop() == 0
+    files = filter(Path.is_file, ben.data_dir.rglob("*"))
+    assert not any(b"under the mat" in path.read_bytes() for path in files)
+
+
+def test_rate_limit_rejects_a_flood_without_affecting_other_users(lab: Lab) -> None:
+    """
+    The limit is a burst of three messages, then one per second. ``say -`` waits for the
+    limit instead of failing.
+    """
+    anna = lab.start(
+        "anna", *lab.config_option("[chat]\nsay_burst = 3\nsay_rate = 1\n")
+    )
+
+    with anna.connect() as client, pytest.raises(RateLimitError, match="too fast"):
+        for _ in range(20):  # separate commands might be too slow to hit the limit
+            client.request("say", room="lobby", text="again", nick="hasty")
+
+    anna.say("somebody else")
+    anna.say_many("1234567", "--nick=patient", "ops")
+    assert anna.texts("ops") == [*"1234567"]
+
+
+@pytest.mark.daily
+def test_message_from_any_node_appears_once_in_its_room_on_every_node(lab: Lab) -> None:
+    """Identical texts are separate messages. ``lobby`` is short for ``#lobby``."""
+    nodes = lab.cluster("anna", "ben", "cleo")
+    followers = [node.follow("tail", "lobby", "--since", "0") for node in nodes]
+    nodes[0].say("out there", "garden")
+    sent_ids = [node.say("ok", room) for room in ("lobby", "#lobby") for node in nodes]
+
+    lab.wait_for_texts(nodes, *["ok"] * 6)
+    lab.wait_for_each(
+        followers, lambda follower: len(follower.rows) >= 6, "all messages are shown"
+    )
+    for follower in followers:
+        assert sorted(row["id"] for row in follower.rows) == sorted(sent_ids)
+    lab.wait_for(
+        lambda: nodes[1].texts("garden") == ["out there"], "the #garden message arrives"
+    )
+    assert {row["room"] for row in nodes[1].run_json("rooms")} == {"#lobby", "#garden"}
