@@ -196,7 +196,7 @@ def leave_by_signal(screen: Screen, number: int) -> None:
 async def test_a_node_of_its_own_ends_after_it(
     tmp_path: Path, leave: Callable[[Screen, Any], None], how: Any, status: int
 ) -> None:
-    """However it is ended, no process stays behind (talk/test_chat.py has ``:q``)."""
+    """However it is ended, no process stays behind (the e2e tests cover ``:q``)."""
     home = tmp_path / "me"
     screen = open_chat("--data", str(home), "--listen", "127.0.0.1:0", "--name", "me")
     await screen.shows(" on me. ", "#lobby> ")
