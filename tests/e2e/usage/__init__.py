@@ -1,1 +1,1 @@
-"""A node as its user meets it: commands, options, refusals, the library."""
+"""End-to-end tests of the CLI, node options, frontends and library examples."""

@@ -1,4 +1,4 @@
-"""weechat, irssi, ii, irc-framework and The Lounge, each at a node of its own."""
+"""Tests with WeeChat, Irssi, ii, irc-framework and The Lounge, each on its own node."""
 
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, closing
@@ -18,111 +18,149 @@ MOTD = "welcome-to-all"
 
 @pytest.fixture
 def clients(wired: NamespaceLab) -> Iterator[Clients]:
-    """Those that are installed; the figures of the run say how many."""
-    kinds = {kind.__name__.lower(): kind for kind in CLIENTS if kind.is_installed()}
-    if len(kinds) < 3:
+    """Start each installed client on its own node and report how many there are."""
+    installed = {cls.__name__.lower(): cls for cls in CLIENTS if cls.is_installed()}
+    if len(installed) < 3:
         pytest.skip("not installed: weechat-headless, weechat-plugins, irssi, ii")
-    wired.record_timing("real IRC clients", len(kinds))
-    told = wired.config_option(f"chat.user_grace = 10\nirc.motd = {MOTD!r}")
-    nodes = wired.cluster(*kinds, options=(*OPEN, *told, "--irc", "tcp:6667"))
+    wired.record_timing("real IRC clients", len(installed))
+    config = wired.config_option(f"chat.user_grace = 10\nirc.motd = {MOTD!r}")
+    nodes = wired.cluster(*installed, options=(*OPEN, *config, "--irc", "tcp:6667"))
     with ExitStack() as stack:
-        yield [stack.enter_context(closing(kinds[one.name](one))) for one in nodes]
+        yield [
+            stack.enter_context(closing(installed[node.name](node))) for node in nodes
+        ]
 
 
-def see(clients: Clients, *words: str, times: int = 1) -> None:
-    """Until each of *clients* has shown all of *words*."""
+def wait_until_shown(clients: Clients, *texts: str, times: int = 1) -> None:
+    """Wait until every client has displayed each text the given number of times."""
     for client in clients:
         try:
             client.node.lab.wait_for_each(
-                words,
-                lambda word: client.text.count(word) >= times,  # noqa: B023
-                "a client shows it",
+                texts,
+                lambda text: client.text.count(text) >= times,  # noqa: B023
+                "the client displays the text",
             )
         except AssertionError:
-            pytest.fail(f"{client.nick} lacks some of {words}:\n{client.text}")
+            pytest.fail(f"{client.nick} is missing some of {texts}:\n{client.text}")
 
 
-def all_nodes(clients: Clients, have: Callable[[list[Row]], bool], what: str) -> None:
-    """Until that is true of the users that each node lists."""
+def wait_for_users(
+    clients: Clients, condition: Callable[[list[Row]], bool], description: str
+) -> None:
+    """Wait until the user list on every client's node satisfies the condition."""
     lab = clients[0].node.lab
-    lab.wait_for_each(clients, lambda one: have(one.node.run_json("users")), what)
-
-
-def are_in(clients: Clients, inside: Clients) -> None:
-    nodes = {one.node.name for one in inside}
-    all_nodes(
-        clients,
-        lambda users: {one["node"] for one in users if one["rooms"]} == nodes,
-        "all know who is in the room",
+    lab.wait_for_each(
+        clients, lambda client: condition(client.node.run_json("users")), description
     )
 
 
-def talk(clients: Clients, word: str) -> list[str]:
-    """Each says something, and all see that."""
-    said = [f"{word}-from-{one.node.name}" for one in clients]
-    for client, text in zip(clients, said, strict=True):
+def wait_for_occupants(clients: Clients, occupants: Clients) -> None:
+    """Wait until every node lists exactly the given clients as being in the room."""
+    expected = {client.node.name for client in occupants}
+    wait_for_users(
+        clients,
+        lambda users: {user["node"] for user in users if user["rooms"]} == expected,
+        "every node knows who is in the room",
+    )
+
+
+def exchange_messages(clients: Clients, prefix: str) -> list[str]:
+    """Send a message from each client, wait for delivery, and return the texts."""
+    messages = [f"{prefix}-from-{client.node.name}" for client in clients]
+    for client, text in zip(clients, messages, strict=True):
         client.type(f"/msg #room {text}")
-    see(clients, *said)
-    return said
+    wait_until_shown(clients, *messages)
+    return messages
 
 
-def test_real_clients_are_one_network(wired: NamespaceLab, clients: Clients) -> None:
-    """Each does all that people do; what was said each has shown exactly once."""
-    pairs = list(zip(clients, [*clients[1:], clients[0]], strict=True))
-    see(clients, MOTD)
-    for number, client in enumerate(clients, 1):
-        client.type("/join #room")
-        are_in(clients, clients[:number])
-    said = talk(clients, "hello")
+def neighbor_pairs(clients: Clients) -> list[tuple[IrcClientProcess, IrcClientProcess]]:
+    """Pair each client with the next one, wrapping around at the end."""
+    return list(zip(clients, [*clients[1:], clients[0]], strict=True))
 
-    for client, other in pairs:
+
+def check_operator_commands(clients: Clients) -> list[str]:
+    """Have each client set the topic, op and kick. Return the messages sent."""
+    sent = []
+    for client, neighbor in neighbor_pairs(clients):
         client.type(f"/topic topic-of-{client.nick}")
-        client.type(f"/mode #room +o {other.nick}")
-        see(clients, f"topic-of-{client.nick}", f"+o {other.nick}")
-        client.type(f"/kick {other.nick} kick-by-{client.nick}")
-        see(clients, f"kick-by-{client.nick}")
-        are_in(clients, [one for one in clients if one is not other])
-        other.type("/join #room")
-        are_in(clients, clients)
-        said += talk([other], "back")
+        client.type(f"/mode #room +o {neighbor.nick}")
+        wait_until_shown(clients, f"topic-of-{client.nick}", f"+o {neighbor.nick}")
 
+        client.type(f"/kick {neighbor.nick} kick-by-{client.nick}")
+        wait_until_shown(clients, f"kick-by-{client.nick}")
+        remaining = [other for other in clients if other is not neighbor]
+        wait_for_occupants(clients, remaining)
+
+        neighbor.type("/join #room")
+        wait_for_occupants(clients, clients)
+        sent += exchange_messages([neighbor], "back")
+    return sent
+
+
+def check_user_commands(clients: Clients) -> None:
+    """Have each client use /away, /msg, /whois and /nick."""
     for client in clients:
         client.type(f"/away tea-of-{client.nick}")
-    all_nodes(clients, lambda users: all(one["away"] for one in users), "all are away")
-    for client, other in pairs:
-        client.type(f"/msg {other.nick} secret-for-{other.nick}")
-        see([other], f"secret-for-{other.nick}")
-        client.type(f"/whois {other.nick}")
-        see([client], f"tea-of-{other.nick}")
+    wait_for_users(
+        clients, lambda users: all(user["away"] for user in users), "everyone is away"
+    )
+
+    for client, neighbor in neighbor_pairs(clients):
+        client.type(f"/msg {neighbor.nick} secret-for-{neighbor.nick}")
+        wait_until_shown([neighbor], f"secret-for-{neighbor.nick}")
+        client.type(f"/whois {neighbor.nick}")
+        wait_until_shown([client], f"tea-of-{neighbor.nick}")
+
     for client in clients:
         client.nick += "2"
         client.type(f"/nick {client.nick}")
-    see(clients, *(one.nick for one in clients))
+    wait_until_shown(clients, *(client.nick for client in clients))
 
+
+def test_real_clients_on_different_nodes_behave_as_one_irc_network(
+    wired: NamespaceLab, clients: Clients
+) -> None:
+    """
+    The clients use the common IRC commands, go through a partition, and reconnect. In
+    the end, each client must have displayed every message exactly once.
+    """
+    wait_until_shown(clients, MOTD)
+    for count, client in enumerate(clients, 1):
+        client.type("/join #room")
+        wait_for_occupants(clients, clients[:count])
+    sent = exchange_messages(clients, "hello")
+
+    sent += check_operator_commands(clients)
+    check_user_commands(clients)
+
+    # A partition appears as a netsplit, and messages are delivered once it heals.
     sides = clients[:2], clients[2:]
-    wired.partition(*([one.node.name for one in side] for side in sides))
+    wired.partition(*([client.node.name for client in side] for side in sides))
     for side in sides:
-        said += talk(side, "apart")
-    see(clients, "*.split")
+        sent += exchange_messages(side, "apart")
+    wait_until_shown(clients, "*.split")
     wired.heal()
-    see(clients, *said)
-    are_in(clients, clients)
+    wait_until_shown(clients, *sent)
+    wait_for_occupants(clients, clients)
 
-    for gone, staying in (sides, sides[::-1]):
-        for client in gone:
+    # Each side disconnects in turn and receives the missed messages on reconnecting.
+    for offline, online in (sides, sides[::-1]):
+        for client in offline:
             client.type("/disconnect")
-        are_in(clients, staying)
-        said += talk(staying, "missed")
-        for client in gone:
+        wait_for_occupants(clients, online)
+        sent += exchange_messages(online, "missed")
+        for client in offline:
             client.type("/connect")
-        see(gone, MOTD, times=2)
-        for client in gone:
+        wait_until_shown(offline, MOTD, times=2)
+        for client in offline:
             client.type("/join #room")
-        see(clients, *said)
-        are_in(clients, clients)
+        wait_until_shown(clients, *sent)
+        wait_for_occupants(clients, clients)
 
-    said += talk(clients, "goodbye")
+    sent += exchange_messages(clients, "goodbye")
     for client in clients:
-        text, once = client.text, [*said, f"secret-for-{client.node.name}"]
-        assert [one for one in once if text.count(one) != 1] == [], text
-        assert text.count("secret-for-") == 2, text
+        output = client.text
+        expected = [*sent, f"secret-for-{client.node.name}"]
+        assert [text for text in expected if output.count(text) != 1] == [], output
+        # A client sees only the direct message it sent and the one it received.
+        assert output.count("secret-for-") == 2, output

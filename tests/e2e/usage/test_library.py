@@ -1,4 +1,4 @@
-"""The library's example, as a reader runs it: programs that are members."""
+"""Tests that run the example programs from the library documentation."""
 
 import re
 import signal
@@ -15,25 +15,25 @@ from tests.e2e.harness import DEFAULT_TIMEOUT, Lab
 pytestmark = pytest.mark.processes
 
 EXAMPLES = Path(__file__).parents[3] / "docs" / "examples"
-EXAMPLE = EXAMPLES / "registry.py"
-DETECTION_S = 5.0
-"""Seconds that a death may take to be known everywhere, as docs/reference/library.md has it."""
-HERE = re.compile(r"^(\S+) at (\S+)$", re.MULTILINE)
+REGISTRY_EXAMPLE = EXAMPLES / "registry.py"
+MAX_DETECTION_SECONDS = 5.0
+"""Time for all members to detect a crash, according to docs/reference/library.md."""
+STARTUP_LINE = re.compile(r"^(\S+) at (\S+)$", re.MULTILINE)
 
 
 class Program:
-    """The example with its arguments, and what it has printed."""
+    """A running instance of the service registry example."""
 
-    def __init__(self, lab: Lab, name: str, *words: str) -> None:
+    def __init__(self, lab: Lab, name: str, *args: str) -> None:
         self.lab = lab
         self.log = lab.home / f"{name}.log"
-        line = (sys.executable, str(EXAMPLE), "--name", name)
+        command = (sys.executable, str(REGISTRY_EXAMPLE), "--name", name)
         listen = ("--listen", f"{lab.host}:0")
         with self.log.open("wb") as output:
             self.process: subprocess.Popen[bytes] = lab.spawn(
-                *line, *listen, *words, output=output
+                *command, *listen, *args, output=output
             )
-        lab.wait_for(lambda: HERE.search(self.text), f"{name} is up")
+        lab.wait_for(lambda: STARTUP_LINE.search(self.text), f"{name} is up")
 
     @property
     def text(self) -> str:
@@ -45,105 +45,116 @@ class Program:
 
     @property
     def address(self) -> str:
-        found = HERE.search(self.text)
+        found = STARTUP_LINE.search(self.text)
         assert found is not None
         return found[2]
 
-    def end(self, number: signal.Signals = signal.SIGTERM) -> int:
-        """The exit status after *number*."""
-        self.process.send_signal(number)
+    def end(self, signum: signal.Signals = signal.SIGTERM) -> int:
+        """Send a signal to the program and return its exit status."""
+        self.process.send_signal(signum)
         return self.process.wait(timeout=DEFAULT_TIMEOUT)
 
 
-def test_the_registry_knows_who_offers_what_and_who_is_gone(lab: Lab) -> None:
-    """Announced by tags, found, and removed: by a goodbye, and by kill -9."""
-    one = Program(lab, "web-1", "--offer", "web=10.0.0.1:80")
-    seed = ("--seed", one.address)
+def test_registry_tracks_services_as_they_join_crash_and_leave(lab: Lab) -> None:
+    web_1 = Program(lab, "web-1", "--offer", "web=10.0.0.1:80")
+    seed = ("--seed", web_1.address)
     watcher = Program(lab, "watcher", *seed, "--watch", "web")
     lab.wait_for(
-        lambda: watcher.lines[1:] == ["+ web web-1 10.0.0.1:80"], "it sees the first"
+        lambda: watcher.lines[1:] == ["+ web web-1 10.0.0.1:80"],
+        "the watcher sees web-1",
     )
-    two = Program(lab, "web-2", *seed, "--offer", "web=10.0.0.2:80")
-    other = Program(lab, "db-1", *seed, "--offer", "db=10.0.0.3:5432")
+    web_2 = Program(lab, "web-2", *seed, "--offer", "web=10.0.0.2:80")
+    database = Program(lab, "db-1", *seed, "--offer", "db=10.0.0.3:5432")
     lab.wait_for(
         lambda: (
             watcher.lines[1:] == ["+ web web-1 10.0.0.1:80", "+ web web-2 10.0.0.2:80"]
         ),
-        "the watcher sees both",
+        "the watcher sees both web servers",
     )
-    line = (sys.executable, str(EXAMPLE), "--listen", f"{lab.host}:0", *seed)
-    found = lab.run(*line, "--find", "web")
+    command = (
+        sys.executable,
+        str(REGISTRY_EXAMPLE),
+        "--listen",
+        f"{lab.host}:0",
+        *seed,
+    )
+    found = lab.run(*command, "--find", "web")
     assert found.returncode == 0, found
     assert found.stdout.splitlines()[1:] == ["web-1 10.0.0.1:80", "web-2 10.0.0.2:80"]
-    two.end(signal.SIGKILL)
+    web_2.end(signal.SIGKILL)
     lab.wait_for(
         lambda: watcher.lines[-1] == "- web web-2 10.0.0.2:80 (failed)",
-        "the watcher sees the killed one go",
+        "the watcher sees web-2 fail",
         60,
     )
-    assert one.end() == 0
+    assert web_1.end() == 0
     lab.wait_for(
         lambda: watcher.lines[-1] == "- web web-1 10.0.0.1:80 (left)",
-        "the watcher sees the other one leave",
+        "the watcher sees web-1 leave",
     )
-    assert (other.end(), watcher.end(signal.SIGINT)) == (0, 0)
+    assert (database.end(), watcher.end(signal.SIGINT)) == (0, 0)
     assert len(watcher.lines) == 5
 
 
-def test_a_command_s_node_is_seen_by_a_program(lab: Lab) -> None:
-    """Nodes, programs and agents are one cluster."""
+def test_library_program_and_regular_node_see_each_other(lab: Lab) -> None:
     anna = lab.start("anna", "--tag", "web=10.0.0.9:80")
     watcher = Program(lab, "watcher", "--seed", anna.address, "--watch", "web")
     lab.wait_for(
-        lambda: watcher.lines[1:] == ["+ web anna 10.0.0.9:80"], "it sees the node"
+        lambda: watcher.lines[1:] == ["+ web anna 10.0.0.9:80"],
+        "the watcher sees the node",
     )
-    lab.wait_for(lambda: anna.status_of("watcher") == "alive", "the node sees it")
+    lab.wait_for(lambda: anna.status_of("watcher") == "alive", "anna sees the watcher")
     anna.run_json("tags", "set", "web=10.0.0.9:81")
     lab.wait_for(
         lambda: (
             watcher.lines[2:]
             == ["- web anna 10.0.0.9:80 (updated)", "+ web anna 10.0.0.9:81"]
         ),
-        "it sees the tag change",
+        "the watcher sees the tag change",
     )
     assert watcher.end() == 0
-    lab.wait_for(lambda: anna.status_of("watcher") == "left", "it said goodbye")
+    lab.wait_for(lambda: anna.status_of("watcher") == "left", "the watcher has left")
 
 
-def test_workers_share_jobs_and_never_keep_two_owners_of_one(lab: Lab) -> None:
-    """Five of them, one killed: each job has one owner again within a detection."""
+def test_each_job_returns_to_a_single_owner_after_a_worker_is_killed(lab: Lab) -> None:
+    """Two workers may own the same job only for as long as failure detection takes."""
     workers: dict[str, subprocess.Popen[bytes]] = {}
     seed = f"{lab.host}:7951"
-    for number in range(5):
-        name = f"worker-{number}"
-        seeds = [seed] * bool(number)
-        line = (sys.executable, str(EXAMPLES / "workers.py"), name)
+    for index in range(5):
+        name = f"worker-{index}"
+        seeds = [seed] if index > 0 else []
+        command = (sys.executable, str(EXAMPLES / "workers.py"), name)
         with (lab.home / f"{name}.log").open("wb") as output:
             workers[name] = lab.spawn(
-                *line, f"{lab.host}:{7951 + number}", *seeds, output=output
+                *command, f"{lab.host}:{7951 + index}", *seeds, output=output
             )
-    # the seed alone has each job once, too; killed then, it would have let nobody in
+    # Wait for every worker to join. The seed alone also owns each job exactly once,
+    # and killing it at that point would leave the others with no way to join.
     lab.wait_for_each(
-        workers, lambda name: bool(_last_line(lab.home / f"{name}.log")), "all joined"
+        workers,
+        lambda name: bool(current_jobs(lab.home / f"{name}.log")),
+        "every worker has joined",
     )
-    shared_since = time.monotonic()
+    last_conflict_free = time.monotonic()
 
-    def each_has_one() -> bool:
-        nonlocal shared_since
-        owned = Counter(
-            job for name in workers for job in _last_line(lab.home / f"{name}.log")
+    def each_job_has_one_owner() -> bool:
+        nonlocal last_conflict_free
+        owner_counts = Counter(
+            job for name in workers for job in current_jobs(lab.home / f"{name}.log")
         )
-        if not any(owners > 1 for owners in owned.values()):
-            shared_since = time.monotonic()
-        assert time.monotonic() - shared_since < DETECTION_S, owned
-        return len(owned) == 100 and set(owned.values()) == {1}
+        if not any(owners > 1 for owners in owner_counts.values()):
+            last_conflict_free = time.monotonic()
+        assert time.monotonic() - last_conflict_free < MAX_DETECTION_SECONDS, (
+            owner_counts
+        )
+        return len(owner_counts) == 100 and set(owner_counts.values()) == {1}
 
-    lab.wait_for(each_has_one, "each job has one owner")
+    lab.wait_for(each_job_has_one_owner, "each job has one owner")
     workers.pop("worker-0").kill()
-    lab.wait_for(each_has_one, "each job of the killed one has another owner", 20)
+    lab.wait_for(each_job_has_one_owner, "the jobs of worker-0 are reassigned", 20)
 
 
-def _last_line(log: Path) -> list[str]:
-    """Its words, of the last line that is whole."""
-    whole = log.read_text().rpartition("\n")[0]
-    return whole.rpartition("\n")[2].split()
+def current_jobs(log: Path) -> list[str]:
+    """Return the jobs listed on the last complete line of a worker's log."""
+    complete_lines = log.read_text().rpartition("\n")[0]
+    return complete_lines.rpartition("\n")[2].split()

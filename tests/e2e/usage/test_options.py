@@ -1,4 +1,4 @@
-"""What a node can be told when it starts, seen from outside."""
+"""Tests for the observable effects of node options and the configuration file."""
 
 import signal
 import sys
@@ -13,50 +13,47 @@ pytestmark = pytest.mark.processes
 ROOT = Path(__file__).parents[3]
 
 
-def test_nodes_meet_over_ipv6(lab: Lab) -> None:
-    """`[::1]:0` is loopback too."""
+def test_nodes_join_and_exchange_messages_over_ipv6(lab: Lab) -> None:
     anna = NodeProcess(lab, "anna", NO_FRONTENDS)
     ben = NodeProcess(lab, "ben", NO_FRONTENDS)
     for node in (anna, ben):
         node.listen = "[::1]:0"
         node.launch()
         node.wait_until_up()
-        # for ben, who comes next
+        # Ben starts second and uses Anna as his seed.
         ben.options = (*NO_FRONTENDS, "--seed", anna.address)
     assert anna.address.startswith("[::1]:")
     lab.wait_for_all_alive([anna, ben])
     anna.say("over six")
-    lab.wait_for(lambda: ben.texts() == ["over six"], "ben hears anna")
+    lab.wait_for(lambda: ben.texts() == ["over six"], "ben receives the message")
 
 
-def test_a_label_keeps_clusters_apart(lab: Lab) -> None:
-    """Who has another label, or none, doesn't get in."""
+def test_node_with_a_different_or_missing_label_cannot_join(lab: Lab) -> None:
     anna = lab.start("anna", "--label", "garden")
     ben = lab.start("ben", "--label", "garden", seeds=[anna])
     stranger = lab.start("stranger", "--label", "street", seeds=[anna])
-    unlabelled = lab.start("unlabelled", seeds=[anna])
+    unlabeled = lab.start("unlabeled", seeds=[anna])
     lab.wait_for_all_alive([anna, ben])
     anna.say("in the garden")
-    lab.wait_for(lambda: ben.texts() == ["in the garden"], "ben hears anna")
+    lab.wait_for(lambda: ben.texts() == ["in the garden"], "ben receives the message")
     assert stranger.names("alive") == {"stranger"}
-    assert unlabelled.names("alive") == {"unlabelled"}
+    assert unlabeled.names("alive") == {"unlabeled"}
     assert anna.names("alive") == {"anna", "ben"}
 
 
-def test_a_key_and_a_label_together(lab: Lab) -> None:
-    """The label goes in clear and is authenticated with the rest."""
-    ran = lab.run("gossipchat", "keygen", "--write", "--data", str(lab.home / "k"))
-    assert ran.returncode == 0
-    both = ("--label", "garden", "--keyring", str(lab.home / "k" / "keyring.json"))
-    anna = lab.start("anna", *both)
-    ben = lab.start("ben", *both, seeds=[anna])
+def test_encryption_key_and_label_work_together(lab: Lab) -> None:
+    """The label is sent in plaintext and authenticated along with the payload."""
+    result = lab.run("gossipchat", "keygen", "--write", "--data", str(lab.home / "k"))
+    assert result.returncode == 0
+    options = ("--label", "garden", "--keyring", str(lab.home / "k" / "keyring.json"))
+    anna = lab.start("anna", *options)
+    ben = lab.start("ben", *options, seeds=[anna])
     lab.wait_for_all_alive([anna, ben])
     anna.say("hidden")
-    lab.wait_for(lambda: ben.texts() == ["hidden"], "ben hears anna")
+    lab.wait_for(lambda: ben.texts() == ["hidden"], "ben receives the message")
 
 
-def test_a_pair_with_wan_timings_meets_and_sees_tags(lab: Lab) -> None:
-    """All other pairs have ``lan``, or ``local`` in one process; each tag a --tag."""
+def test_nodes_with_the_wan_profile_join_and_see_tags(lab: Lab) -> None:
     anna = lab.start("anna", "--profile", "wan", "--tag", "role=web", "--tag", "rack=7")
     ben = lab.start("ben", "--profile", "wan", seeds=[anna])
     lab.wait_for_all_alive([anna, ben])
@@ -65,8 +62,7 @@ def test_a_pair_with_wan_timings_meets_and_sees_tags(lab: Lab) -> None:
     assert tags["rack"] == "7"
 
 
-def test_the_command_line_wins_over_the_file(lab: Lab) -> None:
-    """The file has the same names."""
+def test_command_line_option_overrides_the_config_file(lab: Lab) -> None:
     config = lab.config_option('nick = "from-file"\nlabel = "garden"\n')
     anna = lab.start("anna", *config, "--nick", "from-line")
     anna.say("hello")
@@ -77,55 +73,59 @@ def test_the_command_line_wins_over_the_file(lab: Lab) -> None:
     assert ben.history()[-1]["nick"] == "from-file"
 
 
-def test_a_hangup_has_the_settings_read_again(lab: Lab) -> None:
-    """Tags change at once; a file that is wrong changes nothing."""
+def test_sighup_reloads_the_config_file_unless_it_is_invalid(lab: Lab) -> None:
+    """Tags change immediately, while a new nick requires a restart."""
     option, path = lab.config_option('[tag]\nrole = "web"\nrack = "7"\n')
     anna = lab.start("anna", option, path)
 
     def tags() -> dict[str, str]:
-        found: dict[str, str] = anna.run_json("members")[0]["tags"]
-        return {tag: value for tag, value in found.items() if tag in ("role", "rack")}
+        all_tags: dict[str, str] = anna.run_json("members")[0]["tags"]
+        return {
+            tag: value for tag, value in all_tags.items() if tag in ("role", "rack")
+        }
 
     assert tags() == {"role": "web", "rack": "7"}
     Path(path).write_text('nick = "al"\n[tag]\nrole = "db"\n', encoding="utf-8")
     anna.signal(signal.SIGHUP)
     lab.wait_for(lambda: tags() == {"role": "db"}, "the tags have changed")
-    lab.wait_for(lambda: "apply changes to: nick" in anna.output(), "told")
+    lab.wait_for(
+        lambda: "apply changes to: nick" in anna.output(), "the log asks for a restart"
+    )
     Path(path).write_text("nonsense", encoding="utf-8")
     anna.signal(signal.SIGHUP)
     lab.wait_for(
-        lambda: "configuration not reloaded" in anna.output(), "the mistake is told"
+        lambda: "configuration not reloaded" in anna.output(), "the error is logged"
     )
     assert tags() == {"role": "db"}
 
 
-def test_a_name_is_made_from_the_host_and_the_identity(lab: Lab) -> None:
-    """And stays the same over restarts."""
+def test_default_name_is_derived_from_the_identity_and_survives_a_restart(
+    lab: Lab,
+) -> None:
 
-    class Nameless(NodeProcess):
-        """A node that is not told its name."""
+    class UnnamedNode(NodeProcess):
+        """A node that is started without ``--name``."""
 
         def command(self) -> tuple[str, ...]:
-            words = super().command()
-            place = words.index("--name")
-            return (*words[:place], *words[place + 2 :])
+            args = super().command()
+            position = args.index("--name")
+            return (*args[:position], *args[position + 2 :])
 
     names = []
-    nameless = Nameless(lab, "nameless", NO_FRONTENDS)
+    node = UnnamedNode(lab, "nameless", NO_FRONTENDS)
     for _ in range(2):
-        nameless.launch()
-        nameless.wait_until_up()
-        (row,) = nameless.run_json("members")
+        node.launch()
+        node.wait_until_up()
+        (row,) = node.run_json("members")
         names.append(row["name"])
         assert row["name"].endswith(row["id"][:4])
-        assert nameless.stop() == 0
+        assert node.stop() == 0
     assert names[0] == names[1]
 
 
-def test_make_run_runs_a_node(lab: Lab) -> None:
-    """`make run ARGS=...` is all that a user needs."""
+def test_make_run_starts_a_node(lab: Lab) -> None:
     if Path(sys.prefix) != ROOT / ".venv":
-        pytest.skip("this environment isn't the one that make made")
+        pytest.skip("not running in the virtual environment created by make")
     options = (
         f"--data {lab.home / 'made'} --listen {lab.host}:0 {' '.join(NO_FRONTENDS)}"
     )
@@ -135,9 +135,9 @@ def test_make_run_runs_a_node(lab: Lab) -> None:
             "make", "-C", str(ROOT), "run", f"ARGS={options}", output=output
         )
     lab.wait_for(
-        lambda: UP_LINE.search(path.read_text(encoding="utf-8")), "make run is up"
+        lambda: UP_LINE.search(path.read_text(encoding="utf-8")), "the node is up"
     )
-    ran = lab.run("gossipchat", "leave", "--data", str(lab.home / "made"))
-    assert ran.returncode == 0
-    lab.wait_for(lambda: make.poll() is not None, "make has ended")
+    result = lab.run("gossipchat", "leave", "--data", str(lab.home / "made"))
+    assert result.returncode == 0
+    lab.wait_for(lambda: make.poll() is not None, "make has exited")
     assert make.returncode == 0

@@ -1,4 +1,4 @@
-"""Seeds that are not there."""
+"""Tests for joining through a seed that is initially unreachable."""
 
 import pytest
 
@@ -7,18 +7,18 @@ from tests.e2e.harness import Lab
 pytestmark = pytest.mark.processes
 
 
-def test_a_seed_that_starts_late_is_found(lab: Lab) -> None:
-    """An unreachable seed is tried for ever, and the node says that it tries."""
-    late = lab.start("late")
-    address = late.address
-    late.kill()
-    early = lab.start("early", "--seed", address)
-    lab.wait_for(lambda: address in early.output().partition("up:")[2], "it says so")
-    check = early.run_in_process("status", "--check")
-    assert (
-        check.returncode == 1
-        and f"no seed has responded ({address})" in check.last_line
+def test_node_reports_an_unreachable_seed_and_retries_until_it_starts(lab: Lab) -> None:
+    seed = lab.start("late")
+    address = seed.address
+    seed.kill()
+    node = lab.start("early", "--seed", address)
+    lab.wait_for(
+        lambda: address in node.output().partition("up:")[2], "the failure is logged"
     )
-    late.restart()
-    lab.wait_for_all_alive([early, late])
-    lab.wait_for(lambda: early.status()["healthy"], "it is whole")
+    check = node.run_in_process("status", "--check")
+    assert check.returncode == 1
+    assert f"no seed has responded ({address})" in check.last_line
+
+    seed.restart()
+    lab.wait_for_all_alive([node, seed])
+    lab.wait_for(lambda: node.status()["healthy"], "the node is healthy")

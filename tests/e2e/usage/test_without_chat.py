@@ -1,69 +1,80 @@
-"""Nodes of `--no-chat` among others, as somebody runs them."""
+"""Tests for clusters in which some nodes run with ``--no-chat``."""
 
 from os import urandom
 
 import pytest
 
-from tests.e2e.faults.test_killed import KNOWN_S
 from tests.e2e.harness import Lab, NodeProcess
 
 pytestmark = pytest.mark.processes
 
-LINES = 6500
-LINE_BYTES = 8000
-"""Of each, so 52 MB are said."""
-AT_ONCE = 100
+MESSAGE_COUNT = 6500
+MESSAGE_BYTES = 8000
+REQUESTS_IN_FLIGHT = 100
+CRASH_DETECTION_TIMEOUT = 10.0
 
 
-def half_without_chat(lab: Lab) -> tuple[list[NodeProcess], list[NodeProcess]]:
-    """Three with, three without; all see all."""
+def start_mixed_cluster(lab: Lab) -> tuple[list[NodeProcess], list[NodeProcess]]:
+    """Start a cluster of three nodes with chat and three without."""
     first = lab.start("anna")
     seed = ("--seed", first.address)
-    talking = [first, *(lab.start(name, *seed) for name in ("ben", "cleo"))]
-    silent = [lab.start(name, *seed, "--no-chat") for name in ("web-1", "web-2", "db")]
+    chat_nodes = [first, *(lab.start(name, *seed) for name in ("ben", "cleo"))]
+    no_chat_nodes = [
+        lab.start(name, *seed, "--no-chat") for name in ("web-1", "web-2", "db")
+    ]
     lab.wait_for(
-        lambda: all(len(one.names("alive")) == 6 for one in talking + silent),
-        "all see all",
+        lambda: all(
+            len(node.names("alive")) == 6 for node in chat_nodes + no_chat_nodes
+        ),
+        "every node sees six live members",
     )
-    return talking, silent
+    return chat_nodes, no_chat_nodes
 
 
-def test_who_has_no_chat_keeps_nothing_that_is_said(lab: Lab) -> None:
-    """To say something there is refused, with the option's name."""
-    talking, silent = half_without_chat(lab)
-    refused = silent[0].run_in_process("say", "lobby", "hello")
-    assert (refused.returncode, "--no-chat" in refused.stderr) == (1, True)
-    text = urandom(LINE_BYTES // 2).hex()
-    with talking[0].connect() as client:
-        for first in range(0, LINES, AT_ONCE):
-            nicks = [f"n{number}" for number in range(first, first + AT_ONCE)]
-            client.wait_for_responses(
-                [client.send("say", room="lobby", text=text, nick=one) for one in nicks]
-            )
+def test_node_without_chat_rejects_say_and_stores_no_messages(lab: Lab) -> None:
+    """Its data directory stays small while the other nodes replicate 52 MB."""
+    chat_nodes, no_chat_nodes = start_mixed_cluster(lab)
+    result = no_chat_nodes[0].run_in_process("say", "lobby", "hello")
+    assert result.returncode == 1
+    assert "--no-chat" in result.stderr
+
+    text = urandom(MESSAGE_BYTES // 2).hex()
+    with chat_nodes[0].connect() as client:
+        for first in range(0, MESSAGE_COUNT, REQUESTS_IN_FLIGHT):
+            nicks = [
+                f"n{number}" for number in range(first, first + REQUESTS_IN_FLIGHT)
+            ]
+            requests = [
+                client.send("say", room="lobby", text=text, nick=nick) for nick in nicks
+            ]
+            client.wait_for_responses(requests)
     lab.wait_for(
-        lambda: all(one.run_json("status")[0]["entries"] > LINES for one in talking),
-        "those with chat have it",
+        lambda: all(node.entries() > MESSAGE_COUNT for node in chat_nodes),
+        "the chat nodes have every message",
         120,
     )
-    for node in silent:
+    for node in no_chat_nodes:
         files = {path.name: path.stat().st_size for path in node.data_dir.iterdir()}
         assert set(files) == {"lock", "identity.json", "members.json", "api.sock"}
         assert sum(files.values()) < 10_000
 
 
-def test_a_killed_process_of_either_kind_is_known_to_all_at_once(lab: Lab) -> None:
-    """Those with chat and those without tell each other."""
-    talking, silent = half_without_chat(lab)
-    for victim in (talking.pop(), silent.pop()):
-        seen = [node.follow("members") for node in talking + silent]
-        lab.wait_for_each(seen, lambda one: len(one.rows) >= 6, "all are followed")
+def test_every_node_quickly_detects_a_crash_of_either_kind_of_node(lab: Lab) -> None:
+    chat_nodes, no_chat_nodes = start_mixed_cluster(lab)
+    for victim in (chat_nodes.pop(), no_chat_nodes.pop()):
+        followers = [node.follow("members") for node in chat_nodes + no_chat_nodes]
+        lab.wait_for_each(
+            followers,
+            lambda follower: len(follower.rows) >= 6,
+            "the member lists are printed",
+        )
         victim.kill()
         lab.wait_for_each(
-            seen,
-            lambda one: any(
+            followers,
+            lambda follower: any(
                 (row["name"], row["status"]) == (victim.name, "dead")  # noqa: B023
-                for row in one.rows
+                for row in follower.rows
             ),
-            f"all know that {victim.name} was killed",
-            KNOWN_S,
+            f"every node reports {victim.name} as dead",
+            CRASH_DETECTION_TIMEOUT,
         )

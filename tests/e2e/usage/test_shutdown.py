@@ -1,0 +1,69 @@
+"""Tests for how a node shuts down and how it recovers from being suspended."""
+
+import signal
+
+import pytest
+
+from tests.e2e.harness import Lab
+
+pytestmark = pytest.mark.processes
+
+
+@pytest.mark.parametrize("signum", [signal.SIGTERM, signal.SIGINT])
+def test_signal_makes_the_node_leave_gracefully(
+    lab: Lab, signum: signal.Signals
+) -> None:
+    """The node exits with status 0 and is listed as left. It can rejoin later."""
+    anna, ben = lab.cluster("anna", "ben")
+    ben.signal(signum)
+    assert ben.wait_for_exit() == 0
+    lab.wait_for(lambda: anna.status_of("ben") == "left", "ben is listed as left")
+    if signum == signal.SIGTERM:
+        ben.restart()
+        lab.wait_for_all_alive([anna, ben])
+
+
+def test_lone_node_shuts_down_gracefully(lab: Lab) -> None:
+    assert lab.start("anna").stop() == 0
+
+
+@pytest.mark.parametrize("second_signal", [signal.SIGTERM, signal.SIGINT])
+def test_second_signal_terminates_the_node_immediately(
+    lab: Lab, second_signal: signal.Signals
+) -> None:
+    """Ben is suspended, so Anna is still trying to leave when the signal arrives."""
+    anna, frozen = lab.cluster("anna", "ben")
+    frozen.freeze()
+    anna.signal(signal.SIGTERM)
+    lab.wait_for(
+        lambda: "'anna'" in anna.output().rpartition("has left")[0],
+        "anna starts to leave",
+    )
+    anna.signal(second_signal)
+    assert anna.wait_for_exit() == 128 + second_signal, "expected a forced exit"
+
+
+def test_unresponsive_member_does_not_block_a_graceful_shutdown(lab: Lab) -> None:
+    anna, ben = lab.cluster("anna", "ben")
+    ben.signal(signal.SIGSTOP)
+    assert anna.stop() == 0
+    ben.signal(signal.SIGCONT)
+    lab.wait_for(lambda: ben.names("alive") == {"ben"}, "ben sees anna leave", 60)
+
+
+def test_leave_command_announces_the_departure_and_stops_the_node(lab: Lab) -> None:
+    anna, ben = lab.cluster("anna", "ben")
+    assert ben.run_cli("leave").returncode == 0
+    assert ben.wait_for_exit() == 0
+    lab.wait_for(lambda: anna.status_of("ben") == "left", "ben is listed as left")
+    assert ben.run_cli("status").returncode == 1
+
+
+def test_suspended_node_refutes_its_death_and_catches_up_when_resumed(lab: Lab) -> None:
+    anna, ben, cleo = lab.cluster("anna", "ben", "cleo")
+    cleo.signal(signal.SIGSTOP)
+    lab.wait_for(lambda: anna.status_of("cleo") == "dead", "cleo is declared dead", 60)
+    anna.say("while cleo was away")
+    cleo.signal(signal.SIGCONT)
+    lab.wait_for_all_alive([anna, ben, cleo])
+    lab.wait_for(lambda: cleo.texts() == ["while cleo was away"], "cleo catches up")
