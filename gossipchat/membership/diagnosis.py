@@ -146,7 +146,7 @@ def update_alone_warning(state: MembershipState) -> list[Effect]:
     if not is_alone:
         return [Notify(WarningCleared(member=name, kind="alone"))]
     message = (
-        "this node is alone: no other member is responding. Check this host's network"
+        "no other member is responding to this node; check this host's network"
         " connection and whether the other nodes are running"
     )
     return [Notify(WarningRaised(member=name, message=message, kind="alone"))]

@@ -241,7 +241,7 @@ def test_isolated_node_warns_within_seconds_that_it_is_alone(
     node = Verifier(accuser=ME, others=others, unresponsive=others)
 
     (warning,) = node.advance(6).warnings()
-    assert "alone" in warning
+    assert "no other member is responding" in warning
     assert not node.membership.live_keys()
 
     effects = node.receive(signed_alive(BOB, incarnation=3))
