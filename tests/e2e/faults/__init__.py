@@ -1,1 +1,1 @@
-"""What a cluster survives: kills, cuts, wrong clocks, nonsense, all of it at once."""
+"""End-to-end tests of crashes, partitions, clock skew and attacks."""

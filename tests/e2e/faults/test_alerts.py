@@ -1,6 +1,9 @@
 """
-Real nodes are scraped during disasters, and promtool says which alerts of
-docs/alerts.yml fire. Each round of scrapes counts as a minute; in a soak it is one.
+Tests for the metrics endpoint and the alert rules in docs/alerts.yml.
+
+Real nodes are scraped during faults, and promtool evaluates the rules against the
+samples. Each round of scrapes counts as one minute. Only the soak variants wait a real
+minute between rounds.
 """
 
 import json
@@ -30,205 +33,256 @@ pytestmark = [
     pytest.mark.processes,
     pytest.mark.skipif(not shutil.which("promtool"), reason="no promtool: see .ci/run"),
 ]
-paced = pytest.mark.parametrize(
+fast_and_real_time = pytest.mark.parametrize(
     "minute", [0.2, pytest.param(60, marks=pytest.mark.soak)]
 )
 
 DOCS = Path(__file__).parents[3] / "docs"
 METRICS = ("--metrics", "tcp:0")
 FIRING = 'ALERTS{alertstate="firing"}'
-HTTP = r'exec 3<>/dev/tcp/127.0.0.1/$0; printf "$1 HTTP/1.0\r\n\r\n" >&3; cat <&3'
+HTTP_CLIENT_SCRIPT = (
+    r'exec 3<>/dev/tcp/127.0.0.1/$0; printf "$1 HTTP/1.0\r\n\r\n" >&3; cat <&3'
+)
 
 
-def port_of(node: NodeProcess) -> int:
+def metrics_port(node: NodeProcess) -> int:
     return int(urlsplit(node.status()["frontends"]["metrics"]).port)
 
 
-def get(node: NodeProcess, path: str, method: str = "GET") -> tuple[int, str]:
-    """Status and text, asked from the node's own machine."""
-    words = ("bash", "-c", HTTP, str(port_of(node)), f"{method} {path}")
-    ran = node.lab.run(*node.lab.command_prefix(node.name), *words)
-    head, _, text = ran.stdout.partition("\n\n")
+def http_request(node: NodeProcess, path: str, method: str = "GET") -> tuple[int, str]:
+    """
+    Send a request from the node's network namespace and return the status and body.
+    """
+    command = (
+        "bash",
+        "-c",
+        HTTP_CLIENT_SCRIPT,
+        str(metrics_port(node)),
+        f"{method} {path}",
+    )
+    result = node.lab.run(*node.lab.command_prefix(node.name), *command)
+    head, _, text = result.stdout.partition("\n\n")
     return int(head.split()[1]), text
 
 
-def samples(text: str) -> dict[str, float]:
+def parse_samples(text: str) -> dict[str, float]:
     rows = (row.rpartition(" ") for row in text.splitlines() if row[0] != "#")
     return {series: float(value) for series, _, value in rows}
 
 
 def metric(node: NodeProcess, series: str) -> float:
-    return samples(get(node, "/metrics")[1])[f"gossipchat_{series}"]
+    return parse_samples(http_request(node, "/metrics")[1])[f"gossipchat_{series}"]
 
 
 class Recording:
-    """What Prometheus would have of *nodes*, and what it should make of that."""
+    """Scraped time series, together with expectations for promtool to check."""
 
     def __init__(self, lab: Lab, nodes: Sequence[NodeProcess], minute: float) -> None:
-        self._lab, self._nodes, self._minute = lab, nodes, minute
+        self._lab = lab
+        self._nodes = nodes
+        self._minute = minute
         self._now = -1
         self._series: dict[str, dict[int, float]] = defaultdict(dict)
         self._checks: list[object] = []
         self._fired: set[str] = set()
 
-    def record(self, minutes: int, each: Callable[[], object] = lambda: None) -> None:
-        """Do *each*, then scrape those that run; so many times."""
+    def record(self, minutes: int, action: Callable[[], object] = lambda: None) -> None:
+        """Record several rounds, calling `action` before scraping the running nodes."""
         for _ in range(minutes):
-            ends = time.monotonic() + self._minute
-            each()
+            deadline = time.monotonic() + self._minute
+            action()
             self._now += 1
             for node in self._nodes:
                 if node.process.poll() is None:
                     self._scrape(node)
-            pause(ends - time.monotonic())
+            pause(deadline - time.monotonic())
 
     def _scrape(self, node: NodeProcess) -> None:
-        for series, value in samples(get(node, "/metrics")[1]).items():
+        for series, value in parse_samples(http_request(node, "/metrics")[1]).items():
             name, _, labels = series.rstrip("}").partition("{")
-            whole = f'{name}{{job="chat",instance="{node.name}",{labels}}}'
-            self._series[whole][self._now] = value
+            labeled = f'{name}{{job="chat",instance="{node.name}",{labels}}}'
+            self._series[labeled][self._now] = value
 
-    def fire(self, **alerts: Sequence[NodeProcess]) -> None:
-        """These fire now, for these nodes; and none has so far that was never named."""
-        now = {
+    def expect_alerts(self, **alerts: Sequence[NodeProcess]) -> None:
+        """
+        Expect exactly these alerts to be firing now, on the given nodes.
+
+        Also expect that no alert has fired so far unless this or an earlier call named
+        it.
+        """
+        firing = {
             f'{{alertname="Gossipchat{alert}",instance="{node.name}"}}'
             for alert, nodes in alerts.items()
             for node in nodes
         }
-        self._fired |= now
-        each = "count by (alertname, instance) ({})"
-        self.expect(each.format(FIRING), now)
-        self.expect(each.format(f"max_over_time({FIRING}[1d])"), self._fired)
+        self._fired |= firing
+        template = "count by (alertname, instance) ({})"
+        self.expect(template.format(FIRING), firing)
+        self.expect(template.format(f"max_over_time({FIRING}[1d])"), self._fired)
 
-    def calm_down(self, minutes: int) -> None:
-        """All get whole, and so many *minutes* later nothing fires."""
+    def expect_recovery(self, minutes: int) -> None:
+        """Wait until all nodes are healthy, and expect no alerts `minutes` later."""
         self._lab.wait_for_each(
-            self._nodes, lambda n: n.status()["healthy"], "whole", 90
+            self._nodes,
+            lambda node: node.status()["healthy"],
+            "all nodes are healthy",
+            90,
         )
         self._lab.wait_for_all_alive(self._nodes)
         self.record(minutes)
-        self.fire()
+        self.expect_alerts()
 
     def expect(self, expression: str, labels: set[str]) -> None:
-        """*expression* is 1 now for each of *labels*, and has no other result."""
-        wanted = [{"labels": one, "value": 1} for one in sorted(labels)]
-        check = {"expr": expression, "exp_samples": wanted}
+        """Expect the expression to equal 1 now for exactly the given label sets."""
+        expected = [{"labels": label_set, "value": 1} for label_set in sorted(labels)]
+        check = {"expr": expression, "exp_samples": expected}
         self._checks.append({"eval_time": f"{self._now}m", **check})
 
     def check(self) -> None:
-        """Let promtool judge."""
+        """Run promtool on the recorded series and assert that all expectations hold."""
         series = []
-        for name, at in self._series.items():
-            values = (str(at.get(minute, "stale")) for minute in range(self._now + 1))
+        for name, values_by_minute in self._series.items():
+            values = (
+                str(values_by_minute.get(minute, "stale"))
+                for minute in range(self._now + 1)
+            )
             series.append({"series": name, "values": " ".join(values)})
         recorded = {"interval": "1m", "input_series": series}
         test = {**recorded, "promql_expr_test": self._checks}
-        whole = {"rule_files": [str(DOCS / "alerts.yml")], "tests": [test]}
-        (self._lab.home / "recorded.yml").write_text(json.dumps(whole))
-        ran = self._lab.run("promtool", "test", "rules", "recorded.yml")
-        assert ran.returncode == 0, ran
+        test_file = {"rule_files": [str(DOCS / "alerts.yml")], "tests": [test]}
+        (self._lab.home / "recorded.yml").write_text(json.dumps(test_file))
+        result = self._lab.run("promtool", "test", "rules", "recorded.yml")
+        assert result.returncode == 0, result
 
 
-@paced
-def test_a_split_fires_two_alerts_a_crash_one_and_probes_see_neither(
+@fast_and_real_time
+def test_partition_and_crash_fire_alerts_but_health_checks_still_pass(
     wired: NamespaceLab, minute: float
 ) -> None:
     nodes = wired.cluster(*"abcde", options=(*OPEN, *METRICS))
-    seen = Recording(wired, nodes, minute)
-    seen.record(1)
+    recording = Recording(wired, nodes, minute)
+    recording.record(1)
+
     wired.partition("ab", "cde")
-    lost = {node: set("cde" if node.name in "ab" else "ab") for node in nodes}
-    wired.wait_for_each(nodes, lambda one: one.names("dead") == lost[one], "split", 90)
-    seen.record(3, lambda: nodes[0].say("anybody?"))
-    seen.fire()
-    seen.record(3)
-    seen.fire(MemberDead=nodes, ClusterSplit=nodes)
+    unreachable = {node: set("cde" if node.name in "ab" else "ab") for node in nodes}
+    wired.wait_for_each(
+        nodes,
+        lambda node: node.names("dead") == unreachable[node],
+        "the partition is detected",
+        90,
+    )
+    recording.record(3, lambda: nodes[0].say("anybody?"))
+    recording.expect_alerts()
+    recording.record(3)
+    recording.expect_alerts(MemberDead=nodes, ClusterSplit=nodes)
     for path in ("/livez", "/readyz"):
-        assert {get(one, path)[0] for one in nodes} == {200}
+        assert {http_request(node, path)[0] for node in nodes} == {200}
+
     wired.heal()
-    seen.calm_down(2)
-    rest = nodes[:3]
+    recording.expect_recovery(2)
+
+    survivors = nodes[:3]
     nodes[3].stop()
     nodes[4].kill()
-    wired.wait_for_each(rest, lambda node: "e" in node.names("dead"), "e is dead")
-    seen.record(6)
-    seen.fire(MemberDead=rest)
-    seen.check()
+    wired.wait_for_each(survivors, lambda node: "e" in node.names("dead"), "e is dead")
+    recording.record(6)
+    recording.expect_alerts(MemberDead=survivors)
+    recording.check()
 
 
-@paced
-def test_a_flood_of_nonsense_fires_its_alert_and_one_of_talk_none(
+@fast_and_real_time
+def test_flood_alert_fires_for_sustained_garbage_but_not_for_heavy_chat(
     lab: Lab, minute: float
 ) -> None:
     anna, bert, _ = nodes = lab.cluster(
         *"abc", options=(*METRICS, *lab.no_rate_limit())
     )
-    seen = Recording(lab, nodes, minute)
+    recording = Recording(lab, nodes, minute)
 
-    def talk() -> None:
-        said = metric(anna, "entries")
-        lab.wait_for_each(nodes, lambda one: metric(one, "entries") >= said, "it came")
+    def send_messages() -> None:
+        entries = metric(anna, "entries")
+        lab.wait_for_each(
+            nodes,
+            lambda node: metric(node, "entries") >= entries,
+            "earlier messages arrive",
+        )
         with anna.connect() as client:
-            asked = [client.send("say", room="logs", text="x") for _ in range(250)]
-            assert all("ok" in one for one in client.wait_for_responses(asked))
+            request_ids = [
+                client.send("say", room="logs", text="x") for _ in range(250)
+            ]
+            assert all(
+                "ok" in response for response in client.wait_for_responses(request_ids)
+            )
 
-    def nonsense() -> None:
+    def send_garbage() -> None:
         dropped = 'dropped_total{reason="undecodable"}'
-        enough = metric(bert, dropped) + 2500
+        target = metric(bert, dropped) + 2500
 
-        def sent() -> bool:
-            with socket.socket(type=socket.SOCK_DGRAM) as stranger:
+        def send_burst() -> bool:
+            with socket.socket(type=socket.SOCK_DGRAM) as attacker:
                 for _ in range(2500):
-                    stranger.sendto(b"\xee" + os.urandom(40), bert.socket_address)
-            return metric(bert, dropped) >= enough
+                    attacker.sendto(b"\xee" + os.urandom(40), bert.socket_address)
+            return metric(bert, dropped) >= target
 
-        lab.wait_for(sent, "the nonsense is counted")
+        lab.wait_for(send_burst, "the garbage is counted")
 
-    seen.record(1)
-    seen.record(1, nonsense)  # a burst is no flood
-    seen.record(5, talk)
-    seen.calm_down(4)
-    seen.record(7, lambda: [flood() for flood in (nonsense, talk)])
-    seen.fire(Flooded=[bert])
+    def send_both() -> None:
+        send_garbage()
+        send_messages()
+
+    recording.record(1)
+    recording.record(1, send_garbage)  # A single burst must not fire the alert.
+    recording.record(5, send_messages)
+    recording.expect_recovery(4)
+    recording.record(7, send_both)
+    recording.expect_alerts(Flooded=[bert])
+
+    # Every dashboard panel must have data.
     for panel in json.loads((DOCS / "dashboard.json").read_text())["panels"]:
         query = panel["targets"][0]["expr"].replace("$__rate_interval", "15m")
         query = re.sub(r"\$\w+", ".*", query)
-        seen.expect(f"count({query} >= 0) > bool 0", {"{}"})
-    seen.calm_down(4)
-    seen.check()
+        recording.expect(f"count({query} >= 0) > bool 0", {"{}"})
+    recording.expect_recovery(4)
+    recording.check()
 
 
-@paced
-def test_a_full_disk_fires_two_alerts_for_that_node_alone(
+@fast_and_real_time
+def test_full_disk_fires_alerts_only_for_the_affected_node(
     lab: Lab, minute: float
 ) -> None:
     with small_disk(lab.home / "bert", "8m"):
         anna, bert = nodes = lab.cluster("anna", "bert", options=METRICS)
-        seen = Recording(lab, nodes, minute)
-        seen.record(1)
+        recording = Recording(lab, nodes, minute)
+        recording.record(1)
+
         filler = fill(bert.data_dir)
         lab.wait_for(
             lambda: bert.run_in_process("say", "lobby", "x" * 3000).returncode,
-            "refused",
+            "a message is rejected",
         )
-        anna.say("x" * 6000)  # something smaller might still find room
-        lab.wait_for(lambda: metric(bert, "entries_missing"), "bert lacks it", 90)
-        seen.record(3)
-        seen.fire(StoreFailing=[bert])
-        seen.record(11)
-        seen.fire(StoreFailing=[bert], EntriesMissing=[bert])
-        assert [get(one, "/readyz")[0] for one in nodes] == [200, 503]
-        assert get(bert, "/livez")[0] == 200
+        anna.say("x" * 6000)  # A shorter message might still fit on the disk.
+        lab.wait_for(
+            lambda: metric(bert, "entries_missing"), "bert reports missing entries", 90
+        )
+        recording.record(3)
+        recording.expect_alerts(StoreFailing=[bert])
+        recording.record(11)
+        recording.expect_alerts(StoreFailing=[bert], EntriesMissing=[bert])
+        assert [http_request(node, "/readyz")[0] for node in nodes] == [200, 503]
+        assert http_request(bert, "/livez")[0] == 200
         assert "disk" in bert.run_in_process("status", "--check").last_line
-        lab.assert_holds(lambda: not metric(bert, "store_up"), "it stays down", 6)
+        lab.assert_holds(
+            lambda: not metric(bert, "store_up"), "the store stays down", 6
+        )
         assert bert.output().count("[error] cannot store messages: ") in (1, 2)
+
         filler.unlink()
-        seen.calm_down(4)
-        assert get(bert, "/readyz")[0] == 200
-    seen.check()
+        recording.expect_recovery(4)
+        assert http_request(bert, "/readyz")[0] == 200
+    recording.check()
 
 
-LIBRARY = """
+LIBRARY_SCRIPT = """
 import asyncio, gossipchat
 async def main():
     async with gossipchat.Cluster(chat={chat}, data="program") as cluster:
@@ -238,48 +292,54 @@ asyncio.run(main())
 
 
 @pytest.mark.parametrize("chat", [True, False])
-def test_names_suit_promtool_and_are_those_of_docs_and_library(
+def test_metric_names_pass_promtool_and_match_the_docs_and_library(
     lab: Lab, chat: bool
 ) -> None:
-    _, text = get(lab.start("anna", *METRICS, *["--no-chat"] * (not chat)), "/metrics")
-    ran = lab.run("promtool", "check", "metrics", stdin=text)
-    assert ran.returncode == 0, ran
-    names = re.compile(r"# TYPE gossipchat_(\w+)").findall
+    chat_options = [] if chat else ["--no-chat"]
+    node = lab.start("anna", *METRICS, *chat_options)
+    _, text = http_request(node, "/metrics")
+    result = lab.run("promtool", "check", "metrics", stdin=text)
+    assert result.returncode == 0, result
+    metric_names = re.compile(r"# TYPE gossipchat_(\w+)").findall
     page = (DOCS / "reference" / "metrics.md").read_text()
-    assert [name for name in names(text) if f"`{name}`" not in page] == []
-    own = lab.run("python", "-c", LIBRARY.format(chat=chat)).stdout
-    assert names(own) == names(text)
-    assert bool(samples(own).get("gossipchat_store_size_bytes")) == chat
+    assert [name for name in metric_names(text) if f"`{name}`" not in page] == []
+
+    library_metrics = lab.run("python", "-c", LIBRARY_SCRIPT.format(chat=chat)).stdout
+    assert metric_names(library_metrics) == metric_names(text)
+    assert (
+        bool(parse_samples(library_metrics).get("gossipchat_store_size_bytes")) == chat
+    )
 
 
-def test_strangers_keep_no_probe_out(lab: Lab) -> None:
+def test_idle_and_malformed_connections_do_not_block_health_checks(lab: Lab) -> None:
     anna = lab.start("anna", *METRICS)
-    where = "127.0.0.1", port_of(anna)
+    address = "127.0.0.1", metrics_port(anna)
     with ExitStack() as idle:
-        odd = b"", b"\x16\3\1", b"A" * 99_999, b"GET /metrics HTTP/1.0\n\n"
-        for sent in odd * 50:
+        payloads = b"", b"\x16\3\1", b"A" * 99_999, b"GET /metrics HTTP/1.0\n\n"
+        for payload in payloads * 50:
             with suppress(ConnectionError):
-                idle.enter_context(socket.create_connection(where)).sendall(sent)
-        assert get(anna, "/readyz?verbose") == (200, "ok\n")
-        assert get(anna, "/livez", "HEAD") == (200, "")
-        assert get(anna, "/metrics", "POST")[0] == 405
-        assert get(anna, "/")[0] == 404
+                idle.enter_context(socket.create_connection(address)).sendall(payload)
+        assert http_request(anna, "/readyz?verbose") == (200, "ok\n")
+        assert http_request(anna, "/livez", "HEAD") == (200, "")
+        assert http_request(anna, "/metrics", "POST")[0] == 405
+        assert http_request(anna, "/")[0] == 404
         assert anna.stop() == 0
 
 
-def test_a_node_that_leaves_is_not_ready() -> None:
-    class Leaving(FakeNode):
+def test_leaving_node_is_live_but_not_ready() -> None:
+    class LeavingNode(FakeNode):
         def status(self) -> Deferred[NodeStatus]:
             return super().status().addCallback(replace, is_leaving=True)
 
-    face, answers = MetricsFrontend(Leaving(), "tcp:0", DOCS, None), list[object]()
+    frontend = MetricsFrontend(LeavingNode(), "tcp:0", DOCS, None)
+    responses: list[object] = []
     for path in (b"/readyz", b"/livez"):
-        Deferred.fromCoroutine(face.respond(b"GET", path)).addBoth(answers.append)
-    assert answers == [(503, "this node is leaving\n"), (200, "ok\n")]
+        Deferred.fromCoroutine(frontend.respond(b"GET", path)).addBoth(responses.append)
+    assert responses == [(503, "this node is leaving\n"), (200, "ok\n")]
 
 
-def test_what_is_off_is_not_imported(lab: Lab) -> None:
+def test_disabled_features_are_not_imported(lab: Lab) -> None:
     lab.command_prefixes["anna"] = ("env", "PYTHONPROFILEIMPORTTIME=1")
-    said = lab.start("anna").output()
-    assert "gossipchat.node.service" in said
-    assert re.findall(r"prometheus_client|\.metrics|node\.handlers", said) == []
+    output = lab.start("anna").output()
+    assert "gossipchat.node.service" in output
+    assert re.findall(r"prometheus_client|\.metrics|node\.handlers", output) == []

@@ -1,4 +1,4 @@
-"""A machine whose clock is wrong: the others name it, and it names itself."""
+"""Tests for nodes whose system clock is wrong."""
 
 import pytest
 
@@ -8,29 +8,41 @@ from tests.e2e.harness.processes import set_clock_offset, skewed_clock_prefix
 pytestmark = pytest.mark.processes
 
 TWO_HOURS = 7200
-DAYS = 3 * 24 * 3600
+THREE_DAYS = 3 * 24 * 3600
 
 
-def test_a_wrong_clock_is_named_and_keeps_nobody_from_talking(lab: Lab) -> None:
+def test_clock_skew_is_reported_and_does_not_block_messages(lab: Lab) -> None:
     """
-    By its neighbours, once each, and it stays a member that is heard. One that is days
-    behind shows what others say at once, and what it answers comes after.
+    Carl's clock is two hours ahead. Every node warns about it, and his messages are
+    still delivered. Dora's clock is three days behind. She sees existing messages
+    immediately, and her reply is ordered after them.
     """
     lab.command_prefixes["carl"] = skewed_clock_prefix(lab.home / "carl.off", TWO_HOURS)
     others = lab.cluster("anna", "ben")
-    lab.wait_for_each(others, lambda node: node.links() == 1, "both are linked")
+    lab.wait_for_each(others, lambda node: node.links() == 1, "the link is up")
     carl = lab.start("carl", seeds=others)
-    off = "its clock is 2 hours ahead of most members' clocks"
-    warned = [{"member": "carl", "text": off}]
-    lab.wait_for_each(others, lambda node: node.status()["warnings"] == warned)
-    own = [{"member": "carl", "text": off.replace("its", "this machine's")}]
-    lab.wait_for(lambda: carl.status()["warnings"] == own, "carl names its own")
-    lab.wait_for_each(others, lambda node: node.output().count(off) == 1, "logged once")
+
+    warning = (
+        "its clock is 2 hours ahead of most members' clocks and should be corrected"
+    )
+    peer_warnings = [{"member": "carl", "text": warning}]
+    lab.wait_for_each(others, lambda node: node.status()["warnings"] == peer_warnings)
+    local_warnings = [{"member": "carl", "text": warning.replace("its", "this host's")}]
+    lab.wait_for(
+        lambda: carl.status()["warnings"] == local_warnings,
+        "carl warns about his own clock",
+    )
+    lab.wait_for_each(
+        others, lambda node: node.output().count(warning) == 1, "logged once"
+    )
     carl.say("what time?")
-    lab.wait_for_each(others, lambda node: bool(node.texts()), "carl is heard")
-    lab.command_prefixes["dora"] = skewed_clock_prefix(lab.home / "dora.off", -DAYS)
+    lab.wait_for_each(others, lambda node: bool(node.texts()), "carl's message arrives")
+
+    lab.command_prefixes["dora"] = skewed_clock_prefix(
+        lab.home / "dora.off", -THREE_DAYS
+    )
     dora = lab.start("dora", seeds=others)
-    lab.wait_for(dora.texts, "dora is shown what was said before")
+    lab.wait_for(dora.texts, "dora sees the earlier message")
     dora.kill()
     dora.restart()
     dora.say("high time")
@@ -38,17 +50,19 @@ def test_a_wrong_clock_is_named_and_keeps_nobody_from_talking(lab: Lab) -> None:
 
 
 @pytest.mark.soak
-@pytest.mark.parametrize("turn", [-TWO_HOURS, TWO_HOURS])
-def test_a_clock_that_is_set_while_a_node_runs_stops_nothing(
-    lab: Lab, turn: int
+@pytest.mark.parametrize("jump", [-TWO_HOURS, TWO_HOURS])
+def test_clock_jump_does_not_stop_messaging_or_failure_detection(
+    lab: Lab, jump: int
 ) -> None:
-    """It still finds out who has died, who is all it could ask."""
-    off = lab.home / "anna.off"
-    lab.command_prefixes["anna"] = skewed_clock_prefix(off, 0)
+    """Anna must detect Ben's crash even though no other member can confirm it."""
+    offset_file = lab.home / "anna.off"
+    lab.command_prefixes["anna"] = skewed_clock_prefix(offset_file, 0)
     anna, ben = lab.cluster("anna", "ben")
-    lab.wait_for(lambda: anna.links() == 1, "both are linked")
-    set_clock_offset(off, turn)
+    lab.wait_for(lambda: anna.links() == 1, "the link is up")
+
+    set_clock_offset(offset_file, jump)
     anna.say("what time?")
-    lab.wait_for(ben.texts, "anna is heard")
+    lab.wait_for(ben.texts, "anna's message arrives")
+
     ben.kill()
     anna.wait_for_status("ben", "dead")

@@ -1,4 +1,4 @@
-"""Names and keys: who has them again, and who can't take them."""
+"""Tests for name conflicts, name reuse and key replacement."""
 
 import shutil
 import signal
@@ -16,11 +16,15 @@ pytestmark = pytest.mark.processes
 
 
 @pytest.mark.daily
-@pytest.mark.parametrize("moves", [False, True], ids=["same address", "another"])
-def test_who_lost_its_folder_has_its_name_again(lab: Lab, moves: bool) -> None:
-    """Killed, its folder deleted, started again: no command is needed anywhere."""
+@pytest.mark.parametrize("moves", [False, True], ids=["same-address", "new-address"])
+def test_node_that_lost_its_data_directory_reclaims_its_name(
+    lab: Lab, moves: bool
+) -> None:
+    """The node restarts with a new identity key, and no operator action is needed."""
     nodes = lab.cluster("anna", "victim", "ben", "carl", "dora")
-    victim, others = nodes[1], [nodes[0], *nodes[2:]]
+    victim = nodes[1]
+    others = [node for node in nodes if node is not victim]
+
     victim.kill()
     shutil.rmtree(victim.data_dir)
     if not moves:
@@ -30,11 +34,13 @@ def test_who_lost_its_folder_has_its_name_again(lab: Lab, moves: bool) -> None:
     victim.wait_until_up()
     new_key = victim.status()["id"]
     lab.wait_for_member(others, "victim", address=victim.address, id=new_key)
-    lab.wait_for(lambda: victim.status()["name"] == "victim", "and it knows")
+    lab.wait_for(
+        lambda: victim.status()["name"] == "victim", "the victim reports its name"
+    )
 
 
-def test_a_name_goes_to_a_serf_agent_and_back(lab: Lab) -> None:
-    """Each time at another address, and killed, not ended."""
+def test_name_passes_from_a_node_to_a_serf_agent_and_back(lab: Lab) -> None:
+    """Each holder of the name is killed, and the next one uses a different address."""
     anna, ben, victim = lab.cluster("anna", "ben", "victim")
     victim.kill()
     agent = SerfAgent(lab, "victim")
@@ -45,32 +51,39 @@ def test_a_name_goes_to_a_serf_agent_and_back(lab: Lab) -> None:
     lab.wait_for_member([anna, ben], "victim", address=victim.address)
 
 
-def test_who_comes_second_says_so_and_has_the_name_when_it_is_free(lab: Lab) -> None:
+def test_node_with_conflicting_name_uses_a_fallback_until_the_name_is_free(
+    lab: Lab,
+) -> None:
     """
-    The first one keeps it as long as it lives, though somebody forges its goodbye;
-    neither process ends.
+    The first node keeps the name while it is alive, even if an attacker forges its
+    leave message. Neither process exits because of the conflict.
     """
     anna, ben = lab.cluster("anna", "ben")
     second = lab.start("second", "--name", "anna", seeds=[ben])
-    lab.wait_for(lambda: second.status()["refused_name"] == "anna", "it says so")
-    other = str(second.status()["name"])
-    assert other.startswith("anna-")
-    lab.wait_for(lambda: ben.member(other), "it is a member all the same")
+    lab.wait_for(
+        lambda: second.status()["refused_name"] == "anna", "the conflict is reported"
+    )
+    fallback_name = str(second.status()["name"])
+    assert fallback_name.startswith("anna-")
+    lab.wait_for(lambda: ben.member(fallback_name), "it joins under a fallback name")
     second.say("I am here, too")
-    lab.wait_for(lambda: other in [one["node"] for one in second.run_json("users")])
-    goodbye = Dead(1000, NodeName("anna"), NodeName("anna"))
+    lab.wait_for(
+        lambda: fallback_name in [user["node"] for user in second.run_json("users")]
+    )
+
+    forged_leave = Dead(1000, NodeName("anna"), NodeName("anna"))
     with FakeMember() as forger:
         for _ in range(20):
             for node in (ben, second):
-                forger.send_packet(node.address, goodbye)
+                forger.send_packet(node.address, forged_leave)
             lab.wait_for_member([ben], "anna", address=anna.address)
     assert second.status()["refused_name"] == "anna"
+
     anna.kill()
     lab.wait_for_member([ben], "anna", address=second.address)
 
 
-def test_a_program_without_a_folder_is_back_each_time(lab: Lab) -> None:
-    """Ten times killed and started again under one name."""
+def test_program_without_a_data_directory_rejoins_under_the_same_name(lab: Lab) -> None:
     anna, ben = lab.cluster("anna", "ben")
     for _ in range(10):
         program = Program(lab, "web-2", "--seed", anna.address)
@@ -78,21 +91,25 @@ def test_a_program_without_a_folder_is_back_each_time(lab: Lab) -> None:
         program.end(signal.SIGKILL)
 
 
-def read(node: NodeProcess) -> set[str]:
-    """All that the user there can read."""
+def readable_texts(node: NodeProcess) -> set[str]:
+    """Return the text of every message that the node's user can read."""
     return {row["text"] for row in node.run_json("tail")}
 
 
-def test_who_takes_a_name_reads_nothing_that_was_meant_for_the_one_before(
+def test_new_holder_of_a_name_cannot_read_direct_messages_to_the_previous_one(
     lab: Lab,
 ) -> None:
-    """Who wrote is told what is lost, and asked before more is said to the new key."""
+    """The sender is warned about the lost messages and must confirm the new key."""
     anna, bert = lab.cluster("anna", "bert")
-    first = ("say", "@bert", "for bert")
+    say_command = ("say", "@bert", "for bert")
     lab.wait_for(
-        lambda: anna.run_in_process(*first).returncode == 0, "bert's key is there"
+        lambda: anna.run_in_process(*say_command).returncode == 0,
+        "anna knows bert's key",
     )
-    lab.wait_for(lambda: "for bert" in read(bert), "bert has read it")
+    lab.wait_for(
+        lambda: "for bert" in readable_texts(bert), "bert receives the message"
+    )
+
     bert.kill()
     anna.wait_for_status("bert", "dead")
     for text in ("secret one", "secret two"):
@@ -100,35 +117,46 @@ def test_who_takes_a_name_reads_nothing_that_was_meant_for_the_one_before(
     shutil.rmtree(bert.data_dir)
     bert.start()
     lab.wait_for(lambda: "2 messages to the old key" in str(anna.status()["warnings"]))
-    # The first message is refused, with the reason.
+
+    # The first message to the new key is rejected with a warning. Sending again
+    # confirms that Anna trusts the key.
     lab.wait_for(
         lambda: "new key" in anna.run_in_process("say", "@bert", "is it you?").stderr
     )
     anna.say("it is you", room="@bert")
-    lab.wait_for(lambda: "it is you" in read(bert), "the new one reads that")
-    assert not {"for bert", "secret one", "secret two"} & read(bert)
+    lab.wait_for(
+        lambda: "it is you" in readable_texts(bert), "the new bert receives the message"
+    )
+    assert not {"for bert", "secret one", "secret two"} & readable_texts(bert)
 
 
-def test_a_new_key_that_is_copied_shuts_out_who_stole_the_old(lab: Lab) -> None:
-    """A key that is gossiped is told to the thief; one that is copied is not."""
+def test_stolen_cluster_key_is_revoked_by_copying_a_new_key_to_each_host(
+    lab: Lab,
+) -> None:
+    """A key installed through gossip also reaches the thief. A copied key does not."""
     stolen, gossiped, copied = (random_key() for _ in range(3))
     lab.install_key(stolen, "anna", "ben", "thief")
     anna, ben, thief = lab.cluster("anna", "ben", "thief")
-    ring = thief.data_dir / "keyring.json"
-    ran = anna.run_cli("keys", "install", gossiped)
-    assert "if the old one was stolen, copy a new key ring" in ran.stderr
-    lab.wait_for(lambda: gossiped in ring.read_text(), "the thief has been told")
+    thief_keyring = thief.data_dir / "keyring.json"
+    result = anna.run_cli("keys", "install", gossiped)
+    assert "if the old key was stolen, copy a new keyring" in result.stderr
+    lab.wait_for(
+        lambda: gossiped in thief_keyring.read_text(), "the thief receives the key"
+    )
 
-    for node in (anna, ben):  # one after the other, while the thief listens
+    for node in (anna, ben):  # A rolling restart, with the thief still online.
         assert node.stop() == 0
         lab.install_key(copied, node.name)
         node.restart()
     lab.wait_for_all_alive([anna, ben])
     anna.say("only for us")
-    lab.wait_for(lambda: ben.texts() == ["only for us"], "ben has it")
+    lab.wait_for(lambda: ben.texts() == ["only for us"], "ben receives the message")
+
     assert thief.stop() == 0
-    thief.restart()  # it dials all that it remembers
-    lab.wait_for(lambda: "another cluster key" in thief.output(), "nobody lets it in")
+    thief.restart()  # On startup, it dials every member that it remembers.
+    lab.wait_for(
+        lambda: "another cluster key" in thief.output(), "the thief is rejected"
+    )
     assert "thief" not in anna.names("alive") | ben.names("alive")
-    assert copied not in ring.read_text()
+    assert copied not in thief_keyring.read_text()
     assert thief.texts() == []

@@ -1,1 +1,1 @@
-"""Nodes and Debian's serf agents in one cluster, by their own commands."""
+"""End-to-end tests of clusters that mix gossipchat nodes and real Serf agents."""

@@ -1,4 +1,4 @@
-"""docs/how-to/migrate-from-serf.md, followed with real agents: their handlers, the way over, and back."""
+"""Tests that follow docs/how-to/migrate-from-serf.md with real Serf agents."""
 
 import json
 import re
@@ -24,127 +24,156 @@ ROLES = {"m1": "web", "m2": "web", "m3": "db", "m4": "db", "m5": "cache"}
 
 
 class Fleet:
-    """Machines with one key, each with an agent or a node, or for a moment neither."""
+    """Five hosts that share a cluster key and each run a Serf agent or a node."""
 
     def __init__(self, lab: Lab) -> None:
         self.lab = lab
         self.running: dict[str, SerfAgent | NodeProcess] = {}
         self.addresses = {name: f"{loopback_host()}:7946" for name in ROLES}
         self.deployed: list[str] = []
-        ring = json.dumps([random_key()])
+        keyring = json.dumps([random_key()])
         for name in ROLES:
-            (lab.home / f"{name}.keys").write_text(ring)
+            (lab.home / f"{name}.keys").write_text(keyring)
 
     def start_agent(self, name: str) -> None:
-        own = f"-keyring-file={name}.keys", f"-tag=role={ROLES[name]}", *HANDLERS
-        seeds = [f"-join={one.address}" for one in self.running.values()]
-        where = self.addresses[name]
-        self.running[name] = SerfAgent(self.lab, name, *own, *seeds, address=where)
+        options = f"-keyring-file={name}.keys", f"-tag=role={ROLES[name]}", *HANDLERS
+        seeds = [f"-join={member.address}" for member in self.running.values()]
+        address = self.addresses[name]
+        self.running[name] = SerfAgent(
+            self.lab, name, *options, *seeds, address=address
+        )
 
-    def start_node(self, name: str, *more: str) -> None:
-        own = f"--keyring={name}.keys", f"--tag=role={ROLES[name]}", *HANDLERS
+    def start_node(self, name: str, *extra_options: str) -> None:
+        options = f"--keyring={name}.keys", f"--tag=role={ROLES[name]}", *HANDLERS
         seed = f"--seed={next(iter(self.running.values())).address}"
         self.running[name] = node = NodeProcess(
-            self.lab, name, (*NO_FRONTENDS, *more, *own, seed)
+            self.lab, name, (*NO_FRONTENDS, *extra_options, *options, seed)
         )
         node.listen = self.addresses[name]
         node.start()
 
     def leave(self, name: str) -> None:
-        one = self.running.pop(name)
-        one.run_cli("leave")
-        assert one.wait_for_exit() == 0 or isinstance(one, SerfAgent)
-        self.all_answer()
+        member = self.running.pop(name)
+        member.run_cli("leave")
+        assert member.wait_for_exit() == 0 or isinstance(member, SerfAgent)
+        self.assert_all_answer_query()
 
-    def all_answer(self) -> None:
-        """Whether an agent asks or a node. Serf promises no answer: some ask again."""
+    def assert_all_answer_query(self) -> None:
+        """
+        Check that every member answers a query from an agent and from a node.
+
+        Serf queries are best-effort, so each query is retried with longer timeouts.
+        """
         wait_until_converged(*self.running.values())
-        wanted = {name: f"hello {name} {ROLES[name]}" for name in self.running}
-        for asker in {type(one): one for one in self.running.values()}.values():
-            assert wanted in (answers(asker, seconds) for seconds in (1, 3, 10))
+        expected = {name: f"hello {name} {ROLES[name]}" for name in self.running}
+        asker_by_type = {type(member): member for member in self.running.values()}
+        for asker in asker_by_type.values():
+            assert expected in (
+                query_responses(asker, seconds) for seconds in (1, 3, 10)
+            )
 
-    def all_deploy(self, version: str) -> None:
-        """Each handler runs once for it, and for nothing older again."""
-        self.all_answer()
+    def deploy(self, version: str) -> None:
+        """Send a deploy event and check that each handler has run once per event."""
+        self.assert_all_answer_query()
         next(iter(self.running.values())).run_cli("event", "deploy", version)
         self.deployed.append(version)
         self.lab.wait_for_each(
             ROLES,
-            lambda name: rows(self.lab, f"{name}.deployed") == self.deployed,
-            "all have deployed",
+            lambda name: read_lines(self.lab, f"{name}.deployed") == self.deployed,
+            "every handler has run",
             PUSH_PULL_TIMEOUT,
         )
 
 
-def answers(asker: SerfAgent | NodeProcess, seconds: int) -> dict[str, str]:
+def query_responses(asker: SerfAgent | NodeProcess, seconds: int) -> dict[str, str]:
     if isinstance(asker, SerfAgent):
-        ran = asker.run_cli(
+        result = asker.run_cli(
             "query", f"-timeout={seconds}s", "-format=json", "who", "hello"
         )
-        told = json.loads(ran.stdout)["Responses"]
+        payloads = json.loads(result.stdout)["Responses"]
     else:
         replies = asker.run_json("query", "who", "hello", f"--timeout={seconds}")
-        said = [one for one in replies if not one["ack"]]
-        told = {one["from"]: b64decode(one["payload"]).decode() for one in said}
-    return {name: text.strip() for name, text in told.items() if name}
+        responses = [row for row in replies if not row["ack"]]
+        payloads = {
+            row["from"]: b64decode(row["payload"]).decode() for row in responses
+        }
+    return {name: text.strip() for name, text in payloads.items() if name}
 
 
-def rows(lab: Lab, name: str) -> list[str]:
+def read_lines(lab: Lab, name: str) -> list[str]:
     path = lab.home / name
     return path.read_text().splitlines() if path.exists() else []
 
 
 @pytest.mark.minute
-def test_five_agents_are_replaced_one_by_one_and_one_goes_back(lab: Lab) -> None:
+def test_five_agents_are_migrated_one_at_a_time_and_one_is_rolled_back(
+    lab: Lab,
+) -> None:
     fleet = Fleet(lab)
     for name in ROLES:
         fleet.start_agent(name)
-    fleet.all_deploy("first")
+    fleet.deploy("first")
+
     for name, role in ROLES.items():
         fleet.leave(name)
-        fleet.start_node(name, *["--no-chat"] * (role != "db"))
-        fleet.all_deploy(f"after {name}")
+        options = [] if role == "db" else ["--no-chat"]
+        fleet.start_node(name, *options)
+        fleet.deploy(f"after {name}")
+
     fleet.leave("m3")
     fleet.start_agent("m3")
-    fleet.all_deploy("last")
+    fleet.deploy("last")
 
 
-RECORD = """
-told=$( (env | grep ^SERF_ | grep -v -e _SELF_NAME -e _TAG_GC | sort; cat -A) )
-echo $told >> "$SERF_SELF_NAME.told"
+RECORDING_HANDLER = """
+record=$( (env | grep ^SERF_ | grep -v -e _SELF_NAME -e _TAG_GC | sort; cat -A) )
+echo $record >> "$SERF_SELF_NAME.events"
 """
 
 
-def test_a_handler_is_told_what_an_agent_tells_it(lab: Lab) -> None:
-    (lab.home / "record").write_text(RECORD)
-    same = ("--tag=role=web", "--tag=a-b.ü=x y", "--event-handler=sh record")
-    agent = SerfAgent(lab, "agent", *same)
-    node = lab.start("node", *same, seeds=[agent])
+def test_event_handler_gets_the_same_input_from_a_node_as_from_an_agent(
+    lab: Lab,
+) -> None:
+    (lab.home / "record").write_text(RECORDING_HANDLER)
+    options = ("--tag=role=web", "--tag=a-b.ü=x y", "--event-handler=sh record")
+    agent = SerfAgent(lab, "agent", *options)
+    node = lab.start("node", *options, seeds=[agent])
 
-    def told(name: str, pattern: str) -> list[str]:
-        return [row for row in rows(lab, f"{name}.told") if re.search(pattern, row)]
+    def recorded_events(name: str, pattern: str) -> list[str]:
+        return [
+            line
+            for line in read_lines(lab, f"{name}.events")
+            if re.search(pattern, line)
+        ]
 
-    def both(pattern: str) -> set[str]:
+    def wait_for_event(pattern: str) -> set[str]:
+        """
+        Wait until both handlers record the event, and return the distinct records.
+        """
         names = ("agent", "node")
-        lab.wait_for_each(names, lambda name: bool(told(name, pattern)), pattern, 90)
-        return {told(name, pattern)[0] for name in names}
+        lab.wait_for_each(
+            names, lambda name: bool(recorded_events(name, pattern)), pattern, 90
+        )
+        return {recorded_events(name, pattern)[0] for name in names}
 
-    both(r"member-join.* node\^I")
-    both(r"member-join.* agent\^I")
+    wait_for_event(r"member-join.* node\^I")
+    wait_for_event(r"member-join.* agent\^I")
+
     node.run_json("event", "deploy", "two\nlines")
-    assert len(both("EVENT=deploy")) == 1
+    assert len(wait_for_event("EVENT=deploy")) == 1
     agent.run_cli("event", "empty")
-    assert len(both("EVENT=empty")) == 1
+    assert len(wait_for_event("EVENT=empty")) == 1
     agent.run_cli("query", "-timeout=1s", "load", "now\n")
-    assert len(both("NAME=load")) == 1
+    assert len(wait_for_event("NAME=load")) == 1
+
     seeds = (f"-join={agent.address}", f"-join={node.address}")
     third = SerfAgent(lab, "third", "-tag=role=a\tb", *seeds)
-    assert len(both("member-join.*third")) == 1
+    assert len(wait_for_event("member-join.*third")) == 1
     third.run_cli("tags", "-set", "role=db")
-    assert len(both("member-update.*third")) == 1
+    assert len(wait_for_event("member-update.*third")) == 1
     third.kill()
-    assert len(both("member-failed.*third")) == 1
+    assert len(wait_for_event("member-failed.*third")) == 1
     agent.run_cli("force-leave", "third")
-    assert len(both("member-leave.*third")) == 1
+    assert len(wait_for_event("member-leave.*third")) == 1
     node.run_json("forget", "third")
-    assert len(both("member-reap.*third")) == 1
+    assert len(wait_for_event("member-reap.*third")) == 1

@@ -1,1 +1,1 @@
-"""What a node keeps, loses and finds again: its disk, its copies, its past."""
+"""End-to-end tests of durability, disk faults, backups, repair and upgrades."""

@@ -1,4 +1,8 @@
-"""A folder is moved, copied, restored or deleted: no id is used twice, all read all."""
+"""
+Tests for data directories that are moved, copied, restored or deleted.
+
+A message ID must never be reused, and every node must end up with every message.
+"""
 
 import shutil
 import sqlite3
@@ -17,130 +21,146 @@ from tests.unit.store.builders import make_entry, open_store
 pytestmark = pytest.mark.processes
 
 
-def copied(node: NodeProcess, name: str) -> None:
-    """The folder of *node*, which has ended, once more under *name*."""
-    leave_out = shutil.ignore_patterns("*.sock")
-    shutil.copytree(node.data_dir, node.lab.home / name, ignore=leave_out)
+def copy_data_dir(node: NodeProcess, name: str) -> None:
+    """Copy a stopped node's data directory to a sibling directory called `name`."""
+    ignore_sockets = shutil.ignore_patterns("*.sock")
+    shutil.copytree(node.data_dir, node.lab.home / name, ignore=ignore_sockets)
 
 
-class Texts(dict[str, str]):
-    """What was said, by its id."""
+class SentMessages(dict[str, str]):
+    """The text of every message that a test has sent, keyed by message ID."""
 
-    def say(self, node: NodeProcess, text: str) -> None:
-        """Let *node* say *text*, under an id that nothing else has."""
-        identity = node.say(text)
-        assert identity not in self, "an id was used twice"
-        self[identity] = text
+    def send(self, node: NodeProcess, text: str) -> None:
+        """Send a message from the node and check that its ID is new."""
+        message_id = node.say(text)
+        assert message_id not in self, "a message ID was reused"
+        self[message_id] = text
 
 
-def assert_all_tell(nodes: list[NodeProcess], texts: dict[str, str]) -> None:
-    """The same history everywhere: each of *texts* (by id), once."""
-    nodes[0].lab.wait_for_texts(nodes, *texts.values())
+def assert_same_history(nodes: list[NodeProcess], sent: SentMessages) -> None:
+    """Wait for the nodes to converge, and check that each shows every message once."""
+    nodes[0].lab.wait_for_texts(nodes, *sent.values())
     for node in nodes:
-        assert {row["id"]: row["text"] for row in node.history()} == texts
+        assert {row["id"]: row["text"] for row in node.history()} == sent
         shown = node.run_json("tail", "lobby", "--since", "0")
-        assert Counter(row["text"] for row in shown) == Counter(texts.values())
+        assert Counter(row["text"] for row in shown) == Counter(sent.values())
 
 
-def test_a_folder_that_runs_twice_keeps_what_both_say(lab: Lab) -> None:
-    """Each copy writes under an epoch of its own; the copy even has the same name."""
+def test_no_message_is_lost_when_two_copies_of_a_node_run_at_once(lab: Lab) -> None:
+    """The copies share an identity key and a name, but each writes in its own epoch."""
     anna, ben, cleo = lab.cluster("anna", "ben", "cleo")
-    texts = Texts()
-    texts.say(anna, "one and only")
+    sent = SentMessages()
+    sent.send(anna, "before the copy")
     assert anna.stop() == 0
-    copied(anna, "twin")
+    copy_data_dir(anna, "twin")
     anna.restart()
     twin = lab.start("twin", "--name", "anna", seeds=[ben])
+
     for number in range(3):
-        texts.say(anna, f"anna {number}")
-        texts.say(twin, f"twin {number}")
-        texts.say(ben, f"ben {number}")
-    # Two of one key take each other's links: what the twin said may wait for one.
-    lab.wait_for(lambda: set(texts) <= set(ben.ids()), "ben has heard both", 60)
+        sent.send(anna, f"anna {number}")
+        sent.send(twin, f"twin {number}")
+        sent.send(ben, f"ben {number}")
+    # Nodes with the same key displace each other's links, so the twin's messages may
+    # have to wait until it gets a link again.
+    lab.wait_for(lambda: set(sent) <= set(ben.ids()), "ben has every message", 60)
+
     twin.kill()
     anna.kill()
-    texts.say(cleo, "which one was it?")
+    sent.send(cleo, "while both are down")
     anna.restart()
-    texts.say(anna, "both of me")
-    assert_all_tell([anna, ben, cleo], texts)
+    sent.send(anna, "after the restart")
+    assert_same_history([anna, ben, cleo], sent)
 
 
-def test_an_old_copy_and_an_empty_folder_lose_nothing_and_repeat_nothing(
+def test_node_recovers_history_after_backup_is_restored_or_database_is_deleted(
     lab: Lab,
 ) -> None:
-    """Put back and spoken from, alone and among others; then all of it is deleted."""
     anna, ben = lab.cluster("anna", "ben")
-    texts = Texts()
-    texts.say(anna, "before the copy")
+    sent = SentMessages()
+    sent.send(anna, "before the copy")
     assert anna.stop() == 0
-    copied(anna, "backup")
+    copy_data_dir(anna, "backup")
     anna.restart()
-    texts.say(anna, "after the copy")
-    assert_all_tell([anna, ben], texts)
+    sent.send(anna, "after the copy")
+    assert_same_history([anna, ben], sent)
+
+    # Restore the backup while Ben is down, so Anna cannot learn which IDs she has used.
     assert ben.stop() == 0
     anna.kill()
     shutil.rmtree(anna.data_dir)
     (lab.home / "backup").rename(anna.data_dir)
     anna.restart()
     assert anna.texts() == ["before the copy"]
-    texts.say(anna, "restored and alone")
+    sent.send(anna, "restored and alone")
     ben.restart()
-    assert_all_tell([anna, ben], texts)
+    assert_same_history([anna, ben], sent)
+
+    # Delete the database but keep the identity key.
     anna.kill()
     for path in anna.data_dir.glob("gossipchat.db*"):
         path.unlink()
     anna.restart()
-    texts.say(anna, "with an empty database")
-    texts.say(ben, "welcome back")
-    assert_all_tell([anna, ben], texts)
-    assert {row["author"] for row in ben.history()} == {
-        node.status()["id"] for node in (anna, ben)
-    }
+    sent.send(anna, "with an empty database")
+    sent.send(ben, "welcome back")
+    assert_same_history([anna, ben], sent)
+    authors = {row["author"] for row in ben.history()}
+    assert authors == {node.status()["id"] for node in (anna, ben)}
 
 
-def twin_of(node: NodeProcess, tip_of: NodeProcess) -> Author:
+def cloned_author(node: NodeProcess, replica: NodeProcess) -> Author:
     """
-    The pen of a machine that was cloned while it ran: the key of *node*, and the
-    place where its newest feed ends in the database of *tip_of*. Neither runs.
+    Build the author that a live clone of the node, such as a VM snapshot, would have.
+
+    It signs with the node's key and continues the node's newest feed from where that
+    feed ends in the replica's database. Both nodes must be stopped.
     """
     key = read_identity(node.data_dir)
-    author = key.public_key().public_bytes_raw()
-    with open_store(tip_of.data_dir / "gossipchat.db") as kept:
-        own = [feed for feed in kept.state.feeds if feed.author == author]
-        end = kept.state.feeds[own[-1]].segments[-1]
-    pen = Author(key, own[-1].epoch)
-    pen.next_seq, pen.tip = end.last + 1, end.tip
-    return pen
+    public_key = key.public_key().public_bytes_raw()
+    with open_store(replica.data_dir / "gossipchat.db") as store:
+        feeds = [feed for feed in store.state.feeds if feed.author == public_key]
+        last_segment = store.state.feeds[feeds[-1]].segments[-1]
+    author = Author(key, feeds[-1].epoch)
+    author.next_seq = last_segment.last + 1
+    author.tip = last_segment.tip
+    return author
 
 
-def test_both_branches_of_a_fork_are_read_by_all_alike(lab: Lab) -> None:
-    """One machine, cloned in memory, used the same numbers twice; nobody picks one."""
+def test_every_node_shows_both_branches_of_a_forked_feed(lab: Lab) -> None:
+    """A live clone of Anna's node signs other messages with her sequence numbers."""
     anna, ben, cleo = nodes = lab.cluster("anna", "ben", "cleo")
-    anna.say("both")
-    lab.wait_for_each(nodes, lambda node: node.texts() == ["both"], "all have it")
+    anna.say("shared")
+    lab.wait_for_texts(nodes, "shared")
     ben.kill()
-    first = anna.say("anna 0")
-    said_by_anna = [first, anna.say("anna 1")]
+    original_ids = [anna.say("anna 0"), anna.say("anna 1")]
     anna.kill()
-    pen, now_ms = twin_of(anna, ben), time.time_ns() // 1_000_000
-    runs = [pen.compose([make_entry(f"twin {n}", wall_ms=now_ms)]) for n in range(3)]
-    with open_store(ben.data_dir / "gossipchat.db") as kept:
-        kept.put(*runs)
-    assert EntryId(*runs[0].feed, runs[0].first) == EntryId.parse(first)
+
+    clone = cloned_author(anna, replica=ben)
+    now_ms = time.time_ns() // 1_000_000
+    entries = [make_entry(f"twin {number}", wall_ms=now_ms) for number in range(3)]
+    batches = [clone.compose([entry]) for entry in entries]
+    with open_store(ben.data_dir / "gossipchat.db") as store:
+        store.put(*batches)
+    assert EntryId(*batches[0].feed, batches[0].first) == EntryId.parse(original_ids[0])
     ben.restart()
     anna.restart()
-    texts = {"both", "anna 0", "anna 1", "twin 0", "twin 1", "twin 2"}
-    lab.wait_for_texts(nodes, *texts)
+
+    forked_texts = {"anna 0", "anna 1", "twin 0", "twin 1", "twin 2"}
+    lab.wait_for_texts(nodes, "shared", *forked_texts)
     rows = cleo.history()
-    assert {row["text"] for row in rows if row.get("fork")} == texts - {"both"}
-    assert not set(said_by_anna) & {row["id"] for row in rows}  # she is renamed, too
+    assert {row["text"] for row in rows if row.get("fork")} == forked_texts
+    # Neither branch wins, so Anna's own messages get new IDs too.
+    assert not set(original_ids) & {row["id"] for row in rows}
     lab.wait_for(lambda: "with this node's identity" in anna.output(), "anna is warned")
-    again = anna.say("alone again")
-    lab.wait_for_each(nodes, lambda node: again in node.ids(), "and goes on")
+
+    next_id = anna.say("after the fork")
+    lab.wait_for_each(nodes, lambda node: next_id in node.ids(), "anna can still send")
 
 
-def test_a_backup_of_a_running_node_costs_it_nothing(lab: Lab) -> None:
-    """SQLite deletes the write-ahead log of a file on which it finds no lock."""
+def test_backing_up_a_running_node_does_not_lose_later_messages(lab: Lab) -> None:
+    """
+    On closing a database that is not locked, SQLite deletes its write-ahead log. The
+    node must hold its lock so that the backup connection does not do this.
+    """
     anna = lab.start("anna")
     anna.say("before")
     with (
@@ -148,29 +168,31 @@ def test_a_backup_of_a_running_node_costs_it_nothing(lab: Lab) -> None:
         closing(sqlite3.connect(lab.home / "backup.db")) as backup,
     ):
         database.backup(backup)
+
     anna.say("after")
     anna.kill()
     anna.restart()
+
     assert anna.texts() == ["before", "after"]
 
 
-def test_a_node_that_moves_is_taken_at_its_new_address(lab: Lab) -> None:
-    """Leave, copy the folder, start it there: the same member to all."""
-    anna, ben, cleo = lab.cluster("anna", "ben", "cleo")
-    said = {anna.say("before"), ben.say("I am moving")}
-    lab.wait_for_texts([anna, ben, cleo], "before", "I am moving")
+def test_node_moved_to_a_new_address_keeps_its_identity_and_history(lab: Lab) -> None:
+    anna, ben, cleo = nodes = lab.cluster("anna", "ben", "cleo")
+    sent_ids = {anna.say("before"), ben.say("I am moving")}
+    lab.wait_for_texts(nodes, "before", "I am moving")
     identity = ben.status()["id"]
-    assert ben.run_cli("leave").returncode == 0
-    assert ben.wait_for_exit() == 0
-    ben.data_dir = ben.data_dir.rename(lab.home / "another machine")
-    before, ben.listen = ben.address, f"{loopback_host()}:0"
-    ben.launch()
-    ben.wait_until_up()
-    assert ben.address != before
-    lab.wait_for_all_alive([anna, ben, cleo])
+    old_address = ben.address
+
+    ben.leave()
+    ben.data_dir = ben.data_dir.rename(lab.home / "another host")
+    ben.listen = f"{loopback_host()}:0"
+    ben.start()
+
+    assert ben.address != old_address
+    lab.wait_for_all_alive(nodes)
     lab.wait_for_member([anna, cleo], "ben", address=ben.address, id=identity)
-    assert set(ben.ids()) == said
-    said |= {ben.say("here I am"), cleo.say("welcome")}
+    assert set(ben.ids()) == sent_ids
+    sent_ids |= {ben.say("here I am"), cleo.say("welcome")}
     lab.wait_for_each(
-        [anna, ben, cleo], lambda node: set(node.ids()) == said, "all hear all"
+        nodes, lambda node: set(node.ids()) == sent_ids, "every node has every message"
     )

@@ -1,6 +1,8 @@
 """
-Disks that fill, fail, or can't be written: the user is told, nothing unwritten is
-acknowledged, the others don't notice, and all is well again when the disk is.
+Tests for full, failing and read-only disks.
+
+The node reports the error, never acknowledges a message that it could not write, and
+recovers when the disk does. Other nodes are unaffected.
 """
 
 import os
@@ -22,39 +24,43 @@ pytestmark = [
 
 
 @contextmanager
-def small_disk(folder: Path, size: str) -> Iterator[None]:
-    """A tmpfs of *size* at *folder*, gone at the end."""
-    folder.mkdir()
-    mount = "mount", "-t", "tmpfs", "-o", f"size={size},mode=700", "none", folder
-    mounted = subprocess.run(mount, capture_output=True, text=True, check=False)
-    if mounted.returncode:
-        pytest.skip(f"no tmpfs can be mounted here: {mounted.stderr.strip()}")
+def small_disk(directory: Path, size: str) -> Iterator[None]:
+    """Mount a temporary tmpfs of the given size on a new directory."""
+    directory.mkdir()
+    mount = "mount", "-t", "tmpfs", "-o", f"size={size},mode=700", "none", directory
+    result = subprocess.run(mount, capture_output=True, text=True, check=False)
+    if result.returncode:
+        pytest.skip(f"cannot mount a tmpfs: {result.stderr.strip()}")
     try:
         yield
     finally:
-        subprocess.run(["umount", "--lazy", str(folder)], check=True)
+        subprocess.run(["umount", "--lazy", str(directory)], check=True)
 
 
 @contextmanager
-def injected(lab: Lab, node: NodeProcess, calls: str, error: str) -> Iterator[None]:
-    """As long as this lasts, *node*'s *calls* end with *error*."""
-    said = lab.home / "strace.log"
+def failing_syscalls(
+    lab: Lab, node: NodeProcess, calls: str, error: str
+) -> Iterator[None]:
+    """Use strace to make the node's given system calls fail with an errno."""
+    log_path = lab.home / "strace.log"
     strace = f"strace -f -p {node.pid} -o trace -e trace={calls} -e inject={calls}"
-    with said.open("wb") as log:
-        tracing = lab.spawn(*f"{strace}:error={error}".split(), output=log)
-    lab.wait_for(lambda: "attached" in said.read_text() or tracing.poll() is not None)
-    if tracing.poll() is not None:
-        pytest.skip(f"strace can't attach here: {said.read_text()}")
+    with log_path.open("wb") as log:
+        tracer = lab.spawn(*f"{strace}:error={error}".split(), output=log)
+    lab.wait_for(
+        lambda: "attached" in log_path.read_text() or tracer.poll() is not None
+    )
+    if tracer.poll() is not None:
+        pytest.skip(f"strace can't attach here: {log_path.read_text()}")
     try:
         yield
     finally:
-        tracing.send_signal(signal.SIGINT)
-        tracing.wait()
+        tracer.send_signal(signal.SIGINT)
+        tracer.wait()
 
 
-def fill(folder: Path) -> Path:
-    """A file that takes all that is left."""
-    filler = folder / "filler"
+def fill(directory: Path) -> Path:
+    """Create a file that uses all remaining disk space, and return its path."""
+    filler = directory / "filler"
     with filler.open("wb", buffering=0) as file:
         for size in (1 << 16, 1 << 12, 1):
             with suppress(OSError):
@@ -63,91 +69,122 @@ def fill(folder: Path) -> Path:
     return filler
 
 
-def refusal(node: NodeProcess, promised: list[str], text: str = "x" * 4000) -> str:
-    """Why *node* refuses to say *text*; if it does not, the id is *promised*."""
-    ran = node.run_in_process("say", "lobby", text, "--json")
-    assert ran.returncode in (0, 1), ran
-    promised.extend(row["id"] for row in ran.rows)
-    return ran.last_line if ran.returncode else ""
+def try_send(node: NodeProcess, acked_ids: list[str], text: str = "x" * 4000) -> str:
+    """
+    Try to send a message, and return the error text, or an empty string on success.
+
+    If the node accepts the message, its ID is appended to `acked_ids`.
+    """
+    result = node.run_in_process("say", "lobby", text, "--json")
+    assert result.returncode in (0, 1), result
+    acked_ids.extend(row["id"] for row in result.rows)
+    return result.last_line if result.returncode else ""
 
 
 @pytest.fixture
 def disk(lab: Lab) -> Iterator[Path]:
-    """The folder of the node "sick", which has 4 MiB."""
+    """Provide a 4 MiB disk as the data directory of the node named "sick"."""
     with small_disk(lab.home / "sick", "4m"):
         yield lab.home / "sick"
         lab.nodes[0].stop()
 
 
-def all_is_well(lab: Lab, sick: NodeProcess, others: list[NodeProcess]) -> None:
-    """A failing disk is tried every 5 s; what was missed is asked for within 30 s."""
-    lab.wait_for(lambda: not refusal(sick, [], "well again"), "the disk takes it again")
+def wait_for_recovery(lab: Lab, sick: NodeProcess, others: list[NodeProcess]) -> None:
+    """
+    Wait until the sick node can write again and has caught up with the others.
+
+    A node retries a failing disk every 5 s and requests missed messages within 30 s.
+    """
+    lab.wait_for(lambda: not try_send(sick, [], "recovered"), "writes succeed")
     lab.wait_for(lambda: sick.status()["store"]["ok"])
     lab.wait_for_each(others, lambda node: sorted(node.ids()) == sorted(sick.ids()))
 
 
-def test_a_full_disk(lab: Lab, disk: Path) -> None:
-    """On a tmpfs of 4 MiB, filled to the last byte, and killed while it is."""
+def test_node_with_full_disk_rejects_messages_and_recovers_when_space_is_freed(
+    lab: Lab, disk: Path
+) -> None:
     sick, ben, cleo = lab.cluster("sick", "ben", "cleo")
-    promised = [sick.say("before")]
+    acked_ids = [sick.say("before")]
+
     filler = fill(disk)
-    lab.wait_for(lambda: refusal(sick, promised), "say is refused")
-    # What is smaller may still have found room.
-    assert "is full" in lab.wait_for(lambda: refusal(sick, promised, "short"))
-    lab.wait_for(lambda: not sick.status()["store"]["ok"], "its status says so")
-    lab.wait_for(lambda: None in [x["member"] for x in sick.status()["warnings"]])
-    meanwhile = ben.say("meanwhile")
-    lab.wait_for(lambda: meanwhile in cleo.ids(), "the others talk on")
+    lab.wait_for(lambda: try_send(sick, acked_ids), "a message is rejected")
+    # A shorter message may still fit, so keep sending until one is rejected.
+    assert "is full" in lab.wait_for(lambda: try_send(sick, acked_ids, "short"))
+    lab.wait_for(
+        lambda: not sick.status()["store"]["ok"], "the status reports the store failure"
+    )
+    lab.wait_for(lambda: None in [row["member"] for row in sick.status()["warnings"]])
+
+    missed_id = ben.say("meanwhile")
+    lab.wait_for(lambda: missed_id in cleo.ids(), "the other nodes still replicate")
     assert not sick.names("dead")
-    assert set(promised) <= set(sick.ids()), "it still shows what it has"
-    assert "is full" in refusal(sick, [], "again")
+    assert set(acked_ids) <= set(sick.ids()), "stored messages must stay readable"
+    assert "is full" in try_send(sick, [], "again")
+
     filler.unlink()
-    all_is_well(lab, sick, [ben, cleo])
-    assert {*promised, meanwhile} <= set(sick.ids())
+    wait_for_recovery(lab, sick, [ben, cleo])
+    assert {*acked_ids, missed_id} <= set(sick.ids())
     assert "again" not in sick.texts()
     sick.kill()
     sick.restart()
-    assert {*promised, meanwhile} <= set(sick.ids())
+    assert {*acked_ids, missed_id} <= set(sick.ids())
 
 
-def test_a_full_disk_at_kill_9_keeps_what_was_promised(lab: Lab, disk: Path) -> None:
-    """What was refused is gone, whatever became of the process meanwhile."""
+def test_node_killed_with_full_disk_keeps_only_acknowledged_messages(
+    lab: Lab, disk: Path
+) -> None:
     sick = lab.start("sick")
-    promised = [sick.say("before")]
+    acked_ids = [sick.say("before")]
     filler = fill(disk)
-    lab.wait_for(lambda: refusal(sick, promised), "say is refused")
+    lab.wait_for(lambda: try_send(sick, acked_ids), "a message is rejected")
     sick.kill()
     filler.unlink()
     sick.restart()
-    assert sick.ids() == promised
+    assert sick.ids() == acked_ids
 
 
 @pytest.mark.skipif(shutil.which("strace") is None, reason="strace isn't installed")
 @pytest.mark.parametrize("error", ["EIO", "ENOSPC", "EROFS"])
-def test_a_disk_that_fails(lab: Lab, error: str) -> None:
-    """Its syncs do; or its writes, as when the kernel remounts a broken file system."""
+def test_node_with_failing_disk_rejects_messages_and_recovers(
+    lab: Lab, error: str
+) -> None:
+    """
+    EIO and ENOSPC are injected into syncs. EROFS is injected into writes, as happens
+    when the kernel remounts a corrupt file system read-only.
+    """
     sick, ben = lab.cluster("sick", "ben")
-    before, read_only = sick.say("before"), error == "EROFS"
-    with injected(lab, sick, "pwrite64" if read_only else "fsync,fdatasync", error):
-        assert "the disk" in refusal(sick, [], "not on disk")
-        lab.wait_for(lambda: not sick.status()["store"]["ok"], "its status says so")
-        meanwhile = ben.say("meanwhile")
-        assert not read_only or sick.ids() == [before], "it still shows what it has"
+    first_id = sick.say("before")
+    read_only = error == "EROFS"
+    calls = "pwrite64" if read_only else "fsync,fdatasync"
+
+    with failing_syscalls(lab, sick, calls, error):
+        assert "the disk" in try_send(sick, [], "not on disk")
+        lab.wait_for(
+            lambda: not sick.status()["store"]["ok"],
+            "the status reports the store failure",
+        )
+        missed_id = ben.say("meanwhile")
+        if read_only:
+            assert sick.ids() == [first_id], "stored messages must stay readable"
         assert not sick.names("dead")
-    all_is_well(lab, sick, [ben])
-    assert {before, meanwhile} <= set(sick.ids())
+
+    wait_for_recovery(lab, sick, [ben])
+    assert {first_id, missed_id} <= set(sick.ids())
     assert "not on disk" not in ben.texts()
 
 
-def test_a_start_on_a_read_only_disk_is_refused(lab: Lab, disk: Path) -> None:
+def test_node_refuses_to_start_on_a_read_only_disk(lab: Lab, disk: Path) -> None:
     sick = lab.start("sick")
-    before = sick.say("before")
+    first_id = sick.say("before")
     sick.stop()
-    # This mount alone: all that root of a user namespace may change.
+
+    # Remount only this mount point. Root in a user namespace is not allowed to remount
+    # the underlying file system.
     subprocess.run(["mount", "-o", "remount,bind,ro", disk], check=True)
-    ran = lab.run(*sick.command())
-    assert ran.returncode == 1
-    assert str(disk) in ran.last_line
+    result = lab.run(*sick.command())
+    assert result.returncode == 1
+    assert str(disk) in result.last_line
+
     subprocess.run(["mount", "-o", "remount,bind,rw", disk], check=True)
     sick.restart()
-    assert sick.ids() == [before]
+    assert sick.ids() == [first_id]

@@ -1,4 +1,4 @@
-"""Nothing said is lost, and no id is ever used twice: whatever ends a process."""
+"""Tests that acknowledged messages survive a crash and that IDs are never reused."""
 
 import json
 import subprocess
@@ -11,47 +11,63 @@ pytestmark = pytest.mark.processes
 
 
 @pytest.mark.daily
-def test_what_say_acknowledged_outlives_kill_9(lab: Lab) -> None:
-    """Round after round; then it reaches everyone, in one order."""
+def test_acknowledged_message_survives_sigkill(lab: Lab) -> None:
+    """After three crashes, a new node receives every message in the original order."""
     anna = lab.start("anna")
-    said: dict[str, str] = {}
+    sent: dict[str, str] = {}
     for number in range(3):
         text = f"round {number}"
-        identity = anna.say(text)
+        message_id = anna.say(text)
         anna.kill()
-        assert identity not in said, "an id was used twice"
-        said[identity] = text
+        assert message_id not in sent, "a message ID was reused"
+        sent[message_id] = text
         anna.restart()
-        assert {row["id"]: row["text"] for row in anna.history()} == said
+        assert {row["id"]: row["text"] for row in anna.history()} == sent
+
     ben = lab.start("ben", seeds=[anna])
-    lab.wait_for(lambda: ben.ids() == list(said), "ben has it all")
-    lab.wait_for_texts([anna, ben], *said.values())
+    lab.wait_for(lambda: ben.ids() == list(sent), "ben has every message")
+    lab.wait_for_texts([anna, ben], *sent.values())
 
 
-def test_what_a_stream_acknowledged_outlives_kill_9(lab: Lab) -> None:
-    """In the middle of many lines: each id that was printed is there again."""
+def test_acknowledged_messages_survive_sigkill_during_a_bulk_send(lab: Lab) -> None:
+    """Every ID that `gossipchat say -` printed before the crash must still exist."""
     anna, ben = lab.cluster("anna", "ben", options=lab.no_rate_limit())
-    printed = lab.home / "printed.log"
-    endless = lab.spawn("seq", "inf", output=subprocess.PIPE).stdout
-    assert endless is not None
-    say = ("gossipchat", "say", "lobby", "-", "--json", "--data", str(anna.data_dir))
-    with endless, printed.open("wb") as output:
-        speaking = lab.spawn(*say, output=output, stdin=endless.fileno())
-    lab.wait_for(lambda: printed.stat().st_size > 20_000, "a hundred lines are said")
+    output_path = lab.home / "printed.log"
+    endless_input = lab.spawn("seq", "inf", output=subprocess.PIPE).stdout
+    assert endless_input is not None
+    command = (
+        "gossipchat",
+        "say",
+        "lobby",
+        "-",
+        "--json",
+        "--data",
+        str(anna.data_dir),
+    )
+    with endless_input, output_path.open("wb") as output:
+        sender = lab.spawn(*command, output=output, stdin=endless_input.fileno())
+
+    lab.wait_for(
+        lambda: output_path.stat().st_size > 20_000, "about 100 messages are sent"
+    )
     anna.kill()
-    lab.wait_for(lambda: speaking.poll() is not None, "the speaker has noticed")
-    assert speaking.returncode == 1
-    rows = [line for line in printed.read_text().splitlines() if line.startswith("{")]
-    promised = {json.loads(row)["id"] for row in rows}
+    lab.wait_for(lambda: sender.poll() is not None, "the sender exits")
+    assert sender.returncode == 1
+
+    json_lines = [
+        line for line in output_path.read_text().splitlines() if line.startswith("{")
+    ]
+    acked_ids = {json.loads(line)["id"] for line in json_lines}
     anna.restart()
-    assert promised <= {row["id"] for row in anna.messages_by_arrival()}
+    assert acked_ids <= {row["id"] for row in anna.messages_by_arrival()}
     anna.say("end")
-    lab.wait_for(lambda: promised <= {row["id"] for row in ben.messages_by_arrival()})
+    lab.wait_for(lambda: acked_ids <= {row["id"] for row in ben.messages_by_arrival()})
 
 
 @pytest.mark.daily
-def test_a_node_killed_among_others_comes_back_with_all_it_said(lab: Lab) -> None:
-    """What was on its disk reaches those who may have missed it."""
+def test_node_killed_right_after_sending_replicates_the_message_on_restart(
+    lab: Lab,
+) -> None:
     anna, ben, cleo = lab.cluster("anna", "ben", "cleo")
     anna.say("last words")
     anna.kill()
@@ -61,10 +77,12 @@ def test_a_node_killed_among_others_comes_back_with_all_it_said(lab: Lab) -> Non
     lab.wait_for_texts([anna, ben, cleo], "last words", "is anna gone?", "no")
 
 
-def test_who_starts_last_gets_the_whole_history(lab: Lab) -> None:
-    """From whoever is there, in the same order."""
+def test_late_joiner_receives_the_full_history_in_the_same_order(lab: Lab) -> None:
     anna, ben = lab.cluster("anna", "ben", options=lab.no_rate_limit())
-    lines = [f"line {number}" for number in range(150)]
+    texts = [f"message {number}" for number in range(150)]
     for node in (anna, ben):
-        assert len({row["id"] for row in node.say_many(lines)}) == 150
-    lab.wait_for_texts([anna, ben, lab.start("last", seeds=[ben])], *lines, *lines)
+        assert len({row["id"] for row in node.say_many(texts)}) == 150
+
+    late_joiner = lab.start("last", seeds=[ben])
+
+    lab.wait_for_texts([anna, ben, late_joiner], *texts, *texts)

@@ -1,4 +1,4 @@
-"""A damaged database: moved aside or mended, and fetched again from the others."""
+"""Tests that a node repairs or replaces a corrupt database and refetches lost data."""
 
 import sqlite3
 from contextlib import closing
@@ -11,8 +11,8 @@ from tests.e2e.harness import Lab, NodeProcess
 pytestmark = pytest.mark.processes
 
 
-def talk(*nodes: NodeProcess) -> list[str]:
-    """Some lines by each; the ids, once all have all."""
+def exchange_messages(*nodes: NodeProcess) -> list[str]:
+    """Send three messages from each node, wait for convergence, and return the IDs."""
     for node in nodes:
         for text in "abc":
             node.say(text)
@@ -20,8 +20,8 @@ def talk(*nodes: NodeProcess) -> list[str]:
     return nodes[0].ids()
 
 
-def sql(node: NodeProcess, statement: str, *values: object) -> Any:
-    """The first row of *statement*, done to the database of *node*."""
+def execute_sql(node: NodeProcess, statement: str, *values: object) -> Any:
+    """Execute a statement on the node's database and return the first row."""
     with (
         closing(sqlite3.connect(node.data_dir / "gossipchat.db")) as database,
         database,
@@ -29,63 +29,83 @@ def sql(node: NodeProcess, statement: str, *values: object) -> Any:
         return database.execute(statement, values).fetchone()
 
 
-def damage(node: NodeProcess, pages: slice, said: list[str]) -> list[str]:
+def corrupt_and_recover(
+    node: NodeProcess, pages: slice, sent_ids: list[str]
+) -> list[str]:
     """
-    Spoil these *pages* of its database. It moves that aside, tells where, and has all
-    that was *said* again, under new numbers; the ids, in the order of these.
+    Corrupt the given database pages, restart the node, and check that it recovers.
+
+    The node must move the corrupt file aside, report its path, and restore every
+    message with a new arrival number. Returns the message IDs in arrival order.
     """
-    last, path = arrived(node)[-1][0], node.data_dir / "gossipchat.db"
+    last_arrival, _ = arrivals(node)[-1]
+    path = node.data_dir / "gossipchat.db"
     node.stop()
     content = bytearray(path.read_bytes())
     for start in range(0, len(content), 4096)[pages]:
         content[start : start + 200] = bytes(200)
     path.write_bytes(content)
+
     node.restart()
-    (aside,) = node.data_dir.glob("gossipchat.db.damaged-*")
-    assert aside.read_bytes() == content
-    node.lab.wait_for(lambda: node.ids() == said, "all is there again")
-    assert any(str(aside) in one["text"] for one in node.status()["warnings"])
-    assert min(arrived(node))[0] > last
-    return [id for _, id in arrived(node)]
+    (moved_file,) = node.data_dir.glob("gossipchat.db.damaged-*")
+    assert moved_file.read_bytes() == content
+    node.lab.wait_for(lambda: node.ids() == sent_ids, "the history is restored")
+    assert any(
+        str(moved_file) in warning["text"] for warning in node.status()["warnings"]
+    )
+    assert min(arrivals(node))[0] > last_arrival
+    return [message_id for _, message_id in arrivals(node)]
 
 
-def test_a_damaged_database_is_moved_aside_and_fetched_anew(lab: Lab) -> None:
+def test_corrupt_database_is_moved_aside_and_history_is_refetched(lab: Lab) -> None:
     anna, ben = lab.cluster("anna", "ben")
-    said = talk(anna, ben)
-    assert sorted(damage(ben, slice(2, None, 2), said)) == sorted(said)
-    again = ben.say("well again")
-    assert again not in said
-    lab.wait_for(lambda: again in anna.ids(), "anna hears ben")
+    sent_ids = exchange_messages(anna, ben)
+    assert sorted(corrupt_and_recover(ben, slice(2, None, 2), sent_ids)) == sorted(
+        sent_ids
+    )
+    new_id = ben.say("recovered")
+    assert new_id not in sent_ids
+    lab.wait_for(lambda: new_id in anna.ids(), "anna receives ben's message")
 
 
-def test_what_nobody_else_holds_is_read_from_the_damaged_database(lab: Lab) -> None:
-    """An index has rotted: all that was said is there, and goes to whoever comes."""
+def test_unreplicated_messages_are_salvaged_from_a_corrupt_database(lab: Lab) -> None:
+    """Only an index is corrupt, so every message can be recovered and replicated."""
     ann = lab.start("ann")
-    said = [ann.say(f"alone {number}") for number in range(5)]
-    index = "SELECT rootpage FROM sqlite_schema WHERE name = 'entries_by_order'"
-    (root,) = sql(ann, index)
-    assert damage(ann, slice(root - 1, root), said) == said
+    sent_ids = [ann.say(f"alone {number}") for number in range(5)]
+    index_query = "SELECT rootpage FROM sqlite_schema WHERE name = 'entries_by_order'"
+    (root_page,) = execute_sql(ann, index_query)
+    assert (
+        corrupt_and_recover(ann, slice(root_page - 1, root_page), sent_ids) == sent_ids
+    )
     ben = lab.start("ben", seeds=[ann])
-    lab.wait_for(lambda: ben.ids() == said, "and comes to ben")
+    lab.wait_for(lambda: ben.ids() == sent_ids, "ben receives the salvaged messages")
 
 
-def test_a_run_that_has_rotted_is_mended_while_the_node_runs(lab: Lab) -> None:
-    """The file's pages fit together, but a bit of what was sealed has changed."""
+def test_corrupt_batch_is_repaired_while_the_node_runs(lab: Lab) -> None:
+    """
+    The SQLite file is structurally valid, but one bit of a signed batch is flipped.
+    """
     anna, ben = lab.cluster("anna", "ben")
-    said = talk(anna, ben)
-    before = arrived(ben)
+    sent_ids = exchange_messages(anna, ben)
+    original_arrivals = arrivals(ben)
+
     ben.stop()
-    n, encoded = sql(ben, "SELECT n, encoded FROM runs ORDER BY n DESC LIMIT 1")
-    rotten = encoded[:-1] + bytes([encoded[-1] ^ 4])
-    sql(ben, "UPDATE runs SET encoded = ? WHERE n = ?", rotten, n)
+    row_number, encoded = execute_sql(
+        ben, "SELECT n, encoded FROM runs ORDER BY n DESC LIMIT 1"
+    )
+    corrupted = encoded[:-1] + bytes([encoded[-1] ^ 4])
+    execute_sql(ben, "UPDATE runs SET encoded = ? WHERE n = ?", corrupted, row_number)
     ben.restart()
-    lab.wait_for(lambda: "are corrupt on disk" in ben.output(), "it is found")
-    lab.wait_for(lambda: ben.entries() == anna.entries(), "ben has it all again")
-    lab.wait_for(lambda: ben.ids() == said, "and tells it")
-    assert arrived(ben) == before, "nothing was shown twice"
-    lab.wait_for(lambda: ben.texts() == anna.texts(), "both show the same")
+
+    lab.wait_for(
+        lambda: "are corrupt on disk" in ben.output(), "corruption is detected"
+    )
+    lab.wait_for(lambda: ben.entries() == anna.entries(), "the batch is refetched")
+    lab.wait_for(lambda: ben.ids() == sent_ids, "ben's history is complete")
+    assert arrivals(ben) == original_arrivals, "a message was delivered twice"
+    lab.wait_for(lambda: ben.texts() == anna.texts(), "the histories match")
 
 
-def arrived(node: NodeProcess) -> list[tuple[int, str]]:
-    """What was shown here, in order of arrival."""
+def arrivals(node: NodeProcess) -> list[tuple[int, str]]:
+    """Return the arrival number and ID of each message, in arrival order."""
     return [(row["n"], row["id"]) for row in node.messages_by_arrival()]

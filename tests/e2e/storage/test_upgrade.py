@@ -1,38 +1,55 @@
-"""A cluster is upgraded node by node to a version that this one has never heard of."""
+"""Tests for a rolling upgrade to a future version that extends the wire format."""
 
 from pathlib import Path
 
 import pytest
 
-from tests.e2e.harness import Lab
+from tests.e2e.harness import Lab, NodeProcess
 
 pytestmark = pytest.mark.processes
 
-LATER = Path(__file__).parents[1] / "harness" / "later_version"
-# A busy test machine holds a node up for seconds, which is no fault of the upgrade.
-SETTINGS = "[chat]\nsay_rate = 0\n[membership]\nquorum_window = 15\n"
+LATER_VERSION = Path(__file__).parents[1] / "harness" / "later_version"
+
+# A busy test host can stall a node for seconds. The long verification window keeps
+# such a stall from being mistaken for a failure caused by the upgrade.
+SETTINGS = "[chat]\nsay_rate = 0\n[membership]\nverification_window = 15\n"
 
 
-def test_five_nodes_are_upgraded_one_by_one_while_people_talk(lab: Lab) -> None:
+def test_rolling_upgrade_of_five_nodes_loses_no_messages(lab: Lab) -> None:
     nodes = lab.cluster("a", "b", "c", "d", "e", options=lab.config_option(SETTINGS))
-    said, old, tail = [], nodes[-1], ("tail", "--since", "0")
+    sent_ids: list[str] = []
+
+    def send_from_other_nodes(upgrading: NodeProcess) -> None:
+        for node in nodes:
+            if node is not upgrading:
+                sent_ids.append(node.say(f"waiting for {upgrading.name}"))
+                assert node.names("dead") <= {upgrading.name}
+
+    def has_every_message(node: NodeProcess) -> bool:
+        return sorted(node.ids()) == sorted(sent_ids)
+
+    def old_version_shows_poll() -> bool:
+        result = nodes[-1].run_in_process("tail", "--since", "0")
+        return "(poll) tea or coffee?" in result.stdout
+
     for node in nodes:
-        lab.command_prefixes[node.name] = ("env", f"PYTHONPATH={LATER}")
+        lab.command_prefixes[node.name] = ("env", f"PYTHONPATH={LATER_VERSION}")
         node.listen = node.address
-        for step in (node.process.terminate, node.launch, node.wait_until_up):
-            if step == node.launch:
-                assert node.wait_for_exit() == 0
-            step()
-            for other in (one for one in nodes if one is not node):
-                said.append(other.say(f"waiting for {node.name}"))
-                assert other.names("dead") <= {node.name}
+        node.process.terminate()
+        send_from_other_nodes(node)
+        assert node.wait_for_exit() == 0
+        node.launch()
+        send_from_other_nodes(node)
+        node.wait_until_up()
+        send_from_other_nodes(node)
         lab.wait_for_all_alive(nodes)
+
+        # The later version sends messages to this room as a new kind of entry.
         node.say("tea or coffee?", "polls")
-        said.extend(each.say(f"{node.name} is upgraded") for each in nodes)
-        lab.wait_for_each(nodes, lambda n: sorted(n.ids()) == sorted(said), timeout=60)
+        sent_ids.extend(sender.say(f"{node.name} is upgraded") for sender in nodes)
+        lab.wait_for_each(nodes, has_every_message, timeout=60)
         if node is nodes[0]:
-            lab.wait_for(
-                lambda: "(poll) tea or coffee?" in old.run_in_process(*tail).stdout
-            )
-            assert old.texts("polls") == []
+            lab.wait_for(old_version_shows_poll)
+            assert nodes[-1].texts("polls") == []
+
     assert len({tuple(node.ids()) for node in nodes}) == 1

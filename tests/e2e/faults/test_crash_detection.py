@@ -1,0 +1,31 @@
+"""Tests that every member quickly detects a killed process."""
+
+import pytest
+
+from tests.e2e.harness import Lab
+
+pytestmark = pytest.mark.processes
+
+KNOWN_S = 10.0
+"""Timeout for detecting a crash, in seconds. An idle host needs about 0.5 s."""
+
+
+@pytest.mark.daily
+def test_killed_node_is_declared_dead_by_crash_confirmation(lab: Lab) -> None:
+    """
+    The victim's links close without a goodbye, its port refuses connections, and other
+    members confirm the refusal.
+    """
+    victim, *others = lab.cluster("victim", "anna", "ben", "carl", "dora")
+    followers = [node.follow_members() for node in others]
+
+    victim.kill()
+
+    lab.wait_for_each(
+        followers,
+        lambda follower: "victim" in follower.names("dead"),
+        "the crash is detected",
+        KNOWN_S,
+    )
+    declared_dead = {name for follower in followers for name in follower.names("dead")}
+    assert declared_dead == {"victim"}
