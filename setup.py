@@ -65,7 +65,7 @@ setup(
             "py.typed",
             "VERSION",
             "frontends/web/static/*",
-            "demo/page.html",
+            "demo/web.html",
         ]
     },
     install_requires=[

@@ -1,1 +1,1 @@
-"""`gossipchat demo`: a cluster on this machine, to break and heal."""
+"""``gossipchat demo``, which runs a local cluster that the user can break and heal."""

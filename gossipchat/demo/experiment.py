@@ -1,8 +1,8 @@
 """
-What happens in a demo, and how long it takes until every node knows.
+Inject faults into the demo's cluster, and measure how long the nodes take to react.
 
-``Experiment`` has all that the demo can do to its nodes. Each of them says on its
-socket whom it sees and what it has in #lobby; nothing here knows better than they do.
+The demo observes each node through its API socket, like any other client. Everything
+that it displays about members and messages is what the nodes themselves report.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ import select
 import time
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
-from typing import Any
+from enum import Enum, auto
 
 from msgspec import Struct
 
@@ -20,315 +20,394 @@ from gossipchat.demo.nodes import DemoCluster, DemoNode, ProcessState
 from gossipchat.errors import NodeStoppedError, RefusedError
 
 ROOM = "lobby"
-MAX_LINES = 100
-"""Of the room's newest lines, as many are compared and shown."""
 
-LOOK_FOR_IT_EVERY = 0.05
-"""Seconds between looks for a node that is being started."""
+MAX_MESSAGES = 100
+"""Number of recent messages that are fetched from each node."""
 
-FRESH_FOR = 1.5
-"""Seconds for which one sees that a line has just come."""
+STARTUP_POLL_INTERVAL = 0.05
+"""Seconds between checks of whether a node has finished starting."""
 
-ALIVE, GONE = "alive", ("dead", "left", None)
-"""None: nobody has told it of that member yet."""
+HIGHLIGHT_SECONDS = 1.5
+"""How long a message counts as new after it arrives at a node."""
+
+ABSENT_STATUSES = ("dead", "left", None)
+"""The statuses of an unreachable member. None means that it is not listed at all."""
+
+TIMESTAMP_WIDTH = 11
 
 
-class View:
-    """What one node knows, as it says itself."""
+class NodeView:
+    """
+    The member list and the messages that one node reports.
+
+    Attributes:
+        members: The status of each member, by name.
+        messages: The most recent messages in the room, in history order.
+    """
 
     def __init__(self, client: Client) -> None:
         self.client = client
         self.members: dict[str, str] = {}
-        """Each member's status."""
-        self.lines: list[JsonObject] = []
-        """What it has in the room, in the one order."""
+        self.messages: list[JsonObject] = []
         self.is_current = False
-        """Nothing has come that ``lines`` lacks."""
-        self._came: dict[str, float] = {}
-        """When each of them came here, by its id, on the monotonic clock."""
-        self._members = client.send("members", follow=True)
-        self._tail = client.send("tail", room=ROOM, since=0, follow=True)
-        self._page: list[JsonObject] = []
-        self._history: int | None = None
-        self._ask_for_lines()
+        """Whether the room is unchanged since its history was last requested."""
+        self._arrival_times: dict[str, float] = {}
+        self._members_request = client.send("members", follow=True)
+        self._tail_request = client.send("tail", room=ROOM, since=0, follow=True)
+        self._history_request: int | None = None
+        self._partial_history: list[JsonObject] = []
+        self._request_history()
 
-    def is_fresh(self, line: JsonObject) -> bool:
-        """Whether *line* has just come."""
-        return self._came[line["id"]] > time.monotonic() - FRESH_FOR
+    def is_new(self, message: JsonObject) -> bool:
+        """Return whether a message arrived recently enough to be highlighted."""
+        age = time.monotonic() - self._arrival_times[message["id"]]
+        return age < HIGHLIGHT_SECONDS
 
     def read(self) -> None:
-        """Take in what has arrived. Raises NodeStoppedError, or what it refuses."""
-        for message in self.client.receive():
-            number, item = message.get("id"), message.get("item")
-            if "error" in message:
-                raise RefusedError(message["error"]["text"])
-            if number == self._members and item:
+        """
+        Process the responses that have arrived from the node.
+
+        Raises:
+            NodeStoppedError: The node has closed the connection.
+            RefusedError: The node rejected a request.
+        """
+        for response in self.client.receive():
+            if "error" in response:
+                raise RefusedError(response["error"]["text"])
+            request_id = response.get("id")
+            item = response.get("item")
+            if request_id == self._members_request and item:
                 self.members[item["name"]] = item["status"]
-            elif number == self._tail:
-                self.is_current = False
-                if self._history is None:
-                    self._ask_for_lines()
-            elif number == self._history and item:
-                self._page.append(item)
-            elif number == self._history:
-                self.lines, self._history = self._page, None
-                now = time.monotonic()
-                ids = [line["id"] for line in self.lines]
-                self._came = {each: self._came.get(each, now) for each in ids}
-                if not self.is_current:
-                    self._ask_for_lines()
+            elif request_id == self._tail_request:
+                self._handle_room_change()
+            elif request_id == self._history_request and item:
+                self._partial_history.append(item)
+            elif request_id == self._history_request:
+                self._finish_history()
 
-    def _ask_for_lines(self) -> None:
-        self.is_current, self._page = True, []
-        self._history = self.client.send("history", room=ROOM, limit=MAX_LINES)
+    def _handle_room_change(self) -> None:
+        # A late message can belong in the middle of the history, so fetch it again.
+        self.is_current = False
+        if self._history_request is None:
+            self._request_history()
+
+    def _request_history(self) -> None:
+        self.is_current = True
+        self._partial_history = []
+        self._history_request = self.client.send(
+            "history", room=ROOM, limit=MAX_MESSAGES
+        )
+
+    def _finish_history(self) -> None:
+        self.messages = self._partial_history
+        self._history_request = None
+        now = time.monotonic()
+        self._arrival_times = {
+            message["id"]: self._arrival_times.get(message["id"], now)
+            for message in self.messages
+        }
+        if not self.is_current:
+            self._request_history()
 
 
-class Comment(Struct, frozen=True):
-    """Something that has happened, or has become true."""
+class TimelineKind(Enum):
+    """The kinds of entries in the demo's timeline."""
 
-    at: float
-    """Seconds since the demo began."""
+    ACTION = auto()
+    """Something that was done to the cluster, such as killing a node."""
+    NOTE = auto()
+    """An observation, such as how long the cluster took to react."""
+    CHAT = auto()
+    """A chat message, as it was sent or as a node prints it."""
+
+
+class TimelineEntry(Struct, frozen=True):
+    """A line in the demo's account of what is happening."""
+
+    elapsed: float
+    """Seconds since the demo started."""
     text: str
-    speaker: str = ""
-    """Who says it in the room; empty: the demo itself."""
-    is_action: bool = False
-    """Somebody did it; else it followed."""
-    is_quote: bool = False
-    """What nodes print."""
+    kind: TimelineKind
 
 
-def in_words(comment: Comment) -> str:
-    """*comment* on one row, with its time unless nodes have said it."""
-    if comment.speaker:
-        return f"{'':11}{comment.speaker}: {comment.text}"
-    if comment.is_quote:
-        return f"{'':11}{comment.text}"
-    return f"{comment.at:6.1f} s {'>' if comment.is_action else ' '} {comment.text}"
+def format_entry(entry: TimelineEntry) -> str:
+    """Format a timeline entry as one line. Chat messages have no timestamp."""
+    if entry.kind is TimelineKind.CHAT:
+        return " " * TIMESTAMP_WIDTH + entry.text
+    marker = ">" if entry.kind is TimelineKind.ACTION else " "
+    return f"{entry.elapsed:6.1f} s {marker} {entry.text}"
 
 
-class Expected(Struct, frozen=True):
-    """What will be true of all nodes soon, and is told when it is."""
+class Expectation(Struct, frozen=True):
+    """A condition that should soon become true."""
 
-    what: str
-    is_true: Callable[[], bool]
+    description: str
+    is_met: Callable[[], bool]
 
 
 class Experiment:
     """
-    The nodes of *cluster*, what is done to them, and what they say of it.
+    Perform actions on a cluster, and report when they have had the expected effect.
 
-    Each action is one of the methods up to :meth:`say`; call :meth:`look` all the time.
-    *told* takes each comment.
+    The caller must call ``poll`` regularly.
+
+    Args:
+        cluster: The cluster, whose nodes have not been started yet.
+        on_entry: Called with each new timeline entry.
+
+    Attributes:
+        views: The view of each node that the demo is connected to, by node name.
+        pending: The expectations from the last action that have not been met yet. They
+            are checked in order.
     """
 
-    def __init__(self, cluster: DemoCluster, told: Callable[[Comment], None]) -> None:
+    def __init__(
+        self, cluster: DemoCluster, on_entry: Callable[[TimelineEntry], None]
+    ) -> None:
         self.cluster = cluster
         self.nodes = cluster.nodes
-        self.views: dict[str, View] = {}
-        """By the node's name; of those that run, once they are up."""
-        self._told = told
-        self.expected: list[Expected] = []
-        """One after the other, the next one first."""
-        self._began = self._acted = time.monotonic()
-        self._poll = select.epoll()
-        self._started: set[str] = set()
-        """Names of those that nobody has ended here."""
+        self.views: dict[str, NodeView] = {}
+        self.pending: list[Expectation] = []
+        self._on_entry = on_entry
+        self._started_at = time.monotonic()
+        self._last_action_at = self._started_at
+        self._epoll = select.epoll()
+        # The nodes that were started and not killed since. Their exit is unexpected.
+        self._launched: set[str] = set()
 
     def fileno(self) -> int:
-        """Readable when a node has something to say."""
-        return self._poll.fileno()
+        """Return a file descriptor that is readable when any node has sent data."""
+        return self._epoll.fileno()
 
     @property
-    def is_cut(self) -> bool:
+    def is_partitioned(self) -> bool:
+        """Whether the network is currently partitioned."""
         return len({node.side for node in self.nodes}) > 1
 
-    # --- what one can do ------------------------------------------------------
+    def report(self, text: str, kind: TimelineKind = TimelineKind.NOTE) -> None:
+        """Add an entry to the timeline."""
+        elapsed = time.monotonic() - self._started_at
+        self._on_entry(TimelineEntry(elapsed=elapsed, text=text, kind=kind))
 
-    def begin(self) -> None:
-        """Start all nodes."""
+    # Actions
+
+    def start_all(self) -> None:
+        """Start every node."""
         for node in self.nodes:
-            self._start(node)
-        names = listed(node.name for node in self.nodes)
-        self._act(f"{names} start", ("each sees all others", self.all_know))
+            self._launch(node)
+        names = join_names(node.name for node in self.nodes)
+        self._record_action(
+            f"Starting {names}",
+            Expectation("All nodes see each other", self.membership_has_converged),
+        )
 
-    def start(self, node: DemoNode) -> None:
-        """Start a node again that has ended."""
-        self._start(node)
-        self._came_back(f"{node.name} is started again", node)
+    def restart(self, node: DemoNode) -> None:
+        """Restart a node that has exited."""
+        self._launch(node)
+        self._record_recovery(f"Restarting {node.name}", node)
 
     def kill(self, node: DemoNode) -> None:
-        """End its process; it can't tell anybody."""
-        self._started.discard(node.name)
-        self.cluster.kill(node)
-        self._leave_view(node.name)
-        self._act(f"kill -9 {node.name}", ("the others know", self.all_know))
+        """Kill a node without giving it a chance to leave the cluster."""
+        self._launched.discard(node.name)
+        node.kill()
+        self._disconnect(node.name)
+        self._record_failure(f"Killing {node.name} with SIGKILL")
 
     def freeze(self, node: DemoNode) -> None:
-        """Have its process stand still."""
-        self.cluster.freeze(node)
-        self._act(f"{node.name} is frozen", ("the others know", self.all_know))
+        """Pause a node's process."""
+        node.freeze()
+        self._record_failure(f"Freezing {node.name}")
 
-    def thaw(self, node: DemoNode) -> None:
-        """Have its process go on."""
-        self.cluster.freeze(node, frozen=False)
-        self._came_back(f"{node.name} goes on", node)
+    def resume(self, node: DemoNode) -> None:
+        """Resume a frozen node."""
+        node.resume()
+        self._record_recovery(f"Resuming {node.name}", node)
 
-    def cut(self, *sides: Sequence[DemoNode]) -> None:
-        """Cut the network between *sides*."""
-        self.cluster.cut(*sides)
-        shown = " | ".join(" ".join(node.name for node in side) for side in sides)
-        self._act(f"the network is cut: {shown}", ("both sides know", self.all_know))
+    def partition(self, *sides: Sequence[DemoNode]) -> None:
+        """Partition the network into the given groups of nodes."""
+        self.cluster.partition(*sides)
+        groups = " | ".join(" ".join(node.name for node in side) for side in sides)
+        self._record_action(
+            f"Partitioning the network: {groups}",
+            Expectation(
+                "Both sides have detected the partition", self.membership_has_converged
+            ),
+        )
 
     def heal(self) -> None:
-        """Join the network again."""
-        self.cluster.cut(self.nodes)
-        self._act(
-            "the network is whole again",
-            ("each sees all others", self.all_know),
-            ("one history on all", self.all_agree),
+        """Remove the partition."""
+        self.cluster.heal()
+        self._record_action(
+            "Healing the partition",
+            Expectation("All nodes see each other", self.membership_has_converged),
+            Expectation("All nodes have the same history", self.histories_match),
         )
 
-    def make_whole(self) -> bool:
-        """Undo all that was done to the nodes; False when that is nothing."""
-        frozen = [node for node in self.nodes if node.state is ProcessState.FROZEN]
-        ended = [node for node in self.nodes if node.state is ProcessState.ENDED]
-        for node in frozen:
-            self.thaw(node)
-        for node in ended:
-            self.start(node)
-        if self.is_cut:
+    def restore_all(self) -> None:
+        """Resume frozen nodes, restart killed nodes, and heal any partition."""
+        for node in self.nodes:
+            if node.state is ProcessState.FROZEN:
+                self.resume(node)
+        for node in self.nodes:
+            if node.state is ProcessState.EXITED:
+                self.restart(node)
+        if self.is_partitioned:
             self.heal()
-        return bool(self.expected)
 
-    def say(self, node: DemoNode, text: str) -> None:
-        """Have its user say *text*; nothing when it can't."""
-        if node.runs and (view := self.views.get(node.name)):
-            with suppress(NodeStoppedError):  # the next look finds that it has ended
+    def send_message(self, node: DemoNode, text: str) -> None:
+        """Send a chat message from a node. This has no effect unless the node is up."""
+        view = self.views.get(node.name)
+        if node.is_running and view is not None:
+            with suppress(NodeStoppedError):  # The next poll notices the exit.
                 view.client.send("say", room=ROOM, text=text)
-                self.tell(text, speaker=node.name)
+                self.report(f"{node.name}: {text}", TimelineKind.CHAT)
 
-    def _start(self, node: DemoNode) -> None:
-        self._started.add(node.name)
+    def _launch(self, node: DemoNode) -> None:
+        self._launched.add(node.name)
         self.cluster.start(node)
 
-    def _came_back(self, how: str, node: DemoNode) -> None:
-        self._act(
-            how,
-            (f"the others see {node.name} again", self.all_know),
-            (f"{node.name} has what was said meanwhile", self.all_agree),
+    def _record_failure(self, description: str) -> None:
+        self._record_action(
+            description,
+            Expectation(
+                "The other nodes have detected the failure",
+                self.membership_has_converged,
+            ),
         )
 
-    def _act(self, what: str, *expected: tuple[str, Callable[[], bool]]) -> None:
-        self._acted = time.monotonic()
-        self.tell(what, is_action=True)
-        self.expected = [Expected(*one) for one in expected]
+    def _record_recovery(self, description: str, node: DemoNode) -> None:
+        self._record_action(
+            description,
+            Expectation(f"{node.name} has rejoined", self.membership_has_converged),
+            Expectation(
+                f"{node.name} has caught up on missed messages", self.histories_match
+            ),
+        )
 
-    def tell(self, text: str, **how: Any) -> None:
-        """Comment on what goes on; *how*: fields of ``Comment``."""
-        self._told(Comment(time.monotonic() - self._began, text, **how))
+    def _record_action(self, description: str, *expectations: Expectation) -> None:
+        self._last_action_at = time.monotonic()
+        self.report(description, TimelineKind.ACTION)
+        self.pending = list(expectations)
 
-    # --- what the nodes make of it --------------------------------------------
+    # Conditions
 
-    def all_know(self) -> bool:
-        """Whether each node that runs sees exactly those it can reach."""
+    def membership_has_converged(self) -> bool:
+        """Return whether each running node lists exactly the nodes it can reach."""
         return all(
-            self._sees_rightly(node, other)
-            for node in self.nodes
-            if node.runs
-            for other in self.nodes
+            self._has_correct_status(observer, member)
+            for observer in self._running_nodes()
+            for member in self.nodes
         )
 
-    def _sees_rightly(self, node: DemoNode, other: DemoNode) -> bool:
-        view = self.views.get(node.name)
-        status = view.members.get(other.name) if view else "unasked"
-        is_there = other.runs and other.side == node.side
-        return status == ALIVE if is_there else status in GONE
-
-    def all_agree(self) -> bool:
-        """Whether all that reach each other have the same lines in the same order."""
-        histories: dict[int, set[tuple[str, ...]]] = {}
-        for node in self.nodes:
+    def histories_match(self) -> bool:
+        """Return whether nodes on the same side have identical message histories."""
+        history_by_side: dict[int, list[str]] = {}
+        for node in self._running_nodes():
             view = self.views.get(node.name)
-            if node.runs and (view is None or not view.is_current):
+            if view is None or not view.is_current:
                 return False
-            if node.runs and view:
-                ids = tuple(line["id"] for line in view.lines)
-                histories.setdefault(node.side, set()).add(ids)
-        return all(len(different) == 1 for different in histories.values())
+            ids = [message["id"] for message in view.messages]
+            if history_by_side.setdefault(node.side, ids) != ids:
+                return False
+        return True
 
-    def all_have(self, speaker: DemoNode, text: str) -> Callable[[], bool]:
-        """Whether all that *speaker* reaches have that line."""
+    def delivered(self, sender: DemoNode, text: str) -> Expectation:
+        """Expect a message to arrive at every node that its sender can reach."""
 
-        def have() -> bool:
-            listeners = [
-                self.views.get(node.name)
-                for node in self.nodes
-                if node.runs and node.side == speaker.side
-            ]
+        def is_met() -> bool:
             return all(
-                view is not None and any(line["text"] == text for line in view.lines)
-                for view in listeners
+                self._has_message(node, text)
+                for node in self._running_nodes()
+                if node.side == sender.side
             )
 
-        return have
+        return Expectation(f"The message from {sender.name} is delivered", is_met)
 
-    def settled(self) -> Expected:
-        """All that followed from the last action."""
-        next_one = self.expected[0].what if self.expected else ""
-        return Expected(next_one, lambda: not self.expected)
+    def settled(self) -> Expectation:
+        """Expect all pending expectations to be met."""
+        description = self.pending[0].description if self.pending else ""
+        return Expectation(description, lambda: not self.pending)
 
-    def pause(self, seconds: float) -> Expected:
-        """Nothing but time."""
-        until = time.monotonic() + seconds
-        return Expected("a pause", lambda: time.monotonic() >= until)
+    def pause(self, seconds: float) -> Expectation:
+        """Return an expectation that is met after a delay."""
+        deadline = time.monotonic() + seconds
+        return Expectation("The pause is over", lambda: time.monotonic() >= deadline)
 
-    def look(self, within: float) -> None:
+    def _running_nodes(self) -> list[DemoNode]:
+        return [node for node in self.nodes if node.is_running]
+
+    def _has_correct_status(self, observer: DemoNode, member: DemoNode) -> bool:
+        view = self.views.get(observer.name)
+        if view is None:
+            return False
+        status = view.members.get(member.name)
+        is_reachable = member.is_running and member.side == observer.side
+        return status == "alive" if is_reachable else status in ABSENT_STATUSES
+
+    def _has_message(self, node: DemoNode, text: str) -> bool:
+        view = self.views.get(node.name)
+        if view is None:
+            return False
+        return any(message["text"] == text for message in view.messages)
+
+    # Observing the nodes
+
+    def poll(self, timeout: float) -> None:
         """
-        Take in what the nodes say in *within* seconds, until something comes. Raises
-        Refused when a node can't be started.
+        Read updates from the nodes, and report the expectations that are now met.
+
+        Args:
+            timeout: The maximum number of seconds to wait for an update.
+
+        Raises:
+            RefusedError: A node failed to start.
         """
         for node in self.nodes:
-            if node.state is ProcessState.ENDED and node.name in self._started:
-                self._has_ended(node)
-            elif node.runs and node.name not in self.views:
-                within = min(within, LOOK_FOR_IT_EVERY)
-                if node.is_up:
+            if node.state is ProcessState.EXITED and node.name in self._launched:
+                self._handle_unexpected_exit(node)
+            elif node.is_running and node.name not in self.views:
+                timeout = min(timeout, STARTUP_POLL_INTERVAL)
+                if node.has_started:
                     self._connect(node)
-        ready = {number for number, _ in self._poll.poll(within)}
+        self._read_views(timeout)
+        while self.pending and self.pending[0].is_met():
+            expectation = self.pending.pop(0)
+            duration = time.monotonic() - self._last_action_at
+            self.report(f"{expectation.description} ({duration:.1f} s)")
+
+    def _read_views(self, timeout: float) -> None:
+        readable = {fd for fd, _ in self._epoll.poll(timeout)}
         for name, view in list(self.views.items()):
-            if view.client.fileno() in ready or view.client.has_buffered_responses:
+            if view.client.fileno() in readable or view.client.has_buffered_responses:
                 try:
                     view.read()
                 except NodeStoppedError:
-                    self._leave_view(name)
-        while self.expected and self.expected[0].is_true():
-            took = time.monotonic() - self._acted
-            self.tell(f"{self.expected.pop(0).what} ({took:.1f} s)")
+                    self._disconnect(name)
 
     def _connect(self, node: DemoNode) -> None:
         try:
-            client = connect(node.data)
-            view = View(client)
+            view = NodeView(connect(node.data_dir))
         except RefusedError:
-            return  # it has ended meanwhile, or stands still
-        self._poll.register(client, select.EPOLLIN)
+            return  # The node has exited or stalled since it started.
+        self._epoll.register(view.client, select.EPOLLIN)
         self.views[node.name] = view
 
-    def _leave_view(self, name: str) -> None:
-        if view := self.views.pop(name, None):
-            self._poll.unregister(view.client)
+    def _disconnect(self, name: str) -> None:
+        view = self.views.pop(name, None)
+        if view is not None:
+            self._epoll.unregister(view.client)
             view.client.close()
 
-    def _has_ended(self, node: DemoNode) -> None:
-        """Somebody else has killed it, or it could not start."""
-        self._started.discard(node.name)
-        self._leave_view(node.name)
-        if not node.is_up:
-            raise RefusedError(f"{node.name} did not start: {node.last_words()}")
-        self._act(f"{node.name} has ended", ("the others know", self.all_know))
+    def _handle_unexpected_exit(self, node: DemoNode) -> None:
+        """Handle a node that failed to start or was killed from outside the demo."""
+        self._launched.discard(node.name)
+        self._disconnect(node.name)
+        if not node.has_started:
+            raise RefusedError(f"{node.name} failed to start: {node.exit_reason()}")
+        self._record_failure(f"{node.name} has exited")
 
 
-def listed(names: Iterable[str]) -> str:
-    """``anna, bert and clara``."""
-    *most, last = names
-    return f"{', '.join(most)} and {last}" if most else last
+def join_names(names: Iterable[str]) -> str:
+    """Join names into a phrase such as "alice, bob and carol"."""
+    *others, last = names
+    return f"{', '.join(others)} and {last}" if others else last

@@ -1,6 +1,4 @@
-"""
-`gossipchat demo`: real nodes on this machine, to break and heal.
-"""
+"""The entry point of ``gossipchat demo``, and its plain-text mode."""
 
 from __future__ import annotations
 
@@ -10,56 +8,74 @@ from itertools import chain
 from pathlib import Path
 from types import FrameType
 
-from gossipchat.demo.experiment import Experiment, in_words
+from gossipchat.demo.experiment import Experiment, format_entry
 from gossipchat.demo.nodes import DemoCluster
-from gossipchat.demo.show import RunningShow, show
+from gossipchat.demo.tour import TourRunner, tour_steps
 from gossipchat.errors import UsageError
 
-LOOK_EVERY = 0.05
-"""Seconds."""
+POLL_INTERVAL = 0.05
+"""Maximum number of seconds between checks of the tour's progress."""
 
 
-def run_demo(count: int, script: bool, web: bool, keep: Path | None) -> None:
+def run_demo(node_count: int, *, script: bool, web: bool, keep: Path | None) -> None:
     """
-    *count* nodes, until the user has seen enough; with *script* or without a terminal:
-    the whole show in plain lines. *web*: in the browser, too. Nothing stays but what is
-    in *keep*. Raises GossipChatError with a sentence, also when something does not come
-    true.
+    Run the demo until the user quits or the scripted tour ends.
+
+    Args:
+        node_count: The number of nodes to start.
+        script: Run the tour and print plain text. This is implied if there is no
+            terminal.
+        web: Also show the demo in the user's browser.
+        keep: A directory in which to keep the nodes' data. By default, the data is
+            deleted when the demo ends.
+
+    Raises:
+        GossipChatError: The demo could not start, or the scripted tour failed.
     """
-    plainly = script or not (sys.stdin.isatty() and sys.stdout.isatty())
-    if web and plainly:
-        raise UsageError("--web wants a terminal beside the browser, and no --script")
-    for number in (signal.SIGTERM, signal.SIGHUP):
-        signal.signal(number, _end)
-    cluster = DemoCluster(count, keep and keep.absolute())
+    has_terminal = sys.stdin.isatty() and sys.stdout.isatty()
+    is_scripted = script or not has_terminal
+    if web and is_scripted:
+        raise UsageError("--web requires a terminal and cannot be used with --script")
+    for signal_number in (signal.SIGTERM, signal.SIGHUP):
+        signal.signal(signal_number, _exit_on_signal)
+    cluster = DemoCluster(node_count, keep=keep.absolute() if keep else None)
     try:
-        if plainly:
-            play_plainly(cluster)
+        if is_scripted:
+            run_scripted(cluster)
         else:
-            from gossipchat.demo.screen import play_on_screen
+            # Only the interactive demo needs urwid and Twisted, which load slowly.
+            from gossipchat.demo.interactive import run_interactive
 
-            play_on_screen(cluster, web)
+            run_interactive(cluster, web=web)
     finally:
-        cluster.end()
+        cluster.close()
 
 
-def _end(number: int, frame: FrameType | None) -> None:
-    """End as if asked to; what was started is ended on the way out."""
-    signal.signal(number, signal.SIG_IGN)
-    raise SystemExit(128 + number)
+def run_scripted(cluster: DemoCluster) -> None:
+    """
+    Start the nodes, run the tour, and print its timeline.
+
+    Raises:
+        TourError: The cluster did not behave as the tour expects.
+    """
+    _print_line(f"Running {len(cluster.nodes)} real nodes on this host, with no server")
+    experiment = Experiment(
+        cluster, on_entry=lambda entry: _print_line(format_entry(entry))
+    )
+    experiment.start_all()
+    tour = TourRunner(chain([experiment.settled()], tour_steps(experiment)))
+    while tour.advance():
+        experiment.poll(POLL_INTERVAL)
+    _print_line("All checks passed.")
 
 
-def play_plainly(cluster: DemoCluster) -> None:
-    """The whole show, from the start of the nodes. Raises Broken."""
-    _put(f"{len(cluster.nodes)} real nodes on this machine, and no server")
-    experiment = Experiment(cluster, lambda comment: _put(in_words(comment)))
-    experiment.begin()
-    running = RunningShow(chain([experiment.settled()], show(experiment)))
-    while running.go_on():
-        experiment.look(LOOK_EVERY)
-    _put("All of it came true.")
+def _exit_on_signal(signal_number: int, frame: FrameType | None) -> None:
+    """Exit by raising an exception, so that the cluster is cleaned up."""
+    # A repeated signal must not interrupt the cleanup.
+    signal.signal(signal_number, signal.SIG_IGN)
+    raise SystemExit(128 + signal_number)
 
 
-def _put(line: str) -> None:
+def _print_line(line: str) -> None:
     sys.stdout.write(line + "\n")
     sys.stdout.flush()

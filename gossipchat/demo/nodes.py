@@ -1,10 +1,10 @@
 """
-The nodes of a demo: their processes and folders, and the wall between them.
+The processes and data directories of the demo's nodes.
 
-Whatever becomes of the demo, nothing of it stays. Its nodes are killed with it by the
-kernel, and a helper in a session of its own removes their folder. That one reads a pipe
-which the demo and all nodes hold open, and into which nobody writes: when it ends, the
-last of them has.
+The demo leaves nothing behind, even if it is killed with SIGKILL. The kernel kills the
+nodes when the demo exits, and a cleanup script in a separate session then deletes their
+data. The script reads from a pipe that the demo and every node hold open but never
+write to, so it reaches end-of-file when the last of these processes has exited.
 """
 
 from __future__ import annotations
@@ -16,198 +16,247 @@ import subprocess
 import sys
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
-from enum import Enum
+from enum import Enum, auto
 from pathlib import Path
 from random import SystemRandom
 
 from gossipchat.errors import RefusedError
 
-NAMES = ("anna", "bert", "clara", "dora", "emil", "fritz", "gerd", "hanna", "ida")
-FEWEST, MOST = 3, len(NAMES)
+NODE_NAMES = (
+    "alice",
+    "bob",
+    "carol",
+    "dave",
+    "erin",
+    "frank",
+    "grace",
+    "heidi",
+    "ivan",
+)
 
-SEEDS = 2
-"""Nodes that each other one joins by: one of them may be the one that is killed."""
+SEEDS_PER_NODE = 2
+"""Each node has two seeds, so that it can still join if one of them has been killed."""
 
 FIRST_PORT = 7946
+LAST_PORT = FIRST_PORT + 999
 
-HELPER = """
-home=$(mktemp -d "${TMPDIR:-/tmp}/gossipchat-demo-XXXXXX") || exit
-echo "$home"
+CLEANUP_SCRIPT = """
+directory=$(mktemp -d "${TMPDIR:-/tmp}/gossipchat-demo-XXXXXX") || exit
+echo "$directory"
 cat
-rm -rf -- "$home"
+rm -rf -- "$directory"
 """
+"""Creates a temporary directory, prints its path, and deletes it when stdin closes."""
 
 
 class ProcessState(Enum):
-    """How the process of a node is."""
+    """The state of a node's process."""
 
-    RUNS = "runs"
-    FROZEN = "frozen"
-    ENDED = "ended"
+    RUNNING = auto()
+    FROZEN = auto()
+    EXITED = auto()
 
 
 class DemoNode:
-    """One node: a process like that of `gossipchat node`, and its folder."""
+    """
+    A node that runs in a child process.
 
-    def __init__(self, name: str, host: str, port: int, home: Path) -> None:
+    Attributes:
+        side: The number of the node's side of a partition. Nodes can reach each other
+            only if they are on the same side.
+    """
+
+    def __init__(self, *, name: str, host: str, port: int, parent_dir: Path) -> None:
         self.name = name
         self.host = host
         self.address = f"{host}:{port}"
-        self.data = home / name
+        self.data_dir = parent_dir / name
         self.side = 0
-        """Of the wall: nodes on different sides hear nothing of each other."""
-        self.frozen = False
-        self.process: subprocess.Popen[bytes] | None = None
-        self._log = home / f"{name}.log"
-        self._log_begins = 0
+        self._is_frozen = False
+        self._process: subprocess.Popen[bytes] | None = None
+        self._log_path = parent_dir / f"{name}.log"
+        self._log_offset = 0  # Where the output of the current process begins.
 
     @property
     def state(self) -> ProcessState:
-        """As it is now, even if somebody else has ended the process."""
-        if self.process is None or self.process.poll() is not None:
-            return ProcessState.ENDED
-        return ProcessState.FROZEN if self.frozen else ProcessState.RUNS
+        """The current state of the process, which may have been killed externally."""
+        if self._process is None or self._process.poll() is not None:
+            return ProcessState.EXITED
+        return ProcessState.FROZEN if self._is_frozen else ProcessState.RUNNING
 
     @property
-    def runs(self) -> bool:
-        return self.state is ProcessState.RUNS
+    def is_running(self) -> bool:
+        """Whether the process exists and is not frozen."""
+        return self.state is ProcessState.RUNNING
 
-    def start(self, seeds: Iterable[DemoNode], lifeline: int) -> None:
-        """Begin the process; *lifeline* is a descriptor that it shall hold open."""
-        options = ["--name", self.name, "--nick", self.name, "--data", str(self.data)]
-        options += ["--listen", self.address, "--profile", "local"]
-        options += ["--irc", "none"]
+    @property
+    def has_started(self) -> bool:
+        """Whether the most recent process has reported a successful startup."""
+        return any(line.startswith("gossipchat up:") for line in self._log_lines())
+
+    def start(self, seeds: Iterable[DemoNode], cleanup_fd: int) -> None:
+        """
+        Start the node's process.
+
+        Args:
+            seeds: The nodes through which to join the cluster.
+            cleanup_fd: The pipe to the cleanup script, which the process holds open.
+        """
+        command = [sys.executable, "-P", "-m", "gossipchat.demo.node_process"]
+        command += [self.host, str(os.getpid())]
+        command += ["--name", self.name, "--nick", self.name]
+        command += ["--data", str(self.data_dir), "--listen", self.address]
+        command += ["--profile", "local", "--irc", "none"]
         for seed in seeds:
-            options += ["--seed", seed.address]
-        program = [sys.executable, "-P", "-m", "gossipchat.demo.walled"]
-        with self._log.open("ab") as log:
-            self._log_begins = log.tell()
-            self.process = subprocess.Popen(  # noqa: S603
-                [*program, self.host, str(os.getpid()), *options],
+            command += ["--seed", seed.address]
+        with self._log_path.open("ab") as log:
+            self._log_offset = log.tell()
+            self._process = subprocess.Popen(  # noqa: S603
+                command,
                 stdin=subprocess.PIPE,
                 stdout=log,
                 stderr=subprocess.STDOUT,
                 start_new_session=True,
-                pass_fds=[lifeline],
+                pass_fds=[cleanup_fd],
             )
-        self.frozen = False
+        self._is_frozen = False
 
-    @property
-    def is_up(self) -> bool:
-        """Whether it has said so since it was started."""
-        return any(line.startswith("gossipchat up:") for line in self._log_lines())
+    def kill(self) -> None:
+        """Kill the process with SIGKILL, and wait for it to exit."""
+        if self._process is not None:
+            self._process.kill()
+            self._process.wait()
 
-    def last_words(self) -> str:
-        """Why it has ended, as it says, if it could."""
-        said = (line for line in reversed(self._log_lines()) if line)
-        return next(said, "somebody has killed it")
+    def freeze(self) -> None:
+        """Pause the process with SIGSTOP."""
+        self._send_signal(signal.SIGSTOP)
+        self._is_frozen = True
+
+    def resume(self) -> None:
+        """Resume a frozen process."""
+        self._send_signal(signal.SIGCONT)
+        self._is_frozen = False
+
+    def set_blocked_nodes(self, nodes: Iterable[DemoNode]) -> None:
+        """Drop all packets from the given nodes, and unblock every other node."""
+        if self._process is not None and self._process.stdin is not None:
+            hosts = " ".join(node.host for node in nodes)
+            with suppress(BrokenPipeError):  # The process has exited.
+                os.write(self._process.stdin.fileno(), f"{hosts}\n".encode("ascii"))
+
+    def exit_reason(self) -> str:
+        """Return the last line that the process logged, which is usually an error."""
+        lines = [line for line in self._log_lines() if line]
+        return lines[-1] if lines else "the process was killed"
+
+    def _send_signal(self, signal_number: signal.Signals) -> None:
+        if self._process is not None:
+            self._process.send_signal(signal_number)
 
     def _log_lines(self) -> list[str]:
-        with self._log.open("rb") as log:
-            log.seek(self._log_begins)
+        with self._log_path.open("rb") as log:
+            log.seek(self._log_offset)
             return log.read().decode("utf-8", "replace").splitlines()
-
-    def send(self, number: signal.Signals) -> None:
-        """Send that signal to the process; one that has ended gets none."""
-        if self.process is not None:
-            self.process.send_signal(number)
-
-    def hear_nothing_from(self, others: Iterable[DemoNode]) -> None:
-        """From now on, and from all but them again."""
-        if self.process is not None and self.process.stdin is not None:
-            hosts = " ".join(other.host for other in others)
-            with suppress(BrokenPipeError):  # it has ended
-                os.write(self.process.stdin.fileno(), f"{hosts}\n".encode("ascii"))
 
 
 class DemoCluster:
     """
-    *count* nodes, each with an address of its own on loopback; none is started yet.
+    A set of nodes, each with its own loopback address. They are not started yet.
 
-    *keep*: a folder for what they have on disk, which stays. Raises Refused with a
-    sentence when it can't be used.
+    Args:
+        node_count: The number of nodes.
+        keep: A new or empty directory in which to keep the nodes' data. By default, the
+            data goes in a temporary directory.
+
+    Raises:
+        RefusedError: The directory cannot be used, or no port is available.
     """
 
-    def __init__(self, count: int, keep: Path | None = None) -> None:
-        ours, self._lifeline = os.pipe()
-        self._helper: subprocess.Popen[str] | None = None
+    def __init__(self, node_count: int, keep: Path | None = None) -> None:
+        read_fd, self._cleanup_fd = os.pipe()
+        self._cleanup_process: subprocess.Popen[str] | None = None
         if keep is None:
-            self._helper = subprocess.Popen(  # noqa: S603
-                ["/bin/sh", "-c", HELPER],
-                stdin=ours,
-                stdout=subprocess.PIPE,
-                start_new_session=True,
-                text=True,
-            )
-            said = self._helper.stdout
-            made = said.readline().rstrip("\n") if said else ""
-            if not made:
-                raise RefusedError("no folder can be made: choose one with --keep DIR")
-            self.home = Path(made)
+            self.directory = self._create_temporary_directory(read_fd)
         else:
-            self.home = empty_folder(keep)
-        os.close(ours)
-        chance = SystemRandom()
-        net = f"127.{chance.randint(1, 254)}.{chance.randint(0, 255)}"
-        port = free_port()
+            _ensure_empty_directory(keep)
+            self.directory = keep
+        os.close(read_fd)
+
+        # A random subnet keeps demos that start at the same time apart.
+        rng = SystemRandom()
+        subnet = f"127.{rng.randint(1, 254)}.{rng.randint(0, 255)}"
+        port = _find_free_port()
         self.nodes = [
-            DemoNode(name, f"{net}.{number}", port, self.home)
-            for number, name in enumerate(NAMES[:count], 1)
+            DemoNode(
+                name=name,
+                host=f"{subnet}.{number}",
+                port=port,
+                parent_dir=self.directory,
+            )
+            for number, name in enumerate(NODE_NAMES[:node_count], start=1)
         ]
 
     def start(self, node: DemoNode) -> None:
-        """Begin its process, with what it has on disk if it ran before."""
+        """Start or restart a node. A restarted node keeps its data."""
         others = [other for other in self.nodes if other is not node]
-        node.start(others[:SEEDS], self._lifeline)
-        self._stand(node)
+        node.start(others[:SEEDS_PER_NODE], self._cleanup_fd)
+        self._apply_partition(node)
 
-    def kill(self, node: DemoNode) -> None:
-        """End its process at once (`kill -9`)."""
-        node.send(signal.SIGKILL)
-        if node.process is not None:
-            node.process.wait()
-
-    def freeze(self, node: DemoNode, frozen: bool = True) -> None:
-        """Have its process stand still, or go on."""
-        node.send(signal.SIGSTOP if frozen else signal.SIGCONT)
-        node.frozen = frozen
-
-    def cut(self, *sides: Sequence[DemoNode]) -> None:
-        """Put up a wall between *sides*; one side: take it down."""
+    def partition(self, *sides: Sequence[DemoNode]) -> None:
+        """Partition the network into the given groups of nodes."""
         for number, side in enumerate(sides):
             for node in side:
                 node.side = number
         for node in self.nodes:
-            self._stand(node)
+            self._apply_partition(node)
 
-    def _stand(self, node: DemoNode) -> None:
-        node.hear_nothing_from(other for other in self.nodes if other.side != node.side)
+    def heal(self) -> None:
+        """Remove the partition."""
+        self.partition(self.nodes)
 
-    def end(self) -> None:
-        """Kill all that runs, frozen ones too; their folder is gone when it returns."""
+    def close(self) -> None:
+        """Kill every node, and wait until the temporary directory has been deleted."""
         for node in self.nodes:
-            self.kill(node)
-        os.close(self._lifeline)
-        if self._helper is not None:
-            self._helper.wait()
+            node.kill()
+        os.close(self._cleanup_fd)
+        if self._cleanup_process is not None:
+            self._cleanup_process.wait()
+
+    def _apply_partition(self, node: DemoNode) -> None:
+        node.set_blocked_nodes(other for other in self.nodes if other.side != node.side)
+
+    def _create_temporary_directory(self, read_fd: int) -> Path:
+        """Start the cleanup script, and return the directory that it creates."""
+        self._cleanup_process = subprocess.Popen(  # noqa: S603
+            ["/bin/sh", "-c", CLEANUP_SCRIPT],
+            stdin=read_fd,
+            stdout=subprocess.PIPE,
+            start_new_session=True,
+            text=True,
+        )
+        output = self._cleanup_process.stdout
+        path = output.readline().rstrip("\n") if output else ""
+        if not path:
+            raise RefusedError(
+                "cannot create a temporary directory; choose one with --keep DIR"
+            )
+        return Path(path)
 
 
-def empty_folder(path: Path) -> Path:
-    """*path*, made if it was not there. Raises Refused unless it is empty."""
+def _ensure_empty_directory(path: Path) -> None:
+    advice = "choose another directory with --keep DIR"
     try:
         path.mkdir(mode=0o700, parents=True, exist_ok=True)
-        if any(path.iterdir()):
-            raise RefusedError(f"{path} is not empty: choose another with --keep DIR")
-    except OSError as problem:
-        raise RefusedError(
-            f"can't use {path}: {problem.strerror}; choose another with --keep DIR"
-        ) from None
-    return path
+        is_empty = not any(path.iterdir())
+    except OSError as exc:
+        raise RefusedError(f"cannot use {path}: {exc.strerror}; {advice}") from None
+    if not is_empty:
+        raise RefusedError(f"{path} is not empty; {advice}")
 
 
-def free_port() -> int:
-    """A port that nobody has on any address: one number looks good on a screen."""
-    for port in range(FIRST_PORT, FIRST_PORT + 1000):
+def _find_free_port() -> int:
+    """Find a port that is free on every address, so that all nodes can use it."""
+    for port in range(FIRST_PORT, LAST_PORT + 1):
         with (
             socket.socket(socket.AF_INET, socket.SOCK_STREAM) as tcp,
             socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as udp,
@@ -218,4 +267,4 @@ def free_port() -> int:
             except OSError:
                 continue
             return port
-    raise RefusedError(f"no port is free from {FIRST_PORT} on")
+    raise RefusedError(f"no free port between {FIRST_PORT} and {LAST_PORT}")

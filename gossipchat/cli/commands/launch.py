@@ -105,7 +105,7 @@ def demo(nodes: int, web: bool, script: bool, keep: Path | None) -> None:
     """
     from gossipchat.demo.main import run_demo
 
-    run_demo(nodes, script, web, keep)
+    run_demo(nodes, script=script, web=web, keep=keep)
 
 
 @click.command(

@@ -1,0 +1,185 @@
+"""
+Serve the demo to a browser, with the terminal's columns and a button for each key.
+
+The browser polls ``GET /state`` and reports clicks with ``POST /press``. Both require
+an access token, which keeps out other users of the host and other websites. The token
+is passed to the browser in the URL's fragment.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import secrets
+import subprocess
+from collections import deque
+from collections.abc import Sequence
+from contextlib import suppress
+from http import HTTPStatus
+from pathlib import Path
+from typing import Any
+
+from twisted.internet.defer import Deferred, maybeDeferred
+from twisted.web.resource import Resource
+from twisted.web.server import Request, Site
+
+from gossipchat.client.formatting import escape_controls
+from gossipchat.demo.experiment import (
+    Experiment,
+    TimelineEntry,
+    TimelineKind,
+    format_entry,
+)
+from gossipchat.demo.layout import STATE_LABELS
+from gossipchat.demo.nodes import DemoNode
+
+MAX_MESSAGES = 12
+MAX_TIMELINE_ENTRIES = 4
+MAX_BODY_BYTES = 200
+
+IDLE_TIMEOUT = 10
+"""Seconds after which an idle HTTP connection is closed."""
+
+
+class DemoWebServer:
+    """
+    An HTTP server for the demo, listening on a free loopback port.
+
+    Attributes:
+        url: The address to open in a browser, including the access token.
+        state: The JSON object that browsers display.
+        presses: The button presses that the demo has not handled yet. Each consists of
+            the equivalent key and the name of a node, which may be empty.
+    """
+
+    def __init__(self, reactor: Any) -> None:
+        self.state: dict[str, Any] = {}
+        self.presses: deque[tuple[str, str]] = deque()
+        self.token = secrets.token_urlsafe(16)
+        site = Site(
+            _DemoResource(self),
+            requestFactory=_SizeLimitedRequest,
+            timeout=IDLE_TIMEOUT,
+            reactor=reactor,
+        )
+        self._port = reactor.listenTCP(0, site, interface="127.0.0.1")
+        self.url = f"http://127.0.0.1:{self._port.getHost().port}/#{self.token}"
+
+    def publish(
+        self, experiment: Experiment, timeline: Sequence[TimelineEntry], hint: str
+    ) -> None:
+        """Update the state that browsers display."""
+        self.state = {
+            "hint": hint,
+            "nodes": [_node_state(experiment, node) for node in experiment.nodes],
+            "timeline": [
+                (format_entry(entry), entry.kind is TimelineKind.ACTION)
+                for entry in timeline[-MAX_TIMELINE_ENTRIES:]
+            ],
+        }
+
+    def open_browser(self, private_dir: Path) -> None:
+        """
+        Open the demo in the user's browser, if there is a graphical display.
+
+        Other users can see the browser's command line, so it must not contain the
+        token. The browser is given a file in ``private_dir`` that redirects to the URL.
+        """
+        if not (os.environ.get("DISPLAY") or os.environ.get("WAYLAND_DISPLAY")):
+            return
+        redirect = private_dir / "open.html"
+        redirect.write_text(f'<meta http-equiv="refresh" content="0; url={self.url}">')
+        with suppress(OSError):  # The URL is also shown in the terminal.
+            subprocess.Popen(  # noqa: S603
+                ["xdg-open", str(redirect)],  # noqa: S607
+                stdin=subprocess.DEVNULL,
+                stdout=subprocess.DEVNULL,
+                stderr=subprocess.DEVNULL,
+                start_new_session=True,
+            )
+
+    def stop(self) -> Deferred[None]:
+        """Stop listening for connections."""
+        stopped: Deferred[None] = maybeDeferred(self._port.stopListening)
+        return stopped
+
+
+def _node_state(experiment: Experiment, node: DemoNode) -> dict[str, Any]:
+    """Build the JSON object for one node's column."""
+    column: dict[str, Any] = {
+        "name": node.name,
+        "side": node.side,
+        "state": STATE_LABELS[node.state],
+        "members": [],
+        "messages": [],
+    }
+    view = experiment.views.get(node.name)
+    if view is not None and node.is_running:
+        column["state"] = "up"
+        for member in experiment.nodes:
+            column["members"].append((member.name, view.members.get(member.name, "")))
+        for message in view.messages[-MAX_MESSAGES:]:
+            text = escape_controls(f"{message['nick']}: {message['text']}")
+            column["messages"].append((text, view.is_new(message)))
+    return column
+
+
+class _SizeLimitedRequest(Request):
+    """Truncate the request body, which Twisted would otherwise buffer in full."""
+
+    _body_size = 0
+
+    def handleContentChunk(self, data: bytes) -> None:
+        chunk = data[: MAX_BODY_BYTES - self._body_size]
+        self._body_size += len(chunk)
+        super().handleContentChunk(chunk)
+
+
+class _DemoResource(Resource):
+    isLeaf = True  # noqa: N815
+
+    def __init__(self, server: DemoWebServer) -> None:
+        super().__init__()
+        self._server = server
+        nonce = secrets.token_urlsafe(16)
+        template = Path(__file__).with_name("web.html").read_text(encoding="utf-8")
+        self._html = template.replace("NONCE", nonce).encode()
+        self._content_security_policy = (
+            "default-src 'none'; connect-src 'self';"
+            f" script-src 'nonce-{nonce}'; style-src 'nonce-{nonce}'"
+        )
+
+    def render(self, request: Any) -> bytes:
+        request.setHeader("Content-Security-Policy", self._content_security_policy)
+        request.setHeader("X-Content-Type-Options", "nosniff")
+        request.setHeader("Cache-Control", "no-store")
+        request.setHeader("Content-Type", "text/plain")
+        route = (request.method, request.path)
+        if route == (b"GET", b"/"):
+            request.setHeader("Content-Type", "text/html; charset=utf-8")
+            return self._html
+        if not self._has_valid_token(request):
+            request.setResponseCode(HTTPStatus.FORBIDDEN)
+            return b"Access denied. Use the link that the demo shows in the terminal."
+        if route == (b"GET", b"/state"):
+            request.setHeader("Content-Type", "application/json")
+            return json.dumps(self._server.state).encode()
+        if route == (b"POST", b"/press"):
+            return self._handle_press(request)
+        request.setResponseCode(HTTPStatus.NOT_FOUND)
+        return b"Not found."
+
+    def _has_valid_token(self, request: Any) -> bool:
+        token: bytes = request.getHeader(b"X-Demo-Token") or b""
+        return secrets.compare_digest(token, self._server.token.encode())
+
+    def _handle_press(self, request: Any) -> bytes:
+        try:
+            body = json.loads(request.content.read())
+            press = (str(body["key"]), str(body["node"]))
+        except (ValueError, TypeError, KeyError):
+            request.setResponseCode(HTTPStatus.BAD_REQUEST)
+            return b'Expected a JSON object with the fields "key" and "node".'
+        self._server.presses.append(press)
+        request.setResponseCode(HTTPStatus.NO_CONTENT)
+        return b""
