@@ -1,4 +1,4 @@
-"""`gossipchat demo`: it keeps what it promises, and leaves nothing behind."""
+"""Tests that `gossipchat demo` works and leaves nothing behind."""
 
 import os
 import signal
@@ -11,52 +11,58 @@ from tests.e2e.harness.terminal import PtyProcess
 pytestmark = pytest.mark.processes
 
 
-def test_the_whole_show_comes_true(lab: Lab) -> None:
-    """A kill, a cut, talk on both sides, one history: each is compared there."""
-    ran = lab.run("gossipchat", "demo", "--script")
-    assert ran.returncode == 0, ran
-    assert "through the wall" not in ran.stdout
-    assert ran.stdout.endswith("All of it came true.\n"), ran
-    assert left_of(lab) == []
+def demo_directories(lab: Lab) -> list[str]:
+    return [path.name for path in lab.home.glob("gossipchat-demo-*")]
 
 
-def test_keys_cut_the_network_and_heal_it(lab: Lab) -> None:
-    """On the screen one sees both, and when each node knows."""
+def child_pids_once_started(lab: Lab, demo_pid: int) -> list[int]:
+    """Return the demo's children, or an empty list until all three nodes are up."""
+    sockets = list(lab.home.glob("gossipchat-demo-*/*/api.sock"))
+    return child_pids(demo_pid) if len(sockets) == 3 else []
+
+
+def test_scripted_tour_passes_all_its_checks(lab: Lab) -> None:
+    """The tour itself verifies the outcome of a crash, a partition and a heal."""
+    result = lab.run("gossipchat", "demo", "--script")
+
+    assert result.returncode == 0, result
+    assert "across the partition" not in result.stdout
+    assert result.stdout.endswith("All checks passed.\n"), result
+    assert demo_directories(lab) == []
+
+
+def test_keys_partition_and_heal_the_network(lab: Lab) -> None:
     screen = PtyProcess(lab, "gossipchat", "demo", "--nodes", "3")
-    screen.wait_for("each sees all others")
+    screen.wait_for("All nodes see each other")
+
     screen.type("s")
-    screen.wait_for("both sides know")
+    screen.wait_for("Both sides have detected the partition")
+
     screen.type("h")
-    screen.wait_for("one history on all")
+    screen.wait_for("All nodes have the same history")
+
     screen.type("q")
     assert screen.wait_for_exit() == 0
     screen.close()
-    assert left_of(lab) == []
+    assert demo_directories(lab) == []
 
 
 @pytest.mark.parametrize(
-    "number", [signal.SIGKILL, signal.SIGTERM, signal.SIGINT, signal.SIGHUP]
+    "signal_number", [signal.SIGKILL, signal.SIGTERM, signal.SIGINT, signal.SIGHUP]
 )
-def test_nothing_stays_of_a_demo_however_it_ends(
-    lab: Lab, number: signal.Signals
+def test_demo_stopped_by_a_signal_leaves_no_processes_or_files(
+    lab: Lab, signal_number: signal.Signals
 ) -> None:
-    """Neither a process, a frozen one included, nor a folder."""
+    """Even a frozen node must exit."""
     with (lab.home / "demo.log").open("wb") as log:
         demo = lab.spawn("gossipchat", "demo", "--nodes", "3", output=log)
-    nodes = lab.wait_for(lambda: nodes_of(lab, demo.pid), "its nodes are there")
-    os.kill(nodes[-1], signal.SIGSTOP)
-    demo.send_signal(number)
-    lab.wait_for(lambda: demo.poll() is not None, "the demo has ended")
-    lab.wait_for(lambda: not any(map(is_running, nodes)), "its nodes have ended")
-    lab.wait_for(lambda: not left_of(lab), "its folder is gone")
+    pids = lab.wait_for(
+        lambda: child_pids_once_started(lab, demo.pid), "the nodes have started"
+    )
+    os.kill(pids[-1], signal.SIGSTOP)
 
+    demo.send_signal(signal_number)
 
-def nodes_of(lab: Lab, pid: int) -> list[int]:
-    """The processes of three nodes, as soon as all have a folder."""
-    folders = list(lab.home.glob("gossipchat-demo-*/*/api.sock"))
-    return child_pids(pid) if len(folders) == 3 else []
-
-
-def left_of(lab: Lab) -> list[str]:
-    """Folders of demos that are there."""
-    return [path.name for path in lab.home.glob("gossipchat-demo-*")]
+    lab.wait_for(lambda: demo.poll() is not None, "the demo has exited")
+    lab.wait_for(lambda: not any(map(is_running, pids)), "the nodes have exited")
+    lab.wait_for(lambda: not demo_directories(lab), "the directory is deleted")
