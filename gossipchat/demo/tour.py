@@ -157,6 +157,8 @@ def _describe_members(experiment: Experiment, node: DemoNode) -> str:
     others = [name for name in sorted(members) if name != node.name]
     alive = [name for name in others if members[name] == "alive"]
     lost = [name for name in others if members[name] != "alive"]
+    if not alive:
+        return f"{node.name} sees no other nodes"
     return f"{node.name} sees {join_names(alive)}, but not {join_names(lost)}"
 
 
