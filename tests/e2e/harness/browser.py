@@ -1,8 +1,8 @@
 """
-People who use the page of a node, each in a browser of their own.
+Drive a node's web UI in headless Chromium, using Selenium.
 
-It is Debian's chromium, without a window, driven by selenium. A node in a namespace has
-its browser there, too, for the page is open to its own machine alone.
+By default the web UI accepts only local connections, so the browser for a node in a
+network namespace runs in that namespace too.
 """
 
 import shutil
@@ -24,32 +24,41 @@ DRIVER = shutil.which("chromedriver")
 CHROMIUM = shutil.which("chromium")
 
 WEB_UI_OPTIONS = ("--web", "tcp:0")
-"""Options of a node that shows the page."""
+"""Node options that serve the web UI on a free port."""
 
 CHROMIUM_ARGUMENTS = (
     "--headless=new",
-    "--no-sandbox",  # root has none
+    "--no-sandbox",  # Chromium's sandbox does not support running as root.
     "--disable-gpu",
     "--disable-dev-shm-usage",
-    "--remote-debugging-pipe",  # a port would be in another namespace
+    "--remote-debugging-pipe",  # A TCP port could be in another network namespace.
     "--window-size=1280,800",
 )
 
 
 class Browser:
-    """Somebody who looks at the page of *node*; *arguments*: more for chromium."""
+    """
+    A browser with its own profile, for using one node's web UI.
+
+    Args:
+        node: The node that serves the web UI.
+        arguments: Extra command-line arguments for Chromium.
+    """
 
     def __init__(self, node: NodeProcess, arguments: Iterable[str] = ()) -> None:
         assert CHROMIUM and DRIVER
         self.node = node
         self.home = node.lab.home / f"browser-{node.name}"
         self.home.mkdir()
-        start = self.home / "chromium"
-        inside = " ".join(node.lab.command_prefix(node.name))
-        start.write_text(f'#!/bin/sh\nexec {inside} {CHROMIUM} "$@"\n', "ascii")
-        start.chmod(0o700)
+
+        # The wrapper script starts Chromium in the node's network namespace.
+        wrapper = self.home / "chromium"
+        prefix = " ".join(node.lab.command_prefix(node.name))
+        wrapper.write_text(f'#!/bin/sh\nexec {prefix} {CHROMIUM} "$@"\n', "ascii")
+        wrapper.chmod(0o700)
+
         options = webdriver.ChromeOptions()
-        options.binary_location = str(start)
+        options.binary_location = str(wrapper)
         profile = f"--user-data-dir={self.home}/profile"
         for argument in (*CHROMIUM_ARGUMENTS, profile, *arguments):
             options.add_argument(argument)
@@ -57,101 +66,103 @@ class Browser:
         self.driver = webdriver.Chrome(options, Service(DRIVER))
 
     def open(self) -> None:
-        """Go to the page, as it says where it is."""
+        """Load the web UI from the URL in the node's status, and wait for it."""
         (status,) = self.node.run_json("status")
         self.driver.get(status["frontends"]["web"])
-        self.wait_for(
-            lambda: self.messages is not None and self.composer, "the page is there"
-        )
+        self.wait_for(lambda: self.composer, "the web UI has loaded")
 
     def wait_for(self, condition: Callable[[], object], description: str) -> None:
-        """Until *condition* is true of the page, which may be drawing it just now."""
+        """Wait for a condition, retrying if an element has not been rendered yet."""
 
-        def holds() -> bool:
+        def is_met() -> bool:
             try:
                 return bool(condition())
             except (WebDriverException, IndexError):
                 return False
 
-        self.node.lab.wait_for(holds, f"{self.node.name}'s page: {description}")
+        self.node.lab.wait_for(is_met, f"{self.node.name}'s browser: {description}")
 
     def texts(self, selector: str) -> list[str]:
-        """The texts of all that fits *selector*."""
+        """Return the text of every element that matches a CSS selector."""
         script = """
-            const fitting = document.querySelectorAll(arguments[0]);
-            return [...fitting].map((one) => one.innerText);
+            const elements = document.querySelectorAll(arguments[0]);
+            return [...elements].map((element) => element.innerText);
         """
-        found: list[str] = self.driver.execute_script(script, selector)
-        return found
+        texts: list[str] = self.driver.execute_script(script, selector)
+        return texts
 
     @property
     def composer(self) -> WebElement:
-        """Where one writes."""
+        """The text box for writing messages."""
         return self.driver.find_element(By.CSS_SELECTOR, "textarea")
 
     @property
     def messages(self) -> list[str]:
-        """What was said, from top to bottom."""
+        """The text of each message in the open conversation, from top to bottom."""
         return self.texts(".line .said > p")
 
     @property
     def status_text(self) -> str:
-        """How things are, in the strip on top."""
+        """The cluster status in the header, such as "3 online"."""
         return self.texts("header p")[0]
 
     def click(self, selector: str) -> None:
-        """On the first thing that fits."""
+        """Click the first element that matches a CSS selector."""
         self.driver.find_element(By.CSS_SELECTOR, selector).click()
 
     def type(self, selector: str, text: str) -> None:
-        """Into the first field that fits, as soon as it is there."""
-        self.wait_for(lambda: self.texts(selector), f"{selector} is there")
+        """Wait for an element that matches a CSS selector, and type into it."""
+        self.wait_for(lambda: self.texts(selector), f"{selector} is rendered")
         self.driver.find_element(By.CSS_SELECTOR, selector).send_keys(text)
 
     def say(self, text: str) -> None:
-        """Type *text* and Enter."""
+        """Type a message or slash command into the composer, and press Enter."""
         self.composer.send_keys(text, Keys.ENTER)
 
     def press(self, *keys: str) -> None:
-        """*keys*, wherever the focus is."""
+        """Send key presses to the focused element."""
         self.driver.switch_to.active_element.send_keys(*keys)
 
     def resize(self, width: int, height: int) -> None:
-        """Have a window of so many pixels."""
+        """Set the size of the viewport, in pixels."""
         size = {"width": width, "height": height, "deviceScaleFactor": 1}
         self.driver.execute_cdp_cmd(
             "Emulation.setDeviceMetricsOverride", {**size, "mobile": False}
         )
-        run = self.driver.execute_script
-        self.wait_for(lambda: run("return innerWidth") == width, f"{width} pixels wide")
+        self.wait_for(
+            lambda: self.driver.execute_script("return innerWidth") == width,
+            f"the viewport is {width} pixels wide",
+        )
 
     def console_errors(self) -> list[str]:
-        """What the browser complains of, but for connections that a test has cut."""
+        """Return the console log, except WebSocket failures, which tests provoke."""
         log: list[dict[str, str]] = self.driver.get_log("browser")  # type: ignore[no-untyped-call]
-        told = [entry["message"] for entry in log]
-        return [one for one in told if "WebSocket connection to" not in one]
+        errors = [entry["message"] for entry in log]
+        return [error for error in errors if "WebSocket connection to" not in error]
 
 
 def wait_for_all_browsers(
-    pages: Iterable[Browser], condition: Callable[[Browser], object], what: str
+    browsers: Iterable[Browser],
+    condition: Callable[[Browser], object],
+    description: str,
 ) -> None:
-    """Until *condition* has been true of each of *pages*."""
-    for page in pages:
-        page.wait_for(partial(condition, page), what)
+    """Wait for a condition in each browser in turn."""
+    for browser in browsers:
+        browser.wait_for(partial(condition, browser), description)
 
 
 @contextmanager
 def open_browsers(
     *nodes: NodeProcess, arguments: Iterable[str] = ()
 ) -> Iterator[list[Browser]]:
-    """A browser for each of *nodes*, with its page open; they are closed again."""
+    """Open each node's web UI in its own browser, and close the browsers on exit."""
     if CHROMIUM is None or DRIVER is None:
         pytest.skip("not installed: chromium, chromium-driver")
-    with ExitStack() as opened:
-        each = []
+    with ExitStack() as cleanup:
+        browsers = []
         for node in nodes:
             browser = Browser(node, arguments)
-            opened.callback(browser.driver.quit)
+            cleanup.callback(browser.driver.quit)
             browser.open()
-            each.append(browser)
-        yield each
+            browsers.append(browser)
+        yield browsers
