@@ -349,7 +349,8 @@ def test_web_ui_and_terminal_users_can_share_private_rooms(lab: Lab) -> None:
         )
         page.say("cake")
         page.wait_for(
-            lambda: page.texts(".say [title^='2 of 2']"), "the message is delivered"
+            lambda: page.texts(".say [title='Delivered to 2 of 2 members']"),
+            "the message is delivered",
         )
         screen.type("/msg &family psst")
         screen.wait_for("/msg is for direct messages")
@@ -365,7 +366,10 @@ def test_web_ui_and_terminal_users_can_share_private_rooms(lab: Lab) -> None:
         screen.type("/edit coffee")
         page.wait_for(lambda: "coffee" in page.messages, "the edit is shown")
         screen.type("/redact")
-        page.wait_for(lambda: "taken back" in page.messages, "the message is deleted")
+        page.wait_for(
+            lambda: "This message was deleted." in page.messages,
+            "the message is deleted",
+        )
         page.say("/mode +m")
         screen.wait_for("set mode +m")
 

@@ -341,8 +341,8 @@ class App {
 }
 
 const AWAY = {
-  lost: "does not answer; what you write is said when it is back",
-  silent: "hangs",
+  lost: "Reconnecting… Messages will be sent automatically.",
+  silent: "This node is not responding.",
 };
 
 const DIALOGS = {
@@ -358,11 +358,11 @@ function Page({ app }) {
   const { calls, me } = chat;
   if (!app.room || how === "closed")
     return html`<p class="wait" role="status">
-      ${how === "lost" && "No gossipchat answers here. Is the node running?"}${app.why}
+      ${how === "lost" && "Can't connect to gossipchat. Is the node running?"}${app.why}
     </p>`;
   document.title = `${calls ? `(${calls}) ` : ""}${nameOf(app.room)} · ${nameOf(me.nick)}`;
   const summary = AWAY[how]
-    ? { isBad: true, text: `this node ${AWAY[how]} (${clock(app.changedAt)})` }
+    ? { isBad: true, text: `${AWAY[how]} (since ${clock(app.changedAt)})` }
     : cluster.summary(Date.now());
   const isAlone = cluster.members.size === 1;
   const tab = (name, title) =>
@@ -377,14 +377,14 @@ function Page({ app }) {
       <header class=${summary.isBad ? "bad" : ""}>
         <b><bdi>${nameOf(me.nick)}</bdi></b>
         <p role="status">${plain(summary.text)}</p>
-        ${chat.away && button("Away: be back", () => app.ask("away"), "act")}
+        ${chat.away && button("Clear away status", () => app.ask("away"), "act")}
         ${isAlone && button("Invite or join", () => app.set({ dialog: "invite" }), "send")}
         <button class="find" onClick=${() => app.set({ dialog: "finder" })}>
-          Search<span>, or go to a room <kbd>Ctrl K</kbd></span>
+          Search<span> or jump to a room <kbd>Ctrl K</kbd></span>
         </button>
         <button
           class="find"
-          aria-label="Keys, commands and settings"
+          aria-label="Help and settings"
           onClick=${() => app.set({ dialog: "help" })}
         >
           ?

@@ -93,7 +93,7 @@ function pressed(app, event) {
 }
 
 const NO_FILES =
-  "Files can't be sent yet: put it where the others can reach it, and say the link.";
+  "File sharing isn't supported yet. Upload the file elsewhere and send a link.";
 
 export function listen(app) {
   addEventListener("keydown", (event) => pressed(app, event));

@@ -28,7 +28,7 @@ export function RoomView({ app, room }) {
   const person = isPrivate(name) && (app.chat.people.find(isIt) ?? {});
   const muted = person?.user ? `@${person.nick.toLowerCase()}` : name;
   const isMuted = app.chat.muted.has(muted);
-  const about = person ? `private${whereabouts(person)}` : topic;
+  const about = person ? `Direct message · ${whereabouts(person)}` : topic;
   return html`
     <main class="chat" aria-label=${`Chat in ${nameOf(name)}`}>
       <div class="head">
@@ -49,9 +49,9 @@ export function RoomView({ app, room }) {
 }
 
 function whereabouts({ user }) {
-  if (!user) return ": not here now, gets it later";
-  if (!user.reachable) return ": can't be reached now, gets it later";
-  return user.away === null ? `, at ${nameOf(user.node)}` : `: away, ${user.away}`;
+  if (!user) return "Offline, will receive messages later";
+  if (!user.reachable) return "Unreachable, will receive messages later";
+  return user.away === null ? `Online on ${nameOf(user.node)}` : `Away: ${user.away}`;
 }
 
 /**
@@ -135,7 +135,7 @@ class Log extends Component {
       <div
         class="log"
         role="log"
-        aria-label=${`Lines in ${nameOf(room.name)}`}
+        aria-label=${`Messages in ${nameOf(room.name)}`}
         aria-relevant="additions"
         aria-live=${app.history.isPast ? "off" : "polite"}
         tabindex="-1"
@@ -143,7 +143,7 @@ class Log extends Component {
         onScroll=${() => this.look()}
         onKeyDown=${(event) => this.move(event)}
       >
-        ${isEmpty && html`<p class="empty">Nothing has been said here yet.</p>`}
+        ${isEmpty && html`<p class="empty">No messages yet.</p>`}
         <ol ref=${(list) => (this.list = list)}>
           ${rows.map((row) => this.draw(row, row === last))}
         </ol>
@@ -155,7 +155,7 @@ class Log extends Component {
   draw({ kind, key, time, line, one, news, late, isSame }, isLast) {
     const { app } = this.props;
     if (kind === "day" || kind === "new") {
-      const text = kind === "day" ? day(time, Date.now()) : "new";
+      const text = kind === "day" ? day(time, Date.now()) : "New";
       return html`<li key=${key} data-key=${key} class=${kind}>${text}</li>`;
     }
     if (kind === "written") return html`<${Written} key=${key} one=${one} />`;
@@ -170,13 +170,13 @@ class Log extends Component {
 
 const Below = ({ app, room }) =>
   button(
-    `${room.below ? `${room.below} new` : "To the newest"} ↓`,
+    `${room.below ? `${room.below} new` : "Jump to latest"} ↓`,
     () => app.history.toEnd(room),
     "below",
   );
 
 /** What stands before changes of a room's rules. */
-const RULES = { mode: "set the rules: ", invite: "invited ", kick: "put out " };
+const RULES = { mode: "set mode ", invite: "invited ", kick: "removed " };
 
 /** By what such lines know users, behind their nicks. */
 const USER_IDS = /=[0-9a-f]{64}\/\S*/gu;
@@ -189,15 +189,15 @@ class Line extends Pure {
     const call = app.chat.namesMe(line) ? " call" : "";
     const notes = [
       edited && "edited",
-      late && `came at ${clock(line.arrived)}`,
-      fork && "one of two branches of its author",
-      gap && "what it answers is missing",
+      late && `arrived at ${clock(line.arrived)}`,
+      fork && "from a forked feed",
+      gap && "an earlier message is missing",
     ].filter(Boolean);
     const more = html`<button
       class="more"
       tabindex=${isLast ? 0 : -1}
       aria-expanded=${isOpen}
-      aria-label=${`React and more: ${nick}, ${clock(line.time)}`}
+      aria-label=${`Message actions: ${nick}, ${clock(line.time)}`}
       onClick=${() => app.set({ menu: isOpen ? null : line.id })}
     >⋯</button>`;
     return html`
@@ -218,11 +218,11 @@ class Line extends Pure {
   }
 
   text({ kind, redacted, text: said, edited }, nick) {
-    if (redacted) return "taken back";
+    if (redacted) return "This message was deleted.";
     const text = edited ?? said;
     if (RULES[kind]) return [RULES[kind], written(said.replace(USER_IDS, ""))];
     if (kind === "topic")
-      return text ? ["set the topic: ", written(text)] : "removed the topic";
+      return text ? ["set the topic: ", written(text)] : "cleared the topic";
     const rows = text.slice(0, MOST_CHARACTERS).split("\n", MOST_ROWS + 1);
     const shown = this.state.isWhole ? text : rows.slice(0, MOST_ROWS).join("\n");
     const more = text.length - shown.length;
@@ -238,9 +238,9 @@ class Line extends Pure {
 /** How far an own line got. */
 function Receipt({ app, line, receipt: { have, of, members }, isChosen }) {
   const isAll = have.length >= of;
-  const asked = members > of ? " that were asked" : "";
-  const words = `${have.length} of ${count(of, "member")}${asked} have this line`;
-  const sign = isAll ? (members > 1 ? "✓" : "only here") : `${have.length}/${of}`;
+  const noun = members > of ? "sampled member" : "member";
+  const words = `Delivered to ${have.length} of ${count(of, noun)}`;
+  const sign = isAll ? (members > 1 ? "✓" : "local only") : `${have.length}/${of}`;
   return html`<button
     class=${`got ${isAll ? "all" : ""}`}
     tabindex="-1"
@@ -281,12 +281,12 @@ function Menu({ app, line, isMine, nick }) {
   const react = (emoji) =>
     act(emoji, () => speaker.react(line, emoji), `React with ${emoji}`);
   return html`
-    <div class="menu" role="group" aria-label="This line" ref=${focusFirst}>
+    <div class="menu" role="group" aria-label="Message actions" ref=${focusFirst}>
       ${EMOJI.map(react)}
       ${isMine && act("Edit", () => speaker.edit(line))}
-      ${isMine && act("Take back", () => speaker.refer("redact", line))}
-      ${!isMine && act(`Write to ${nick}`, () => app.go(`@${line.display_nick ?? line.nick}`))}
-      ${act("Who has it?", () => app.choose(line))}
+      ${isMine && act("Delete", () => speaker.refer("redact", line))}
+      ${!isMine && act(`Message ${nick}`, () => app.go(`@${line.display_nick ?? line.nick}`))}
+      ${act("Message info", () => app.choose(line))}
     </div>
   `;
 }
@@ -298,7 +298,7 @@ function Written({ one }) {
       <time>${clock(one.time)}</time>
       <bdi class="nick me">${nameOf(one.nick)}</bdi>
       <div class="said"><p dir="auto">${plain(one.text)}</p></div>
-      <span class="got" aria-label="being written">…</span>
+      <span class="got" aria-label="Sending">…</span>
     </li>
   `;
 }
@@ -312,7 +312,7 @@ function News({ app, news, late }) {
       <time>${clock(news.time)}</time>
       <p>
         ${newsText(news)}${" "}
-        ${late.length > 0 && button(`${count(late.length, "line")} came late`, show)}
+        ${late.length > 0 && button(`${count(late.length, "message")} arrived late`, show)}
       </p>
     </li>
   `;

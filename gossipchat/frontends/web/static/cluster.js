@@ -21,21 +21,25 @@ export function ClusterView({ app }) {
   const line = app.shownLine;
   const receipt = line && chat.receiptOf(line);
   const whose = line && chat.isMine(line) ? "your" : "the";
-  const about = receipt ? `✓ has ${whose} line of ${clock(line.time)} · ` : "";
+  const isEverywhere = receipt?.members > 1 && receipt.have.length >= receipt.members;
+  const legend = isEverywhere
+    ? "Delivered to everyone"
+    : `Received ${whose} ${clock(line?.time ?? 0)} message`;
+  const about = receipt ? `✓ ${legend} · ` : "";
   const seen = { by: cluster.by, receipt, links: status.linked.join("\n") };
   return html`
     <aside class="cluster" aria-label="Cluster">
       ${members.size > 0 && html`<${Picture} ...${{ cluster, ...seen }} />`}
       <p class="foot">
-        ${about}${count(status.linked.length, "link")} of this node${" "}
+        ${about}${count(status.linked.length, "direct link")}${" "}
         ${app.chosen && button("Done", () => app.choose(null))}
       </p>
       ${status.warnings.map(warning)}
       ${members.size > MOST_ROWS && html`<${Filter} app=${app} />`}
       <${Table} ...${{ app, cluster, receipt }} />
       <p class="foot">
-        ${members.size === 1 && "Nobody else is here yet. "}
-        ${button("Invite another machine", () => app.set({ dialog: "invite" }))}
+        ${members.size === 1 && "No one else has joined yet. "}
+        ${button("Invite someone", () => app.set({ dialog: "invite" }))}
       </p>
     </aside>
   `;
@@ -56,7 +60,7 @@ class Picture extends Pure {
     const number = receipt
       ? `${receipt.have.length}/${receipt.of}`
       : well.length + slow.length;
-    const words = receipt ? `${isSome ? "asked " : ""}have it` : "here";
+    const words = receipt ? (isSome ? "in sample" : "delivered") : "online";
     const isLinked = ({ member }) =>
       linked.includes(member.name) && health(member) !== "lost";
     const marks = (place) => ({
@@ -68,7 +72,7 @@ class Picture extends Pure {
     const tear = ({ y, time, length }) => html`
       <path class="tear" d=${`M13 ${y + 6}${TEAR}`} />
       <text class="lost" x=${CENTRE} y=${y + 26}>
-        no contact with ${length} ${since(time, Date.now())}
+        ${length} unreachable ${since(time, Date.now())}
       </text>
     `;
     const link = (to) => html`<path class="link" d=${curve(me, to, middle, radius)} />`;
@@ -120,22 +124,22 @@ function dot({ member, x, y, cos, sin, dot: size }, { isMe, hasIt, isPale, name 
   </g>`;
 }
 
-/** `no contact, 4 min`. */
+/** `unreachable for 4 min`. */
 function stateOf(member, isMe) {
   const { status, since: time, rtt_ms: trip } = member;
   return {
-    lost: `no contact, ${duration(time, Date.now())}`,
-    slow: "slow to answer",
-    ended: `${status === "left" ? "left" : "ended"} ${clock(time)}`,
-    well: isMe ? "this node" : trip === null ? "well" : `${trip.toFixed(1)} ms`,
+    lost: `unreachable for ${duration(time, Date.now())}`,
+    slow: "slow to respond",
+    ended: `${status === "left" ? "left at" : "offline since"} ${clock(time)}`,
+    well: isMe ? "this node" : trip === null ? "online" : `${trip.toFixed(1)} ms`,
   }[health(member)];
 }
 
 const Filter = ({ app }) =>
   html`<input
     type="search"
-    aria-label="Filter the members"
-    placeholder="Filter: name, address or tag"
+    aria-label="Filter members"
+    placeholder="Filter by name, address or tag"
     onInput=${(event) => app.set({ filter: event.target.value.toLowerCase() })}
   />`;
 
@@ -151,7 +155,7 @@ function Table({ app, cluster, receipt }) {
     );
   const unfold = () => app.set({ isUnfolded: true });
   const has = new Set(receipt?.have);
-  const tick = html`<span role="img" aria-label="has the line">✓</span>`;
+  const tick = html`<span role="img" aria-label="Delivered">✓</span>`;
   const row = (how, name, state, more, hasIt) => html`
     <tr key=${name} class=${how}>
       <td aria-hidden="true">${SIGN[how]}</td>
@@ -189,8 +193,8 @@ function Table({ app, cluster, receipt }) {
     <table aria-label="Members">
       <tbody>${shown.map((each) => (each.members ? many : one)(each))}</tbody>
     </table>
-    ${more > 0 && button(`and ${more} more`, unfold)}
-    ${!rows.length && html`<p class="foot">Nobody fits.</p>`}
+    ${more > 0 && button(`Show ${more} more`, unfold)}
+    ${!rows.length && html`<p class="foot">No matching members.</p>`}
   `;
 }
 
@@ -202,10 +206,10 @@ function Member({ app, member, isMe }) {
   const there = app.chat.people.find(({ user }) => user?.node === name);
   return html`
     <p class="soft">
-      ${address}${app.cluster.status.linked.includes(name) && ", linked with this node"}
+      ${address}${app.cluster.status.linked.includes(name) && ", directly linked"}
       ${told.map(([tag, value]) => html`<br />${nameOf(`${tag} = ${value}`)}`)}
     </p>
-    ${id && !isMe && button("Write", () => app.go(there?.name ?? `@${name}`), "act")}
-    ${isGone && html`<p class="soft">Gone for good? <code>gossipchat forget</code></p>`}
+    ${id && !isMe && button("Message", () => app.go(there?.name ?? `@${name}`), "act")}
+    ${isGone && html`<p class="soft">To remove this member permanently, run <code>gossipchat forget</code>.</p>`}
   `;
 }

@@ -16,54 +16,54 @@ function talkWith(app, rest) {
 export const COMMANDS = {
   "/join": {
     needs: "ROOM",
-    what: "look into ROOM, and speak there",
+    what: "Join a room",
     run: (app, room) => app.go(room),
   },
   "/private": {
     needs: "NAME",
-    what: "a new private room: its members alone can read it",
+    what: "Create a private room that only its members can read",
     run: async (app, room) => app.founded(await app.ask("room", { room, private: true })),
   },
-  "/msg": { needs: "NICK TEXT", what: "tell one person alone", run: talkWith },
-  "/query": { needs: "NICK [TEXT]", what: "talk with one person alone", run: talkWith },
+  "/msg": { needs: "NICK TEXT", what: "Send a direct message", run: talkWith },
+  "/query": { needs: "NICK [TEXT]", what: "Open a direct message conversation", run: talkWith },
   "/me": {
     needs: "TEXT",
-    what: "say what you do",
+    what: "Send an action, such as /me waves",
     run: (app, text) => app.speaker.say("me", text),
   },
   "/nick": {
     needs: "NAME",
-    what: "be called NAME",
+    what: "Change your nick",
     run: (app, nick) => app.ask("nick", { nick }),
   },
   "/topic": {
     needs: "TEXT",
-    what: 'set the topic; "" removes it',
+    what: 'Set the room topic, or clear it with ""',
     run: (app, text) => app.speaker.say("topic", text === '""' ? "" : text),
   },
   "/edit": {
     needs: "TEXT",
-    what: "correct your last line",
+    what: "Edit your last message",
     run: (app, text) => app.speaker.refer("edit", app.chat.lastOwn(app.room), { text }),
   },
   "/redact": {
-    what: "take your last line back",
+    what: "Delete your last message",
     run: (app) => app.speaker.refer("redact", app.chat.lastOwn(app.room)),
   },
   "/react": {
     needs: "EMOJI",
-    what: "answer the last line",
+    what: "React to the last message",
     run: (app, text) =>
       app.speaker.refer("react", app.chat.room(app.room).lines.at(-1), { text }),
   },
   "/away": {
-    takes: "[WHY]",
-    what: "be away; without WHY, back",
+    takes: "[REASON]",
+    what: "Set your away status, or clear it if no reason is given",
     run: (app, why) => app.ask("away", { text: why || null }),
   },
   "/mode": {
     takes: "[MODES]",
-    what: "the rules of the room, or change them as on IRC: +m, +o NICK",
+    what: "Show or change the room's IRC modes, such as +m or +o NICK",
     async run(app, text) {
       const rules = await app.ask("mode", { room: app.room, text: text || null });
       if (!rules || text) return;
@@ -76,12 +76,12 @@ export const COMMANDS = {
   },
   "/invite": {
     needs: "NICK",
-    what: "let somebody into the room",
+    what: "Invite someone to this room",
     run: (app, who) => app.ask("invite_to", { room: app.room, user: who }),
   },
   "/kick": {
-    needs: "NICK [WHY]",
-    what: "put somebody out of the room",
+    needs: "NICK [REASON]",
+    what: "Remove someone from this room",
     run(app, rest) {
       const [who, ...why] = rest.split(" ");
       return app.ask("kick", { room: app.room, user: who, text: why.join(" ") });
@@ -89,32 +89,32 @@ export const COMMANDS = {
   },
   "/mute": {
     takes: "[ROOM|@NICK]",
-    what: "see nothing more of a room or person",
+    what: "Mute a room or person",
     run: (app, place) => app.mute(place || app.room),
   },
   "/unmute": {
     takes: "[ROOM|@NICK]",
-    what: "see them again",
+    what: "Unmute a room or person",
     run: (app, place) => app.mute(place || app.room, false),
   },
   "/search": {
     takes: "[WORDS]",
-    what: "find lines that hold these words",
+    what: "Search messages",
     run: (app, sought) => app.set({ dialog: "finder", sought }),
   },
-  "/help": { what: "this list", run: (app) => app.set({ dialog: "help" }) },
+  "/help": { what: "Show this help", run: (app) => app.set({ dialog: "help" }) },
 };
 
 const KEYS = {
-  "Ctrl K": "go to a room or person, or search",
-  "Alt A": "next room with news: who called you first",
-  "Alt ↑, Alt ↓": "the room above, or below",
-  "Page ↑, Page ↓": "scroll, from the box, too",
-  "↑": "in an empty box: correct your last line",
-  Tab: "ends a name that you have begun",
-  "Shift Enter": "a new row",
-  Esc: "closes what is open, and goes to the newest line",
-  "Shift Tab, then ↑ ↓": "from the box to the lines: react, correct, take back",
+  "Ctrl K": "Search, or jump to a room or person",
+  "Alt A": "Next unread conversation, starting with mentions",
+  "Alt ↑, Alt ↓": "Previous or next conversation",
+  "Page ↑, Page ↓": "Scroll through messages",
+  "↑": "Edit your last message (when the message box is empty)",
+  Tab: "Autocomplete a nick, room or command",
+  "Shift Enter": "Insert a line break",
+  Esc: "Close a menu or dialog, or jump to the latest message",
+  "Shift Tab, then ↑ ↓": "Select a message to react to, edit or delete",
 };
 
 /** Keys, commands, and what this browser may do. */
@@ -134,15 +134,15 @@ export function Help({ app }) {
       ${text}
     </label>`;
   return html`
-    <${Dialog} app=${app} name="help" label="Keys, commands and settings">
+    <${Dialog} app=${app} name="help" label="Help and settings">
       <form method="dialog"><button>Close</button></form>
-      <h2>When somebody writes to you, or names you</h2>
-      ${option("notify", "show a notification (if the browser lets me)")} ${option("sound", "make a sound")}
-      <h2>Keys</h2>
+      <h2>Notifications for mentions and direct messages</h2>
+      ${option("notify", "Show desktop notifications")} ${option("sound", "Play a sound")}
+      <h2>Keyboard shortcuts</h2>
       <dl>${Object.entries(KEYS).map(row)}</dl>
-      <h2>Typed into the box</h2>
+      <h2>Slash commands</h2>
       <dl>${Object.entries(COMMANDS).map(typed)}</dl>
-      <p>Two slashes at the beginning say one: //etc says /etc.</p>
+      <p>To start a message with a slash, type two: //etc sends /etc.</p>
     <//>
   `;
 }

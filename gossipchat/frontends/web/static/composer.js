@@ -5,7 +5,7 @@
 import { COMMANDS } from "./commands.js";
 import { button } from "./parts.js";
 import { Component, html } from "./preact.js";
-import { clock, nameOf, plain } from "./words.js";
+import { nameOf, plain } from "./words.js";
 
 export class Composer extends Component {
   componentDidMount() {
@@ -71,10 +71,10 @@ export class Composer extends Component {
   render({ app, to }) {
     const { speaker, problem } = app;
     const { editing } = speaker;
-    const label = editing ? "Your line, corrected" : `Message ${nameOf(to)}`;
+    const label = editing ? "Edit message" : `Message ${nameOf(to)}`;
     const correcting = html`<p class="soft">
-      You correct your line of ${clock(editing?.time ?? 0)}.${" "}
-      ${button("Leave it as it is", () => speaker.edit(null))}
+      Editing message ·${" "}
+      ${button("Cancel", () => speaker.edit(null))}
     </p>`;
     return html`
       <form onSubmit=${(event) => this.send(event)}>
@@ -88,7 +88,7 @@ export class Composer extends Component {
           onInput=${() => this.typed()}
           onKeyDown=${(event) => this.pressed(event)}
         ></textarea>
-        <button class="send">${editing ? "Correct" : "Send"}</button>
+        <button class="send">${editing ? "Save" : "Send"}</button>
       </form>
     `;
   }

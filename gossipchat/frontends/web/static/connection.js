@@ -59,7 +59,7 @@ export class Connection {
 
   send(what, fields, request) {
     if (this.socket.readyState !== WebSocket.OPEN)
-      return request.reject(new Refusal({ kind: "lost", text: "no contact" }));
+      return request.reject(new Refusal({ kind: "lost", text: "Not connected to the node." }));
     this.requests.set((this.number += 1), request);
     this.write({ v: 1, id: this.number, do: what, ...fields });
   }
@@ -96,7 +96,7 @@ export class Connection {
     this.requests.clear();
     if (this.how !== "closed") this.tell("lost");
     for (const { reject } of requests)
-      reject(new Refusal({ kind: "lost", text: "no contact" }));
+      reject(new Refusal({ kind: "lost", text: "Not connected to the node." }));
     const pause = RETRY_MS[Math.min(this.failures, RETRY_MS.length - 1)];
     this.failures += 1;
     setTimeout(() => this.connect(), pause);

@@ -21,7 +21,7 @@ export class Invite extends Component {
     try {
       const { code: line, restarting: restarts } = await connection.ask(what, fields);
       if (what === "accept") return this.props.app.set({ dialog: null });
-      this.setState({ line, isClosed: false, why: restarts && "The node starts again …" });
+      this.setState({ line, isClosed: false, why: restarts && "Restarting the node…" });
       if (restarts) setTimeout(() => this.ask("invite"), 2 * LOOK_MS);
     } catch (refusal) {
       if (refusal.kind === "lost") setTimeout(() => this.ask("invite"), LOOK_MS);
@@ -41,28 +41,28 @@ export class Invite extends Component {
       navigator.clipboard.writeText(line).then(() => this.setState({ isCopied: true }));
     const given = html`
       <p>
-        On the other machine, paste this line under “Invite or join”, or give it to${" "}
-        <code>gossipchat accept</code>. Whoever has it can join, and read everything but
-        private messages and rooms.
+        On the other device, paste this code under “Invite or join”, or run${" "}
+        <code>gossipchat accept</code>. Anyone with the code can join and read everything
+        except direct messages and private rooms.
       </p>
-      <input readonly aria-label="The invitation" value=${line} onFocus=${select} />
+      <input readonly aria-label="Your invite code" value=${line} onFocus=${select} />
       ${button(isCopied ? "Copied" : "Copy", copy, "send")}
     `;
     const open = () => this.ask("invite", { open: true });
-    const opening = button("Open it to the network, and start it again", open, "send");
+    const opening = button("Allow network connections and restart", open, "send");
     return html`
-      <${Dialog} app=${app} name="invite" label="Another machine">
+      <${Dialog} app=${app} name="invite" label="Invite or join">
         <form method="dialog"><button>Close</button></form>
-        <h2>Let another machine in</h2>
+        <h2>Invite someone</h2>
         ${why && html`<p role="status">${why}</p>`} ${isClosed && !line && opening} ${line && given}
-        <h2>Or join others, by the line that they gave you</h2>
+        <h2>Or join with an invite code</h2>
         ${refused && html`<p class="problem" role="alert">${refused}</p>`}
         <form onSubmit=${(event) => this.join(event)}>
           <input
             name="line"
             required
             autocomplete="off"
-            aria-label="Their invitation"
+            aria-label="Invite code"
             placeholder="gossipchat:…"
           />
           <button class="act">Join</button>

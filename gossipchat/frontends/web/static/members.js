@@ -85,19 +85,14 @@ export class Cluster {
     const here = well.length + slow.length;
     const missing = Object.values(this.status.behind).reduce((a, b) => a + b, 0);
     const names = (members) => several(members.map(({ name }) => name));
-    const all = here === 2 ? "both" : `all ${here}`;
     const told = [];
-    if (here === 1) told.push("alone");
+    told.push(here === 1 ? "No one else online" : `${here} online`);
     if (lost.length)
-      told.push(`cut off from ${names(lost)} ${since(this.groups[0].time, now)}`);
-    else if (here > 1 && ended.length)
-      told.push(`${here} of ${this.members.size} members are here`);
-    else if (here > 1)
-      told.push(`${missing ? "" : "whole: "}${all} members are here`);
+      told.push(`${names(lost)} unreachable ${since(this.groups[0].time, now)}`);
     if (ended.length)
       told.push(`${names(ended)} ${ended.length > 1 ? "are" : "is"} offline`);
-    if (missing) told.push(`${count(missing, "line")} still on the way`);
-    return { isBad: lost.length > 0, text: told.join("; ") };
+    if (missing) told.push(`syncing ${count(missing, "message")}`);
+    return { isBad: lost.length > 0, text: told.join(" · ") };
   }
 }
 
@@ -106,9 +101,9 @@ export function newsText({ what, names }) {
   const who = several(names, 5);
   const isOne = names.length === 1;
   return {
-    lost: `${who} can't be reached. What is said gets to them when they are back.`,
+    lost: `${who} can't be reached. They'll catch up when they reconnect.`,
     ended: `${who} went offline.`,
-    back: `${who} ${isOne ? "is" : "are"} back.`,
+    back: `${who} ${isOne ? "is" : "are"} back online.`,
     new: `${who} joined the cluster.`,
   }[what];
 }

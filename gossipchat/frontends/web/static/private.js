@@ -8,10 +8,10 @@ import { Dialog, button } from "./parts.js";
 import { Component, html } from "./preact.js";
 import { count, nameOf } from "./words.js";
 
-const LOCK = "Only its members can read it, and who runs their nodes.";
+const LOCK = "Only members, and the people who run their nodes, can read this room.";
 
 const called = ({ nick, node }) =>
-  nick === node ? nameOf(nick) : `${nameOf(nick)} at ${nameOf(node)}`;
+  nick === node ? nameOf(nick) : `${nameOf(nick)} on ${nameOf(node)}`;
 
 /** In the head of a room. */
 export function Lock({ app, readers: { members, voided_invites, voided_removals } }) {
@@ -27,7 +27,7 @@ export function Standing({ app, readers: { room, state, invited_by } }) {
   if (state === "joined") return null;
   if (state !== "invited")
     return html`<p class="standing" role="status">
-      You ${state === "left" ? "have left" : "were removed from"} this room, and can't read what is said from now on.
+      You ${state === "left" ? "left" : "were removed from"} this room and won't receive new messages.
     </p>`;
   return html`<p class="standing" role="status">
     <span><bdi>${called(invited_by)}</bdi> has invited you to this private room.</span>
@@ -62,11 +62,11 @@ export class NewPrivateRoom extends Asking {
       <${Dialog} app=${app} name="private" label="New private room">
         <form method="dialog"><button>Close</button></form>
         <h2>🔒 New private room</h2>
-        <p>${LOCK} Others see which nodes are members, and when they speak.</p>
+        <p>${LOCK} Others can see which nodes are members and when they send messages.</p>
         ${this.refusal}
         <form onSubmit=${(event) => this.make(event)}>
-          <input name="room" required autofocus autocomplete="off" aria-label="Its name" placeholder="family" />
-          <button class="send">Make it</button>
+          <input name="room" required autofocus autocomplete="off" aria-label="Room name" placeholder="family" />
+          <button class="send">Create</button>
         </form>
       <//>
     `;
@@ -95,7 +95,7 @@ export class Readers extends Asking {
   member(room, me, one) {
     const { user: who, rank, joined } = one;
     const isBelow = me?.rank === "founder" ? one !== me : me?.rank === "operator" && rank === "member";
-    const [title, sign] = rank === "member" ? ["Make operator", "+"] : ["No operator", "-"];
+    const [title, sign] = rank === "member" ? ["Make operator", "+"] : ["Revoke operator", "-"];
     const promote = () => this.ask("mode", { room, text: `${sign}o ${who}` });
     return html`<li key=${who}>
       <bdi>${called(one)}</bdi>
@@ -113,37 +113,37 @@ export class Readers extends Asking {
     const undone = (done, what) => (one) =>
       html`<li>
         <bdi>${called(one)}</bdi>
-        <small>was ${done} by somebody who had lost that right</small>
-        ${button("Repeat", () => this.ask(what, { room, user: one.user }))}
+        <small>was ${done} by someone who no longer had permission</small>
+        ${button("Redo", () => this.ask(what, { room, user: one.user }))}
       </li>`;
     const along = (one) =>
       html`<label><input type="checkbox" name="along" value=${one.user} /> ${called(one)}</label>`;
     const others = app.chat.people.filter(({ nick }) => !members.some((one) => one.nick === nick));
     return html`
-      <${Dialog} app=${app} name="private" label="Who can read this room">
+      <${Dialog} app=${app} name="private" label="Room members">
         <form method="dialog"><button>Close</button></form>
-        <h2>🔒 Who can read <bdi>${nameOf(room)}</bdi></h2>
+        <h2>🔒 Members of <bdi>${nameOf(room)}</bdi></h2>
         <p>${LOCK}</p>
         <ul>${members.map((one) => this.member(room, me, one))}</ul>
-        ${voided_invites.length + voided_removals.length > 0 && html`<h2>Changes that don't count</h2>`}
+        ${voided_invites.length + voided_removals.length > 0 && html`<h2>Undone changes</h2>`}
         <ul>
           ${voided_invites.map(undone("invited", "invite_to"))}
           ${voided_removals.map(undone("removed", "kick"))}
         </ul>
         ${this.refusal}
         <form onSubmit=${(event) => this.invite(event, room)}>
-          <input name="who" required autofocus autocomplete="off" list="others" aria-label="Whom to invite" placeholder="A nick" />
+          <input name="who" required autofocus autocomplete="off" list="others" aria-label="Person to invite" placeholder="Nick" />
           <datalist id="others">${others.map(({ name }) => html`<option value=${name.slice(1)} />`)}</datalist>
           <button class="send">Invite</button>
-          <label><input type="checkbox" name="past" /> They may read what was said before</label>
+          <label><input type="checkbox" name="past" /> Share message history</label>
         </form>
         <details>
-          <summary>Leave, or begin again</summary>
-          <p>Who has left needs a new invitation. You can take others along into a new room:</p>
+          <summary>Leave or recreate this room</summary>
+          <p>You'll need a new invite to rejoin. You can also create a new room and invite these members:</p>
           <form onSubmit=${(event) => this.again(event, room)}>
             ${members.filter((one) => one !== me).map(along)}
-            <button class="act">Leave for a new room</button>
-            ${button("Only leave", () => this.leave(room), "act")}
+            <button class="act">Leave and create new room</button>
+            ${button("Leave room", () => this.leave(room), "act")}
           </form>
         </details>
       <//>

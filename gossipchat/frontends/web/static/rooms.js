@@ -46,15 +46,15 @@ export function Sidebar({ app }) {
       ${list("Rooms", joined, one)}
       ${list("Other rooms", listed.filter((room) => !room.joined), one)}
       ${list("People", people, person)}
-      ${find("Find or make a room")}
+      ${find("Find or create a room")}
       ${button("New private room", () => app.set({ dialog: "private" }), "link private")}
     </nav>
   `;
 }
 
 function state(user) {
-  if (!user) return "not here";
-  if (!user.reachable) return "cut off";
+  if (!user) return "offline";
+  if (!user.reachable) return "unreachable";
   return user.away === null ? "" : "away";
 }
 
@@ -110,8 +110,8 @@ export class Finder extends Component {
     const isName = /^#?[^\s,#@]+$/u.test(part) && !names.includes(place(part));
     const make = () => COMMANDS["/private"].run(app, part);
     const fresh = isSealed(part)
-      ? { ...room(place(part), "a new private room"), open: make }
-      : room(place(part), "a new room");
+      ? { ...room(place(part), "Create private room"), open: make }
+      : room(place(part), "Create room");
     const made = isName ? [fresh] : [];
     const rooms = known.map((name) => room(name));
     if (/^[#&]/.test(part)) return [...rooms, ...made, ...found];
@@ -156,15 +156,15 @@ export class Finder extends Component {
         ${show}
       </li>`;
     return html`
-      <${Dialog} app=${app} name="finder" label="Find">
+      <${Dialog} app=${app} name="finder" label="Search">
         <input
           type="search"
           role="combobox"
           aria-expanded="true"
           aria-controls="choices"
           aria-activedescendant=${`choice${at}`}
-          aria-label="A room, a person, or words that were said"
-          placeholder="A room, a person, or words that were said"
+          aria-label="Search messages, rooms and people"
+          placeholder="Search messages, rooms and people"
           onInput=${(event) => this.typed(event.target.value)}
           onKeyDown=${(event) => this.pressed(event, choices)}
         />
@@ -172,11 +172,11 @@ export class Finder extends Component {
           ref=${(list) => (this.list = list)}
           id="choices"
           role="listbox"
-          aria-label="Found"
+          aria-label="Search results"
         >
           ${choices.map(option)}
         </ul>
-        <p role="status">${hasLooked && `${count(lines.length, "line")} found`}</p>
+        <p role="status">${hasLooked && `${count(lines.length, "message")} found`}</p>
       <//>
     `;
   }

@@ -29,8 +29,8 @@ export class Speaker {
     const [, word, rest] = text.match(/^(\/[^/\W]\S*)\s*([^]*)$/u) ?? [];
     const command = COMMANDS[word?.toLowerCase()];
     if (!word) this.say("say", text.replace(/^\/\//, "/"));
-    else if (!command) mistake(`There is no ${word}: see /help, or say /${word}.`);
-    else if (command.needs && !rest) mistake(`${word} needs ${command.needs}.`);
+    else if (!command) mistake(`Unknown command ${word}. See /help, or type /${word} to send it as a message.`);
+    else if (command.needs && !rest) mistake(`Usage: ${word} ${command.needs}`);
     else command.run(app, rest);
   }
 
@@ -80,7 +80,7 @@ export class Speaker {
         }
         chat.outbox = chat.outbox.filter((other) => other !== one);
         this.putBack(room, text);
-        this.app.tell(`Not said: ${refusal.message}`);
+        this.app.tell(`Not sent: ${refusal.message}`);
       }
       memory.keep(`said ${token}`, null);
       this.app.draw();
@@ -98,8 +98,8 @@ export class Speaker {
 
   /** "edit", "redact" or "react", to *line*. */
   refer(what, line, more) {
-    if (!line) return this.app.tell("There is no such line here.");
-    if (this.app.how === "lost") return this.app.tell("Not done: the node is not there.");
+    if (!line) return this.app.tell("Message not found.");
+    if (this.app.how === "lost") return this.app.tell("Not connected. Try again when the node is back online.");
     return this.app.ask(what, { target: line.id, token: newToken(), ...more });
   }
 
