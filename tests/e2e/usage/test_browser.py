@@ -1,4 +1,4 @@
-"""People in browsers, on real nodes."""
+"""End-to-end tests of the web UI, with real browsers and real nodes."""
 
 from functools import partial
 
@@ -9,6 +9,7 @@ from gossipchat.wire.memberlist import OUR_VSN
 from tests.e2e.harness import Lab, NodeProcess
 from tests.e2e.harness.browser import (
     WEB_UI_OPTIONS,
+    Browser,
     open_browsers,
     wait_for_all_browsers,
 )
@@ -17,202 +18,222 @@ from tests.interop.fake_member import FakeMember
 
 pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("browser")]
 
-ON_8080 = ("--web", "tcp:8080")
-"""Where the page of a node stays when it is started again: each has its own machine."""
+FIXED_WEB_PORT = ("--web", "tcp:8080")
+"""Keeps a node's URL stable across restarts. Each node has its own namespace."""
 
-TRICK = "<img src=x onerror=document.title='tricked'>"
-TURNED = "\u202egnp.exe"
+XSS_PAYLOAD = "<img src=x onerror=document.title='injected'>"
+BIDI_SPOOF = "\u202egnp.exe"
 
 
-def test_three_people_talk_through_a_death_a_freeze_and_a_cut(
+def wait_until_all_online(browsers: list[Browser]) -> None:
+    """Wait until every browser reports a healthy cluster that is fully synced."""
+    expected = f"{len(browsers)} online"
+    wait_for_all_browsers(browsers, lambda ui: ui.status_text == expected, expected)
+
+
+def test_web_ui_reports_crash_freeze_and_partition_and_histories_converge(
     wired: NamespaceLab,
 ) -> None:
-    """Each page says what is true, and all end with one history."""
+    """Three people keep chatting during the faults, and no message is lost."""
     anna, ben, cleo = nodes = wired.cluster(
-        "anna", "ben", "cleo", options=OPEN + ON_8080
+        "anna", "ben", "cleo", options=OPEN + FIXED_WEB_PORT
     )
-    with open_browsers(*nodes) as (at_anna, at_ben, at_cleo):
-        pages = [at_anna, at_ben, at_cleo]
-        for page in pages:
-            page.say(f"hello from {page.node.name}")
+    with open_browsers(*nodes) as (anna_ui, ben_ui, cleo_ui):
+        browsers = [anna_ui, ben_ui, cleo_ui]
+        for ui in browsers:
+            ui.say(f"hello from {ui.node.name}")
         wait_for_all_browsers(
-            pages, lambda page: len(page.messages) == 3, "three lines"
+            browsers, lambda ui: len(ui.messages) == 3, "three messages"
         )
         wait_for_all_browsers(
-            pages, lambda page: page.texts(".got.all"), "all have the own one"
+            browsers, lambda ui: ui.texts(".got.all"), "full delivery"
         )
 
         cleo.kill()
-        others = (at_anna, at_ben)
+        others = (anna_ui, ben_ui)
         wait_for_all_browsers(
-            others, lambda page: "cleo is offline" in page.status_text, "cleo died"
+            others, lambda ui: "cleo is offline" in ui.status_text, "cleo is offline"
         )
-        at_cleo.wait_for(
-            lambda: "does not answer" in at_cleo.status_text, "its node is gone"
+        cleo_ui.wait_for(
+            lambda: "Reconnecting" in cleo_ui.status_text, "the reconnect notice"
         )
-        at_cleo.say("said while my node was dead")
+        cleo_ui.say("sent while my node was down")
         cleo.restart()
+        wait_until_all_online(browsers)
         wait_for_all_browsers(
-            pages, lambda page: "whole" in page.status_text, "cleo is back"
-        )
-        wait_for_all_browsers(
-            pages, lambda page: len(page.messages) == 4, "its line came, once"
+            browsers,
+            lambda ui: len(ui.messages) == 4,
+            "the queued message arrives once",
         )
 
         ben.freeze()
-        at_anna.wait_for(lambda: "cut off from ben" in at_anna.status_text, "ben froze")
-        at_ben.wait_for(lambda: "hangs" in at_ben.status_text, "its node hangs")
-        ben.thaw()
-        wait_for_all_browsers(
-            pages, lambda page: "whole" in page.status_text, "ben goes on"
+        anna_ui.wait_for(
+            lambda: "ben unreachable" in anna_ui.status_text, "ben is unreachable"
         )
+        ben_ui.wait_for(
+            lambda: "not responding" in ben_ui.status_text, "the freeze is noticed"
+        )
+        ben.thaw()
+        wait_until_all_online(browsers)
 
         wired.partition(["anna", "ben"], ["cleo"])
-        at_anna.wait_for(
-            lambda: "cut off from cleo" in at_anna.status_text, "cleo is cut off"
+        anna_ui.wait_for(
+            lambda: "cleo unreachable" in anna_ui.status_text, "cleo is unreachable"
         )
-        at_cleo.wait_for(
-            lambda: "alone" in at_cleo.status_text, "so are the others from it"
+        cleo_ui.wait_for(
+            lambda: "No one else online" in cleo_ui.status_text, "cleo is isolated"
         )
-        at_anna.say("can you hear me?")
-        at_anna.wait_for(lambda: "2/3" in at_anna.texts(".got"), "two of three have it")
-        at_anna.open()
-        at_anna.wait_for(lambda: "2/3" in at_anna.texts(".got"), "after a reload, too")
-        at_anna.wait_for(
-            lambda: len(at_anna.texts("td [role=img]")) == 2, "and in the table"
+        anna_ui.say("can you hear me?")
+        anna_ui.wait_for(lambda: "2/3" in anna_ui.texts(".got"), "a 2/3 receipt")
+        anna_ui.open()
+        anna_ui.wait_for(
+            lambda: "2/3" in anna_ui.texts(".got"), "the receipt after a reload"
         )
-        at_cleo.say("nobody here")
+        anna_ui.wait_for(
+            lambda: len(anna_ui.texts("td [role=img]")) == 2,
+            "check marks in the member list",
+        )
+        cleo_ui.say("nobody here")
         wired.heal()
+        wait_until_all_online(browsers)
         wait_for_all_browsers(
-            pages, lambda page: "whole" in page.status_text, "the cut is healed"
+            browsers, lambda ui: len(ui.messages) == 6, "all six messages"
         )
-        wait_for_all_browsers(
-            pages, lambda page: len(page.messages) == 6, "all lines are there"
-        )
-        assert at_anna.messages == at_ben.messages == at_cleo.messages == anna.texts()
-        assert not [problem for page in pages for problem in page.console_errors()]
+        assert anna_ui.messages == ben_ui.messages == cleo_ui.messages == anna.texts()
+        assert not [error for ui in browsers for error in ui.console_errors()]
 
 
-def test_what_strangers_write_is_text_wherever_it_is_shown(lab: Lab) -> None:
-    """As a line, a nick, a room, a topic, a tag, a member's name, and so on."""
+def test_untrusted_input_is_always_rendered_as_plain_text(lab: Lab) -> None:
+    """HTML is injected into messages, nicks, room names, topics, tags and more."""
     anna = lab.start("anna", *WEB_UI_OPTIONS)
-    evil = lab.start("<b>evil", "--tag", f"role={TRICK}", seeds=[anna])
+    evil = lab.start("<b>evil", "--tag", f"role={XSS_PAYLOAD}", seeds=[anna])
     lab.wait_for_all_alive([anna, evil])
-    said = [TRICK, f"{TURNED} javascript:alert(1) https://a.example/{TRICK}"]
-    evil.run_json("topic", "lobby", TRICK)
-    for text in said:
+    hostile_texts = [
+        XSS_PAYLOAD,
+        f"{BIDI_SPOOF} javascript:alert(1) https://a.example/{XSS_PAYLOAD}",
+    ]
+    evil.run_json("topic", "lobby", XSS_PAYLOAD)
+    for text in hostile_texts:
         evil.run_json("say", "lobby", text, "--nick", "<b>bold</b>")
-    evil.run_json("say", f"#{TRICK.replace(' ', '_')}", "x")
-    with open_browsers(anna) as (page,):
-        page.wait_for(lambda: len(page.messages) == 3, "all was said")
-        page.wait_for(lambda: len(page.texts(".cluster tr")) == 2, "both are there")
-        page.wait_for(lambda: len(page.texts(".rooms li")) >= 3, "the rooms are there")
-        assert page.messages[1] == TRICK
-        assert page.messages[2].startswith("\\u202egnp.exe javascript:alert(1)")
-        assert page.texts(".nick")[1:] == ["<b>bold</b>"] * 2
-        page.click(".cluster tr:last-child button")
-        page.wait_for(
-            lambda: TRICK in page.texts(".cluster p.soft")[0], "its tag is shown"
+    evil.run_json("say", f"#{XSS_PAYLOAD.replace(' ', '_')}", "x")
+    with open_browsers(anna) as (ui,):
+        ui.wait_for(lambda: len(ui.messages) == 3, "all messages")
+        ui.wait_for(lambda: len(ui.texts(".cluster tr")) == 2, "both members")
+        ui.wait_for(lambda: len(ui.texts(".rooms li")) >= 3, "the room list")
+        assert ui.messages[1] == XSS_PAYLOAD
+        assert ui.messages[2].startswith("\\u202egnp.exe javascript:alert(1)")
+        assert ui.texts(".nick")[1:] == ["<b>bold</b>"] * 2
+        ui.click(".cluster tr:last-child button")
+        ui.wait_for(
+            lambda: XSS_PAYLOAD in ui.texts(".cluster p.soft")[0], "the member's tag"
         )
         with evil.connect() as client:
-            client.request("login", nick="<img>", real_name=TRICK)
-            client.request("away", text=TRICK + TURNED)
-            line = client.request("say", room="@anna", text="psst")["id"]
-            client.request("edit", target=line, text=TRICK + TURNED)
-            client.request("react", target=line, text="<img>")
-            page.wait_for(lambda: page.texts(".rooms .hot"), "a private line waits")
-            page.press(Keys.ALT, "a")
-            page.wait_for(
-                lambda: page.texts(".reactions") == ["<img> 1"], "the reaction"
+            client.request("login", nick="<img>", real_name=XSS_PAYLOAD)
+            client.request("away", text=XSS_PAYLOAD + BIDI_SPOOF)
+            message_id = client.request("say", room="@anna", text="psst")["id"]
+            client.request("edit", target=message_id, text=XSS_PAYLOAD + BIDI_SPOOF)
+            client.request("react", target=message_id, text="<img>")
+            ui.wait_for(lambda: ui.texts(".rooms .hot"), "an unread direct message")
+            ui.press(Keys.ALT, "a")
+            ui.wait_for(lambda: ui.texts(".reactions") == ["<img> 1"], "the reaction")
+            ui.wait_for(lambda: XSS_PAYLOAD in ui.messages[0], "the edit")
+            ui.wait_for(
+                lambda: XSS_PAYLOAD in ui.texts(".about")[0], "the away message"
             )
-            page.wait_for(lambda: TRICK in page.messages[0], "the edit")
-            page.wait_for(lambda: TRICK in page.texts(".about")[0], "why they are away")
-            assert "\u202e" not in page.texts("body")[0]
-            assert not page.texts("img")
-        page.say("/join lobby")
-        page.wait_for(lambda: len(page.messages) == 3, "the lobby again")
-        page.click(".find")
-        page.type(".finder input", "onerror")
-        page.wait_for(lambda: page.texts(".finder small"), "and as what is found")
-        assert not page.texts("img, iframe, .log b, [onerror]")
-        links = "return [...document.links].map((one) => one.protocol)"
-        assert set(page.driver.execute_script(links)) == {"https:"}
-        asked = "return performance.getEntriesByType('resource').map((one) => one.name)"
-        for address in page.driver.execute_script(asked):
-            assert address.startswith(page.driver.current_url)
-        assert "tricked" not in page.driver.title
-        assert not page.console_errors()
+            assert "\u202e" not in ui.texts("body")[0]
+            assert not ui.texts("img")
+        ui.say("/join lobby")
+        ui.wait_for(lambda: len(ui.messages) == 3, "the lobby again")
+        ui.click(".find")
+        ui.type(".finder input", "onerror")
+        ui.wait_for(lambda: ui.texts(".finder small"), "search results")
+        assert not ui.texts("img, iframe, .log b, [onerror]")
+        links = "return [...document.links].map((link) => link.protocol)"
+        assert set(ui.driver.execute_script(links)) == {"https:"}
+        fetched = "return performance.getEntriesByType('resource').map((r) => r.name)"
+        for url in ui.driver.execute_script(fetched):
+            assert url.startswith(ui.driver.current_url)
+        assert "injected" not in ui.driver.title
+        assert not ui.console_errors()
 
 
-def test_query_opens_a_conversation_as_in_the_terminal(lab: Lab) -> None:
+def test_query_command_opens_a_direct_message_conversation(lab: Lab) -> None:
     anna = lab.start("anna", *WEB_UI_OPTIONS)
-    with open_browsers(anna) as (page,), anna.connect() as client:
+    with open_browsers(anna) as (ui,), anna.connect() as client:
         client.request("login", nick="ben")
-        page.say("/query ben")
-        page.wait_for(lambda: "ben" in page.driver.title, "the conversation")
-        page.say("psst")
-        lab.wait_for(lambda: anna.run_json("history", "@ben"), "it is said to ben")
+        ui.say("/query ben")
+        ui.wait_for(lambda: "ben" in ui.driver.title, "the conversation")
+        ui.say("psst")
+        lab.wait_for(lambda: anna.run_json("history", "@ben"), "the direct message")
 
 
-def test_a_draft_and_what_was_read_outlive_a_reload(lab: Lab) -> None:
-    """The text that was not sent, the room, and the line between old and new."""
+def test_draft_open_room_and_read_mark_survive_a_reload(lab: Lab) -> None:
     anna = lab.start("anna", *WEB_UI_OPTIONS)
-    with open_browsers(anna) as (page,), anna.connect() as client:
+    with open_browsers(anna) as (ui,), anna.connect() as client:
 
-        def is_marked() -> bool:
+        def has_read_mark() -> bool:
             marks = {mark["room"]: mark["n"] for mark in client.stream("marks")}
             return bool(marks.get("#garden"))
 
-        page.say("/join garden")
-        page.wait_for(lambda: "#garden" in page.driver.title, "the garden")
-        page.say("seen")
-        page.wait_for(lambda: page.messages == ["seen"], "the line is there")
-        page.wait_for(is_marked, "the node knows that it was read")
-        page.composer.send_keys("half a thou")
-        page.driver.get("about:blank")
+        ui.say("/join garden")
+        ui.wait_for(lambda: "#garden" in ui.driver.title, "#garden is open")
+        ui.say("seen")
+        ui.wait_for(lambda: ui.messages == ["seen"], "the message")
+        ui.wait_for(has_read_mark, "the node stores the read mark")
+        ui.composer.send_keys("half a thou")
+        ui.driver.get("about:blank")
         anna.run_json("say", "garden", "new to you", "--nick", "ben")
-        page.open()
-        page.wait_for(lambda: page.messages == ["seen", "new to you"], "both lines")
-        page.wait_for(lambda: page.texts("li.new"), "the new line")
-        assert page.composer.get_attribute("value") == "half a thou"
+        ui.open()
+        ui.wait_for(lambda: ui.messages == ["seen", "new to you"], "both messages")
+        ui.wait_for(lambda: ui.texts("li.new"), "the unread divider")
+        assert ui.composer.get_attribute("value") == "half a thou"
 
 
-def test_a_long_past_is_scrolled_and_searched(lab: Lab) -> None:
-    """Up to the first line, without gap or repeat, and down again."""
+def test_long_history_can_be_scrolled_and_searched(lab: Lab) -> None:
+    """Loading older messages keeps the scroll position, with no gaps or duplicates."""
     anna = lab.start("anna", *WEB_UI_OPTIONS)
     with anna.connect() as client:
         for n in range(600):
-            client.request("say", room="lobby", text=f"line {n}", nick=f"user{n % 40}")
-    with open_browsers(anna) as (page,):
-        page.wait_for(
-            lambda: page.messages and page.messages[-1] == "line 599", "the last lines"
+            client.request(
+                "say", room="lobby", text=f"message {n}", nick=f"user{n % 40}"
+            )
+    with open_browsers(anna) as (ui,):
+        ui.wait_for(
+            lambda: ui.messages and ui.messages[-1] == "message 599",
+            "the latest messages",
         )
-        up = "document.querySelector('.log').scrollTop = 0"
-        first = "window.first = document.querySelector('.line')"
-        where = "return first.getBoundingClientRect().top"
-        held = len(page.messages)
-        before = page.driver.execute_script(f"{up}; {first}; {where}")
-        page.wait_for(lambda: len(page.messages) > held, "older lines came")
-        assert page.driver.execute_script(where) == pytest.approx(before, abs=2)
+        scroll_to_top = "document.querySelector('.log').scrollTop = 0"
+        mark_first = "window.first = document.querySelector('.line')"
+        get_position = "return first.getBoundingClientRect().top"
+        initial_count = len(ui.messages)
+        before = ui.driver.execute_script(
+            f"{scroll_to_top}; {mark_first}; {get_position}"
+        )
+        ui.wait_for(lambda: len(ui.messages) > initial_count, "older messages")
+        assert ui.driver.execute_script(get_position) == pytest.approx(before, abs=2)
 
         def reached_the_top() -> bool:
-            page.driver.execute_script(up)
-            numbers = [int(row.split()[1]) for row in page.messages]
+            ui.driver.execute_script(scroll_to_top)
+            numbers = [int(row.split()[1]) for row in ui.messages]
             assert numbers == list(range(numbers[0], numbers[0] + len(numbers)))
             return numbers[0] == 0
 
-        page.wait_for(reached_the_top, "the first line")
-        page.click("button.below")
-        page.wait_for(lambda: page.messages[-1] == "line 599", "the last lines again")
-        page.say("/search line 123")
-        page.wait_for(lambda: page.texts(".finder li"), "it is found")
-        page.type(".finder input", "\n")
-        page.wait_for(lambda: page.texts("li.found"), "it is shown in its place")
-        assert "line 123" in page.texts("li.found")[0]
+        ui.wait_for(reached_the_top, "the oldest message")
+        ui.click("button.below")
+        ui.wait_for(
+            lambda: ui.messages[-1] == "message 599", "the latest messages again"
+        )
+        ui.say("/search message 123")
+        ui.wait_for(lambda: ui.texts(".finder li"), "a search result")
+        ui.type(".finder input", "\n")
+        ui.wait_for(lambda: ui.texts("li.found"), "the highlighted message")
+        assert "message 123" in ui.texts("li.found")[0]
 
 
-def test_a_muted_flood_hides_nothing_and_a_dropped_file_is_answered(lab: Lab) -> None:
-    """The flood is longer than all that the page holds."""
+def test_muting_a_flood_reveals_other_messages_and_file_drop_shows_a_notice(
+    lab: Lab,
+) -> None:
+    """The flood has more messages than the web UI keeps in memory for one room."""
     anna = lab.start(
         "anna", *WEB_UI_OPTIONS, *lab.config_option("[chat]\nsay_burst = 1000")
     )
@@ -221,150 +242,155 @@ def test_a_muted_flood_hides_nothing_and_a_dropped_file_is_answered(lab: Lab) ->
         for _ in range(450):
             client.request("say", room="lobby", text="spam", nick="mallory")
     anna.say("after")
-    with open_browsers(anna) as (page,):
-        page.wait_for(lambda: "spam" in page.messages, "the flood")
-        page.say("/mute @mallory")
-        page.wait_for(lambda: page.messages == ["before", "after"], "it is gone")
-        page.driver.execute_script("""
+    with open_browsers(anna) as (ui,):
+        ui.wait_for(lambda: "spam" in ui.messages, "the flood")
+        ui.say("/mute @mallory")
+        ui.wait_for(lambda: ui.messages == ["before", "after"], "the flood is hidden")
+        ui.driver.execute_script("""
             const dataTransfer = new DataTransfer();
             dataTransfer.items.add(new File(["x"], "notes.txt"));
             dispatchEvent(new DragEvent("drop", { dataTransfer }));
         """)
-        page.wait_for(
-            lambda: "Files can't be sent" in page.texts(".problem")[0], "why not"
+        ui.wait_for(
+            lambda: "File sharing isn't supported" in ui.texts(".problem")[0],
+            "the notice",
         )
 
 
-def test_a_hundred_members_are_drawn_and_filtered(lab: Lab) -> None:
-    """Each has its dot; the table has a dozen, and those that are looked for."""
+def test_cluster_panel_draws_and_filters_a_hundred_members(lab: Lab) -> None:
+    """The diagram shows every member, but the list shows at most twelve."""
     anna = lab.start("anna", *WEB_UI_OPTIONS)
-    with open_browsers(anna) as (page,), FakeMember() as others:
+    with open_browsers(anna) as (ui,), FakeMember() as others:
         others.push_pull(
             anna.address, *(others.node_state(f"db{n}", OUR_VSN) for n in range(99))
         )
-        page.wait_for(lambda: len(page.texts("svg .dot")) == 100, "all are drawn")
-        assert len(page.texts(".cluster tr")) <= 12
-        page.type(".cluster input", "DB42")
-        page.wait_for(lambda: page.texts(".cluster tr bdi") == ["db42"], "one fits")
-        assert not page.console_errors()
+        ui.wait_for(lambda: len(ui.texts("svg .dot")) == 100, "100 dots")
+        assert len(ui.texts(".cluster tr")) <= 12
+        ui.type(".cluster input", "DB42")
+        ui.wait_for(lambda: ui.texts(".cluster tr bdi") == ["db42"], "one match")
+        assert not ui.console_errors()
 
 
-def test_the_keyboard_alone_corrects_reacts_and_takes_back(lab: Lab) -> None:
-    """And what was mistyped is neither lost nor becomes a room."""
+def test_message_can_be_edited_reacted_to_and_deleted_by_keyboard(lab: Lab) -> None:
+    """Also, an invalid /join creates no room, and an unknown command stays editable."""
     anna = lab.start("anna", *WEB_UI_OPTIONS)
-    with open_browsers(anna) as (page,):
-        page.say("helo")
-        page.wait_for(lambda: page.texts(".more"), "it is said")
-        page.press(Keys.UP, Keys.BACKSPACE, "lo", Keys.ENTER)
-        page.wait_for(lambda: page.messages == ["hello"], "it is corrected")
-        page.wait_for(
-            lambda: page.texts(".chat .send") == ["Send"], "the box is free again"
+    with open_browsers(anna) as (ui,):
+        ui.say("helo")
+        ui.wait_for(lambda: ui.texts(".more"), "the message is sent")
+        ui.press(Keys.UP, Keys.BACKSPACE, "lo", Keys.ENTER)
+        ui.wait_for(lambda: ui.messages == ["hello"], "the edit")
+        ui.wait_for(lambda: ui.texts(".chat .send") == ["Send"], "editing has ended")
+        ui.press(Keys.SHIFT, Keys.TAB)
+        for selector in (".menu :focus", ".reactions", ".menu :focus"):
+            ui.press(Keys.ENTER)
+            ui.wait_for(partial(ui.texts, selector), f"{selector} appears")
+        ui.press(Keys.TAB * 7, Keys.ENTER)
+        ui.wait_for(
+            lambda: ui.messages == ["This message was deleted."], "the deletion"
         )
-        page.press(Keys.SHIFT, Keys.TAB)
-        for then in (".menu :focus", ".reactions", ".menu :focus"):
-            page.press(Keys.ENTER)
-            page.wait_for(partial(page.texts, then), f"Enter brings {then}")
-        page.press(Keys.TAB * 7, Keys.ENTER)
-        page.wait_for(lambda: page.messages == ["taken back"], "it is taken back")
-        page.say("/join no such room")
-        page.wait_for(
-            lambda: page.texts(".problem") and "#lobby" in page.driver.title, "no"
+        ui.say("/join no such room")
+        ui.wait_for(
+            lambda: ui.texts(".problem") and "#lobby" in ui.driver.title, "an error"
         )
-        assert page.texts(".rooms bdi") == ["#lobby"]
-        page.say("/etc is full")
-        assert page.composer.get_attribute("value") == "/etc is full"
-        assert not page.console_errors()
+        assert ui.texts(".rooms bdi") == ["#lobby"]
+        ui.say("/etc is full")
+        assert ui.composer.get_attribute("value") == "/etc is full"
+        assert not ui.console_errors()
 
 
-def test_a_phone_comes_by_a_link_and_needs_a_new_one_after_a_restart(
+def test_phone_logs_in_with_a_link_that_expires_when_the_node_restarts(
     wired: NamespaceLab,
 ) -> None:
-    """Without TLS browsers give a page less; what its tabs hide is not read."""
+    """
+    A remote page without TLS is not a secure context, so some browser APIs are missing.
+    A message that arrives while another tab covers the chat must stay unread.
+    """
     anna = wired.start("anna", *OPEN, "--web", "tcp:8080:interface=0.0.0.0")
     assert "without encryption" in anna.output()
-    with open_browsers(anna) as (page,):
+    with open_browsers(anna) as (ui,):
 
-        def follow_the_link() -> None:
+        def open_login_link() -> None:
             with anna.connect() as client:
                 link = client.request("link")["url"]
-            page.driver.get(link.replace("127.0.0.1", wired.host_of("anna")))
-            page.wait_for(lambda: page.composer, "the link opens it")
+            ui.driver.get(link.replace("127.0.0.1", wired.host_of("anna")))
+            ui.wait_for(lambda: ui.composer, "the web UI has loaded")
 
-        page.resize(360, 640)
-        follow_the_link()
-        page.say("x" * 200)
-        page.wait_for(lambda: page.texts(".more"), "it is said")
-        assert page.driver.execute_script("return document.body.scrollWidth") == 360
-        page.click(".tabs button:nth-child(2)")
-        page.wait_for(lambda: page.texts(".show-rooms"), "the rooms hide the chat")
+        ui.resize(360, 640)
+        open_login_link()
+        ui.say("x" * 200)
+        ui.wait_for(lambda: ui.texts(".more"), "the message is sent")
+        assert ui.driver.execute_script("return document.body.scrollWidth") == 360
+        ui.click(".tabs button:nth-child(2)")
+        ui.wait_for(lambda: ui.texts(".show-rooms"), "the Rooms tab")
         anna.run_json("say", "lobby", "lab: look", "--nick", "ben")
-        page.wait_for(lambda: page.texts(".hot") == ["1"], "so that is unread")
+        ui.wait_for(lambda: ui.texts(".hot") == ["1"], "an unread mention")
         anna.stop()
         anna.restart()
-        page.wait_for(lambda: "no longer valid" in page.texts("body")[0], "it says why")
-        follow_the_link()
+        ui.wait_for(
+            lambda: "no longer valid" in ui.texts("body")[0], "the expiry notice"
+        )
+        open_login_link()
 
 
-class PlainNode(NodeProcess):
-    """Started as somebody does who has read nothing, but with a folder of its own."""
+class DefaultOptionsNode(NodeProcess):
+    """A node with default options, except for its data directory and disabled IRC."""
 
     def command(self) -> tuple[str, ...]:
         return ("gossipchat", "node", "--data", str(self.data_dir), "--irc", "none")
 
 
-def test_a_second_machine_comes_in_by_one_line(wired: NamespaceLab) -> None:
-    """Nothing is typed but what the page of the first one shows."""
+def test_second_device_joins_with_an_invite_code(wired: NamespaceLab) -> None:
+    """Both nodes start unconfigured, and the whole setup happens in the web UI."""
     for name in ("first", "second"):
         wired.add_default_route(name)
-        node = PlainNode(wired, name, ())
+        node = DefaultOptionsNode(wired, name, ())
         wired.nodes.append(node)
         node.launch()
         node.wait_until_up()
     with open_browsers(*wired.nodes) as (first, second):
-        for page in (first, second):
-            page.type("header .send", Keys.ENTER)
-        line = "dialog input[readonly]"
+        for ui in (first, second):
+            ui.type("header .send", Keys.ENTER)
+        code_field = "dialog input[readonly]"
         first.wait_for(
-            lambda: "network" in first.texts("dialog")[0], "it is closed yet"
+            lambda: "network" in first.texts("dialog")[0],
+            "the offer to allow connections",
         )
         first.click("dialog p + button")
-        first.wait_for(lambda: first.texts(line), "it has a line")
-        invitation = first.driver.find_element("css selector", line)
-        second.type("dialog [name=line]", f"{invitation.get_property('value')}\n")
-        both = (first, second)
-        wait_for_all_browsers(
-            both, lambda page: page.status_text.startswith("whole"), "all are there"
-        )
+        first.wait_for(lambda: first.texts(code_field), "the invite code")
+        code_input = first.driver.find_element("css selector", code_field)
+        second.type("dialog [name=line]", f"{code_input.get_property('value')}\n")
+        both = [first, second]
+        wait_until_all_online(both)
         second.say("hello")
-        first.wait_for(lambda: first.messages == ["hello"], "the first line came")
+        first.wait_for(lambda: first.messages == ["hello"], "the first message")
 
-        # both users have the same login name, and still can talk in private
+        # Direct messages must work even though both users have the same login name.
         first.press(Keys.ESCAPE)
         second.wait_for(
-            lambda: len(second.texts(".rooms li")) == 2, "the other is listed"
+            lambda: len(second.texts(".rooms li")) == 2, "the other user is listed"
         )
         second.click(".rooms ul:last-of-type button")
         second.wait_for(lambda: "@lab@" in second.driver.title, "their conversation")
         second.say("psst")
-        first.wait_for(lambda: first.texts(".hot"), "a private line waits")
+        first.wait_for(lambda: first.texts(".hot"), "an unread direct message")
         first.press(Keys.ALT, "a")
-        first.wait_for(lambda: first.messages == ["psst"], "it is read")
+        first.wait_for(lambda: first.messages == ["psst"], "the direct message")
         first.say("yes?")
         wait_for_all_browsers(
-            both, lambda page: page.messages == ["psst", "yes?"], "and answered"
+            both, lambda ui: ui.messages == ["psst", "yes?"], "the reply"
         )
 
 
-def test_a_line_is_not_only_here_once_somebody_has_joined(lab: Lab) -> None:
-    """The page does not wait for its next round of asking: here it has none."""
+def test_local_only_receipt_is_updated_when_a_member_joins(lab: Lab) -> None:
+    """Polling is disabled, so the join itself must trigger the update."""
     anna = lab.start("anna", *WEB_UI_OPTIONS)
-    with open_browsers(anna) as (page,):
-        page.say("anybody?")
-        page.wait_for(lambda: anna.texts() == ["anybody?"], "it is said")
-        no_rounds = {"source": "window.setInterval = () => 0"}
-        page.driver.execute_cdp_cmd("Page.addScriptToEvaluateOnNewDocument", no_rounds)
-        page.open()
-        page.wait_for(lambda: page.texts(".got") == ["only here"], "nobody else has it")
-        page.wait_for(lambda: page.texts(".cluster tr"), "the members are listed")
+    with open_browsers(anna) as (ui,):
+        ui.say("anybody?")
+        ui.wait_for(lambda: anna.texts() == ["anybody?"], "the message is sent")
+        no_polling = {"source": "window.setInterval = () => 0"}
+        ui.driver.execute_cdp_cmd("Page.addScriptToEvaluateOnNewDocument", no_polling)
+        ui.open()
+        ui.wait_for(lambda: ui.texts(".got") == ["local only"], "the receipt")
+        ui.wait_for(lambda: ui.texts(".cluster tr"), "the members are listed")
         lab.start("ben", seeds=[anna])
-        page.wait_for(lambda: page.texts(".got") in (["✓"], ["1/2"]), "ben is counted")
+        ui.wait_for(lambda: ui.texts(".got") in (["✓"], ["1/2"]), "ben is counted")

@@ -1,6 +1,6 @@
 /**
- * What the page makes of what the node tells. `test_page.py` runs it under node, beside
- * copies of the page's files.
+ * Unit tests for the web UI's state, layout and text formatting. `test_page.py` copies
+ * this file next to the web UI's modules and runs it with Node.js.
  */
 
 import assert from "node:assert/strict";
@@ -16,8 +16,8 @@ const OTHER = "b".repeat(64);
 const NOON = Date.parse("2026-12-24T12:00:00Z");
 const at = (seconds) => new Date(NOON + seconds * 1000).toISOString();
 
-/** Someone who has looked into #lobby, which is empty. */
-function chatting() {
+/** Create the chat state of a user who has opened an empty #lobby. */
+function chatInLobby() {
   const chat = new Chat();
   chat.me = { name: "anna", id: ME, nick: "anna" };
   const lobby = chat.room("#lobby");
@@ -25,7 +25,7 @@ function chatting() {
   return { chat, lobby };
 }
 
-/** A line that arrives as number *n*; it was said *n* seconds after noon. */
+/** Build the *n*th message to arrive. By default, it was sent *n* seconds after noon. */
 function line(n, more = {}) {
   const { author = OTHER, second = n } = more;
   return {
@@ -39,15 +39,15 @@ function line(n, more = {}) {
 const texts = (room) => room.lines.map(({ text }) => text);
 const kinds = (chat, room, news = []) => chat.rows(room, news).map(({ kind }) => kind);
 
-test("a line stands where all nodes have it, whenever it comes", () => {
-  const { chat, lobby } = chatting();
-  for (const one of [line(1), line(3), line(4, { second: 2, late: true }), line(3)])
-    chat.said(one);
+test("messages are shown in the agreed order, regardless of arrival order", () => {
+  const { chat, lobby } = chatInLobby();
+  for (const message of [line(1), line(3), line(4, { second: 2, late: true }), line(3)])
+    chat.said(message);
   assert.deepEqual(texts(lobby), ["line 1", "line 4", "line 3"]);
 });
 
-test("pages of history join without gap or repeat, and what is held has a bound", () => {
-  const { chat, lobby } = chatting();
+test("history pages merge without gaps or duplicates, up to a size limit", () => {
+  const { chat, lobby } = chatInLobby();
   lobby.atStart = false;
   const all = Array.from({ length: 2000 }, (_, n) => line(n + 1));
   lobby.addPage(all.slice(1900), "all", false);
@@ -55,7 +55,7 @@ test("pages of history join without gap or repeat, and what is held has a bound"
     lobby.addPage(all.slice(first - 100, first), "older", first === 100);
   assert.equal(lobby.lines[0].n, 1);
   assert.ok(lobby.atStart && !lobby.atEnd);
-  chat.said(line(2001)); // belongs below what is held: it comes with a page
+  chat.said(line(2001)); // This is past the loaded range, so a later page delivers it.
   while (!lobby.atEnd) {
     const next = lobby.lines.at(-1).n;
     lobby.addPage([...all, line(2001)].slice(next, next + 100), "newer", next >= 1901);
@@ -66,15 +66,15 @@ test("pages of history join without gap or repeat, and what is held has a bound"
   assert.equal(lobby.lines.at(-1).n, 2001);
 });
 
-test("an hour of talk leaves no more lines than a screen needs", () => {
-  const { chat, lobby } = chatting();
+test("old messages are evicted while the user follows a busy room", () => {
+  const { chat, lobby } = chatInLobby();
   for (let n = 1; n <= 5000; n += 1) chat.said(line(n), lobby);
   assert.ok(lobby.lines.length <= 600);
   assert.equal(lobby.unread, 0);
 });
 
-test("what the user reads further up is not taken away by what comes", () => {
-  const { chat, lobby } = chatting();
+test("new messages do not evict the ones that the user has scrolled up to", () => {
+  const { chat, lobby } = chatInLobby();
   chat.said(line(1));
   lobby.place = { key: "somewhere", offset: 0 };
   for (let n = 2; n <= 5000; n += 1) chat.said(line(n));
@@ -83,33 +83,33 @@ test("what the user reads further up is not taken away by what comes", () => {
   assert.ok(lobby.lines.length <= 800 && !lobby.atEnd);
 });
 
-test("an own line is one row from the key press on", () => {
-  const { chat, lobby } = chatting();
-  const one = { token: "t1", room: "#lobby", text: "hi", time: NOON, isAsked: true };
-  chat.outbox.push(one);
+test("a pending message keeps its row when the node confirms it", () => {
+  const { chat, lobby } = chatInLobby();
+  const pending = { token: "t1", room: "#lobby", text: "hi", time: NOON, isAsked: true };
+  chat.outbox.push(pending);
   const written = chat.rows(lobby, []).at(-1);
   assert.deepEqual([written.kind, written.key], ["written", "t1"]);
   const own = line(1, { author: ME, text: "hi" });
   chat.said(own);
   assert.deepEqual(kinds(chat, lobby), ["day", "line"]);
   assert.equal(chat.rows(lobby, []).at(-1).key, "t1");
-  chat.written(one, own.id);
+  chat.written(pending, own.id);
   assert.deepEqual(chat.outbox, []);
 });
 
-test("the same words from another window take nobody's place", () => {
-  const { chat, lobby } = chatting();
-  const one = { token: "t1", room: "#lobby", text: "ok", time: NOON, isAsked: true };
-  chat.outbox.push(one);
+test("identical text sent from another window does not replace a pending message", () => {
+  const { chat, lobby } = chatInLobby();
+  const pending = { token: "t1", room: "#lobby", text: "ok", time: NOON, isAsked: true };
+  chat.outbox.push(pending);
   chat.said(line(1, { author: ME, text: "ok" }));
-  chat.written(one, `${ME}/1/2`);
+  chat.written(pending, `${ME}/1/2`);
   assert.deepEqual(kinds(chat, lobby), ["day", "line", "written"]);
   chat.said(line(2, { author: ME, text: "ok" }));
   assert.deepEqual(kinds(chat, lobby), ["day", "line", "line"]);
 });
 
-test("what was read in another face is read here", () => {
-  const { chat, lobby } = chatting();
+test("read marks from another frontend clear the unread counts", () => {
+  const { chat, lobby } = chatInLobby();
   chat.marked({ room: "#lobby", n: 3, unread: 2, newest: 5 });
   chat.marked({ room: "@bert", n: 0, unread: 1, newest: 4 });
   chat.said(line(6));
@@ -121,8 +121,8 @@ test("what was read in another face is read here", () => {
   assert.deepEqual([lobby.unread, chat.calls, chat.waiting], [0, 0, []]);
 });
 
-test("only who is spoken to is called, and never by what is muted", () => {
-  const { chat } = chatting();
+test("only mentions and direct messages from other, unmuted users notify", () => {
+  const { chat } = chatInLobby();
   const called = (text, more) =>
     Boolean(chat.said(line(chat.newest + 1, { text, ...more })).called);
   assert.ok(called("Anna, are you there?"));
@@ -132,24 +132,24 @@ test("only who is spoken to is called, and never by what is muted", () => {
   assert.ok(!called("anna!", { author: ME }));
 });
 
-test("the new line stands above the first line that is new, and not above late ones", () => {
-  const { chat, lobby } = chatting();
+test("the unread divider precedes the first unread message that is not late", () => {
+  const { chat, lobby } = chatInLobby();
   lobby.newAfter = 2;
-  for (const one of [line(1), line(2), line(3, { second: 0, late: true }), line(4)])
-    chat.said(one);
+  for (const message of [line(1), line(2), line(3, { second: 0, late: true }), line(4)])
+    chat.said(message);
   assert.deepEqual(kinds(chat, lobby), ["day", "line", "line", "line", "new", "line"]);
 });
 
-test("a late line is put down to one return: the nearest", () => {
-  const { chat, lobby } = chatting();
-  for (const one of [line(2), line(41, { second: 1, late: true })]) chat.said(one);
+test("a late message is attributed to the reconnection closest to its arrival", () => {
+  const { chat, lobby } = chatInLobby();
+  for (const message of [line(2), line(41, { second: 1, late: true })]) chat.said(message);
   const news = [10, 40, 70].map((s) => ({ what: "back", time: NOON + s * 1000 }));
-  const told = chat.rows(lobby, news).filter(({ kind }) => kind === "news");
-  assert.deepEqual(told.map(({ late }) => late.length), [0, 1, 0]);
+  const notices = chat.rows(lobby, news).filter(({ kind }) => kind === "news");
+  assert.deepEqual(notices.map(({ late }) => late.length), [0, 1, 0]);
 });
 
-test("who has a later line has the earlier ones", () => {
-  const { chat } = chatting();
+test("a receipt also covers earlier messages from the same author", () => {
+  const { chat } = chatInLobby();
   chat.got({ id: `${ME}/1/5`, have: ["anna", "bert"], of: 3, members: 3 });
   assert.equal(chat.receiptOf(line(4, { author: ME })).have.length, 2);
   assert.equal(chat.receiptOf(line(6, { author: ME })), null);
@@ -162,38 +162,38 @@ const member = (name, status = "alive", more = {}) => ({
 });
 
 function cluster(...members) {
-  const one = new Cluster("anna");
-  for (const each of [member("anna"), ...members]) one.memberChanged(each);
-  return one;
+  const view = new Cluster("anna");
+  for (const each of [member("anna"), ...members]) view.memberChanged(each);
+  return view;
 }
 
-test("a split is told once, by the names of whom it took, and so is its end", () => {
-  const one = cluster(member("bert"), member("clara"), member("dora"));
-  assert.deepEqual(one.summary(NOON), { isBad: false, text: "whole: all 4 members are here" });
-  one.memberChanged(member("bert", "dead", { since: at(60) }));
-  one.memberChanged(member("clara", "dead", { since: at(62) }));
-  assert.match(one.summary(NOON).text, /^cut off from bert and clara since \d\d:\d1$/);
-  assert.equal(one.groups.length, 1);
-  assert.equal(newsText(one.news[0]).split(".")[0], "bert and clara can't be reached");
-  assert.equal(one.memberChanged(member("bert", "alive", { since: at(99) })), "back");
-  assert.equal(newsText(one.news[1]), "bert is back.");
+test("a partition produces one notice naming the members, and recovery another", () => {
+  const view = cluster(member("bert"), member("clara"), member("dora"));
+  assert.deepEqual(view.summary(NOON), { isBad: false, text: "4 online" });
+  view.memberChanged(member("bert", "dead", { since: at(60) }));
+  view.memberChanged(member("clara", "dead", { since: at(62) }));
+  assert.match(view.summary(NOON).text, /^2 online · bert and clara unreachable since \d\d:\d1$/);
+  assert.equal(view.groups.length, 1);
+  assert.equal(newsText(view.news[0]).split(".")[0], "bert and clara can't be reached");
+  assert.equal(view.memberChanged(member("bert", "alive", { since: at(99) })), "back");
+  assert.equal(newsText(view.news[1]), "bert is back online.");
 });
 
-test("a process that has ended is offline, not cut off", () => {
-  const one = cluster(member("bert"), member("clara", "dead", { cause: "crashed" }));
-  assert.deepEqual(one.summary(NOON), {
+test("a crashed member is reported as offline rather than unreachable", () => {
+  const view = cluster(member("bert"), member("clara", "dead", { cause: "crashed" }));
+  assert.deepEqual(view.summary(NOON), {
     isBad: false,
-    text: "2 of 3 members are here; clara is offline",
+    text: "2 online · clara is offline",
   });
 });
 
 for (const size of [1, 2, 3, 16, 100, 500])
-  test(`${size} members have a place each, within the picture`, () => {
+  test(`the diagram fits ${size} members without overlap`, () => {
     const names = Array.from({ length: size - 1 }, (_, i) => `m${i}`);
-    const one = cluster(
+    const view = cluster(
       ...names.map((name, i) => member(name, i % 3 ? "alive" : "dead", { since: at(i % 2) })),
     );
-    const { dots, height } = layout(one);
+    const { dots, height } = layout(view);
     assert.equal(new Set(dots.map(({ member: { name } }) => name)).size, size);
     assert.equal(dots[0].member.name, "anna");
     for (const { x, y, dot } of dots)
@@ -203,17 +203,17 @@ for (const size of [1, 2, 3, 16, 100, 500])
         assert.ok(Math.hypot(a.x - b.x, a.y - b.y) > a.dot, `${a.member.name} on ${b.member.name}`);
   });
 
-test("every ring is filled", () => {
+test("the ring layout returns one position per member", () => {
   for (let size = 1; size < 600; size += 7) assert.equal(ring(size, 100, 90).length, size);
 });
 
-test("nothing that others write can turn or hide text", () => {
+test("bidirectional overrides and invisible characters are escaped", () => {
   assert.equal(words.plain("a\u202eb\u0007\n\tc"), "a\\u202eb\\u0007\n\tc");
   assert.equal(words.nameOf("an\u200bna b\u00a0c"), "an\\u200bna b\\u00a0c");
   assert.equal(words.plain("👩‍👩‍👧 日本語 שלום"), "👩‍👩‍👧 日本語 שלום");
 });
 
-test("links are http and https, without what closes the sentence", () => {
+test("only http and https URLs become links, without trailing punctuation", () => {
   const hrefs = (text) => words.withLinks(text).flatMap((part) => part.href ?? []);
   assert.deepEqual(hrefs("see https://a.example/x_(y), or (http://b.example/z)."), [
     "https://a.example/x_(y)",
@@ -225,15 +225,15 @@ test("links are http and https, without what closes the sentence", () => {
   assert.equal(joined.join(""), text);
 });
 
-test("rooms are spelled as the node spells them", () => {
-  const { chat } = chatting();
+test("room names are casefolded and normalized the same way as on the node", () => {
+  const { chat } = chatInLobby();
   const typed = ["Straße", "#ΟΔΟΣ", "ırmak", "Cafe\u0301"];
   const names = typed.map((text) => chat.named(text));
   assert.deepEqual(names, ["#strasse", "#οδοσ", "#ırmak", "#caf\u00e9"]);
 });
 
-test("two of one nick have a conversation each, and the bare nick is neither", () => {
-  const { chat } = chatting();
+test("two users with the same nick get separate conversations", () => {
+  const { chat } = chatInLobby();
   chat.userChanged({ id: OTHER, nick: "Bob", node: "desk" });
   assert.equal(chat.named("@bob@desk"), "@bob");
   chat.userChanged({ id: "cccc", nick: "bob~cccc", node: "pi", conversation: "@bob@pi" });
@@ -241,22 +241,22 @@ test("two of one nick have a conversation each, and the bare nick is neither", (
   assert.deepEqual(names, ["@bob@desk", "@bob@pi", "@bob"]);
 });
 
-test("who was named while the page was closed is called", () => {
-  const { chat } = chatting();
+test("mentions that arrived while the web UI was closed are counted", () => {
+  const { chat } = chatInLobby();
   const found = ["anna: old", "anna: new", "annals"].map((text, n) => line(n + 1, { text }));
   chat.marked({ room: "#lobby", n: 1, unread: 2, newest: 3 }, found);
   assert.equal(chat.calls, 1);
 });
 
-test("a link ends where something in it can't be seen", () => {
+test("a link ends at the first invisible character", () => {
   for (const hidden of ["\u200f", "\u200b", "\u202e"]) {
     const [link] = words.withLinks(words.plain(`https://a.example${hidden}@b.example`));
     assert.equal(link.href, "https://a.example");
   }
 });
 
-test("a line counts once, whether it or the node's count comes first", () => {
-  const { chat, lobby } = chatting();
+test("an unread message counts once, whether it arrives before or after the node's count", () => {
+  const { chat, lobby } = chatInLobby();
   chat.said(line(2));
   chat.marked({ room: "#lobby", n: 1, unread: 0, newest: 1 });
   assert.equal(lobby.unread, 1);
@@ -265,15 +265,15 @@ test("a line counts once, whether it or the node's count comes first", () => {
   assert.equal(lobby.unread, 2);
 });
 
-test("times are local, and a day has its year if that is another", () => {
+test("times are local, and dates include the year unless it is the current one", () => {
   const then = new Date(2025, 6, 6, 9, 5);
   assert.equal(words.clock(then), "09:05");
   assert.equal(words.day(then, then), "Sunday 6 July");
   assert.equal(words.day(then, NOON), "Sunday 6 July 2025");
 });
 
-test("a conversation follows the new nick of whom it is with, and of nobody else", () => {
-  const { chat } = chatting();
+test("a direct message conversation is renamed only when its own peer changes nick", () => {
+  const { chat } = chatInLobby();
   const call = (id, nick, account = "bert") => chat.userChanged({ id, account, nick });
   const say = (n, room) => chat.said(line(n, { room, peer: OTHER }));
   const waiting = () => chat.waiting.map(({ name, unread }) => `${name} ${unread}`);
@@ -281,7 +281,7 @@ test("a conversation follows the new nick of whom it is with, and of nobody else
   for (const nick of ["bert", "eve"]) call("e".repeat(64), nick);
   assert.deepEqual(waiting(), ["@bert 1"]);
   call(OTHER, "bert");
-  say(2, "@bertie"); // faster than the news
+  say(2, "@bertie"); // The message arrives before the nick change.
   assert.deepEqual(call(OTHER, "Bertie"), { from: "@bert", to: "@bertie" });
   say(3, "@bert");
   chat.marked({ room: "@bert", n: 0, unread: 2, newest: 3 });
