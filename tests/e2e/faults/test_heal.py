@@ -1,4 +1,4 @@
-"""A cut heals: both halves are whole at once, for what the missing runs weigh."""
+"""Tests that nodes catch up quickly and efficiently after a network partition."""
 
 import sqlite3
 
@@ -9,100 +9,132 @@ from tests.e2e.harness.namespaces import OPEN, NamespaceLab
 
 pytestmark = pytest.mark.processes
 
-LINE = "line {} of {}, about as long as what people write in a chat room"
+MESSAGE = "line {} of {}, about as long as what people write in a chat room"
 
 MAX_OVERHEAD = 1.1
-"""Headers of Ethernet, IP, TCP and TLS, acknowledgements; no run goes twice."""
+"""Allowance for Ethernet, IP, TCP and TLS headers and for acknowledgments."""
 
-NEW_LINKS = 60_000
-"""Bytes: new links with their handshakes, vectors and digests, and membership. There
-are four, and at most as many that were dialled from both sides at once."""
+RECONNECT_BYTES = 60_000
+"""
+Allowance for membership traffic and for the handshakes, inventories and digests of new
+links. There are four new links, and each may be dialed from both ends at once.
+"""
 
-MOST_AGAIN = 0.1
-"""Of all runs so many may come twice on a busy machine; on a quiet one those do that
-are at the border of what was asked for together, one in a hundred."""
+MAX_DUPLICATE_RATIO = 0.1
+"""
+Fraction of batches that may arrive twice on a busy host. On an idle host, only batches
+at the boundary between two requests do, which is about 1%.
+"""
 
 
-def test_halves_with_2000_messages_each_are_whole_after_the_heal(
+def test_partitioned_halves_with_2000_messages_each_converge_after_healing(
     wired: NamespaceLab,
 ) -> None:
     """
-    Everywhere, nobody speaking; no run crosses more often than somebody lacks it.
-    First after a cut so short that links outlive it, then after one that ends them.
+    Nodes catch up without any new message to prompt them. The first partition is short
+    enough for the links to survive. The second lasts until they time out.
     """
-    nodes = four_who_talked(wired)
-    heal_with(wired, nodes, 2000, links_end=False)
-    heal_with(wired, nodes, 2000, links_end=True)
+    nodes = start_warmed_up_cluster(wired)
+    partition_and_heal(wired, nodes, 2000, drop_links=False)
+    partition_and_heal(wired, nodes, 2000, drop_links=True)
 
 
 @pytest.mark.soak
-@pytest.mark.parametrize("links_end", [False, True])
-def test_so_are_halves_with_10000(wired: NamespaceLab, links_end: bool) -> None:
-    heal_with(wired, four_who_talked(wired), 10_000, links_end=links_end)
+@pytest.mark.parametrize("drop_links", [False, True])
+def test_partitioned_halves_with_10000_messages_each_converge_after_healing(
+    wired: NamespaceLab, drop_links: bool
+) -> None:
+    partition_and_heal(
+        wired, start_warmed_up_cluster(wired), 10_000, drop_links=drop_links
+    )
 
 
-def four_who_talked(lab: NamespaceLab) -> list[NodeProcess]:
+def start_warmed_up_cluster(lab: NamespaceLab) -> list[NodeProcess]:
     """
-    Two pairs; the first of each has talked before, so links are eager or lazy for it.
-    (A new author's lines go over all links at once.)
+    Start four nodes and send a few messages from the first node of each pair.
+
+    A new author's messages are flooded over every link. The warm-up lets the links
+    settle into eager and lazy for both authors.
     """
     options = (*OPEN, *lab.no_rate_limit())
     nodes = lab.cluster("anna", "ben", "cleo", "dan", options=options)
     for count, node in enumerate(nodes[::2] * 4, 1):
-        node.say("about to be cut off")
-        lab.wait_for_texts(nodes, *["about to be cut off"] * count)
+        node.say("before the partition")
+        lab.wait_for_texts(nodes, *["before the partition"] * count)
     return nodes
 
 
-def heal_with(
-    lab: NamespaceLab, nodes: list[NodeProcess], lines: int, *, links_end: bool
+def partition_and_heal(
+    lab: NamespaceLab, nodes: list[NodeProcess], count: int, *, drop_links: bool
 ) -> None:
     """
-    *lines* on each side of a cut, which heals when no link is left across it, or
-    (unless *links_end*) as soon as these are said.
+    Send `count` messages on each side of a partition, heal it, and check the traffic.
+
+    If `drop_links` is true, the partition lasts until all links across it have closed.
     """
     sides = nodes[:2], nodes[2:]
     before = nodes[0].entries()
     lab.partition(*([node.name for node in side] for side in sides))
     for side in sides:
-        side[0].say_many(LINE.format(number, side[0].name) for number in range(lines))
-    lab.wait_for(lambda: fewest(nodes) >= before + lines, "each side is whole", 120)
-    if links_end:
-        lab.wait_for_each(nodes, lambda node: node.links() == 1, "no link is left", 120)
-    runs = [run for side in sides for run in runs_bytes(side[0], before)]
-    missing = 2 * sum(runs)
-    held = max(map(NodeProcess.entries, nodes))
-    assert held < before + 2 * lines, "nothing has passed the cut"
-    again = duplicates(nodes)
+        side[0].say_many(
+            MESSAGE.format(number, side[0].name) for number in range(count)
+        )
+    lab.wait_for(
+        lambda: min_entries(nodes) >= before + count, "each side converges", 120
+    )
+    if drop_links:
+        lab.wait_for_each(
+            nodes,
+            lambda node: node.links() == 1,
+            "links across the partition close",
+            120,
+        )
+
+    sizes = [size for side in sides for size in batch_sizes(side[0], before)]
+    missing_bytes = 2 * sum(sizes)
+    max_entries = max(map(NodeProcess.entries, nodes))
+    assert max_entries < before + 2 * count, "messages crossed the partition"
+    duplicates_before = count_duplicates(nodes)
+
     lab.heal()
-    sent = sum(lab.bytes_sent().values())
-    lab.wait_for(lambda: any(node.entries() > held for node in nodes), "contact", 60)
-    patience = max(25, 10 + missing / 200_000)  # bytes a second, on a busy machine
-    lab.wait_for(lambda: fewest(nodes) >= before + 2 * lines, "all are whole", patience)
-    cost = sum(lab.bytes_sent().values()) - sent
-    again = duplicates(nodes) - again
-    lab.record_timing(f"of {2 * len(runs)} missing runs came twice", again)
+    bytes_before = sum(lab.bytes_sent().values())
+    lab.wait_for(
+        lambda: any(node.entries() > max_entries for node in nodes),
+        "catch-up starts",
+        60,
+    )
+    # A busy host transfers about 200 kB/s.
+    timeout = max(25, 10 + missing_bytes / 200_000)
+    lab.wait_for(
+        lambda: min_entries(nodes) >= before + 2 * count, "all nodes converge", timeout
+    )
+
+    wire_bytes = sum(lab.bytes_sent().values()) - bytes_before
+    duplicates = count_duplicates(nodes) - duplicates_before
+    lab.record_timing(f"duplicates among {2 * len(sizes)} missing batches", duplicates)
     lab.record_timing(
-        f"bytes on the wire, in % of the {missing} missing", 100 * cost / missing
+        f"bytes on the wire, as % of the {missing_bytes} missing",
+        100 * wire_bytes / missing_bytes,
     )
     lab.wait_for(lambda: len({tuple(node.ids()) for node in nodes}) == 1)
-    # Who waits for a run too long, as on a busy machine, asks somebody else as well.
-    assert again <= MOST_AGAIN * 2 * len(runs)
-    assert 0 < cost <= MAX_OVERHEAD * (missing + again * max(runs)) + NEW_LINKS
+    # A node that waits too long for a batch also requests it from another peer.
+    assert duplicates <= MAX_DUPLICATE_RATIO * 2 * len(sizes)
+    payload_bytes = missing_bytes + duplicates * max(sizes)
+    assert 0 < wire_bytes <= MAX_OVERHEAD * payload_bytes + RECONNECT_BYTES
 
 
-def runs_bytes(node: NodeProcess, before: int) -> list[int]:
-    """What each run of a side weighs."""
+def batch_sizes(node: NodeProcess, before: int) -> list[int]:
+    """Return the encoded size of each batch stored after the first `before` entries."""
     with sqlite3.connect(
         f"file:{node.data_dir}/gossipchat.db?mode=ro", uri=True
     ) as store:
-        found = store.execute("SELECT length(encoded) FROM runs WHERE n > ?", [before])
-        return [size for (size,) in found]
+        rows = store.execute("SELECT length(encoded) FROM runs WHERE n > ?", [before])
+        return [size for (size,) in rows]
 
 
-def duplicates(nodes: list[NodeProcess]) -> int:
+def count_duplicates(nodes: list[NodeProcess]) -> int:
     return sum(node.counter("batches.duplicate") for node in nodes)
 
 
-def fewest(nodes: list[NodeProcess]) -> int:
+def min_entries(nodes: list[NodeProcess]) -> int:
     return min(map(NodeProcess.entries, nodes))
