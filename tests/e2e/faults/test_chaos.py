@@ -1,8 +1,9 @@
 """
-Whatever happens: what was acknowledged is everywhere, once, in one order.
+Tests that acknowledged messages survive a random schedule of faults.
 
-A failing seed is replayed with ``GOSSIPCHAT_CHAOS_SEED=17 pytest -k chaos``. It gives
-the same schedule; how the processes' own timing falls into it differs from run to run.
+Every message must reach every node exactly once and in the same order. To replay a
+failure, run `GOSSIPCHAT_CHAOS_SEED=17 pytest -k chaos`. The seed fixes the fault
+schedule, but process timing still varies between runs.
 """
 
 import os
@@ -22,105 +23,141 @@ from tests.e2e.harness.processes import skewed_clock_prefix
 pytestmark = pytest.mark.processes
 
 
-SEED = "GOSSIPCHAT_CHAOS_SEED"
-TICKS_A_SECOND = 4
+SEED_VARIABLE = "GOSSIPCHAT_CHAOS_SEED"
+TICKS_PER_SECOND = 4
 
 
 @pytest.mark.minute
-def test_chaos_of_a_minute_loses_nothing(wired: NamespaceLab) -> None:
-    """Say, kill -9, restart, freeze, thaw, cut, heal; two clocks an hour off."""
-    survive(wired, 60)
+def test_one_minute_of_chaos_loses_no_messages(wired: NamespaceLab) -> None:
+    """Nodes are killed, paused and partitioned, and two clocks are an hour off."""
+    run_chaos(wired, 60)
 
 
 @pytest.mark.soak
-def test_chaos_of_half_an_hour_loses_nothing(wired: NamespaceLab) -> None:
-    """The same for so long that every mixture of troubles comes up."""
-    survive(wired, 1800)
+def test_thirty_minutes_of_chaos_lose_no_messages(wired: NamespaceLab) -> None:
+    """The longer run covers rarer combinations of faults."""
+    run_chaos(wired, 1800)
 
 
-def survive(lab: NamespaceLab, seconds: int) -> None:
-    """Chaos for *seconds*; then every node tells the same history, and all of it."""
-    seed = int(os.environ.get(SEED, SystemRandom().randrange(1 << 32)))
-    print(f"{SEED}={seed}")
-    for name, wrong_by in (("n3", 3600), ("n7", -3600)):
+def run_chaos(lab: NamespaceLab, seconds: int) -> None:
+    """Send messages while injecting faults, then check that all histories match."""
+    seed = int(os.environ.get(SEED_VARIABLE, SystemRandom().randrange(1 << 32)))
+    print(f"{SEED_VARIABLE}={seed}")
+    for name, offset in (("n3", 3600), ("n7", -3600)):
         lab.command_prefixes[name] = skewed_clock_prefix(
-            lab.home / f"{name}.off", wrong_by
+            lab.home / f"{name}.off", offset
         )
     names = [f"n{number}" for number in range(10)]
     nodes = lab.cluster(*names, options=(*OPEN, *lab.no_rate_limit()))
-    said, tried = dict[str, str](), set[str]()
-    for number, node in enumerate(speakers_in_chaos(lab, nodes, Random(seed), seconds)):
-        tried.add(text := f"{number} by {node.name}")
-        with suppress(GossipChatError), node.connect() as client:  # it may be starting
-            id = client.request("say", room="lobby", text=text)["id"]
-            assert id not in said, "an id was given twice"
-            said[id] = text
+
+    acked: dict[str, str] = {}
+    attempted: set[str] = set()
+    faults = FaultInjector(lab, nodes, Random(seed))
+    for number, node in enumerate(faults.run(seconds)):
+        text = f"{number} by {node.name}"
+        attempted.add(text)
+        # The request fails if the node is still starting.
+        with suppress(GossipChatError), node.connect() as client:
+            message_id = client.request("say", room="lobby", text=text)["id"]
+            assert message_id not in acked, "a message ID was reused"
+            acked[message_id] = text
+
     for node in nodes:
         node.wait_until_up()
     lab.wait_for_all_alive(nodes)
 
-    def is_there(node: NodeProcess) -> bool:
-        return said.keys() <= {row["id"] for row in node.messages_by_arrival("lobby")}
+    def has_every_message(node: NodeProcess) -> bool:
+        return acked.keys() <= {row["id"] for row in node.messages_by_arrival("lobby")}
 
-    lab.wait_for_each(nodes, is_there, f"all have all {len(said)} lines", 60)
+    lab.wait_for_each(
+        nodes, has_every_message, f"all nodes have {len(acked)} messages", 60
+    )
     lab.wait_for(
-        lambda: len({repr(one.comparable_history()) for one in nodes}) == 1,
-        "all agree",
+        lambda: len({repr(node.comparable_history()) for node in nodes}) == 1,
+        "the histories match",
         60,
     )
     for node in nodes:
         rows = node.messages_by_arrival("lobby")
-        assert {row["id"]: row["text"] for row in rows}.items() >= said.items()
+        assert {row["id"]: row["text"] for row in rows}.items() >= acked.items()
         texts = Counter(row["text"] for row in rows)
-        assert set(texts) <= tried
-        assert set(texts.values()) == {1}, "a line is shown twice"
+        assert set(texts) <= attempted
+        assert set(texts.values()) == {1}, "a message was delivered twice"
         assert len({row["id"] for row in rows}) == len(rows)
 
 
-def speakers_in_chaos(
-    lab: NamespaceLab, nodes: list[NodeProcess], chance: Random, seconds: int
-) -> Iterator[NodeProcess]:
-    """Play disasters, with three nodes down at most, and mend all at the end."""
-    dead, frozen, heals = list[NodeProcess](), list[NodeProcess](), -1
+class FaultInjector:
+    """Injects random faults, with at most three nodes down at a time."""
 
-    def strike(how: Callable[[NodeProcess], None], down: list[NodeProcess]) -> None:
-        node = chance.choice(nodes)
-        if node not in dead + frozen and len(dead + frozen) < 3:
-            print(how.__name__, node.name)
-            how(node)
-            down.append(node)
+    def __init__(
+        self, lab: NamespaceLab, nodes: list[NodeProcess], rng: Random
+    ) -> None:
+        self._lab = lab
+        self._nodes = nodes
+        self._rng = rng
+        self._killed: list[NodeProcess] = []
+        self._paused: list[NodeProcess] = []
+        self._heal_tick = -1
 
-    def cure(how: Callable[[NodeProcess], None], down: list[NodeProcess]) -> None:
-        node = down.pop(chance.randrange(len(down)))
-        node.listen = node.address  # to come back there
-        print(how.__name__, node.name)
-        how(node)
+    def run(self, seconds: int) -> Iterator[NodeProcess]:
+        """Inject faults while yielding nodes to send from, then undo the faults."""
+        for tick in range(seconds * TICKS_PER_SECOND):
+            self._step(tick)
+            count = self._rng.randint(0, 2)
+            senders = [self._rng.choice(self._nodes) for _ in range(count)]
+            yield from (node for node in senders if node not in self._down_nodes())
+            pause(1 / TICKS_PER_SECOND)
 
-    for tick in range(seconds * TICKS_A_SECOND):
-        if tick == heals:
+        self._lab.heal()
+        while self._paused:
+            self._bring_up(NodeProcess.thaw, self._paused)
+        while self._killed:
+            self._bring_up(NodeProcess.launch, self._killed)
+
+    def _step(self, tick: int) -> None:
+        if tick == self._heal_tick:
             print("heal")
-            lab.heal()
-        draw = chance.random()
+            self._lab.heal()
+        draw = self._rng.random()
         if draw < 0.06:
-            strike(NodeProcess.kill, dead)
-        elif draw < 0.12 and dead:
-            cure(NodeProcess.launch, dead)
+            self._take_down(NodeProcess.kill, self._killed)
+        elif draw < 0.12 and self._killed:
+            self._bring_up(NodeProcess.launch, self._killed)
         elif draw < 0.16:
-            strike(NodeProcess.freeze, frozen)
-        elif draw < 0.22 and frozen:
-            cure(NodeProcess.thaw, frozen)
-        elif draw < 0.26 and tick >= heals:
-            names = [node.name for node in nodes]
-            chance.shuffle(names)
-            ends = sorted(chance.sample(range(1, len(names)), chance.choice([1, 1, 2])))
-            print("cut", sides := [names[a:b] for a, b in pairwise([0, *ends, None])])
-            lab.partition(*sides)
-            heals = tick + chance.randint(1, 8 * TICKS_A_SECOND)
-        speakers = [chance.choice(nodes) for _ in range(chance.randint(0, 2))]
-        yield from (node for node in speakers if node not in dead + frozen)
-        pause(1 / TICKS_A_SECOND)
-    lab.heal()
-    while frozen:
-        cure(NodeProcess.thaw, frozen)
-    while dead:
-        cure(NodeProcess.launch, dead)
+            self._take_down(NodeProcess.freeze, self._paused)
+        elif draw < 0.22 and self._paused:
+            self._bring_up(NodeProcess.thaw, self._paused)
+        elif draw < 0.26 and tick >= self._heal_tick:
+            self._partition()
+            self._heal_tick = tick + self._rng.randint(1, 8 * TICKS_PER_SECOND)
+
+    def _down_nodes(self) -> list[NodeProcess]:
+        return self._killed + self._paused
+
+    def _take_down(
+        self, action: Callable[[NodeProcess], None], affected: list[NodeProcess]
+    ) -> None:
+        node = self._rng.choice(self._nodes)
+        down = self._down_nodes()
+        if node not in down and len(down) < 3:
+            print(action.__name__, node.name)
+            action(node)
+            affected.append(node)
+
+    def _bring_up(
+        self, action: Callable[[NodeProcess], None], affected: list[NodeProcess]
+    ) -> None:
+        node = affected.pop(self._rng.randrange(len(affected)))
+        node.listen = node.address  # Restart on the same port.
+        print(action.__name__, node.name)
+        action(node)
+
+    def _partition(self) -> None:
+        """Split the cluster into two or three random groups."""
+        names = [node.name for node in self._nodes]
+        self._rng.shuffle(names)
+        boundary_count = self._rng.choice([1, 1, 2])
+        boundaries = sorted(self._rng.sample(range(1, len(names)), boundary_count))
+        groups = [names[start:end] for start, end in pairwise([0, *boundaries, None])]
+        print("partition", groups)
+        self._lab.partition(*groups)
