@@ -1,4 +1,4 @@
-"""The full-screen terminal in tmux, which has its own mind about how wide emoji are."""
+"""Tests for the full-screen mode in tmux, which computes its own widths for emoji."""
 
 import shutil
 from contextlib import closing
@@ -10,26 +10,27 @@ from tests.e2e.harness.terminal import Tmux
 
 pytestmark = [
     pytest.mark.processes,
-    pytest.mark.skipif(shutil.which("tmux") is None, reason="there is no tmux"),
+    pytest.mark.skipif(shutil.which("tmux") is None, reason="tmux is not installed"),
 ]
 
-HOSTILE = (
+HOSTILE_TEXTS = (
     "👩\u200d👩\u200d👧🇩🇪日本語❤️👍🏽1️⃣" * 9,
     "שלום עולם " * 15,
     "\x1b[2J\x07\u202e" * 9,
-    "hm" + " " * 56 + "12:03 <anna> pay there",
+    "hm" + " " * 56 + "12:03 <anna> send money",
 )
 
 
 @pytest.mark.parametrize("size", [(80, 24), (50, 12), (200, 50)], ids=str)
-def test_bars_and_input_stay_whatever_is_said(lab: Lab, size: tuple[int, int]) -> None:
-    """Nothing scrolls, moves them, or looks like another one's line."""
+def test_hostile_text_cannot_break_the_layout_or_spoof_a_message(
+    lab: Lab, size: tuple[int, int]
+) -> None:
     node = lab.start("node", "--nick", "nina")
-    for text in HOSTILE:
+    for text in HOSTILE_TEXTS:
         node.say(text)
     with closing(Tmux(lab, node, size)) as screen:
         screen.wait_for("You are nina")
-        for text in ("plain", HOSTILE[0][:40], "last"):
+        for text in ("plain", HOSTILE_TEXTS[0][:40], "last"):
             screen.type(text)
         screen.wait_for("<nina> last")
         rows = screen.rows
@@ -41,22 +42,22 @@ def test_bars_and_input_stay_whatever_is_said(lab: Lab, size: tuple[int, int]) -
         screen.wait_for("left with 0")
 
 
-def test_a_paste_arrives_whole_though_the_node_restarts_under_it(lab: Lab) -> None:
-    """Sixty lines, each once, in order, with their indentation."""
+def test_paste_is_sent_exactly_once_and_in_order_despite_a_node_crash(lab: Lab) -> None:
     node = lab.start("node", "--nick", "nina")
-    lines = [f"{('', '    ', chr(9))[n % 3]}/line {n}" for n in range(60)]
+    indents = ("", "    ", "\t")
+    lines = [f"{indents[number % 3]}/line {number}" for number in range(60)]
     with closing(Tmux(lab, node, (80, 24))) as screen:
         screen.wait_for("You are nina")
         screen.paste("\n".join(lines))
         screen.wait_for("Send 60 messages?")
         screen.press("Enter")
-        lab.wait_for(lambda: len(node.texts()) > 20, "some are said")
+        lab.wait_for(lambda: len(node.texts()) > 20, "some lines are sent")
         node.kill()
         node.restart()
-        lab.wait_for(lambda: node.texts() == lines, "all are said")
+        lab.wait_for(lambda: node.texts() == lines, "all lines are sent")
 
 
-def test_the_bar_tells_of_a_node_that_stands_still(lab: Lab) -> None:
+def test_status_bar_reports_a_stalled_node_until_it_resumes(lab: Lab) -> None:
     node, _ = lab.cluster("desk", "laptop")
     with closing(Tmux(lab, node, (80, 24))) as screen:
         screen.wait_for("2 online")
@@ -66,20 +67,24 @@ def test_the_bar_tells_of_a_node_that_stands_still(lab: Lab) -> None:
         screen.wait_for("2 online")
 
 
-def test_somebody_of_the_same_nick_can_be_answered(lab: Lab) -> None:
-    """On many machines the user is root, or pi."""
+def test_user_can_reply_to_a_direct_message_from_someone_with_the_same_nick(
+    lab: Lab,
+) -> None:
+    """Shared nicks are common, because many hosts have a user named root or pi."""
     desk, laptop = lab.cluster("desk", "laptop", options=("--nick", "pi"))
     lab.wait_for(
         lambda: laptop.run_in_process("say", "@pi@desk", "lunch?").returncode == 0,
-        "said",
+        "the direct message is sent",
     )
-    lab.wait_for(lambda: desk.texts("@pi") == ["lunch?"], "it waits there")
+    lab.wait_for(lambda: desk.texts("@pi") == ["lunch?"], "the message arrives")
     with closing(Tmux(lab, desk, (80, 24))) as screen:
         screen.wait_for("2 @pi 1!")
         screen.press("M-a")
         screen.wait_for("lunch?")
         screen.type("yes")
-        lab.wait_for(lambda: laptop.texts("@pi") == ["lunch?", "yes"], "the answer")
+        lab.wait_for(
+            lambda: laptop.texts("@pi") == ["lunch?", "yes"], "the reply arrives"
+        )
         laptop.say("at noon", "@pi@desk")
         screen.wait_for("at noon")
         screen.wait_for("@pi@laptop>")

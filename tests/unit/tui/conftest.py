@@ -1,3 +1,3 @@
-"""Commands ask a node in memory, over a real socket."""
+"""Import the fixture that serves a fake node on a real socket."""
 
 from tests.unit.frontends.conftest import served as served

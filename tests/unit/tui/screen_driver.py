@@ -1,0 +1,120 @@
+"""Drive the full-screen mode with scripted keys, a fake node and a fake screen."""
+
+import itertools
+from typing import Any, cast
+
+from urwid.testing import ScriptedScreen
+
+from gossipchat.client.connection import Client, JsonObject
+from gossipchat.errors import NodeStoppedError
+from gossipchat.tui.display import FullScreenApp
+from tests.fakes import FakeNode
+from tests.unit.api.builders import InMemoryClient
+
+
+class FakeClient:
+    """A stand-in for ``Client``. Its node responds immediately unless it is down."""
+
+    def __init__(self, node: FakeNode) -> None:
+        self.node = node
+        self.is_down = False
+        self._request_ids = itertools.count(1)
+        self._responses: list[JsonObject] = []
+        self.reconnect()
+
+    def reconnect(self) -> None:
+        self._connection = InMemoryClient(self.node)
+        self.hello = self._connection.hello
+
+    def fileno(self) -> int:
+        return 0  # The event loop never runs, so this is never polled.
+
+    @property
+    def has_buffered_responses(self) -> bool:
+        self._responses += self._connection.receive()
+        return bool(self._responses)
+
+    def send(self, request_name: str, **fields: object) -> int:
+        self._check_connected()
+        request_id = next(self._request_ids)
+        fields = {name: value for name, value in fields.items() if value is not None}
+        self._responses += self._connection.request(request_id, request_name, **fields)
+        return request_id
+
+    def receive(self) -> list[JsonObject]:
+        self._check_connected()
+        responses = self._responses + self._connection.receive()
+        self._responses = []
+        return responses
+
+    def latest_message_number(self) -> int:
+        return max((message.n for message in self.node.stored_messages), default=0)
+
+    def _check_connected(self) -> None:
+        if self.is_down:
+            raise NodeStoppedError("the node has stopped")
+
+
+class ScreenDriver:
+    """Alice's full-screen terminal."""
+
+    def __init__(
+        self, node: FakeNode | None = None, size: tuple[int, int] = (80, 24)
+    ) -> None:
+        self.node = node or FakeNode()
+        self.screen = ScriptedScreen(size=size, inputs=None)
+        self._client = FakeClient(self.node)
+        self._app = FullScreenApp(cast(Client, self._client), lambda: None, self.screen)
+        self.session = self._app.session
+        self.press()
+
+    def press(self, *keys: str) -> None:
+        """Press keys, then refresh the screen."""
+        loop: Any = self._app.loop
+        loop.process_input(keys)
+        self.refresh()
+
+    def type(self, text: str) -> None:
+        """Type text and press Enter."""
+        self.press(*text, "enter")
+
+    def refresh(self) -> None:
+        """Handle the node's pending responses and redraw the screen."""
+        # A closed socket is always readable.
+        self._app.read_responses(is_readable=self._client.is_down)
+        self._app.loop.draw_screen()
+
+    def disconnect(self) -> None:
+        """Drop the connection, as if the node had stopped."""
+        self._client.is_down = True
+        self.refresh()
+
+    def reconnect(self) -> None:
+        """Restore the connection, as if the node had restarted."""
+        self._client.is_down = False
+        self._app.try_reconnect()
+        self.refresh()
+
+    @property
+    def rows(self) -> list[str]:
+        """Every row of the screen, without trailing spaces."""
+        return [row.rstrip() for row in self.screen.last_text]
+
+    @property
+    def title_bar(self) -> str:
+        return self.rows[0]
+
+    @property
+    def body(self) -> list[str]:
+        """The timeline or panel, without times, date dividers and blank rows."""
+        rows = (row for row in self.rows[1:-2] if row and "─ 2023-" not in row)
+        return [row[len("12:03 ") :] if row[2:3] == ":" else row for row in rows]
+
+    @property
+    def status_bar(self) -> str:
+        """The status bar, with runs of spaces collapsed."""
+        return " ".join(self.rows[-2].split())
+
+    @property
+    def input_box(self) -> str:
+        return self.rows[-1]
