@@ -293,8 +293,9 @@ class FullScreenSession(ChatSession):
         lines: list[str] = []
         for warning in status["warnings"]:
             if warning not in previous_warnings:
-                subject = escape_invisible(warning["member"] or "this node")
-                text = f"Warning about {subject}: {warning['text']}"
+                member = warning["member"]
+                label = f"Warning ({escape_invisible(member)})" if member else "Warning"
+                text = f"{label}: {warning['text']}"
                 lines.append(ErrorNotice(notice(text)))
         return lines
 

@@ -56,10 +56,10 @@ DEAD = "dead"
 LEFT = "left"
 
 MEMBER_STATUS_LABELS = {
-    ALIVE: "Online",
-    SUSPECT: "Not responding",
-    DEAD: "Offline",
-    LEFT: "Left",
+    ALIVE: "Nodes online",
+    SUSPECT: "Nodes not responding",
+    DEAD: "Nodes offline",
+    LEFT: "Nodes that left",
 }
 
 
@@ -322,7 +322,7 @@ class MembersView:
         )
 
     def list_by_status(self) -> list[str]:
-        """List the members with one line per status, as in ``-- Online: anna, ben``."""
+        """List the members by status, as in ``-- Nodes online: desk, laptop``."""
         lines = []
         for status, label in MEMBER_STATUS_LABELS.items():
             names = [

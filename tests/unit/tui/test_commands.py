@@ -238,7 +238,9 @@ def test_who_lists_members_by_status() -> None:
     for name, status in [("carol", "dead"), ("bob", "alive"), ("alice", "alive")]:
         chat.update_member(name, status, initial=True)
 
-    assert chat.type("/who") == ["-- Online: alice, bob", "-- Offline: carol"]
+    output = chat.type("/who")
+
+    assert output == ["-- Nodes online: alice, bob", "-- Nodes offline: carol"]
 
 
 def test_delete_skips_messages_that_are_already_deleted() -> None:
