@@ -62,6 +62,8 @@ ENTER_ALTERNATE_SCREEN = "\x1b[?1049h"
 LEAVE_ALTERNATE_SCREEN = "\x1b[?1049l"
 CLEAR_SCREEN = "\x1b[H\x1b[2J"
 
+FIRST_UNREAD_KEY = "meta u"
+
 MIN_WHEEL_KEYS = 3
 """Number of identical arrow keys in one read that is treated as a mouse wheel event."""
 
@@ -426,8 +428,9 @@ class FullScreenApp:
             time.monotonic() - self._escape_pressed_at < ESCAPE_PREFIX_TIMEOUT
         )
         self._escape_pressed_at = 0.0
-        if follows_escape and f"meta {key}" in KEY_ACTIONS:
-            key = f"meta {key}"
+        alt_key = f"meta {key}"
+        if follows_escape and (alt_key in KEY_ACTIONS or alt_key == FIRST_UNREAD_KEY):
+            key = alt_key
         if key in KEY_ACTIONS:
             KEY_ACTIONS[key](self.session)
             return True
@@ -468,7 +471,7 @@ class FullScreenApp:
             self._scroll_up(distances[key])
         elif key == "end" and self._viewport.rows_below and self.session.panel is None:
             self._conversations.jump_to_latest()
-        elif key == "meta u":
+        elif key == FIRST_UNREAD_KEY:
             self._viewport.scroll_to_first_unread()
         else:
             return False

@@ -315,6 +315,20 @@ def test_new_message_stays_unread_and_does_not_move_a_scrolled_view() -> None:
     assert "#lobby 1" not in ui.status_bar
 
 
+@pytest.mark.parametrize("keys", [("meta u",), ("esc", "u")], ids=["alt", "escape"])
+def test_alt_u_scrolls_to_the_first_unread_message(keys: tuple[str, ...]) -> None:
+    node = node_with_history(*numbered_texts(80), room="ops")
+    node.read_marks.mark_read("alice", "#ops", 30)
+    ui = ScreenDriver(node)
+    ui.press("meta 2")
+    assert "<bob> message 30" not in ui.body
+
+    ui.press(*keys)
+
+    assert "New messages" in ui.body[ui.body.index("<bob> message 30") - 1]
+    assert ui.input_box == "#ops>"
+
+
 def test_late_message_is_inserted_in_order_and_announced() -> None:
     node = node_with_history("first", "last")
     ui = ScreenDriver(node)
