@@ -1,4 +1,4 @@
-"""What tests on processes get."""
+"""The interoperability tests share the fixtures and hooks of the end-to-end tests."""
 
 from tests.e2e.conftest import lab, pytest_runtest_makereport, wired
 

@@ -1,6 +1,8 @@
 """
-A member made by hand, which says whatever the test likes: to an agent and to a node
-alike, so that both can be seen to make the same of it.
+A fake cluster member that sends arbitrary memberlist messages.
+
+Tests use it to send the same input to a Serf agent and to a gossipchat node, and then
+compare how the two respond.
 """
 
 import socket
@@ -17,17 +19,25 @@ from gossipchat.wire.streams import StreamReader, encode_stream
 from tests.e2e.harness import DEFAULT_TIMEOUT, loopback_host
 
 RECEIVE_BUFFER_BYTES = 1 << 20
-"""
-Bytes of answers that wait unread: 256 acks with what rides on them are more than the
-usual buffer, which drops the last of them when this process is not scheduled at once.
-"""
+"""Size of the UDP receive buffer. A burst of 256 acks with piggybacked gossip overflows
+the default buffer unless this process is scheduled immediately."""
 
 SENTINEL_SEQ_NO = 4_000_000
-"""The number of the ping that ends a question: what was asked before is heard."""
+"""Sequence number of a ping whose ack shows that earlier packets were processed."""
+
+EMPTY_TAGS = b"\xff\x80"
+"""The metadata of a member without tags: Serf's magic byte and an empty msgpack map."""
 
 
 class FakeMember:
-    """One UDP socket and whatever streams it opens; *keyring* as the cluster's."""
+    """
+    A UDP socket and a TCP client that speak the memberlist protocol.
+
+    Methods take the address of the receiving member as ``HOST:PORT``.
+
+    Args:
+        keyring: The cluster's keyring, if the cluster uses encryption.
+    """
 
     def __init__(self, keyring: KeyRing | None = None) -> None:
         self._keyring = keyring
@@ -42,11 +52,11 @@ class FakeMember:
     def __enter__(self) -> Self:
         return self
 
-    def __exit__(self, *raised: object) -> None:
+    def __exit__(self, *exc_info: object) -> None:
         self._socket.close()
 
     def send_packet(self, address: str, message: bytes | Message) -> None:
-        """Send a datagram to HOST:PORT *where*: bytes as they are, a message packed."""
+        """Send a message in a UDP packet. Raw bytes are sent unchanged."""
         if not isinstance(message, bytes):
             message = self._packets.pack([memberlist.encode(message)])
         self._socket.sendto(message, split_host_port(address))
@@ -54,7 +64,7 @@ class FakeMember:
     def receive(
         self, timeout: float = DEFAULT_TIMEOUT
     ) -> Iterator[tuple[str, Message]]:
-        """Each sender and message, until nothing has come for *patience* seconds."""
+        """Yield ``(sender, message)`` until nothing arrives for ``timeout`` seconds."""
         self._socket.settimeout(timeout)
         with suppress(TimeoutError):
             while True:
@@ -64,41 +74,54 @@ class FakeMember:
 
     def acked_by(self, address: str, datagram: bytes) -> set[int]:
         """
-        The pings in *datagram* that *where* has answered by the time it answers a
-        plain one that was sent after it.
+        Send a datagram and return the sequence numbers of the pings that were acked.
+
+        A sentinel ping follows the datagram. Once the sentinel is acked, no further
+        acks are expected, so there is no need to wait for a timeout.
         """
         self.send_packet(address, datagram)
-        self.send_packet(address, Ping(SENTINEL_SEQ_NO, NodeName("")))
-        acks = (said.seq_no for _, said in self.receive() if type(said) is Ack)
-        numbers: set[int] = set()
-        while (number := next(acks)) != SENTINEL_SEQ_NO:
-            numbers.add(number)
-        return numbers
+        self.send_packet(address, Ping(seq_no=SENTINEL_SEQ_NO, node=NodeName("")))
 
-    def node_state(self, name: str, vsn: Vsn, meta: bytes = b"\xff\x80") -> NodeState:
-        """This stranger as a push/pull lists it."""
-        alive = memberlist.State.ALIVE
-        return NodeState(NodeName(name), self.address, meta, 1, alive, vsn)
+        acked: set[int] = set()
+        for _, message in self.receive():
+            if type(message) is not Ack:
+                continue
+            if message.seq_no == SENTINEL_SEQ_NO:
+                return acked
+            acked.add(message.seq_no)
+        raise AssertionError(f"{address} did not ack the sentinel ping")
+
+    def node_state(self, name: str, vsn: Vsn, meta: bytes = EMPTY_TAGS) -> NodeState:
+        """Build a push/pull record for a live member at this fake's address."""
+        return NodeState(
+            name=NodeName(name),
+            address=self.address,
+            meta=meta,
+            incarnation=1,
+            state=memberlist.State.ALIVE,
+            vsn=vsn,
+        )
 
     def push_pull(self, address: str, *nodes: NodeState) -> Message:
-        """What *where* answers to a join that lists *nodes*."""
-        with socket.create_connection(
-            split_host_port(address), DEFAULT_TIMEOUT
-        ) as stream:
-            stream.sendall(encode_stream(PushPull(True, nodes), self._keyring))
-            reader = StreamReader(self._keyring, is_response=True)
+        """Send a join request that lists the given members, and return the response."""
+        request = PushPull(join=True, nodes=nodes)
+        reader = StreamReader(self._keyring, is_response=True)
+        with _connect(address) as stream:
+            stream.sendall(encode_stream(request, self._keyring))
             while not reader.feed(data := stream.recv(65536)):
-                assert data, f"{address} hung up"
+                assert data, f"{address} closed the connection without a full response"
         return reader.finish()
 
     def send_stream(self, address: str, message: Message) -> None:
-        """A stream to *where* that wants no answer."""
-        with socket.create_connection(
-            split_host_port(address), DEFAULT_TIMEOUT
-        ) as stream:
+        """Send a message over TCP without waiting for a response."""
+        with _connect(address) as stream:
             stream.sendall(encode_stream(message, self._keyring))
 
 
-def encoded_ping(number: int) -> bytes:
-    """For whoever hears it; the ack comes back to the socket."""
-    return memberlist.encode(Ping(number, NodeName("")))
+def encoded_ping(seq_no: int) -> bytes:
+    """Encode a ping that any member accepts and acks to the packet's source address."""
+    return memberlist.encode(Ping(seq_no=seq_no, node=NodeName("")))
+
+
+def _connect(address: str) -> socket.socket:
+    return socket.create_connection(split_host_port(address), DEFAULT_TIMEOUT)
