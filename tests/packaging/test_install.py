@@ -1,7 +1,7 @@
 """
-However it is packed, an install into an empty environment works whole.
+Install gossipchat into an empty virtual environment in each of the supported ways.
 
-Offline: the wheels are those that `make test` fetched beside this environment.
+The tests run offline. Dependencies come from the wheels that ``make test`` downloads.
 """
 
 import os
@@ -20,130 +20,156 @@ from tests.e2e.harness.processes import command_line_of
 
 pytestmark = pytest.mark.full
 
-ROOT = Path(__file__).parents[2]
-WHEELS = Path(sys.prefix) / "wheels"
-MAX_STEP_S = 240
+PROJECT_ROOT = Path(__file__).parents[2]
+WHEEL_DIR = Path(sys.prefix) / "wheels"
+COMMAND_TIMEOUT = 240
 
-NOT_SHIPPED = shutil.ignore_patterns(
-    *(".git", ".venv*", "__pycache__", "*.egg-info", "build", "dist", ".*_cache"),
-    *(".hypothesis", "scratch", "dropin.cache*"),
+IGNORE_NON_SOURCE_FILES = shutil.ignore_patterns(
+    ".*_cache",
+    ".git",
+    ".hypothesis",
+    ".venv*",
+    "*.egg-info",
+    "__pycache__",
+    "build",
+    "dist",
+    "dropin.cache*",
+    "scratch",
 )
 
 
-class Workshop:
-    """A clean copy of the tree, and an empty environment to install into."""
+class Sandbox:
+    """A clean copy of the source tree and an empty virtual environment."""
 
     def __init__(self, home: Path) -> None:
-        if not WHEELS.is_dir():
-            pytest.skip("no wheels beside this environment: `make test` fetches them")
+        if not WHEEL_DIR.is_dir():
+            pytest.skip(f"{WHEEL_DIR} does not exist; run `make test` to create it")
         self.home = home
-        self.tree = home / "tree"
-        shutil.copytree(ROOT, self.tree, ignore=NOT_SHIPPED)
-        self.environment = home / "venv"
-        venv.create(self.environment, with_pip=False)
+        self.source_dir = home / "source"
+        self.venv_dir = home / "venv"
+        shutil.copytree(PROJECT_ROOT, self.source_dir, ignore=IGNORE_NON_SOURCE_FILES)
+        venv.create(self.venv_dir, with_pip=False)
 
     def run(self, *command: str | Path) -> str:
-        """*command* away from the tree and offline; what it printed."""
-        ran = subprocess.run(
+        """Run a command outside the source tree with pip offline, and return stdout."""
+        result = subprocess.run(
             command,
             cwd=self.home,
             capture_output=True,
             text=True,
-            timeout=MAX_STEP_S,
+            timeout=COMMAND_TIMEOUT,
             check=False,
             env={
                 "PATH": os.defpath,
                 "HOME": str(self.home),
                 "PIP_NO_INDEX": "1",
-                "PIP_FIND_LINKS": WHEELS.as_uri(),  # its path may have spaces
+                # pip would split a plain path at any spaces, so pass a URI.
+                "PIP_FIND_LINKS": WHEEL_DIR.as_uri(),
                 "PIP_DISABLE_PIP_VERSION_CHECK": "1",
             },
         )
-        assert ran.returncode == 0, f"{command}: {ran.stdout}{ran.stderr}"
-        return ran.stdout
+        assert result.returncode == 0, f"{command}: {result.stdout}{result.stderr}"
+        return result.stdout
 
     def build(self, kind: str) -> Path:
-        """The one wheel or sdist of the tree."""
-        dist = self.home / "dist"
-        tool = (sys.executable, "-m", "build", f"--{kind}", "--outdir", dist)
-        self.run(*tool, self.tree)
-        (built,) = dist.iterdir()
-        return built
+        """Build a ``wheel`` or an ``sdist`` and return its path."""
+        dist_dir = self.home / "dist"
+        build = (sys.executable, "-m", "build")
+        self.run(*build, f"--{kind}", "--outdir", dist_dir, self.source_dir)
+        (distribution,) = dist_dir.iterdir()
+        return distribution
 
-    def install(self, *what: str | Path) -> None:
-        pip = (sys.executable, "-m", "pip", "--python", self.environment)
-        self.run(*pip, "install", "-q", "--no-compile", *what)
+    def install(self, *pip_args: str | Path) -> None:
+        pip = (sys.executable, "-m", "pip", "--python", self.venv_dir)
+        self.run(*pip, "install", "-q", "--no-compile", *pip_args)
 
-    def assert_works(self) -> None:
-        """Both commands are there and know what they are."""
-        version = (ROOT / "gossipchat" / "VERSION").read_text(encoding="ascii").strip()
-        programs = self.environment / "bin"
-        assert version in self.run(programs / "gossipchat", "version")
-        usage = self.run(programs / "twistd", "gossipchat", "--help")
+    def assert_commands_work(self) -> None:
+        """Assert that the ``gossipchat`` command and the twistd plugin both run."""
+        bin_dir = self.venv_dir / "bin"
+        version_file = PROJECT_ROOT / "gossipchat" / "VERSION"
+        version = version_file.read_text(encoding="ascii").strip()
+        assert version in self.run(bin_dir / "gossipchat", "version")
+
+        usage = self.run(bin_dir / "twistd", "gossipchat", "--help")
         for option in ("--seed", "--listen", "--data", "--keyring", "--open"):
             assert option in usage
-        assert "gossipchat" in self.run(programs / "twistd", "--help")
+        assert "gossipchat" in self.run(bin_dir / "twistd", "--help")
 
 
 @pytest.fixture
-def workshop(tmp_path: Path) -> Workshop:
-    return Workshop(tmp_path)
+def sandbox(tmp_path: Path) -> Sandbox:
+    return Sandbox(tmp_path)
 
 
-def test_a_wheel_installs_whole(workshop: Workshop) -> None:
-    """It has the twistd plugin and the type marker, and hides nothing of Twisted."""
-    wheel = workshop.build("wheel")
-    names = zipfile.ZipFile(wheel).namelist()
-    assert "twisted/plugins/gossipchat_plugin.py" in names
-    assert "gossipchat/py.typed" in names
-    assert "gossipchat/frontends/web/static/index.html" in names
-    assert "twisted/__init__.py" not in names
-    assert [name for name in names if name.endswith("share/man/man1/gossipchat.1")]
-    assert not [name for name in names if name.startswith("tests/")]
-    workshop.install(wheel)
-    workshop.assert_works()
+def test_wheel_contains_the_expected_files_and_installs(sandbox: Sandbox) -> None:
+    wheel = sandbox.build("wheel")
+
+    with zipfile.ZipFile(wheel) as archive:
+        paths = archive.namelist()
+    assert "twisted/plugins/gossipchat_plugin.py" in paths
+    assert "gossipchat/py.typed" in paths
+    assert "gossipchat/frontends/web/static/index.html" in paths
+    assert any(path.endswith("share/man/man1/gossipchat.1") for path in paths)
+    assert "twisted/__init__.py" not in paths, "this would overwrite Twisted's own file"
+    assert not [path for path in paths if path.startswith("tests/")]
+
+    sandbox.install(wheel)
+    sandbox.assert_commands_work()
 
 
-def test_two_machines_with_the_wheel_and_one_key_find_each_other_and_talk(
-    wired: NamespaceLab, workshop: Workshop
+def test_hosts_with_the_wheel_and_a_shared_key_discover_each_other_and_chat(
+    wired: NamespaceLab, sandbox: Sandbox
 ) -> None:
-    """No seed, no default route. Eve has another key; dora wants no discovery."""
-    workshop.install(workshop.build("wheel"))
-    installed = ("env", f"PATH={workshop.environment / 'bin'}")
-    wired.command_prefixes = dict.fromkeys(("anna", "ben", "dora", "eve"), installed)
+    """
+    The hosts have no seeds and no default route. Only Anna and Ben form a cluster,
+    because Eve has a different key and Dora has turned discovery off.
+    """
+    sandbox.install(sandbox.build("wheel"))
+    use_sandbox = ("env", f"PATH={sandbox.venv_dir / 'bin'}")
+    wired.command_prefixes = dict.fromkeys(("anna", "ben", "dora", "eve"), use_sandbox)
     eve = wired.start_with_key("eve", key=b"e" * 32)
     dora = wired.start_with_key("dora", "--discover", "no")
-    anna, ben = wired.start_with_key("anna"), wired.start_with_key("ben")
-    assert str(workshop.environment) in command_line_of(anna.pid)
+    anna = wired.start_with_key("anna")
+    ben = wired.start_with_key("ben")
+    assert str(sandbox.venv_dir) in command_line_of(anna.pid)
+
     anna.say("anybody?")
-    wired.wait_for(lambda: ben.texts() == ["anybody?"], "ben reads anna")
+    wired.wait_for(lambda: ben.texts() == ["anybody?"], "ben receives anna's message")
     ben.say("here")
-    wired.wait_for(lambda: anna.texts() == ["anybody?", "here"], "anna reads ben")
+    wired.wait_for(
+        lambda: anna.texts() == ["anybody?", "here"], "anna receives ben's reply"
+    )
+
     assert anna.names("alive") == {"anna", "ben"}
-    for other in (eve, dora):
-        assert (other.names("alive"), other.texts()) == ({other.name}, [])
-        assert wired.host_of("anna") not in other.output()
-        assert wired.host_of(other.name) not in anna.output()
+    for outsider in (eve, dora):
+        assert outsider.names("alive") == {outsider.name}
+        assert outsider.texts() == []
+        assert wired.host_of("anna") not in outsider.output()
+        assert wired.host_of(outsider.name) not in anna.output()
 
 
-def test_an_sdist_installs_whole(workshop: Workshop) -> None:
-    """It has all that a packager needs, the tests too."""
-    sdist = workshop.build("sdist")
+def test_sdist_contains_the_files_that_packagers_need_and_installs(
+    sandbox: Sandbox,
+) -> None:
+    sdist = sandbox.build("sdist")
+
     with tarfile.open(sdist) as archive:
-        names = {name.partition("/")[2] for name in archive.getnames()}
-    wanted = {"LICENSE", "README.md", "Makefile", "scripts/venv", "tests/conftest.py"}
-    assert wanted <= names
-    workshop.install(sdist)
-    workshop.assert_works()
+        # Strip the top-level directory, whose name includes the version.
+        paths = {path.partition("/")[2] for path in archive.getnames()}
+    required = {"LICENSE", "README.md", "Makefile", "scripts/venv", "tests/conftest.py"}
+    assert required <= paths
+
+    sandbox.install(sdist)
+    sandbox.assert_commands_work()
 
 
-def test_an_editable_install_works_whole(workshop: Workshop) -> None:
-    """The plugin must be found through the tree."""
-    workshop.install("-e", workshop.tree)
-    workshop.assert_works()
+def test_editable_install_provides_working_commands(sandbox: Sandbox) -> None:
+    """The plugin is not copied to site-packages, but twistd must still find it."""
+    sandbox.install("-e", sandbox.source_dir)
+    sandbox.assert_commands_work()
 
 
-def test_a_plain_install_of_the_tree_works_whole(workshop: Workshop) -> None:
-    """`pip install .`, what the README says."""
-    workshop.install(workshop.tree)
-    workshop.assert_works()
+def test_install_from_source_tree_provides_working_commands(sandbox: Sandbox) -> None:
+    """This is the equivalent of running ``pip install .`` in a checkout."""
+    sandbox.install(sandbox.source_dir)
+    sandbox.assert_commands_work()

@@ -1,4 +1,4 @@
-"""The units pass systemd's own checks, and a node tells systemd how it is."""
+"""Tests for the systemd unit files and for the notifications that a node sends."""
 
 import shutil
 import socket
@@ -13,50 +13,69 @@ from tests.e2e.harness.waiting import DEFAULT_TIMEOUT
 
 pytestmark = pytest.mark.full
 
-UNITS = Path(__file__).parents[2] / "systemd"
+UNIT_DIR = Path(__file__).parents[2] / "systemd"
+UNIT_NAME = "gossipchat.service"
 
 
-def analyze(home: Path, *words: str | Path) -> str:
-    """What systemd-analyze says; it must succeed."""
-    if (program := shutil.which("systemd-analyze")) is None:
-        pytest.skip("not installed: systemd-analyze")
+def run_systemd_analyze(home: Path, *args: str | Path) -> str:
+    """Run systemd-analyze, assert that it succeeds, and return its output."""
+    program = shutil.which("systemd-analyze")
+    if program is None:
+        pytest.skip("systemd-analyze is not installed")
     environment = {"HOME": str(home), "XDG_RUNTIME_DIR": str(home)}
-    ran = subprocess.run(
-        [program, *words], env=environment, capture_output=True, text=True
+    result = subprocess.run(
+        [program, *args], env=environment, capture_output=True, text=True
     )
-    assert ran.returncode == 0, ran.stdout + ran.stderr
-    return ran.stdout + ran.stderr
+    output = result.stdout + result.stderr
+    assert result.returncode == 0, output
+    return output
 
 
 @pytest.mark.parametrize(
-    ("kind", "programs"), [("system", "/opt/gossipchat/bin"), ("user", "%h/.local/bin")]
+    ("scope", "install_dir"),
+    [("system", "/opt/gossipchat/bin"), ("user", "%h/.local/bin")],
 )
-def test_systemd_finds_no_fault(tmp_path: Path, kind: str, programs: str) -> None:
-    unit = tmp_path / "gossipchat.service"
-    (tmp_path / "bin").symlink_to(BIN)
-    text = (UNITS / kind / unit.name).read_text()
-    unit.write_text(text.replace(programs, str(tmp_path / "bin")))
-    assert unit.name not in analyze(tmp_path, f"--{kind}", "verify", unit)
+def test_unit_file_passes_systemd_verification_without_warnings(
+    tmp_path: Path, scope: str, install_dir: str
+) -> None:
+    # systemd checks that the executables exist, so point the unit at the ones we have.
+    bin_dir = tmp_path / "bin"
+    bin_dir.symlink_to(BIN)
+    unit_text = (UNIT_DIR / scope / UNIT_NAME).read_text()
+    unit = tmp_path / UNIT_NAME
+    unit.write_text(unit_text.replace(install_dir, str(bin_dir)))
+
+    output = run_systemd_analyze(tmp_path, f"--{scope}", "verify", unit)
+
+    assert UNIT_NAME not in output
 
 
-def test_the_system_unit_is_exposed_less_than_2_of_10(tmp_path: Path) -> None:
-    unit = UNITS / "system" / "gossipchat.service"
-    analyze(tmp_path, "security", "--offline=yes", "--threshold=20", unit)
+def test_system_unit_has_a_security_exposure_score_of_at_most_2(tmp_path: Path) -> None:
+    """Scores range from 0 (safest) to 10, and the threshold is given in tenths."""
+    unit = UNIT_DIR / "system" / UNIT_NAME
+    run_systemd_analyze(tmp_path, "security", "--offline=yes", "--threshold=20", unit)
 
 
-@pytest.mark.parametrize("kind", ["", "@"], ids=["path", "abstract"])
-def test_a_node_says_when_it_is_ready_and_that_it_lives(lab: Lab, kind: str) -> None:
-    where = f"{kind}{lab.home}/notify"
-    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as systemd:
-        systemd.bind(where.replace("@", "\0"))
-        systemd.settimeout(DEFAULT_TIMEOUT)
-        lab.command_prefixes["anna"] = (
-            "env",
-            f"NOTIFY_SOCKET={where}",
-            "WATCHDOG_USEC=30000",
-        )
+@pytest.mark.parametrize("address_prefix", ["", "@"], ids=["path", "abstract"])
+def test_node_sends_readiness_and_watchdog_notifications(
+    lab: Lab, address_prefix: str
+) -> None:
+    address = f"{address_prefix}{lab.home}/notify"
+    lab.command_prefixes["anna"] = (
+        "env",
+        f"NOTIFY_SOCKET={address}",
+        "WATCHDOG_USEC=30000",
+    )
+
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as notify_socket:
+        notify_socket.bind(address.replace("@", "\0"))
+        notify_socket.settimeout(DEFAULT_TIMEOUT)
         anna = lab.launch("anna")
-        assert systemd.recv(4096).startswith(b"READY=1\n")
+
+        assert notify_socket.recv(4096).startswith(b"READY=1\n")
         assert anna.names("alive") == {"anna"}
-        assert [systemd.recv(4096) for _ in range(3)] == [b"WATCHDOG=1"] * 3
-    assert anna.stop() == 0  # though nobody listens any more
+        for _ in range(3):
+            assert notify_socket.recv(4096) == b"WATCHDOG=1"
+
+    # The node shuts down cleanly even though the notification socket is now closed.
+    assert anna.stop() == 0
