@@ -57,7 +57,7 @@ class FilteringReactor(EPollReactor):
     """
 
     def __init__(self, local_host: str) -> None:
-        super().__init__()
+        super().__init__()  # type: ignore[no-untyped-call]
         self._local_host = local_host
         self._blocked_hosts: Sequence[str] = ()
 
@@ -104,7 +104,7 @@ class BlocklistReader:
         if lines:
             self._reactor.set_blocked_hosts(lines[-1].split())
         else:
-            self._reactor.removeReader(self)
+            self._reactor.removeReader(self)  # type: ignore[no-untyped-call]
 
     def connectionLost(self, reason: Failure) -> None:
         """Leave the current filter in place."""
@@ -158,7 +158,7 @@ def main() -> None:
     reactor = FilteringReactor(host)
     installReactor(reactor)
     reader = BlocklistReader(reactor)
-    reactor.addReader(reader)
+    reactor.addReader(reader)  # type: ignore[no-untyped-call]
     # A node that is restarted during a partition must apply the first list before it
     # contacts its seeds.
     reactor.callWhenRunning(reader.doRead)

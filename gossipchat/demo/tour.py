@@ -87,7 +87,7 @@ def tour_steps(experiment: Experiment) -> Iterator[Expectation]:
     yield experiment.settled()
     ids_before_tour = _message_ids(experiment, first)
     yield from send(first, "release?")
-    yield from send(last, "CI is green")
+    yield from send(last, "CI green")
 
     experiment.kill(first)
     yield experiment.settled()

@@ -132,14 +132,14 @@ class _SizeLimitedRequest(Request):
     def handleContentChunk(self, data: bytes) -> None:
         chunk = data[: MAX_BODY_BYTES - self._body_size]
         self._body_size += len(chunk)
-        super().handleContentChunk(chunk)
+        super().handleContentChunk(chunk)  # type: ignore[no-untyped-call]
 
 
 class _DemoResource(Resource):
     isLeaf = True  # noqa: N815
 
     def __init__(self, server: DemoWebServer) -> None:
-        super().__init__()
+        super().__init__()  # type: ignore[no-untyped-call]
         self._server = server
         nonce = secrets.token_urlsafe(16)
         template = Path(__file__).with_name("web.html").read_text(encoding="utf-8")
