@@ -1,9 +1,9 @@
 """
-A later gossipchat, for a Python that finds this on its path at start.
+Make a node imitate a future version. Python runs this if it is on ``PYTHONPATH``.
 
-It uses all the room that docs/reference/wire-format.md leaves: a higher version, another field in every
-frame, datagram and body, a new frame, and a new kind of entry for what is said in the
-room ``polls``.
+The node then uses every extension point in docs/reference/wire-format.md: a higher
+protocol version, an extra field in every frame, datagram and body, a new frame type,
+and a new entry kind for messages in the room ``polls``.
 """
 
 from collections.abc import Sequence
