@@ -51,7 +51,9 @@ def test_more_than_five_failures_are_not_retried() -> None:
         "tests/simulation/test_partitions.py::PartitionTests::test_any",
     ],
 )
-def test_listed_or_cited_test_must_pass_on_the_first_attempt(test: str) -> None:
+def test_tests_named_in_the_flaky_list_or_docs_must_pass_without_a_retry(
+    test: str,
+) -> None:
     (failure,) = verdict_for(test).failures
     assert failure.startswith(test)
 

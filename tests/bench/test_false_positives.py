@@ -31,7 +31,9 @@ def test_chart_shows_all_scenarios_if_none_had_false_positives() -> None:
     assert scenarios_to_chart([loss_run(10, false_positives=0)]) == ["loss 10"]
 
 
-def test_each_death_counts_once_and_faulty_members_are_not_false_positives() -> None:
+def test_false_positive_count_excludes_duplicates_and_deaths_of_faulty_members() -> (
+    None
+):
     reports = [
         ("alice", "bob", "suspect"),
         ("alice", "bob", "dead"),  # A false positive, raised by a healthy member.

@@ -88,6 +88,8 @@ class LinkTestCase(TransportTestCase):
 class DialTests(LinkTestCase):
     def assert_link_carries_frames(self, *keys: bytes, address: Address) -> None:
         """
+        Open a link, and check that frames arrive in order in both directions.
+
         The two sides have different primary keys. Bob sends from inside the handler for
         ``LinkOpened``, which shows that a link is usable as soon as it is reported.
         """
@@ -479,7 +481,7 @@ class FlowControlTests(LinkTestCase):
         self.assert_takes_a_whole_turn(Batches((b"batch",) * links.MAX_COST_PER_TURN))
 
     def assert_reading_never_pauses(self, frames: list[Frame], interval: float) -> None:
-        """The clock stands still while we wait, so a pause would cause a timeout."""
+        """The clock does not advance here, so a pause would cause a timeout."""
         bob, client, _ = self.connect_client()
         for repetition in range(1, 150):
             client.send(*frames)

@@ -106,7 +106,7 @@ def test_stream_is_refused_or_times_out_depending_on_the_fault(
 @pytest.mark.parametrize(
     ("kill_client", "expected"), [(False, ["hello", "re: hello"]), (True, [])]
 )
-def test_lost_syn_is_retransmitted_only_while_the_client_is_running(
+def test_connection_attempt_is_retried_after_a_partition_unless_the_client_died(
     kill_client: bool, expected: list[str]
 ) -> None:
     network, client, server, recorder = two_hosts()

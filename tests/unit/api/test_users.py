@@ -35,7 +35,9 @@ def test_logged_in_user_is_online_until_the_connection_closes() -> None:
     assert presence(node) == []
 
 
-def test_user_list_has_profiles_and_only_changes_have_a_reason() -> None:
+def test_user_list_includes_profiles_and_updates_include_part_and_quit_reasons() -> (
+    None
+):
     node = FakeNode()
     follower = InMemoryClient(node)
     follower.request(1, "users", follow=True)

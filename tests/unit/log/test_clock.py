@@ -68,7 +68,7 @@ def test_correction_discards_a_faulty_wall_time_from_before_a_restart() -> None:
 
 
 @pytest.mark.parametrize("witnessed_ms", [NOW_MS, NOW_MS + 9 * DAY_MS])
-def test_correction_does_nothing_if_the_wall_clock_is_behind_witnessed_times(
+def test_clock_is_not_moved_back_when_the_wall_clock_is_merely_slow(
     witnessed_ms: int,
 ) -> None:
     clock = HybridClock(

@@ -245,7 +245,7 @@ def test_member_file_format_is_stable(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("data_dir", [NO_DATA_DIR, Path("/nowhere")], ids=str)
-def test_member_file_without_a_writable_directory_does_not_raise_or_retry(
+def test_member_file_skips_saving_if_there_is_no_writable_directory(
     data_dir: Path,
 ) -> None:
     clock = Clock()

@@ -95,7 +95,8 @@ def test_fork_after_startup_is_not_treated_as_daemonizing() -> None:
         ),
     ],
 )
-def test_sighup_reloads_if_possible_and_otherwise_stops_unless_ignored(
+def test_sighup_stops_the_node_unless_it_has_a_reload_callback(
     code: str, expected_callback: bytes
 ) -> None:
+    """Under ``nohup``, SIGHUP is ignored unless there is a reload callback."""
     assert run(code) == (0, expected_callback + b"\ncontinued\n", b"")

@@ -218,8 +218,8 @@ def test_link_to_our_own_key_is_closed_immediately() -> None:
     assert node.effects_of(EndLink) == [EndLink(1, "self")]
 
 
-def test_earlier_author_displaces_a_later_one_when_inbound_slots_are_full() -> None:
-    """Invented members can write entries too, but they cannot have written earlier."""
+def test_established_author_displaces_a_newcomer_when_inbound_slots_are_full() -> None:
+    """Fake members can write entries too, but cannot gain seniority over real ones."""
     node = ReplicationHarness(1)
     genuine, *invented = (make_batches(number, 1)[0] for number in range(1, 50))
     node.receive_batches(1, genuine, *invented)

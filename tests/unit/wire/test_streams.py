@@ -93,7 +93,7 @@ def test_encrypted_and_unencrypted_clusters_reject_each_others_streams() -> None
     st.binary(max_size=20),
     st.randoms(use_true_random=False),
 )
-def test_message_round_trips_in_any_chunks_and_completes_with_its_last_byte(
+def test_message_split_into_random_chunks_is_decoded_after_the_last_chunk(
     message: Message, label: bytes, rng: Random
 ) -> None:
     keyring = rng.choice([KEYRING, None])
@@ -204,7 +204,7 @@ def test_complete_stream_with_invalid_contents_is_rejected_when_decoded() -> Non
 
 
 def test_push_pull_too_short_for_its_member_count_is_not_scanned() -> None:
-    """This one compresses to 450 bytes, and scanning it would block for 40 ms."""
+    """The stream compresses to 450 bytes, and scanning it would block for 40 ms."""
     stream = push_pull_header(65_536) + bytes(65_536)
 
     assert not StreamReader().feed(stream)
