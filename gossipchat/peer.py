@@ -104,7 +104,7 @@ class Peer:
         return self._chat
 
     def name_of(self, key: AuthorKey) -> NodeName | None:
-        """Return the name of the member with a key, which may be our own, if known."""
+        """Return the name of the local or remote member with this key, or None."""
         if key == self.replication.local_key:
             return self.membership.name
         member = self._member_with_key(key)
@@ -316,7 +316,7 @@ class Peer:
 
     def _member_with_key(self, key: AuthorKey) -> Member | None:
         """
-        Return the remote member that has a key.
+        Return the remote member with the given key.
 
         A node that was renamed is also listed as dead under its old name. Reachable
         members are therefore preferred, and then the most recently updated one.

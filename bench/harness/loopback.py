@@ -90,7 +90,12 @@ def create_network(config: NetworkConfig) -> NamespaceNetwork | LoopbackNetwork:
 
 
 def should_use_loopback(*, requested: bool) -> bool:
-    """Return whether loopback was requested or is the only choice, and print why."""
+    """
+    Return whether to run on loopback instead of in network namespaces.
+
+    Loopback is used if it was requested or if namespaces are unavailable. In either
+    case, the reason is printed to stderr.
+    """
     reason = "--loopback" if requested else namespaces_unavailable_reason()
     if reason:
         print(f"running members {LOOPBACK_NOTICE} ({reason})", file=sys.stderr)

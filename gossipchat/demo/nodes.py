@@ -161,7 +161,9 @@ class DemoNode:
 
 class DemoCluster:
     """
-    A set of nodes, each with its own loopback address. They are not started yet.
+    A set of nodes, each with its own loopback address.
+
+    Creating the cluster does not start the nodes. Call ``start`` for each of them.
 
     Args:
         node_count: The number of nodes.
@@ -182,7 +184,7 @@ class DemoCluster:
             self.directory = keep
         os.close(read_fd)
 
-        # A random subnet keeps demos that start at the same time apart.
+        # Use a random subnet, so that demos that start together do not collide.
         rng = SystemRandom()
         subnet = f"127.{rng.randint(1, 254)}.{rng.randint(0, 255)}"
         port = _find_free_port()

@@ -88,7 +88,7 @@ class Signal(Generic[T]):
         return waiter
 
     def fire(self, outcome: T | Failure) -> None:
-        """Deliver a result or failure to all waiters. Only the first one is used."""
+        """Deliver a result or failure to all waiters. Later calls have no effect."""
         if not self._has_fired:
             self._has_fired = True
             self._result = outcome
@@ -97,7 +97,7 @@ class Signal(Generic[T]):
 
 
 class CoalescedCall:
-    """A delayed call that runs only once, however often it is scheduled meanwhile."""
+    """A delayed call that runs once, even if it is scheduled again while pending."""
 
     def __init__(self, reactor: IReactorTime, call: Callable[[], object]) -> None:
         self._reactor = reactor

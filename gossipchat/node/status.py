@@ -234,7 +234,7 @@ class InboundMonitor:
 
     def handle_network_event(self, event: object, local_name: NodeName) -> None:
         """Record an event if it shows that a member used our advertised address."""
-        # A push/pull is no evidence, because a joining node dials its seed's address as
+        # A push/pull does not count, because a joining node dials its seed's address as
         # the user typed it.
         match event:
             case PacketReceived(messages=messages):

@@ -199,7 +199,7 @@ class Intake:
         return self._accept_if_room(batch, feed)
 
     def _feed_of(self, batch: Batch) -> Feed:
-        """Return the feed that a batch was signed for, which is empty if it is new."""
+        """Return the feed that a batch was signed for, or an empty one if unknown."""
         return self._inventory.feeds.get(batch.signed) or Feed(batch.signed)
 
     def _update_register(self, batch: Batch) -> list[Effect]:
@@ -280,7 +280,7 @@ class Intake:
         return [Count("batches.duplicate")]
 
     def _drop_duplicate_in(self, batch: Batch, feed: Feed) -> list[Effect]:
-        """Drop a batch that the given feed or branch has, or has already expired."""
+        """Drop a batch that is already in the given feed, or is below its floor."""
         return self._drop_duplicate(EncodedBatch.of(batch.with_feed(feed.id)))
 
     def _reject(self, batch: Batch, counter: str) -> list[Effect]:

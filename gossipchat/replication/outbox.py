@@ -9,7 +9,7 @@ from gossipchat.replication.inventory import BatchCache, EncodedBatch
 from gossipchat.types import FeedId
 
 TURNS_PER_FLUSH = 4
-"""A feed's turn ends when it has filled one of this many equal shares of a flush."""
+"""Number of equal shares in a flush. A feed's turn ends when it has filled a share."""
 
 MAX_FEEDS_PER_ROUND = 64
 """Number of feeds at the front of a queue that are considered in each round. This is as
@@ -67,7 +67,7 @@ class Outbox:
         self.add(feed, ranges, urgent=not has_backlog)
 
     def remove(self, feed: FeedId, ranges: Ranges) -> None:
-        """Unqueue entries that the neighbor already has or that we no longer have."""
+        """Remove entries from both queues, because they no longer need to be sent."""
         for queue in (self.urgent, self.normal):
             if feed in queue:
                 queue[feed] = queue[feed].minus(ranges)

@@ -90,7 +90,7 @@ class Hello(ArrayMessage, frozen=True, tag=0):
     """An HMAC-SHA256 over the TLS exporter value and the identities of both sides."""
     name: _Name
     has_log: bool = True
-    """Whether the sender stores logs. If not, only membership uses the link."""
+    """Whether the sender stores logs. If not, the link is only for membership."""
 
 
 class Close(ArrayMessage, frozen=True, tag=8):
@@ -160,7 +160,7 @@ class FeedRanges(ArrayMessage, frozen=True):
         return tuple(zip(self.bounds[::2], self.bounds[1::2], strict=True))
 
     def is_valid(self) -> bool:
-        """Check that the ranges start at 1 or above, ascend, and have gaps between."""
+        """Check that the ranges are positive, ascending and separated by gaps."""
         if len(self.bounds) % 2 != 0:
             return False
         lowest_allowed = 1
@@ -217,7 +217,12 @@ class Prune(ArrayMessage, frozen=True, tag=6):
 
 
 class Digest(ArrayMessage, frozen=True, tag=7):
-    """Hashes of the sender's inventory. The receiver lists the feeds that differ."""
+    """
+    Hashes that summarize the sender's inventory.
+
+    The receiver compares them with its own hashes, and advertises its feeds in the
+    groups that differ.
+    """
 
     hashes: bytes
     """The concatenated 16-byte hashes, one for each group of feeds."""

@@ -164,11 +164,11 @@ class IrcConnection(Protocol):
             self.transport.loseConnection()
 
     def pauseProducing(self) -> None:
-        """Start counting output, because the transport's buffer is full."""
+        """Start counting unsent bytes. Twisted calls this when its buffer fills up."""
         self._is_send_buffer_full = True
 
     def resumeProducing(self) -> None:
-        """Reset the count, because the transport's buffer has drained."""
+        """Reset ``unsent_bytes``. Twisted calls this when its buffer has drained."""
         self._is_send_buffer_full = False
         self.unsent_bytes = 0
 

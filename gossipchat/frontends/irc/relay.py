@@ -140,10 +140,12 @@ class MessageRelay:
 
     def _effective_modes(self, message: ChatMessage, room: str) -> str:
         """
-        Return the changes in a ``mode`` message that still apply, with current nicks.
+        Return the changes in a ``mode`` message that have not been overridden.
 
         Clients apply mode changes in the order in which they receive them. After a
         partition, a change can arrive after the newer change that overrides it.
+
+        The targets of ``o`` and ``v`` changes are replaced with their current nicks.
         """
         rules = self._node.rules(room)
         changes = []
