@@ -122,7 +122,7 @@ class TimelineKind(Enum):
 
 
 class TimelineEntry(Struct, frozen=True):
-    """A line in the demo's account of what is happening."""
+    """One entry in the timeline, which is the demo's log of events."""
 
     elapsed: float
     """Seconds since the demo started."""
@@ -139,7 +139,7 @@ def format_entry(entry: TimelineEntry) -> str:
 
 
 class Expectation(Struct, frozen=True):
-    """A condition that should soon become true."""
+    """A condition that the demo waits for, such as the delivery of a message."""
 
     description: str
     is_met: Callable[[], bool]
@@ -300,7 +300,11 @@ class Experiment:
         )
 
     def histories_match(self) -> bool:
-        """Return whether nodes on the same side have identical message histories."""
+        """
+        Return whether message histories are identical on each side of the partition.
+
+        If the network is not partitioned, all running nodes are compared.
+        """
         history_by_side: dict[int, list[str]] = {}
         for node in self._running_nodes():
             view = self.views.get(node.name)
@@ -312,7 +316,11 @@ class Experiment:
         return True
 
     def delivered(self, sender: DemoNode, text: str) -> Expectation:
-        """Expect a message to arrive at every node that its sender can reach."""
+        """
+        Return an expectation that is met once a message has been delivered.
+
+        The message must arrive at every running node that its sender can reach.
+        """
 
         def is_met() -> bool:
             return all(
@@ -324,7 +332,7 @@ class Experiment:
         return Expectation(f"The message from {sender.name} is delivered", is_met)
 
     def settled(self) -> Expectation:
-        """Expect all pending expectations to be met."""
+        """Return an expectation that is met once no other expectations are pending."""
         description = self.pending[0].description if self.pending else ""
         return Expectation(description, lambda: not self.pending)
 

@@ -238,7 +238,11 @@ class InteractiveDemo:
                     self.report(f"{name}: {clause}")
 
     def _send_chatter(self) -> None:
-        """Send a message from the next running node, alternating between the sides."""
+        """
+        Send a canned chat message from the next running node.
+
+        During a partition, the sides take turns sending.
+        """
         experiment = self._experiment
         # Stay quiet while the cluster settles, to show that nodes catch up without
         # being prompted by new messages.
@@ -296,7 +300,7 @@ class _DemoWidget(urwid.Widget):
 
 
 class _TerminalLoop:
-    """Run the demo in urwid, on the reactor that also runs the web server."""
+    """An event loop that runs the demo's UI and web server on the Twisted reactor."""
 
     def __init__(self, demo: InteractiveDemo, reactor: Any) -> None:
         self._demo = demo

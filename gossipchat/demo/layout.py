@@ -131,7 +131,11 @@ def _member_column(
 
 
 def _message_columns(experiment: Experiment, width: int, height: int) -> list[_Column]:
-    """Return a column of messages per node, or per side if the screen is too narrow."""
+    """
+    Return one column of messages for each node.
+
+    If the screen is too narrow, return one column for each side of the partition.
+    """
     nodes = experiment.nodes
     if _column_width(width, len(nodes)) >= MIN_MESSAGE_WIDTH:
         groups = [[node] for node in nodes]
@@ -149,7 +153,7 @@ def _message_columns(experiment: Experiment, width: int, height: int) -> list[_C
 def _message_cells(
     experiment: Experiment, group: Sequence[DemoNode], width: int
 ) -> list[StyledText]:
-    """Render the messages of the first node in a group that is up."""
+    """Render the messages of a group of nodes, as seen by its first running node."""
     for node in group:
         view = experiment.views.get(node.name)
         if node.is_running and view is not None:
@@ -162,7 +166,7 @@ def _message_cells(
 
 
 def _join_columns(columns: Sequence[_Column], width: int, height: int) -> list[Row]:
-    """Place columns side by side, with a bar between the sides of a partition."""
+    """Join columns horizontally, with a bar between the sides of a partition."""
     column_width = _column_width(width, len(columns))
     rows = []
     for y in range(height):
@@ -178,7 +182,7 @@ def _join_columns(columns: Sequence[_Column], width: int, height: int) -> list[R
 
 
 def _labeled_rule(label: str, width: int, nodes: Sequence[DemoNode]) -> Row:
-    """Draw a horizontal rule that the partition bars between the nodes cut through."""
+    """Draw a labeled horizontal line, with a mark at each partition boundary."""
     column_width = _column_width(width, len(nodes))
     rule = _fit(label, width, fill="─")
     row: Row = []
@@ -208,7 +212,12 @@ def _column_width(total_width: int, column_count: int) -> int:
 
 
 def _wrap(text: str, width: int) -> list[str]:
-    """Wrap a message. Continuation lines are indented so they cannot fake a sender."""
+    """
+    Wrap a message to the given width.
+
+    Continuation lines are indented so that they cannot be mistaken for a message from
+    another sender.
+    """
     text = escape_controls(text).translate(EMOJI_MODIFIERS)
     lines = urwid.Text(text).render((width,)).decoded_text
     if len(lines) == 1:

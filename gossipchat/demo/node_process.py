@@ -107,7 +107,7 @@ class BlocklistReader:
             self._reactor.removeReader(self)  # type: ignore[no-untyped-call]
 
     def connectionLost(self, reason: Failure) -> None:
-        """Leave the current filter in place."""
+        """Do nothing, so that the packet filter stays in place after stdin closes."""
 
 
 def attach_filter_to_all_sockets(blocked_hosts: Sequence[str]) -> None:

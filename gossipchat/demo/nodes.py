@@ -228,7 +228,12 @@ class DemoCluster:
         node.set_blocked_nodes(other for other in self.nodes if other.side != node.side)
 
     def _create_temporary_directory(self, read_fd: int) -> Path:
-        """Start the cleanup script, and return the directory that it creates."""
+        """
+        Create a temporary directory and return its path.
+
+        The directory is created by a shell script, which also deletes it after the demo
+        ends.
+        """
         self._cleanup_process = subprocess.Popen(  # noqa: S603
             ["/bin/sh", "-c", CLEANUP_SCRIPT],
             stdin=read_fd,

@@ -34,7 +34,11 @@ class TourError(GossipChatError):
 
 
 class TourRunner:
-    """Run the steps of a tour. The caller must call ``advance`` regularly."""
+    """
+    A runner for the steps of the demo's scripted tour.
+
+    The caller must call ``advance`` regularly.
+    """
 
     def __init__(self, steps: Iterator[Expectation]) -> None:
         self._steps = steps
@@ -123,7 +127,7 @@ def tour_steps(experiment: Experiment) -> Iterator[Expectation]:
 def _check_isolated(
     experiment: Experiment, side: Sequence[DemoNode], old_ids: set[str]
 ) -> None:
-    """Check that the nodes on one side have no new messages from the other side."""
+    """Check that no new message has crossed the partition to the given nodes."""
     names = {node.name for node in side}
     for node in side:
         messages = _new_messages(experiment, node, old_ids)

@@ -105,7 +105,7 @@ class DemoWebServer:
 
 
 def _node_state(experiment: Experiment, node: DemoNode) -> dict[str, Any]:
-    """Build the JSON object for one node's column."""
+    """Build the JSON object that describes one node to the browser."""
     column: dict[str, Any] = {
         "name": node.name,
         "side": node.side,
@@ -125,7 +125,7 @@ def _node_state(experiment: Experiment, node: DemoNode) -> dict[str, Any]:
 
 
 class _SizeLimitedRequest(Request):
-    """Truncate the request body, which Twisted would otherwise buffer in full."""
+    """An HTTP request that truncates its body, which Twisted would buffer in full."""
 
     _body_size = 0
 

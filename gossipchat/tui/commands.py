@@ -92,14 +92,15 @@ class ChatSession:
     One user's session with a node, independent of how it is displayed.
 
     The caller passes in each line that the user enters and each response from the node.
-    Both calls return the lines to display. Each ``do_*`` method implements a slash
-    command. It takes the text after the command's name and also returns lines.
+    In both cases, the session returns the lines to display. Each ``do_*`` method
+    implements a slash command: it takes the text after the command's name and returns
+    the lines to display.
 
     Args:
         send: A function that sends a request and returns its ID (``Client.send``).
         greeting: The node's greeting, which identifies the node and its default user.
-        since: The arrival number of the node's latest message. The session follows
-            the messages after it.
+        since: The position of the node's latest message, in order of arrival. The
+            session subscribes to all later messages.
     """
 
     def __init__(
@@ -128,7 +129,11 @@ class ChatSession:
 
     @property
     def prompt(self) -> str:
-        """The room and the last message's delivery count, as in ``#lobby 7/9> ``."""
+        """
+        The input prompt, which shows the room and the last message's delivery count.
+
+        For example, ``#lobby 7/9> `` means that 7 of 9 members have the message.
+        """
         room = escape_controls(self._view.current_name)
         count = self._receipts.last_sent_count
         return f"{room} {count}> " if count else f"{room}> "
@@ -255,7 +260,7 @@ class ChatSession:
     # --- Messages ---------------------------------------------------------------------
 
     def do_me(self, text: str) -> list[str]:
-        """Send an action, such as ``* anna waves``."""
+        """Send an IRC-style action, which is displayed as ``* anna waves``."""
         return self._send_text("me", text)
 
     def do_msg(self, arguments: str) -> list[str]:
@@ -347,7 +352,9 @@ class ChatSession:
         return lines
 
     def _is_ambiguous_room(self, room: str) -> bool:
-        """Return whether a name without ``#`` or ``&`` could mean a private room."""
+        """
+        Return whether a room name typed without ``#`` or ``&`` matches a private room.
+        """
         name = room.casefold()
         return f"&{name}" in self._private_rooms.by_name and not name.isdecimal()
 
@@ -507,7 +514,7 @@ class ChatSession:
         return []
 
     def do_away(self, reason: str) -> list[str]:
-        """Mark the user as away, or as back if there is no reason."""
+        """Mark the user as away, or clear the away status if no reason is given."""
         self._away_message = reason
         self._requests.call("away", "Could not set your status", text=reason or None)
         return [notice("You are now away." if reason else "You are no longer away.")]
@@ -604,7 +611,11 @@ COMMANDS = {
 
 
 def not_sent_text(text: str) -> str:
-    """Describe a failed send. The text is included so that the user can recover it."""
+    """
+    Format the error for a message that could not be sent.
+
+    The error includes the message's text so that the user can copy it.
+    """
     return f'Not sent: "{text}"'
 
 

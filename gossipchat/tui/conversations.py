@@ -266,7 +266,7 @@ class ConversationList:
         self.mark_read_if_visible()
 
     def close(self, name: str) -> None:
-        """Close a conversation. If it was the current one, switch to the first."""
+        """Close a conversation. If it was current, switch to the first open one."""
         conversation = self.by_name.pop(name, None)
         if conversation is None:
             return
@@ -287,11 +287,12 @@ class ConversationList:
         """
         Choose the next conversation with unread messages.
 
-        Direct messages come first, followed by mentions. Once everything has been read,
-        the conversation that the user started from is chosen.
+        Direct conversations come first, followed by rooms that mention the user. Once
+        everything has been read, this returns to the conversation where the user
+        started.
 
         Returns:
-            The name of the conversation, or None if there is nowhere to go.
+            The name of the conversation, or None if there is none to switch to.
         """
         unread = [c for c in self.by_name.values() if c.unread_count]
         if unread:
@@ -303,7 +304,12 @@ class ConversationList:
         return name if name in self.by_name and name != self.current_name else None
 
     def adjacent(self, step: int) -> str:
-        """Return the name of the next (1) or previous (-1) conversation, cyclically."""
+        """
+        Return the name of the next or previous conversation, wrapping around.
+
+        Args:
+            step: 1 for the next conversation, or -1 for the previous one.
+        """
         names = list(self.by_name)
         return names[(names.index(self.current_name) + step) % len(names)]
 
@@ -322,13 +328,22 @@ class ConversationList:
         return added
 
     def _has_shortcut_for(self, name: str) -> bool:
-        """Return whether a shortcut is free and the user has not closed this room."""
+        """
+        Return whether a room can be opened automatically.
+
+        This requires an unused Alt-number shortcut. A room that the user has closed
+        does not qualify.
+        """
         return len(self.by_name) < SHORTCUT_COUNT and name not in self._closed_by_user
 
     # --- Changes to rooms and users ---------------------------------------------------
 
     def handle_private_room_update(self, room: JsonObject) -> None:
-        """Update a private room's member count, and open it if a shortcut is free."""
+        """
+        Update a private room's member count.
+
+        The room is also opened if an Alt-number shortcut is available for it.
+        """
         name = room["room"]
         member_count = len(room["members"])
         self._member_counts[name] = member_count
@@ -352,7 +367,7 @@ class ConversationList:
             self._rename(conversation, name)
 
     def _release_former_name(self, name: str) -> None:
-        """Stop treating a name as a former name, because a user is now using it."""
+        """Detach a reused nick from the conversation with its previous owner."""
         names = (_read_mark_name(name), name)
         holder = self._find_renamed(names[0]) or self._find_renamed(names[1])
         if holder is not None:
@@ -443,17 +458,18 @@ class ConversationList:
             )
 
     def record_earlier_mention(self, message: JsonObject) -> list[str]:
-        """Record a message from before startup if it mentions the user."""
+        """Record a message that arrived before startup, if it mentions the user."""
         if "muted" not in message and self.mentions_user(message):
             self._earlier_mentions.setdefault(message["room"], []).append(message["n"])
         return []
 
     def handle_read_mark(self, mark: JsonObject) -> list[str]:
         """
-        Apply an item from the ``marks`` stream.
+        Apply an update to a read mark, which records how far the user has read.
 
-        The stream starts with the read mark and unread count of every conversation. It
-        then reports each mark that moves, which may be due to another client.
+        The node's ``marks`` stream starts with the read mark and unread count of every
+        conversation. It then reports each change to a mark, including changes made by
+        the user's other clients.
         """
         name = mark["room"]
         conversation = self.by_name.get(name)
@@ -473,7 +489,12 @@ class ConversationList:
         return []
 
     def _should_open_for_mark(self, mark: JsonObject) -> bool:
-        """Open an unread conversation if the user is mentioned or has visited it."""
+        """
+        Return whether a read mark update should open its conversation.
+
+        A conversation is opened if it has unread messages and the user has either
+        visited it before or been mentioned in it.
+        """
         if self._find_renamed(mark["room"]) or not mark.get("unread"):
             return False
         is_relevant = mark["n"] > 0 or self._count_mentions_after(mark) > 0
@@ -578,11 +599,11 @@ class ConversationList:
 
     def _should_open_for_message(self, message: JsonObject) -> bool:
         """
-        Decide whether a message opens its conversation.
+        Return whether an incoming message should open its conversation.
 
-        Every node receives every room, so opening them all would flood the status bar.
-        Mentions and direct messages open a conversation, but other messages do so only
-        while a keyboard shortcut is free.
+        Every node receives the messages of every room, so opening all rooms would flood
+        the status bar. Mentions and direct messages open a conversation, but other
+        messages do so only if an Alt-number shortcut is still available.
         """
         if "muted" in message:
             return False
@@ -625,7 +646,7 @@ class ConversationList:
     def _reload_message(
         self, conversation: OpenConversation, message_id: str | None
     ) -> None:
-        """Fetch the current state of a loaded message that has been amended."""
+        """Fetch a loaded message again after an edit, deletion or reaction."""
         # The API cannot fetch a message by ID, so request one message before the next.
         next_id = None
         for message in conversation.messages_newest_first():
@@ -640,8 +661,9 @@ class ConversationList:
         """
         Return the name of the conversation to send to, normally the current one.
 
-        ``@bob`` is ambiguous if several users have that nick. If all of its messages
-        were exchanged with one of them, this switches to that user's ``@bob@node``.
+        The name ``@bob`` is ambiguous if several users have that nick. If all messages
+        in the conversation were exchanged with just one of those users, this method
+        switches to that user's conversation, ``@bob@node``.
         """
         conversation = self.current
         names = {
@@ -698,7 +720,7 @@ class ConversationList:
             self._track_delivery(position, placeholder)
 
     def remove_item(self, item: TimelineItem) -> None:
-        """Remove a message or placeholder from its conversation, if that is open."""
+        """Remove a message or placeholder, provided that its conversation is open."""
         name = conversation_of(item.message)
         conversation = self.by_name.get(name) or self._find_renamed(name)
         if conversation is not None:
@@ -740,14 +762,18 @@ class ConversationList:
         return None
 
     def last_message_from(self, nick: str) -> JsonObject | None:
-        """Return the latest message from a nick, or from anyone if it is empty."""
+        """
+        Return the latest message from a nick, or from anyone if ``nick`` is empty.
+        """
         for message in self._current_messages(REACTABLE_KINDS):
             if nick in ("", message["nick"], message.get("display_nick")):
                 return message
         return None
 
     def _current_messages(self, kinds: Sequence[str]) -> Iterator[JsonObject]:
-        """Yield the current conversation's messages of these kinds, newest first."""
+        """
+        Yield the current conversation's messages of the given kinds, newest first.
+        """
         for message in self.current.messages_newest_first():
             if message["id"] and message["kind"] in kinds:
                 yield message
@@ -923,18 +949,22 @@ def _unread_priority(conversation: OpenConversation) -> tuple[bool, bool, int]:
 
 
 def _read_mark_name(name: str) -> str:
-    """Return the name that the node's read marks use: ``@bob`` for ``@bob@desk``."""
+    """
+    Return the name under which the node stores a conversation's read mark.
+
+    For example, the mark for ``@bob@desk`` is stored under ``@bob``.
+    """
     return "@" + name.split("@")[1] if name.startswith("@") else name
 
 
 def _is_from_muted_user(message: JsonObject, conversation_name: str) -> bool:
-    """Return whether a message is muted for any reason other than its conversation."""
+    """Return whether a message is muted because of its sender rather than its room."""
     return bool(message.get("muted", conversation_name) != conversation_name)
 
 
 def _belongs_before(text: str, message: JsonObject) -> bool:
     """
-    Return whether a notice announces the arrival of a user who just sent this message.
+    Return whether a notice is the join notice for the sender of a recent message.
 
     Presence travels separately from messages, so a user's first message can arrive
     before the update that says they have joined.
@@ -963,7 +993,7 @@ def _remove_message(conversation: OpenConversation, message: JsonObject) -> None
 
 
 def _announce_late_message(conversation: OpenConversation) -> None:
-    """Add or update a notice about late messages, which the user could easily miss."""
+    """Add or update a notice that delayed messages were inserted further up."""
     last_item = conversation.items[-1]
     match = LATE_NOTICE_PATTERN.match(last_item.notice)
     count = int(match[1]) + 1 if match else 1

@@ -305,7 +305,7 @@ class FullScreenApp:
             self._quit()
 
     def _quit(self) -> None:
-        """Exit once all messages have been sent, or immediately on a second request."""
+        """Quit after pending messages are sent, or at once if the user asks again."""
         unsent_count = self.session.unsent_count
         if not unsent_count or self._is_disconnected or self._is_quitting:
             raise urwid.ExitMainLoop
@@ -328,7 +328,12 @@ class FullScreenApp:
             screen.flush()
 
     def _update_input_box(self) -> None:
-        """Update the prompt, and swap drafts if the conversation or panel changed."""
+        """
+        Update the input box's prompt and text.
+
+        Each conversation has its own draft, which is saved when the user switches away
+        and restored when they return.
+        """
         owner = self.session.panel or self._conversations.current
         if owner is not self._input_owner:
             if isinstance(self._input_owner, OpenConversation):
@@ -500,7 +505,11 @@ class FullScreenApp:
             self._escape_pressed_at = time.monotonic()
 
     def _interrupt(self, text: str) -> None:
-        """Handle Ctrl-C: cancel what is in progress, or else offer to quit."""
+        """
+        Handle Ctrl-C by clearing the input, canceling a paste or closing a panel.
+
+        If there is nothing to cancel, the key press is treated as a request to quit.
+        """
         if text or self.session.panel or self._unconfirmed_paste:
             self._cancel()
             self._input.set_edit_text("")

@@ -247,7 +247,12 @@ class FullScreenSession(ChatSession):
         return []
 
     def _load_unread_counts(self, nick: str) -> None:
-        """Find mentions, which the node does not count, and then follow read marks."""
+        """
+        Load the unread counts and subscribe to changes in the read marks.
+
+        The node does not count mentions, so they are first found by searching for the
+        user's nick.
+        """
 
         def follow_read_marks(response: JsonObject) -> list[str]:
             on_mark = self.conversations.handle_read_mark
@@ -366,7 +371,9 @@ class FullScreenSession(ChatSession):
             self.do_go(name)
 
     def go_to_adjacent(self, step: int) -> None:
-        """Switch to the next (1) or previous (-1) conversation."""
+        """
+        Switch to the next conversation if ``step`` is 1, or the previous if it is -1.
+        """
         self.do_go(self.conversations.adjacent(step))
 
     def _resolve_conversation(self, target: str) -> str:

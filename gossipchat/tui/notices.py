@@ -59,7 +59,7 @@ class PresenceNotice(str):
     def __new__(
         cls, update: JsonObject, names: tuple[str, ...], action: str
     ) -> PresenceNotice:
-        """Format the text of the notice and store the values that it was made from."""
+        """Format the text of the notice, and keep the arguments as attributes."""
         predicate = PLURAL_ACTIONS[action] if len(names) > 1 else action
         time = format_time(update["time"])
         text = f"{time} {NOTICE_PREFIX}{', '.join(names)} {predicate}"

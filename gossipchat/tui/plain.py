@@ -335,7 +335,9 @@ class LineEditor:
             self.text += key
 
     def _skip_escape_sequence(self, key: str) -> None:
-        """Consume a sequence: ESC, an optional [ or O, parameters and a final byte."""
+        """
+        Skip an escape sequence: ESC, an optional [ or O, parameters and a final byte.
+        """
         self._escape_sequence += key
         is_introducer = self._escape_sequence[1:] in ("", "[", "O", "[O")
         is_complete = not is_introducer and "@" <= key <= "~"

@@ -73,7 +73,7 @@ class ClusterSummary(NamedTuple):
 
 class Viewport:
     """
-    The current conversation laid out as rows, of which ``height`` are visible.
+    A scrollable view of the current conversation, laid out as screen rows.
 
     A new viewport is created for every redraw. The scroll position is stored in the
     conversation, so it survives redraws and switching between conversations.
@@ -111,7 +111,7 @@ class Viewport:
         return self._rows[self.rows_above : self._end]
 
     def unwrapped_lines(self, item_count: int) -> list[str]:
-        """Return the text of the items up to the last visible one, without wrapping."""
+        """Return the unwrapped text of the last few items, ending at the bottom row."""
         if not self._end:
             return []
         last_key, _ = self._anchors[self._end - 1]
@@ -130,7 +130,7 @@ class Viewport:
         self._scroll_to(max(self._end - row_count, self._min_end))
 
     def scroll_to_first_unread(self) -> None:
-        """Scroll so that the "New messages" divider is a third of the way down."""
+        """Scroll the "New messages" divider to a third of the way down the screen."""
         for key, row_index in self._anchors:
             if row_index == UNREAD_DIVIDER_INDEX:
                 index = bisect_right(self._anchors, (key, row_index))
@@ -178,7 +178,12 @@ class Viewport:
                 self._append(item, rendered.rows)
 
     def _find_unread_divider(self) -> TimelineItem | None:
-        """Return the first new message, unless the user sent it."""
+        """
+        Return the message above which to draw the "New messages" divider.
+
+        This is the first new message. Return None if there is no new message, or if the
+        user sent the first one.
+        """
         divider_after = self._conversation.divider_after
         if divider_after is None:
             return None

@@ -142,7 +142,7 @@ class PendingRequests:
     def subscribe(
         self, name: str, on_item: ResponseHandler, **fields: object
     ) -> PendingRequest:
-        """Send a request for an endless stream. It is renewed after a reconnect."""
+        """Subscribe to a stream. The subscription is renewed after a reconnect."""
         request = PendingRequest(
             name=name,
             fields=fields,

@@ -64,14 +64,18 @@ MEMBER_STATUS_LABELS = {
 
 
 class Sender(NamedTuple):
-    """A user as messages identify them: by their node's key, in hex, and their nick."""
+    """The sender of a message, identified by a node key (in hex) and a nick."""
 
     author: str | None
     nick: str
 
 
 class ConversationView(Protocol):
-    """The interface through which commands access conversations, in either mode."""
+    """
+    The interface through which slash commands access conversations.
+
+    Both the plain mode and the full-screen mode implement it.
+    """
 
     @property
     def current_name(self) -> str:
@@ -87,7 +91,9 @@ class ConversationView(Protocol):
         """Return a sender's latest undeleted message in the current conversation."""
 
     def last_message_from(self, nick: str) -> JsonObject | None:
-        """Return the latest message from a nick, or from anyone if it is empty."""
+        """
+        Return the latest message from a nick, or from anyone if ``nick`` is empty.
+        """
 
 
 class PlainRoomView:
@@ -124,7 +130,9 @@ class PlainRoomView:
         )
 
     def handle_message(self, message: JsonObject) -> list[str]:
-        """Format a new message, adding the name of its room if that is another room."""
+        """
+        Format a new message, including the room name unless it is the current room.
+        """
         if message["room"] != self._room:
             if "muted" in message:
                 return []
@@ -144,7 +152,9 @@ class PlainRoomView:
         return None
 
     def last_message_from(self, nick: str) -> JsonObject | None:
-        """Return the latest message from a nick, or from anyone if it is empty."""
+        """
+        Return the latest message from a nick, or from anyone if ``nick`` is empty.
+        """
         for message in reversed(self._recent):
             matching_nicks = ("", message["nick"], message.get("display_nick"))
             if message["kind"] in REACTABLE_KINDS and nick in matching_nicks:
@@ -234,7 +244,7 @@ class UsersView:
         return conversation_with(matches[0])
 
     def previous_state(self, user: JsonObject) -> JsonObject | None:
-        """Return the last update that was handled for the same user."""
+        """Return the previously recorded state of a user, or None if there is none."""
         return self._users.get((user["id"], user["account"]))
 
     def whois(self, nick: str) -> list[str]:
@@ -274,7 +284,11 @@ class UsersView:
         return [PresenceNotice(user, (name,), action)]
 
     def _qualify_shared_nick(self, nick: str) -> None:
-        """Address a nick's existing users as ``@nick@node``, now that it is shared."""
+        """
+        Qualify the conversation names of users whose nick is no longer unique.
+
+        Each name takes the form ``@nick@node``.
+        """
         for user in self._matching(nick):
             user.setdefault("conversation", f"@{nick}@{user['node']}".casefold())
 
@@ -351,7 +365,7 @@ class MembersView:
         return nick, text
 
     def is_reachable(self, name: str) -> bool:
-        """Return whether a member with this name is alive or only suspect."""
+        """Return whether the named member's status is alive or suspect."""
         member = self.by_name.get(name)
         return member is not None and member["status"] in (ALIVE, SUSPECT)
 
@@ -434,7 +448,11 @@ def sender_of(message: JsonObject) -> Sender:
 
 
 def as_sender(user: JsonObject) -> Sender:
-    """Identify a user as their messages do, without the ``~abcd`` of a shared nick."""
+    """
+    Convert a user object to the ``Sender`` that appears in that user's messages.
+
+    This removes the ``~abcd`` suffix that distinguishes users who have the same nick.
+    """
     nick = user["nick"].removesuffix(f"~{user['id'][:4]}")
     return Sender(author=user["id"], nick=nick)
 
@@ -528,7 +546,12 @@ def _describe_invite(room: JsonObject) -> str:
 
 
 def _describe_private_room_changes(previous: JsonObject, room: JsonObject) -> list[str]:
-    """Announce added and removed members, and changes that were newly voided."""
+    """
+    Return notices about changes to a private room's membership.
+
+    The notices cover added members, removed members, and earlier changes that have
+    since been invalidated.
+    """
     name = room["room"]
     old_members = _members_by_user_id(previous)
     new_members = _members_by_user_id(room)

@@ -70,7 +70,7 @@ def test_screen_fills_the_terminal_without_overflowing(
     assert max(urwid.calc_width(line, 0, len(line)) for line in lines) < width
 
 
-def test_columns_show_each_nodes_member_list_with_a_bar_at_the_partition() -> None:
+def test_member_lists_are_separated_by_a_bar_at_the_partition() -> None:
     rows = render_screen(
         partitioned_experiment(3), timeline=[], selected=None, footer=[], size=(80, 24)
     )

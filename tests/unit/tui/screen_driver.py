@@ -13,7 +13,7 @@ from tests.unit.api.builders import InMemoryClient
 
 
 class FakeClient:
-    """A stand-in for ``Client``. Its node responds immediately unless it is down."""
+    """A fake ``Client`` that responds immediately unless its node is marked as down."""
 
     def __init__(self, node: FakeNode) -> None:
         self.node = node
@@ -56,7 +56,7 @@ class FakeClient:
 
 
 class ScreenDriver:
-    """Alice's full-screen terminal."""
+    """A test driver that simulates Alice using the full-screen UI."""
 
     def __init__(
         self, node: FakeNode | None = None, size: tuple[int, int] = (80, 24)

@@ -22,7 +22,9 @@ TIMESTAMP = "2023-11-14T22:13:20.000Z"
 
 class SessionDriver:
     """
-    Ann's session in #lobby, on a node named alice.
+    A test driver for the chat session of a user named Ann.
+
+    The session is in #lobby, on a node named alice.
 
     Attributes:
         requests: The name and fields of each request, without the random token.
@@ -77,7 +79,7 @@ class SessionDriver:
     def update_member(
         self, name: str, status: str, *, initial: bool = False
     ) -> list[str]:
-        """Deliver a member update, or an item of the initial listing."""
+        """Deliver a member update, optionally as part of the initial member list."""
         member: JsonObject = {"name": name, "status": status}
         if not initial:
             member["time"] = TIMESTAMP
@@ -86,7 +88,7 @@ class SessionDriver:
     def update_user(
         self, nick: str, *rooms: str, initial: bool = False, **fields: object
     ) -> list[str]:
-        """Deliver a user update, by default for Bob's account on node n."""
+        """Deliver a user update. The default user is Bob, on a node named ``n``."""
         user: JsonObject = {
             "id": "b0b",
             "account": "bob",

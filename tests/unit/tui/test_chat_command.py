@@ -141,7 +141,7 @@ async def test_user_can_quit_while_waiting_to_reconnect(served: ServedNode) -> N
 async def test_node_options_are_refused_if_a_node_is_already_running(
     served: ServedNode,
 ) -> None:
-    """Otherwise the options would be silently ignored."""
+    """The options cannot apply to a running node and must not be silently ignored."""
     chat = await run("chat", *data_option(served), "--seed", "host:1", "-l", "x:2")
     assert chat.status == 1
     assert "--seed host:1 -l x:2" in chat.error_line
@@ -159,7 +159,7 @@ async def test_node_options_are_refused_if_a_node_is_already_running(
 async def test_node_that_fails_to_start_reports_its_error_and_exit_status(
     tmp_path: Path, options: list[str], expected_error: str, status: int
 ) -> None:
-    """The error must come from this attempt, not from an earlier entry in the log."""
+    """The reported error must be the new one, not an older entry in the node's log."""
     log = tmp_path / "node.log"
     log.write_text("an old failure\n", encoding="ascii")
     chat = await run("chat", "--data", str(tmp_path), *options)

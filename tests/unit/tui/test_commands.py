@@ -30,7 +30,7 @@ def test_new_session_joins_the_lobby_and_subscribes_to_updates() -> None:
     assert chat.session.pending_count == 1
 
 
-def test_live_messages_wait_for_the_backlog_and_are_not_duplicated() -> None:
+def test_live_messages_are_shown_after_the_backlog_without_duplicates() -> None:
     chat = SessionDriver(backlog_loaded=False)
 
     assert chat.receive(2, "two") == []
@@ -45,7 +45,7 @@ def test_message_from_another_room_is_prefixed_with_the_room_name() -> None:
     assert SessionDriver().receive(1, "psst", room="#garden") == ["#garden <bob> psst"]
 
 
-def test_muted_messages_are_hidden_unless_the_muted_room_is_open() -> None:
+def test_muted_messages_are_hidden_unless_the_user_is_viewing_the_muted_room() -> None:
     chat = SessionDriver()
 
     assert chat.receive(1, "x", room="#logs", muted="#logs") == []
@@ -288,7 +288,7 @@ def test_rate_limited_message_is_silently_retried_with_the_same_token() -> None:
     assert chat.session.pending_count == 0
 
 
-def test_resume_logs_in_and_resends_subscriptions_and_pending_messages() -> None:
+def test_resumed_session_logs_in_again_and_resends_incomplete_requests() -> None:
     chat = SessionDriver()
     chat.receive(41, "before")
     chat.type("in flight")
@@ -307,7 +307,9 @@ def test_resume_logs_in_and_resends_subscriptions_and_pending_messages() -> None
 
 
 def test_prompt_shows_the_delivery_count_of_the_last_message() -> None:
-    """The receipt arrives before the response that contains the message's ID."""
+    """
+    The count is shown even if the receipt arrives before the message's ID is known.
+    """
     chat = SessionDriver()
     receipt = {"id": "x", "have": ["a", "b"], "of": 3, "members": 3}
     chat.type("hello")
@@ -362,7 +364,8 @@ def test_refused_direct_message_prints_the_error_instead_of_an_offline_notice() 
 # --- Presence -------------------------------------------------------------------------
 
 
-def test_member_status_changes_are_announced_once_and_suspicions_are_not() -> None:
+def test_member_status_changes_are_announced() -> None:
+    """Each change is announced once. A member that becomes suspect is not announced."""
     chat = SessionDriver()
 
     assert chat.update_member("bob", "alive", initial=True) == []

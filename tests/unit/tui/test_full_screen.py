@@ -140,7 +140,8 @@ def test_long_paste_is_sent_verbatim_only_after_confirmation() -> None:
 # --- Switching conversations and unread counts ----------------------------------------
 
 
-def test_alt_a_visits_mentions_then_other_unread_rooms_then_returns() -> None:
+def test_alt_a_visits_unread_rooms_in_priority_order() -> None:
+    """Rooms with mentions come first. The last press returns to the starting room."""
     ui = ScreenDriver()
     ui.node.receive_message("ops", "bob", "one")
     ui.node.receive_message("ops", "bob", "two")
@@ -160,7 +161,8 @@ def test_alt_a_visits_mentions_then_other_unread_rooms_then_returns() -> None:
     assert ui.title_bar == " #lobby"
 
 
-def test_at_most_ten_rooms_open_automatically_and_only_a_mention_reopens_one() -> None:
+def test_automatic_opening_of_rooms_is_limited() -> None:
+    """At most ten rooms open automatically. Only a mention reopens a closed room."""
     ui = ScreenDriver(size=(150, 24))
     for number in range(12):
         ui.node.receive_message(f"room{number}", "bob", "hello")
@@ -210,8 +212,10 @@ def test_read_marks_are_shared_with_the_users_other_clients() -> None:
 
 def test_unread_mentions_from_before_startup_are_flagged() -> None:
     """
-    The mention in #garden has been read. The one in #ops counts even though Alice has
-    never visited that room. "malice" is not a mention.
+    Mentions that arrived before the UI started are flagged only if they are unread.
+
+    The mention in #garden has already been read. The mention in #ops is flagged even
+    though Alice has never visited that room. The word "malice" is not a mention.
     """
     node = node_with_history("alice: old", "other", room="garden")
     node.read_marks.mark_read("alice", "#garden", 1)
@@ -221,7 +225,7 @@ def test_unread_mentions_from_before_startup_are_flagged() -> None:
     assert ScreenDriver(node).status_bar == "1 #lobby 2 #garden 1 3 #ops 1! Only you"
 
 
-def test_users_own_message_under_a_former_nick_gets_no_unread_divider() -> None:
+def test_own_message_is_not_shown_as_new_after_a_nick_change() -> None:
     ui = ScreenDriver(node_with_history("hello"))
     ui.type("/join ops")
     ui.type("/join lobby")
@@ -266,7 +270,7 @@ def test_direct_conversation_is_renamed_when_the_other_user_changes_nick(
     assert ui.status_bar == "1 #lobby 2 @rob 3 @bob 1! Only you"
 
 
-def test_impostor_changing_nick_does_not_rename_someone_elses_conversation() -> None:
+def test_nick_change_by_an_impostor_does_not_rename_the_conversation() -> None:
     ui = ScreenDriver()
     ui.node.receive_message("@bob", "bob", "one")
     impostor = ui.node.add_user("bob", "mallory")
@@ -281,8 +285,12 @@ def test_impostor_changing_nick_does_not_rename_someone_elses_conversation() -> 
 # --- The timeline ---------------------------------------------------------------------
 
 
-def test_scrolling_through_long_history_skips_nothing_and_bounds_memory() -> None:
-    """The body has 50 rows, so each key press scrolls by 49."""
+def test_scrolling_through_a_long_history_skips_no_messages() -> None:
+    """
+    The number of loaded messages must also stay bounded during scrolling.
+
+    The timeline is 50 rows high, so each key press scrolls by 49 rows.
+    """
     ui = ScreenDriver(node_with_history(*numbered_texts(900)), size=(40, 53))
     page_count = 900 // 49
 
@@ -299,7 +307,8 @@ def test_scrolling_through_long_history_skips_nothing_and_bounds_memory() -> Non
     assert ui.body[-1] == "<bob> message 899"
 
 
-def test_new_message_stays_unread_and_does_not_move_a_scrolled_view() -> None:
+def test_new_message_does_not_move_the_view_when_scrolled_up() -> None:
+    """The message also stays unread until the user scrolls down to it."""
     ui = ScreenDriver(node_with_history(*numbered_texts(100)))
     ui.press("page up")
     body_before = ui.body
@@ -407,7 +416,8 @@ def test_join_notice_is_placed_before_a_message_that_overtook_it() -> None:
 # --- Panels ---------------------------------------------------------------------------
 
 
-def test_member_panel_lists_problems_first_and_opens_a_direct_conversation() -> None:
+def test_member_panel_lists_unhealthy_members_first() -> None:
+    """Pressing Enter on a member opens a direct conversation with that member."""
     node = FakeNode()
     ui = ScreenDriver(node)
     node.update_member(node.member("bob", Status.DEAD))
@@ -442,7 +452,7 @@ def test_selecting_a_search_result_shows_the_message_in_context() -> None:
     assert ui.body[-1] == "<bob> message 399"
 
 
-def test_complete_command_typed_in_the_help_panel_is_run() -> None:
+def test_help_panel_runs_a_command_that_is_typed_in_full() -> None:
     ui = ScreenDriver()
 
     ui.type("/help")
@@ -557,7 +567,7 @@ def test_reconnect_restores_presence_and_delivers_each_message_once() -> None:
     assert [user.away for user in ui.node.users()] == ["lunch"]
 
 
-def test_messages_received_around_a_reconnect_are_counted_as_unread_once() -> None:
+def test_reconnect_does_not_count_unread_messages_twice() -> None:
     ui = ScreenDriver()
     ui.node.receive_message("ops", "bob", "before")
     ui.refresh()

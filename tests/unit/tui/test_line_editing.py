@@ -24,7 +24,7 @@ from gossipchat.tui.plain import LineEditor, truncate_left
         (b"\xff", [], "\ufffd"),
     ],
 )
-def test_editing_keys_have_the_same_effect_together_or_byte_by_byte(
+def test_editing_keys_work_whether_input_arrives_at_once_or_byte_by_byte(
     keys: bytes, submitted_lines: list[str], remaining_text: str
 ) -> None:
     together = LineEditor()
