@@ -139,7 +139,7 @@ class IrcClient:
     @property
     def direct_history_start_ms(self) -> int:
         """
-        The wall-clock time of the oldest direct message that this client may read.
+        The wall-clock time before which this client may not read direct messages.
 
         Direct messages are addressed to a nick, so older ones may have been meant for
         someone else who used that nick. The node's owner can read all of them.
@@ -258,7 +258,8 @@ class Response:
     are buffered until the response is complete, and then sent under the label: as a
     single line, as a batch, or as an ACK if there are none.
 
-    A response starts with one hold, and is complete when every hold has been released.
+    Completion is reference-counted. The count starts at one, ``hold`` increments it,
+    and ``release`` decrements it. The response is complete when it reaches zero.
     """
 
     def __init__(self, client: IrcClient, label: str | None = None) -> None:
@@ -279,7 +280,7 @@ class Response:
         self._holds += 1
 
     def release(self) -> None:
-        """Release one hold, and send the buffered replies if it was the last."""
+        """Undo one ``hold``, and send the buffered replies if no holds remain."""
         self._holds -= 1
         if self._holds == 0 and self._label is not None:
             first, *rest = self._as_single_reply_or_batch()
@@ -378,7 +379,11 @@ class LocalUser:
 
     @property
     def is_authenticated(self) -> bool:
-        """Whether the user has an account or is the owner, as private rooms require."""
+        """
+        Whether the user is logged in to an account or is the node's owner.
+
+        Only authenticated users may use private rooms.
+        """
         if not self.id.account.startswith("~"):
             return True
         return all(client.transport.is_owner for client in self.clients)

@@ -22,7 +22,12 @@ MAX_POSITIONS_PER_IDENTITY = 256
 
 
 class MissedRange(NamedTuple):
-    """The arrival numbers of the messages that a client missed in a conversation."""
+    """
+    The range of messages that a client missed in a conversation.
+
+    The bounds are arrival numbers, which the node assigns to messages in the order in
+    which it receives them.
+    """
 
     after: int
     """The last arrival number that the client received, or 0 on its first visit."""
@@ -32,7 +37,10 @@ class MissedRange(NamedTuple):
 
 class DeliveryPositions:
     """
-    The last arrival number delivered to each client in each conversation.
+    Track the last message delivered to each client in each conversation.
+
+    A position is an arrival number, which the node assigns to each message in the order
+    in which it receives them.
 
     Args:
         saved: The ``positions`` from the previous run of the node.
@@ -65,7 +73,11 @@ class DeliveryPositions:
                 self._set(identity, conversation, position)
 
     def missed(self, client: IrcClient, conversation: str) -> MissedRange:
-        """Return what a client has missed. Call this when live delivery starts."""
+        """
+        Return the range of messages that a client has missed in a conversation.
+
+        Call this when the client starts receiving the conversation's messages live.
+        """
         last_received = max(
             self.positions[identity].get(conversation, 0)
             if identity in self.positions

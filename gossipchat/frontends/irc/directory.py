@@ -36,7 +36,7 @@ MAX_NODE_NAMES = 20_000
 
 class UserDirectory:
     """
-    Who is online, which rooms they are in, and which of them are connected here.
+    An index of the online users, their rooms and their local IRC clients.
 
     A room's *members* are its users on all nodes. Its *subscribers* are the local users
     who have joined it over IRC, and who therefore receive its lines.
@@ -162,14 +162,20 @@ class UserDirectory:
         return [self.user_for_member(member) for member in view.members]
 
     def private_view(self, user: LocalUser, room: str) -> PrivateRoom | None:
-        """Return a private room, provided that the user is an authenticated member."""
+        """
+        Return a private room's state, or None if the user may not see it.
+
+        Only authenticated members may see a private room.
+        """
         view = self.node.private_room(room, user.id.account)
         if view is None or not view.members or not user.is_authenticated:
             return None
         return view
 
     def user_for_member(self, member: RoomMember) -> User:
-        """Return a private room's member as a user, who is unreachable if offline."""
+        """
+        Return the ``User`` for a private room's member, marked unreachable if offline.
+        """
         offline = User(
             account=member.id.account,
             nick=member.nick,
@@ -181,7 +187,7 @@ class UserDirectory:
 
     def accept_topic(self, message: ChatMessage) -> bool:
         """
-        Record a topic as the room's current one, unless a newer one has been sent.
+        Record a topic as the room's current one, unless clients have seen a newer one.
 
         Clients display the last topic that they received. After a partition, an older
         topic can arrive last, and it must not be sent to them.
@@ -228,7 +234,7 @@ class UserDirectory:
         self._subscribers.setdefault(room, {})[user] = None
 
     def unsubscribe(self, user: LocalUser, room: str) -> None:
-        """Stop sending a room's lines to a user, and record how far they got."""
+        """Stop sending a room's lines to a user, and save their delivery position."""
         for client in user.clients:
             self._delivery.record(client)
         user.rooms.pop(room, None)

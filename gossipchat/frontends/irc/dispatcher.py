@@ -144,7 +144,8 @@ class Dispatcher:
         Run a command's handler.
 
         Lines sent to the client before the handler first suspends are caused by the
-        command, so they join its response. After that, they could have any cause.
+        command, so they are added to its response. Later lines may be unrelated to the
+        command, so they are not added automatically.
         """
         self.client.current_response = call.response
         try:

@@ -283,7 +283,7 @@ class PresenceRelay:
 
 
 class PartitionNotices:
-    """Send one notice when nodes become unreachable, and one when all have returned."""
+    """Notify clients when nodes become unreachable and when all of them are back."""
 
     def __init__(self, directory: UserDirectory, clock: IReactorTime) -> None:
         self._directory = directory

@@ -103,7 +103,7 @@ class PrivateRoomRelay:
                 self.send_invite(user, new)
 
     def rejoin_author(self, message: ChatMessage) -> None:
-        """Send a JOIN for a message's author to the users who have seen them QUIT."""
+        """Send a JOIN for a message's author to local users who saw the author QUIT."""
         author = message.id.author
         nick = self._directory.node.display_nick(author, message.nick)
         for user in list(self._directory.local_users.values()):
@@ -187,7 +187,7 @@ class PrivateRoomRelay:
     def _report_void_changes(
         self, user: LocalUser, old: PrivateRoom | None, new: PrivateRoom
     ) -> None:
-        """Report the invites and removals that have newly turned out to be invalid."""
+        """Report invites and removals whose author turned out to lack permission."""
         reported = (*old.not_invited, *old.not_removed) if old else ()
         reported_ids = {member.id for member in reported}
         for member in (*new.not_invited, *new.not_removed):

@@ -61,7 +61,7 @@ class ReadMarkers:
         return Reply(self._directory.server_name, "MARKREAD", [target, value])
 
     def handle_read_mark(self, mark: ReadMark) -> None:
-        """Update a user's marker and clients after the node's read mark has moved."""
+        """Copy a changed read position from the node to the user's IRC clients."""
         for user in self._directory.local_users.values():
             if user.id.account == mark.account:
                 Deferred.fromCoroutine(self._follow(user, mark))

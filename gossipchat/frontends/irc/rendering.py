@@ -63,7 +63,7 @@ class RenderedMessage(NamedTuple):
         self, client: IrcClient, batch_id: str | None = None
     ) -> list[Reply]:
         """
-        Return the lines for a client, which are none if it lacks a required capability.
+        Return the lines to send to a client, or none if it lacks a needed capability.
 
         Args:
             client: The recipient.
@@ -209,7 +209,7 @@ def _render_emote(message: ChatMessage, envelope: _Envelope) -> RenderedMessage 
 
 
 def _render_edit(message: ChatMessage, envelope: _Envelope) -> RenderedMessage | None:
-    """IRC has no edits, so send the new text as a reply that starts with ``*``."""
+    """Render an edit as a reply that starts with ``*``, since IRC has no edits."""
     lines = _split_lines(f"* {_current_text(message)}", set())
     return _render_lines(envelope.with_tags(_reply_tags(message)), "PRIVMSG", lines)
 

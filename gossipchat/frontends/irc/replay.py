@@ -17,7 +17,11 @@ MAX_REPLAYED = 50
 
 
 async def replay_room(call: Call, room: str, missed: MissedRange) -> None:
-    """Send the most recent messages that a client missed in a room, except to a bot."""
+    """
+    Send the most recent messages that a client missed in a room.
+
+    Bots and clients that support ``draft/chathistory`` get no replay.
+    """
     if "draft/chathistory" in call.client.capabilities or "B" in call.user.modes:
         return
     messages = await _latest_messages(call.node, room)
@@ -61,7 +65,7 @@ def send_stored_messages(
 async def _latest_messages(
     node: ChatNode, conversation: str | DirectConversation
 ) -> list[ChatMessage]:
-    """Read one message more than can be replayed, to detect that there are too many."""
+    """Read the latest messages, with one extra to detect a truncated replay."""
     return await node.span(
         conversation,
         after=None,

@@ -169,7 +169,7 @@ class IrcWebSocket:
         self._socket = transport
 
     def negotiationFinished(self) -> None:
-        """Start counting the size of the first message."""
+        """Reset the byte count that enforces the message size limit."""
         self._incomplete_bytes = 0
 
     def textMessageReceived(self, message: str) -> None:

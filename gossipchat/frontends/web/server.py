@@ -146,7 +146,7 @@ class WebFrontend(Service):
 
 class BrowserFactory(Factory[Protocol]):
     """
-    Track the connections to the web port, and load the site for the first one.
+    Track the connections to the web port, and load the site on first use.
 
     Args:
         load_site: Creates the site that handles the requests.

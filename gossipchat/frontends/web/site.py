@@ -229,9 +229,10 @@ class _WebRequest(Request):
 
 def _has_valid_host(request: Any) -> bool:
     """
-    Return whether the ``Host`` header rules out DNS rebinding.
+    Return whether the ``Host`` header is acceptable, to prevent DNS rebinding.
 
-    A request from another host may use any name, because it always needs the token.
+    A request from loopback must use a local host name. A request from another machine
+    may use any name, because remote clients always need the sign-in token.
     """
     hosts = request.requestHeaders.getRawHeaders("host") or []
     if len(hosts) != 1:

@@ -59,7 +59,7 @@ TOO_MANY_ATTEMPTS = "Too many failed sign-in attempts. Wait a minute and try aga
 
 
 class TokenChecker:
-    """Check sign-in tokens, with a rate limit on wrong ones."""
+    """Check sign-in tokens, and rate-limit failed attempts."""
 
     def __init__(self, token: str, clock: IReactorTime) -> None:
         self._token = token.encode()
@@ -265,7 +265,12 @@ class ApiSocket:
 
 
 def _parse_token(message: str) -> str | None:
-    """Return the token in ``{"key": ...}``: empty if malformed, None if absent."""
+    """
+    Extract the token from a ``{"key": ...}`` sign-in message.
+
+    Return an empty string if the message is malformed, or None if it is not a sign-in
+    message.
+    """
     if not message.startswith('{"key"'):
         return None
     try:

@@ -31,9 +31,10 @@ def screen(lab: Lab, friend: NodeProcess) -> Iterator[PtyProcess]:
     terminal.close()
 
 
-def test_typed_commands_reach_a_peer_and_quitting_stops_the_child_node(
+def test_chat_session_works_end_to_end_with_a_child_node(
     lab: Lab, friend: NodeProcess, screen: PtyProcess
 ) -> None:
+    """Typed commands reach a peer, and quitting stops the child node."""
     friend.say("who is there")
     screen.wait_for("who is there")
     screen.type("/react +1")
@@ -78,10 +79,13 @@ def test_typed_commands_reach_a_peer_and_quitting_stops_the_child_node(
     assert (lab.home / "me" / "node.log").exists()
 
 
-def test_child_node_outlives_a_killed_terminal_until_the_last_client_quits(
+def test_child_node_keeps_running_until_its_last_client_quits(
     lab: Lab, friend: NodeProcess, screen: PtyProcess
 ) -> None:
-    """A second terminal is using the node, which leaves gracefully once that quits."""
+    """
+    The terminal that started the node is killed while a second terminal is attached.
+    The node leaves gracefully when the second terminal quits.
+    """
     screen.type("hello")  # shows that the terminal is ready, not just its node
     lab.wait_for(lambda: friend.texts() == ["hello"], "the message arrives")
     node_pids = child_pids(screen.process.pid)

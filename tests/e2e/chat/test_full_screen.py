@@ -67,7 +67,7 @@ def test_status_bar_reports_a_stalled_node_until_it_resumes(lab: Lab) -> None:
         screen.wait_for("2 online")
 
 
-def test_user_can_reply_to_a_direct_message_from_someone_with_the_same_nick(
+def test_direct_message_reply_works_when_both_users_have_the_same_nick(
     lab: Lab,
 ) -> None:
     """Shared nicks are common, because many hosts have a user named root or pi."""

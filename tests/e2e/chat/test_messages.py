@@ -10,10 +10,13 @@ from tests.e2e.harness import Lab
 pytestmark = pytest.mark.processes
 
 
-def test_edits_redactions_and_reactions_reach_all_nodes_and_update_search(
+def test_changes_to_a_message_replicate_to_every_node(
     lab: Lab,
 ) -> None:
-    """Both nodes show the same history, and only the author can change a message."""
+    """
+    After edits, redactions and reactions, both nodes show the same history and search
+    is up to date. Only the author can edit or redact a message.
+    """
     anna, ben = lab.cluster("anna", "ben")
     edited_id = anna.say("helo")
     redacted_id = anna.say("oops")
@@ -93,8 +96,11 @@ def test_rate_limit_rejects_a_flood_without_affecting_other_users(lab: Lab) -> N
 
 
 @pytest.mark.daily
-def test_message_from_any_node_appears_once_in_its_room_on_every_node(lab: Lab) -> None:
-    """Identical texts are separate messages. ``lobby`` is short for ``#lobby``."""
+def test_every_node_shows_each_message_once_in_the_right_room(lab: Lab) -> None:
+    """
+    Sending the same text twice creates two messages. The room name ``lobby`` is short
+    for ``#lobby``.
+    """
     nodes = lab.cluster("anna", "ben", "cleo")
     followers = [node.follow("tail", "lobby", "--since", "0") for node in nodes]
     nodes[0].say("out there", "garden")

@@ -80,7 +80,7 @@ def wait_for_replication(lab: Lab, nodes: Sequence[NodeProcess]) -> None:
     )
 
 
-def test_private_room_survives_crashes_and_partitions_and_stays_secret(
+def test_private_room_stays_confidential_through_crashes_and_partitions(
     wired: NamespaceLab,
 ) -> None:
     """
@@ -128,10 +128,13 @@ def test_private_room_survives_crashes_and_partitions_and_stays_secret(
         assert b"family" not in exposed
 
 
-def test_removals_on_both_sides_of_a_partition_both_take_effect(
+def test_concurrent_removals_during_a_partition_both_take_effect(
     wired: NamespaceLab,
 ) -> None:
-    """Cleo's message is hidden after the heal, because she had already been removed."""
+    """
+    Cleo sends a message without knowing that the other side has removed her. The
+    message is hidden once the partition heals.
+    """
     anna, bert, cleo, dan = nodes = start_people(wired, 4, *OPEN)
     create_room(anna, bert, cleo, dan)
     anna.run_json("mode", ROOM, "+o", "bert")
@@ -163,11 +166,12 @@ def test_removals_on_both_sides_of_a_partition_both_take_effect(
         assert node.run_in_process("say", ROOM, "let me in").returncode != 0
 
 
-def test_node_that_is_catching_up_delays_a_removal_until_it_has_the_history(
+def test_removal_is_delayed_until_the_node_has_caught_up(
     lab: Lab,
 ) -> None:
     """
-    Removing Bert too early would void the messages that Anna has not yet received.
+    Removing Bert too early would invalidate those of his messages that Anna has not yet
+    received.
     """
     anna, bert = start_people(lab, 2, *lab.no_rate_limit())
     create_room(anna, bert)
@@ -184,7 +188,7 @@ def test_node_that_is_catching_up_delays_a_removal_until_it_has_the_history(
     assert "say" in kinds
 
 
-def test_message_pipelined_after_a_kick_is_not_readable_by_the_removed_member(
+def test_removed_member_cannot_read_a_message_sent_right_after_the_kick(
     lab: Lab,
 ) -> None:
     anna, bert = nodes = start_people(lab, 2)

@@ -38,7 +38,7 @@ def test_cluster_stays_connected_after_the_first_node_goes_away(
     lab.wait_for(lambda: newcomer.texts() == history, "the newcomer has the history")
 
 
-def test_nodes_joined_in_a_chain_keep_chatting_after_the_middle_node_crashes(
+def test_chain_of_nodes_keeps_chatting_after_the_middle_node_crashes(
     lab: Lab,
 ) -> None:
     """

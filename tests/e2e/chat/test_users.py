@@ -134,7 +134,9 @@ def test_nick_collision_is_resolved_the_same_way_on_both_nodes(lab: Lab) -> None
 
 
 def test_receipt_counts_the_nodes_that_have_a_message(lab: Lab) -> None:
-    """The count is 3/3 with all nodes up, 2/3 with one down, and 3/3 on its return."""
+    """
+    The receipt shows 3/3, then 2/3 while a node is down, then 3/3 once it is back.
+    """
     ann, bob, carl = nodes = lab.cluster("ann", "bob", "carl")
     first = ann.say("does everybody read this")
     lab.wait_for_each(
@@ -166,7 +168,7 @@ def test_receipt_counts_the_nodes_that_have_a_message(lab: Lab) -> None:
     )
 
 
-def test_nick_and_read_marker_are_shared_by_clients_and_survive_a_restart(
+def test_nick_and_read_marker_persist_across_clients_and_restarts(
     lab: Lab,
 ) -> None:
     """The saved nick takes precedence over the ``--nick`` option."""

@@ -119,7 +119,7 @@ class SybilMembers(FakeMember):
 
 
 def fake_inventory(seed: int) -> Iterator[frames.Have]:
-    """Generate the largest inventory that one link can advertise."""
+    """Generate the longest list of feeds that one link is allowed to advertise."""
     rng = Random(seed)
     feeds_per_frame = frames.MAX_FEEDS_PER_FRAME
     for _ in range(0, FEEDS_PER_LINK, feeds_per_frame):

@@ -107,8 +107,8 @@ class Recording:
         """
         Expect exactly these alerts to be firing now, on the given nodes.
 
-        Also expect that no alert has fired so far unless this or an earlier call named
-        it.
+        Also expect that every alert that fired earlier was named in this call or in a
+        previous one.
         """
         firing = {
             f'{{alertname="Gossipchat{alert}",instance="{node.name}"}}'
@@ -292,9 +292,8 @@ asyncio.run(main())
 
 
 @pytest.mark.parametrize("chat", [True, False])
-def test_metric_names_pass_promtool_and_match_the_docs_and_library(
-    lab: Lab, chat: bool
-) -> None:
+def test_metric_names_are_valid_and_documented(lab: Lab, chat: bool) -> None:
+    """The names pass promtool's checks and match those in the docs and the library."""
     chat_options = [] if chat else ["--no-chat"]
     node = lab.start("anna", *METRICS, *chat_options)
     _, text = http_request(node, "/metrics")

@@ -98,7 +98,7 @@ def test_idle_connections_do_not_prevent_a_new_node_from_joining(lab: Lab) -> No
 
 
 @pytest.mark.minute
-def test_real_members_stay_connected_during_sybil_attack_and_connection_flood(
+def test_cluster_withstands_a_sybil_attack_and_a_connection_flood(
     lab: Lab,
 ) -> None:
     """

@@ -11,10 +11,10 @@ KNOWN_S = 10.0
 
 
 @pytest.mark.daily
-def test_killed_node_is_declared_dead_by_crash_confirmation(lab: Lab) -> None:
+def test_killed_node_is_declared_dead_once_peers_confirm_the_crash(lab: Lab) -> None:
     """
-    The victim's links close without a goodbye, its port refuses connections, and other
-    members confirm the refusal.
+    The victim's links close without a goodbye frame, its port refuses connections, and
+    other members confirm that their connections are refused too.
     """
     victim, *others = lab.cluster("victim", "anna", "ben", "carl", "dora")
     followers = [node.follow_members() for node in others]

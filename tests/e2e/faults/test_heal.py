@@ -53,8 +53,8 @@ def start_warmed_up_cluster(lab: NamespaceLab) -> list[NodeProcess]:
     """
     Start four nodes and send a few messages from the first node of each pair.
 
-    A new author's messages are flooded over every link. The warm-up lets the links
-    settle into eager and lazy for both authors.
+    A new author's messages are flooded over every link. The warm-up lets the broadcast
+    tree of each author settle, so that redundant links stop carrying full messages.
     """
     options = (*OPEN, *lab.no_rate_limit())
     nodes = lab.cluster("anna", "ben", "cleo", "dan", options=options)

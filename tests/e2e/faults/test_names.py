@@ -39,7 +39,7 @@ def test_node_that_lost_its_data_directory_reclaims_its_name(
     )
 
 
-def test_name_passes_from_a_node_to_a_serf_agent_and_back(lab: Lab) -> None:
+def test_name_can_be_reused_by_a_serf_agent_and_then_by_a_node(lab: Lab) -> None:
     """Each holder of the name is killed, and the next one uses a different address."""
     anna, ben, victim = lab.cluster("anna", "ben", "victim")
     victim.kill()
@@ -96,7 +96,7 @@ def readable_texts(node: NodeProcess) -> set[str]:
     return {row["text"] for row in node.run_json("tail")}
 
 
-def test_new_holder_of_a_name_cannot_read_direct_messages_to_the_previous_one(
+def test_new_holder_of_a_name_cannot_read_earlier_direct_messages(
     lab: Lab,
 ) -> None:
     """The sender is warned about the lost messages and must confirm the new key."""

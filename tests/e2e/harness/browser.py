@@ -66,7 +66,7 @@ class Browser:
         self.driver = webdriver.Chrome(options, Service(DRIVER))
 
     def open(self) -> None:
-        """Load the web UI from the URL in the node's status, and wait for it."""
+        """Open the URL that the node reports for its web UI, and wait for the page."""
         (status,) = self.node.run_json("status")
         self.driver.get(status["frontends"]["web"])
         self.wait_for(lambda: self.composer, "the web UI has loaded")
@@ -135,7 +135,7 @@ class Browser:
         )
 
     def console_errors(self) -> list[str]:
-        """Return the console log, except WebSocket failures, which tests provoke."""
+        """Return the console log, without the WebSocket errors that tests cause."""
         log: list[dict[str, str]] = self.driver.get_log("browser")  # type: ignore[no-untyped-call]
         errors = [entry["message"] for entry in log]
         return [error for error in errors if "WebSocket connection to" not in error]

@@ -233,7 +233,9 @@ class Lab:
         return process
 
     def environment(self) -> dict[str, str]:
-        """Return the environment variables of a new user whose home is the lab."""
+        """
+        Return environment variables that make the lab's directory the user's home.
+        """
         return {
             "PATH": f"{BIN}:{os.environ.get('PATH', os.defpath)}",
             "HOME": str(self.home),

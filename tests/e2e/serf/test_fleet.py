@@ -106,9 +106,10 @@ def read_lines(lab: Lab, name: str) -> list[str]:
 
 
 @pytest.mark.minute
-def test_five_agents_are_migrated_one_at_a_time_and_one_is_rolled_back(
+def test_serf_fleet_can_be_migrated_host_by_host_and_rolled_back(
     lab: Lab,
 ) -> None:
+    """Five agents are replaced with nodes in turn, and one host is then reverted."""
     fleet = Fleet(lab)
     for name in ROLES:
         fleet.start_agent(name)

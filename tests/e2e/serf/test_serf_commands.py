@@ -70,7 +70,8 @@ def test_user_events_are_delivered_between_nodes_and_agents(
     assert agent.warnings() == []
 
 
-def test_rejected_command_reports_the_limit_or_the_fix(lab: Lab) -> None:
+def test_rejected_command_explains_what_is_wrong(lab: Lab) -> None:
+    """The error names the limit that was exceeded or says how to fix the problem."""
     anna = lab.start("anna")
     for arguments, pattern in {
         ("event", "long", "x" * 1500): r"\d{3,4}.*most|most.*\d{3,4}",

@@ -47,7 +47,7 @@ def assert_same_history(nodes: list[NodeProcess], sent: SentMessages) -> None:
 
 
 def test_no_message_is_lost_when_two_copies_of_a_node_run_at_once(lab: Lab) -> None:
-    """The copies share an identity key and a name, but each writes in its own epoch."""
+    """The copies share an identity key and a name, but write to separate feeds."""
     anna, ben, cleo = lab.cluster("anna", "ben", "cleo")
     sent = SentMessages()
     sent.send(anna, "before the copy")
@@ -72,9 +72,10 @@ def test_no_message_is_lost_when_two_copies_of_a_node_run_at_once(lab: Lab) -> N
     assert_same_history([anna, ben, cleo], sent)
 
 
-def test_node_recovers_history_after_backup_is_restored_or_database_is_deleted(
+def test_node_recovers_its_history_after_losing_local_data(
     lab: Lab,
 ) -> None:
+    """The data is lost by restoring an old backup and by deleting the database."""
     anna, ben = lab.cluster("anna", "ben")
     sent = SentMessages()
     sent.send(anna, "before the copy")
@@ -126,7 +127,7 @@ def cloned_author(node: NodeProcess, replica: NodeProcess) -> Author:
 
 
 def test_every_node_shows_both_branches_of_a_forked_feed(lab: Lab) -> None:
-    """A live clone of Anna's node signs other messages with her sequence numbers."""
+    """A live clone of Anna's node reuses her sequence numbers for other messages."""
     anna, ben, cleo = nodes = lab.cluster("anna", "ben", "cleo")
     anna.say("shared")
     lab.wait_for_texts(nodes, "shared")

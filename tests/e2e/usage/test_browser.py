@@ -34,7 +34,10 @@ def wait_until_all_online(browsers: list[Browser]) -> None:
 def test_web_ui_reports_crash_freeze_and_partition_and_histories_converge(
     wired: NamespaceLab,
 ) -> None:
-    """Three people keep chatting during the faults, and no message is lost."""
+    """
+    Three people keep chatting through a crash, a frozen node and a partition. Their
+    histories converge, and no message is lost.
+    """
     anna, ben, cleo = nodes = wired.cluster(
         "anna", "ben", "cleo", options=OPEN + FIXED_WEB_PORT
     )
@@ -167,7 +170,8 @@ def test_query_command_opens_a_direct_message_conversation(lab: Lab) -> None:
         lab.wait_for(lambda: anna.run_json("history", "@ben"), "the direct message")
 
 
-def test_draft_open_room_and_read_mark_survive_a_reload(lab: Lab) -> None:
+def test_web_ui_state_survives_a_reload(lab: Lab) -> None:
+    """The draft, the open room and the read position are all restored."""
     anna = lab.start("anna", *WEB_UI_OPTIONS)
     with open_browsers(anna) as (ui,), anna.connect() as client:
 
@@ -230,10 +234,14 @@ def test_long_history_can_be_scrolled_and_searched(lab: Lab) -> None:
         assert "message 123" in ui.texts("li.found")[0]
 
 
-def test_muting_a_flood_reveals_other_messages_and_file_drop_shows_a_notice(
+def test_muting_a_spammer_reveals_the_other_messages(
     lab: Lab,
 ) -> None:
-    """The flood has more messages than the web UI keeps in memory for one room."""
+    """
+    The spammer sends more messages than the web UI keeps in memory for one room.
+
+    The test also checks that dropping a file on the page shows a notice.
+    """
     anna = lab.start(
         "anna", *WEB_UI_OPTIONS, *lab.config_option("[chat]\nsay_burst = 1000")
     )
@@ -271,8 +279,13 @@ def test_cluster_panel_draws_and_filters_a_hundred_members(lab: Lab) -> None:
         assert not ui.console_errors()
 
 
-def test_message_can_be_edited_reacted_to_and_deleted_by_keyboard(lab: Lab) -> None:
-    """Also, an invalid /join creates no room, and an unknown command stays editable."""
+def test_message_actions_work_with_the_keyboard_alone(lab: Lab) -> None:
+    """
+    A message is edited, reacted to and deleted without using the mouse.
+
+    The test also checks that an invalid /join creates no room, and that an unknown
+    command stays in the composer.
+    """
     anna = lab.start("anna", *WEB_UI_OPTIONS)
     with open_browsers(anna) as (ui,):
         ui.say("helo")
@@ -381,7 +394,7 @@ def test_second_device_joins_with_an_invite_code(wired: NamespaceLab) -> None:
         )
 
 
-def test_local_only_receipt_is_updated_when_a_member_joins(lab: Lab) -> None:
+def test_delivery_receipt_is_updated_when_the_first_peer_joins(lab: Lab) -> None:
     """Polling is disabled, so the join itself must trigger the update."""
     anna = lab.start("anna", *WEB_UI_OPTIONS)
     with open_browsers(anna) as (ui,):

@@ -35,7 +35,7 @@ def test_scripted_tour_passes_all_its_checks(lab: Lab, options: list[str]) -> No
     assert demo_directories(lab) == []
 
 
-def test_keys_partition_and_heal_the_network(lab: Lab) -> None:
+def test_key_presses_partition_and_heal_the_demo_network(lab: Lab) -> None:
     screen = PtyProcess(lab, "gossipchat", "demo", "--nodes", "3")
     screen.wait_for("All nodes see each other")
 

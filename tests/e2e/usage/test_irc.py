@@ -47,7 +47,9 @@ class Irc:
         )
 
     def hears(self, fragment: str, *poll_commands: str) -> None:
-        """Wait for a line containing the fragment, resending the commands each poll."""
+        """
+        Wait for a line containing ``fragment``, sending ``poll_commands`` each time.
+        """
 
         def has_arrived() -> bool:
             self.send(*poll_commands)
@@ -160,9 +162,10 @@ def test_channel_modes_and_kicks_apply_across_nodes_and_frontends(
     assert any(" 442 " in line for line in replies), replies
 
 
-def test_invisible_mode_and_rejoin_after_a_kick_propagate_to_other_nodes(
+def test_user_state_changes_propagate_to_other_nodes(
     nodes: list[NodeProcess],
 ) -> None:
+    """Another node sees a user become invisible, and rejoin a room after a kick."""
     anna = Irc(nodes[0], "anna")
     bert = Irc(nodes[1], "bert")
     anna.send("JOIN #room")
@@ -310,10 +313,13 @@ def test_reaction_added_and_removed_over_irc_is_reflected_in_history(
 
 
 @uses_shared_node
-def test_devices_of_an_account_share_a_nick_and_track_missed_messages_separately(
+def test_each_device_of_an_account_receives_its_own_missed_messages(
     node: NodeProcess,
 ) -> None:
-    """Like real clients, each device sends NICK before it authenticates."""
+    """
+    The devices share one nick. Like real clients, each device sends NICK before it
+    authenticates.
+    """
     add_account = ("gossipchat", "account", "add", "dora", "--data", str(node.data_dir))
     assert node.lab.run(*add_account, stdin="a long password\n").returncode == 0
     credentials = b64encode(b"\0dora\0a long password").decode()

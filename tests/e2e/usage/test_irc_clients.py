@@ -79,7 +79,7 @@ def neighbor_pairs(clients: Clients) -> list[tuple[IrcClientProcess, IrcClientPr
 
 
 def check_operator_commands(clients: Clients) -> list[str]:
-    """Have each client set the topic, op and kick. Return the messages sent."""
+    """Have each client run /topic, /op and /kick, and return the messages sent."""
     sent = []
     for client, neighbor in neighbor_pairs(clients):
         client.type(f"/topic topic-of-{client.nick}")

@@ -119,7 +119,7 @@ def test_sighup_reloads_event_handlers_and_log_level(lab: Lab) -> None:
     assert "restart the node" not in anna.output()
 
 
-def test_monitor_replays_recent_log_lines_and_streams_at_its_own_level(
+def test_monitor_shows_recent_and_new_log_lines_at_the_requested_level(
     lab: Lab,
 ) -> None:
     anna = lab.start("anna", "--no-chat", "--log-level=warn")

@@ -155,7 +155,7 @@ def test_node_joins_a_serf_agent_on_another_host(
 def test_only_the_cluster_port_is_opened_to_the_network(
     wired: NamespaceLab, laptop: Host
 ) -> None:
-    """The web UI and the IRC server have no key, so they must stay on loopback."""
+    """The web UI and the IRC server must listen only on loopback by default."""
     laptop.start(wired.start("seed", *OPEN).address)
 
     sockets = laptop.check("ss --listening --tcp --numeric --no-header").stdout
@@ -190,7 +190,7 @@ def test_node_explains_how_to_supply_the_key_and_joins_once_it_has_it(
     laptop.wait_until_healthy_with(f"{laptop.ip}:7946", seed_address)
 
 
-def test_node_advertises_the_route_to_the_seed_that_responds(
+def test_node_advertises_the_address_that_reaches_the_responding_seed(
     wired: NamespaceLab, laptop: Host
 ) -> None:
     """The default route leads to another network, and so does the first seed."""
@@ -208,7 +208,10 @@ def test_node_advertises_the_route_to_the_seed_that_responds(
 def test_seed_can_be_a_host_name_even_if_it_does_not_resolve_yet(
     wired: NamespaceLab, laptop: Host, resolves_at_startup: bool
 ) -> None:
-    """The name also has an IPv6 address, which the node must not advertise for."""
+    """
+    The name also resolves to an IPv6 address, but the node must still advertise its
+    IPv4 address.
+    """
     seed = wired.start("seed", *OPEN)
     seed_ip, port = seed.socket_address
     laptop.run(f"ip address add fd00::2/64 dev {INTERFACE} nodad")
@@ -231,9 +234,13 @@ def test_seed_can_be_a_host_name_even_if_it_does_not_resolve_yet(
     laptop.wait_until_healthy_with(address, seed.address)
 
 
-def test_node_uses_a_free_port_and_returns_to_it_after_a_restart_without_seeds(
+def test_node_remembers_its_fallback_port_across_a_restart(
     wired: NamespaceLab, laptop: Host
 ) -> None:
+    """
+    The default port is taken, so the node picks a free one. After a restart without
+    seeds, it listens on the same port and rejoins the cluster.
+    """
     seed = wired.start("seed", *OPEN)
     laptop.check(
         "twistd --pidfile=other.pid --logfile=other.log gossipchat --data=other"
@@ -255,10 +262,13 @@ def test_node_uses_a_free_port_and_returns_to_it_after_a_restart_without_seeds(
     laptop.wait_until_healthy_with(address, seed.address)
 
 
-def test_second_node_in_the_same_directory_is_refused_with_a_command_that_works(
+def test_second_node_in_the_same_directory_is_refused_with_a_suggestion(
     laptop: Host,
 ) -> None:
-    """The seed is on loopback, so the second node stays there and needs no warning."""
+    """
+    The error suggests a command, which must work as printed. Because the seed is on
+    loopback, the second node listens on loopback and does not warn about a missing key.
+    """
     assert up_line(laptop.start())[1] == "127.0.0.1:7946"
 
     refused = laptop.run("twistd gossipchat --seed localhost:7946")

@@ -13,7 +13,7 @@ pytestmark = pytest.mark.processes
 def test_signal_makes_the_node_leave_gracefully(
     lab: Lab, signum: signal.Signals
 ) -> None:
-    """The node exits with status 0 and is listed as left. It can rejoin later."""
+    """The node exits with status 0, peers mark it as ``left``, and it can rejoin."""
     anna, ben = lab.cluster("anna", "ben")
     ben.signal(signum)
     assert ben.wait_for_exit() == 0

@@ -121,7 +121,7 @@ def test_startup_fails_if_the_data_directory_cannot_be_created(lab: Lab) -> None
 
 
 def test_startup_fails_if_the_socket_path_is_too_long(lab: Lab) -> None:
-    """The error gives the kernel's limit of 107 bytes and the option to change."""
+    """The error states the kernel's 107-byte limit and which option to change."""
     data_dir = lab.home / ("long" * 25)
     assert_fails_with(try_to_start(lab, data_dir=data_dir), "107", "--data")
 

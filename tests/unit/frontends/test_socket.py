@@ -182,10 +182,14 @@ async def test_half_closed_client_receives_all_responses_before_the_node_closes(
     assert served.node.watchers == 0
 
 
-async def test_status_works_at_the_connection_limit_until_the_overflow_is_full(
+async def test_status_request_succeeds_at_the_connection_limit(
     served: ServedNode,
 ) -> None:
-    """A failed health check would get a working node restarted."""
+    """
+    A few extra connections are accepted beyond the limit, because a failed health
+    check would cause a working node to be restarted. Once those are in use too, new
+    clients are refused.
+    """
     sockets: list[socket.socket] = []
 
     def open_connections(count: int) -> None:

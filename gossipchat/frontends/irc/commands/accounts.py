@@ -16,7 +16,7 @@ MAX_SASL_RESPONSE_SIZE = 4096
 
 
 async def authenticate(call: Call) -> None:
-    """Handle ``AUTHENTICATE``, which carries a mechanism or a part of the response."""
+    """Handle ``AUTHENTICATE``, which carries a SASL mechanism or a response chunk."""
     client = call.client
     if not client.transport.is_secure:
         call.reply("904", "SASL requires TLS or a connection from the node's own host")

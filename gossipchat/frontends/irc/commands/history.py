@@ -132,7 +132,12 @@ class _HistoryQuery:
     async def _page(
         self, start: Bound, *, after: Bound, before: Bound, oldest: bool
     ) -> list[ChatMessage]:
-        """Read a page, and extend it if the client is paging by time from ``start``."""
+        """
+        Read one page of history.
+
+        If ``start`` is a timestamp, the page is extended to include every message that
+        has the same timestamp as the message at its far end.
+        """
         if isinstance(start, EntryId):
             return await self._read(after, before, self._limit, oldest=oldest)
         limit = self._limit + MAX_PAGE_SIZE
@@ -144,10 +149,11 @@ class _HistoryQuery:
 
     async def _around(self, middle: Bound) -> list[ChatMessage]:
         """
-        Read the messages before a bound, and then continue from the last of those.
+        Read a page of messages centered on ``middle``.
 
-        The middle message is never fetched by its ID, because that would let a client
-        read a message from any other conversation.
+        The earlier half is read first, and the later half continues from its last
+        message. The middle message is never fetched by its ID, because that would let a
+        client read a message from any other conversation.
         """
         half = self._limit // 2
         earlier = await self._read(None, middle, half + 1, oldest=False)
@@ -252,10 +258,11 @@ async def _latest_activity(call: Call) -> list[tuple[int, str]]:
 
 def _page_size(times: Sequence[int], limit: int) -> int:
     """
-    Return the limit, increased so that the page does not end within a millisecond.
+    Return a page size that keeps messages with the same timestamp together.
 
-    A client that pages by time continues after the last timestamp that it received, so
-    it would never get the remaining messages with that timestamp.
+    The size is at least ``limit``. A client that pages by time continues after the last
+    timestamp that it received, so it would never get the remaining messages with that
+    timestamp.
     """
     size = limit
     while size < len(times) and times[size] == times[size - 1]:

@@ -52,7 +52,7 @@ MAX_REACTIONS_SEARCHED = 1_000
 
 
 class _Draft(Struct, frozen=True, kw_only=True):
-    """A message to submit to the node, either to a conversation or about a message."""
+    """An outgoing message, reaction or redaction to submit to the node."""
 
     kind: str
     text: str = ""
@@ -86,7 +86,11 @@ async def notice(call: Call) -> None:
 
 
 async def tagmsg(call: Call) -> None:
-    """Handle ``TAGMSG <targets>``, which adds or removes a reaction, or sends tags."""
+    """
+    Handle ``TAGMSG <targets>``.
+
+    Reaction tags add or remove a reaction. Other tags are relayed to the targets.
+    """
     tags = _stored_tags(call)
     if not tags:
         return
@@ -172,7 +176,11 @@ def _send_to_target(call: Call, target: str, draft: _Draft) -> None:
 
 
 def _submit(call: Call, draft: _Draft) -> None:
-    """Submit a message without waiting for it, and keep the response open for it."""
+    """
+    Submit a message to the node in the background.
+
+    The command's response stays open until the message is delivered or rejected.
+    """
     call.response.hold()
     call.client.start_write()
     _attempt_write(call, draft)

@@ -28,7 +28,7 @@ ACCESS_MODES = "kis"
 
 
 class _ModeChange(NamedTuple):
-    """One change in a MODE command. The value is empty if there is none."""
+    """One change in a MODE command. ``value`` is empty if it has no argument."""
 
     sign: str
     letter: str
@@ -78,7 +78,7 @@ def _send_mode_list(call: Call, room: str, letter: str) -> None:
 
 
 async def _change_channel_modes(call: Call, room: str) -> None:
-    """Apply the valid changes as one entry, and reply to each of the others."""
+    """Write the valid mode changes as one log entry, and report the invalid ones."""
     changes = [
         change
         for change in _parse_changes(call.params[1], call.params[2:])
@@ -116,7 +116,12 @@ def _parse_changes(letters: str, values: tuple[str, ...]) -> Iterator[_ModeChang
 
 
 def _check_change(call: Call, room: str, change: _ModeChange) -> bool:
-    """Return whether to apply a change. Reply if it is invalid or is really a query."""
+    """
+    Return whether a mode change should be applied.
+
+    An invalid change gets an error reply. A list query, such as ``+b`` without a mask,
+    gets the list.
+    """
     letter = change.letter
     if letter not in CHANNEL_MODES:
         call.reply("472", letter, "is unknown mode char to me")

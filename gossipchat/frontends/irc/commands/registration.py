@@ -48,7 +48,7 @@ async def cap(call: Call) -> None:
 
 
 def pass_(call: Call) -> None:
-    """Handle ``PASS <password>``, which is ignored after both NICK and USER."""
+    """Handle ``PASS <password>``. It has no effect once NICK and USER are both sent."""
     client = call.client
     if client.user is not None:
         call.reply("462", "You may not reregister")
@@ -307,7 +307,7 @@ def _session_account(call: Call) -> str:
 
 
 def _guest_account(call: Call) -> str:
-    """Make up an unused account name, with a ``~`` that marks it as unauthenticated."""
+    """Generate an unused account name, with a ``~`` that marks it as a guest's."""
     client = call.client
     base = f"~{client.username.lstrip('~')}/{casefold_name(client.requested_nick)}"
     if not client.transport.is_owner:

@@ -130,7 +130,7 @@ async def _announce_join(call: Call, room: str) -> None:
 
 async def _accept_invite_or_create(call: Call, room: str) -> bool:
     """
-    Accept an invite to a private room, or create the room if this node has none.
+    Accept an invite to a private room, or create the room if it is unknown here.
 
     Returns:
         Whether to go on with the join. If not, the client has been sent the reason.
@@ -261,7 +261,12 @@ async def _send_topic(call: Call, room: str, *, is_requested: bool) -> None:
 
 
 def _passes_filters(room: Room, filters: list[str]) -> bool:
-    """Return whether a room passes all limits and exclusions, and matches any mask."""
+    """
+    Return whether a room passes the filters of a LIST command.
+
+    The room must satisfy every user count limit and match no excluded mask. If there
+    are ordinary masks, it must also match at least one of them.
+    """
     masks = []
     for text in filters:
         operator = text[0]
@@ -285,7 +290,7 @@ async def kick(call: Call) -> None:
     """
     Handle ``KICK <channels> <nicks> [<reason>]``.
 
-    Users leave a private room for good by kicking themselves.
+    To leave a private room permanently, users kick themselves.
     """
     channels = call.params[0].split(",")
     nicks = call.params[1].split(",")

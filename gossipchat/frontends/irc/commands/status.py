@@ -16,7 +16,11 @@ HELP_LINES = (
 
 
 async def handle_status_query(call: Call, text: str) -> None:
-    """Answer a message to ``*status``, using PRIVMSG to stay in the same window."""
+    """
+    Answer a message sent to the ``*status`` pseudo-user.
+
+    The answer is sent as PRIVMSG, so that clients show it in the same query window.
+    """
     match text.strip().lower().partition(" ")[0]:
         case "status":
             lines = await _describe_node(call.node)

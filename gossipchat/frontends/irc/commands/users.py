@@ -52,7 +52,11 @@ def _matching_users(call: Call, mask: str, room: str | None) -> list[User]:
 
 
 def _is_visible(call: Call, user: User) -> bool:
-    """Return whether wildcards match a user. Invisible users must share a room."""
+    """
+    Return whether a user may appear in the results of the caller's wildcard WHO.
+
+    An invisible (``+i``) user appears only to callers who share a room with them.
+    """
     if "i" not in user.modes or user_id(user) == call.user.id:
         return True
     return any(room in call.user.rooms for room in user.rooms)

@@ -22,7 +22,7 @@ async def write_entry(call: Call, room: str, kind: str, text: str = "") -> None:
 
 async def write_and_echo(call: Call, write: Callable[[], Deferred[EntryId]]) -> None:
     """
-    Write an entry, and keep the response open so that the echo becomes part of it.
+    Write a log entry, and include its echo in the command's response.
 
     Args:
         call: The command that causes the write.

@@ -86,7 +86,10 @@ def test_client_does_not_time_out_while_waiting_for_the_rate_limit(
 
 
 def test_response_carries_the_label_of_its_command(server: Server) -> None:
-    """Several replies form a batch, one reply is labeled, and no reply gives an ACK."""
+    """
+    Several replies are sent as a labeled batch, and a single reply carries the label
+    itself. A command without replies gets a labeled ACK.
+    """
     anna = server.register("anna", "labeled-response", "batch", "echo-message")
 
     opening, *contents, _ = anna.send("@label=7 JOIN #lobby")

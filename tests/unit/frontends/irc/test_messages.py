@@ -72,7 +72,7 @@ def test_rejected_direct_message_gets_401_only_if_the_recipient_is_unknown(
     assert replies == [f":irc.test {numeric} anna bert :{reason}"]
 
 
-def test_rejected_redaction_distinguishes_unknown_from_forbidden_messages(
+def test_redaction_error_distinguishes_unknown_from_forbidden_messages(
     server: Server,
 ) -> None:
     """A message in a private room counts as unknown for a user who cannot read it."""

@@ -83,7 +83,7 @@ def test_netsplit_and_netjoin_are_each_sent_as_one_batch(server: Server) -> None
 
 
 @pytest.mark.parametrize("is_login_known", [False, True])
-def test_join_precedes_a_message_that_overtakes_its_authors_presence_update(
+def test_join_is_sent_first_if_a_message_arrives_before_the_presence_update(
     server: Server, is_login_known: bool
 ) -> None:
     """

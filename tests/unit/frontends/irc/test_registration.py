@@ -72,7 +72,7 @@ def test_irc_commands_in_an_http_post_body_are_not_executed(server: Server) -> N
 def test_client_that_times_out_during_the_account_lookup_gets_no_session(
     server: Server,
 ) -> None:
-    """Nothing would ever end that session, so its nick would be taken forever."""
+    """An orphaned session would never end, so its nick would stay taken forever."""
     server.reactor.pause_threads()
     client = FakeClient(server, is_owner=False)
     client.state.account = "slow"

@@ -37,7 +37,7 @@ def test_javascript_unit_tests_pass(tmp_path: Path) -> None:
 
 
 def test_vendored_preact_matches_the_hash_in_its_header() -> None:
-    """An auditor then only needs to compare that hash with the npm package."""
+    """Auditors only need to compare the hash in the header with the npm package."""
     comment, _, body = (STATIC / "preact.js").read_text("utf-8").partition("*/\n")
     declared_hash = re.search(r"\b[0-9a-f]{64}\b", comment)
     assert declared_hash is not None
@@ -46,7 +46,9 @@ def test_vendored_preact_matches_the_hash_in_its_header() -> None:
 
 @pytest.mark.parametrize("path", FIRST_PARTY_FILES, ids=lambda path: path.name)
 def test_static_file_has_no_raw_html_sinks_or_external_urls(path: Path) -> None:
-    """The Content Security Policy blocks these at run time. This test fails sooner."""
+    """
+    The Content Security Policy blocks both at run time; this catches them earlier.
+    """
     text = path.read_text("utf-8")
     unsafe_apis = r"innerHTML|outerHTML|insertAdjacent|document\.write|eval\(|\bstyle="
     external_urls = r"url\(|@import|https?://(?!www\.w3\.org/2000/svg)\w"

@@ -420,14 +420,14 @@ async def test_request_for_irc_path_is_handed_off_with_the_bytes_already_read(
 # --- Startup --------------------------------------------------------------------------
 
 
-async def test_configured_port_that_is_in_use_raises(web: WebServer) -> None:
+async def test_startup_fails_if_the_configured_port_is_in_use(web: WebServer) -> None:
     endpoint = f"tcp:{web.port}"
 
     with pytest.raises(RefusedError, match=f"--web {endpoint}: Address already in"):
         web.make_frontend(endpoint).startService()
 
 
-async def test_default_port_in_use_is_replaced_by_a_free_port_that_is_remembered(
+async def test_fallback_port_is_remembered_when_the_default_port_is_in_use(
     web: WebServer,
 ) -> None:
     urls = []
