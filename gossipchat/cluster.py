@@ -346,13 +346,13 @@ class Cluster:
 
     @property
     def address(self) -> Address:
-        """This member's advertised address. It is available once it has started."""
+        """This member's advertised address, available once the member has started."""
         return self.membership.address
 
     @property
     def membership(self) -> RunningMember:
         """
-        The underlying member, for less common operations such as key rotation.
+        The lower-level membership API, for operations such as key rotation.
 
         Raises:
             UsageError: The member is not running.
@@ -363,7 +363,9 @@ class Cluster:
         return self._member
 
     def members(self) -> list[Member]:
-        """Return all known members sorted by name, including this one and dead ones."""
+        """
+        Return all known members, including this one and dead ones, sorted by name.
+        """
         return self.membership.members()
 
     @public_api
@@ -781,7 +783,7 @@ class AsyncioLoopReactor(AsyncioSelectorReactor):
         self.startRunning(installSignalHandlers=False)
 
     def getThreadPool(self) -> ThreadPool:  # noqa: N802
-        """Use daemon threads, so that a program can exit without calling ``leave``."""
+        """Return a pool of daemon threads, so a program can exit without ``leave``."""
         pool = super().getThreadPool()
         pool.threadFactory = partial(Thread, daemon=True)  # type: ignore[assignment]
         return pool
@@ -805,7 +807,7 @@ class AsyncioLoopReactor(AsyncioSelectorReactor):
 
 
 def _options_to_arguments(message: str) -> str:
-    """Replace the command-line options in a message with the ``Cluster`` arguments."""
+    """Rewrite an error message to name ``Cluster`` arguments instead of CLI options."""
     # The suggested command `gossipchat leave --data DIR` must stay as it is.
     option = r"(?<!\S)(?<!`gossipchat leave )--(listen|advertise|data)\b ?"
     return re.sub(option, r"\1=", message).replace("--config FILE", "overrides")

@@ -6,7 +6,9 @@ from gossipchat import ChangeKind, Cluster
 
 
 async def join_and_crash() -> None:
-    """Join a second member to the first, crash it, and wait for the failure."""
+    """
+    Join a second member to the first, crash it, and wait until it is seen to fail.
+    """
     tags = {"web": "10.0.0.1"}
     async with Cluster(name="web-1", tags=tags, profile="local") as first:
         changes = first.changes()
@@ -25,5 +27,5 @@ async def join_and_crash() -> None:
 
 
 def test_crashed_member_is_reported_as_failed() -> None:
-    """Run the scenario with a timeout."""
+    """The scenario runs with a timeout, so a missed failure cannot hang the test."""
     asyncio.run(asyncio.wait_for(join_and_crash(), timeout=20))

@@ -165,7 +165,7 @@ def _is_ipv6_link_local(host: str) -> bool:
 
 
 def not_local_error(host: str) -> AddressUnavailableError:
-    """Build the error for an attempt to listen on an address of some other host."""
+    """Build the error for listening on an address that this host does not have."""
     return AddressUnavailableError(
         f"{host} is not an address of this host: choose a local address, or 0.0.0.0 for"
         " all interfaces, with --listen HOST:PORT"

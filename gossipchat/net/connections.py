@@ -158,7 +158,7 @@ class NetContext:
         )
 
     def record_member_address(self, source: Address) -> None:
-        """Record that a valid packet came from an address, so a member is there."""
+        """Record that a member uses this address, because it sent a valid packet."""
         site = site_of(source)
         if site not in self.member_sites:
             self.member_sites.put(site, None)
@@ -168,10 +168,11 @@ class Quota(Struct):
     """
     A limit on the total amount of a resource that unauthenticated clients can use.
 
-    When the limit is reached, the site that uses the most loses its largest connection,
-    or its oldest if they are equal. A flood from a few addresses therefore displaces
-    only its own connections. A flood from many addresses cannot lock out members,
-    because their sites get an allowance that does not count against them.
+    Usage is grouped by site (an IPv4 address or an IPv6 /64). When the limit is
+    reached, the site that uses the most loses its largest connection, or its oldest in
+    a tie. A flood from a few addresses therefore displaces only its own connections. A
+    flood from many addresses cannot lock out members, because each member's site has an
+    allowance that is not counted as usage.
     """
 
     net: NetContext
@@ -217,7 +218,7 @@ class Quota(Struct):
 
 class TcpConnection(Protocol, ClientFactory):
     """
-    The base class for one TCP connection. An outgoing connection is its own factory.
+    A TCP protocol base class that also acts as its own client factory.
 
     Args:
         net: The transport that the connection belongs to.
@@ -255,10 +256,10 @@ class TcpConnection(Protocol, ClientFactory):
 
     def set_timer(self, delay: float, function: Callable[..., Any], *args: Any) -> None:
         """
-        Replace the connection's timer.
+        Schedule a call on the connection's only timer, replacing any pending call.
 
-        The timer is canceled when the outcome is settled. A timer that is set after
-        that is canceled when the socket closes.
+        The call is canceled when ``outcome`` fires. If ``outcome`` has already fired,
+        the call is canceled when the socket closes.
         """
         self._cancel_timer()
         if not self.closed.called:
@@ -314,7 +315,7 @@ class TcpConnection(Protocol, ClientFactory):
         return self
 
     def clientConnectionFailed(self, connector: IConnector, reason: Failure) -> None:
-        """Fail the outcome with an ``UnreachableError`` that describes the cause."""
+        """Fail ``outcome`` with an ``UnreachableError`` that describes the cause."""
         self._connector = None
         refused = bool(reason.check(error.ConnectionRefusedError))
         if refused:

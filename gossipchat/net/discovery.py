@@ -73,7 +73,7 @@ dropped, and their senders will repeat them."""
 
 
 class Beacon(Struct, frozen=True):
-    """An announcement that a node is alone and can be joined at the given address."""
+    """An announcement that a node has no peers and can be joined at an address."""
 
     key: AuthorKey
     address: Address
@@ -107,7 +107,9 @@ class Beacon(Struct, frozen=True):
 
 
 class Discovery(Struct):
-    """Send beacons while this node is alone, and respond to other nodes' beacons."""
+    """
+    Send beacons while this node has no peers, and respond to other nodes' beacons.
+    """
 
     net: NetContext
     keyring: KeyRing

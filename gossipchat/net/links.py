@@ -147,7 +147,7 @@ class LinkManager:
 
     @property
     def cluster_keys(self) -> tuple[bytes, ...]:
-        """The cluster keys, primary first. A cluster without keys uses an empty one."""
+        """The cluster keys, primary first, or one empty key if there is no keyring."""
         return (b"",) if self.net.keyring is None else self.net.keyring.keys
 
     def getContext(self) -> SSL.Context:  # noqa: N802
@@ -220,10 +220,11 @@ class LinkManager:
 
     def cancel_redundant_dial(self, link: Link) -> None:
         """
-        Cancel an unanswered dial to a peer if an existing link to it is working.
+        Cancel an unanswered dial to a peer if an existing link to that peer works.
 
-        Call this after receiving a frame on the link. That shows that the link works in
-        one direction, and the absence of retransmissions shows the other.
+        Call this after receiving a frame on the link. The frame proves that the link
+        works inbound, and the absence of TCP retransmissions shows that it works
+        outbound.
         """
         dial = self._dials.get(link.peer)
         if dial is None or dial.transport is not None:
@@ -245,9 +246,9 @@ class LinkManager:
         """
         Emit ``LinkSilent`` for each link on which TCP keeps retransmitting.
 
-        TCP backs off exponentially during a partition. After the partition ends, a link
-        can therefore stay stalled for as long again as the partition lasted. The event
-        lets replication open a new link instead of waiting.
+        TCP backs off exponentially during a partition, so after the partition heals, a
+        link can stay stalled for as long as the partition lasted. The event lets
+        replication open a new link instead of waiting.
         """
         links = self._awaiting_acks
         self._awaiting_acks = {}
@@ -263,7 +264,7 @@ class LinkManager:
 @implementer(IHandshakeListener, IPushProducer)
 class Link(TcpConnection):
     """
-    This node's end of a link. The outcome fires when the peer is authenticated.
+    This node's end of a link. ``outcome`` fires when the peer is authenticated.
 
     Args:
         manager: The node's link manager.
@@ -698,7 +699,9 @@ class ReadScheduler:
             self._schedule_turn()
 
     def update_flow_control(self, link: Link) -> None:
-        """Pause or resume a link's socket according to its backlog and the load."""
+        """
+        Pause a link's socket if it has a backlog or traffic is heavy, else resume it.
+        """
         has_backlog = link in self._queue and len(link.unread) > MAX_UNREAD_BYTES
         was_paused = link.is_paused
         link.is_paused = self._is_paused or has_backlog
@@ -741,7 +744,9 @@ class ReadScheduler:
         self._batch_rate_updated_at = now
 
     def _read_frames(self) -> list[events.FrameReceived]:
-        """Read one frame from each queued link in turn, until the budget is used up."""
+        """
+        Read one frame from each queued link in rotation, up to the per-turn limit.
+        """
         received = []
         cost_limit = self._cost + MAX_COST_PER_TURN
         while self._queue and self._cost < cost_limit:
@@ -768,7 +773,9 @@ class ReadScheduler:
 
 
 class LinkTLSProtocol(TLSMemoryBIOProtocol):
-    """The TLS layer of a link. It limits how much an unauthenticated peer can send."""
+    """
+    The TLS layer of a link, which limits how much an unauthenticated peer can send.
+    """
 
     wrappedProtocol: Link  # noqa: N815
     _handshake_bytes = 0

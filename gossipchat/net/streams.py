@@ -27,7 +27,9 @@ MAX_ERROR_CHARACTERS = 200
 
 class MessageStream(TcpConnection):
     """
-    Either end of a stream. The outcome is the one message that the peer sends.
+    The client or server end of a memberlist TCP stream.
+
+    ``outcome`` fires with the single message that the peer sends.
 
     Args:
         net: The transport that the stream belongs to.
@@ -130,7 +132,7 @@ class MessageStream(TcpConnection):
     # --- Both directions --------------------------------------------------------------
 
     def settle(self, result: object) -> None:
-        """Settle the outcome and free the receive buffer, which can be megabytes."""
+        """Fire ``outcome`` and free the receive buffer, which can hold megabytes."""
         # This also frees the buffer of a stream that is still queued for decoding.
         self._reader = None
         self.net.stream_bytes_quota.release(self)
@@ -206,7 +208,7 @@ class MessageStream(TcpConnection):
         return lock.run(self.net.in_thread, function)
 
     def _encode(self, message: Message | None) -> Deferred[bytes]:
-        """Encode a message. The result is empty if the peer disconnects beforehand."""
+        """Encode a message, or produce no bytes if the peer disconnects first."""
         self._message_to_encode = message
         is_large = (
             isinstance(message, PushPull)

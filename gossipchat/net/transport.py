@@ -221,7 +221,7 @@ class UdpPort(abstract.FileDescriptor):
         reactor.addReader(self)
 
     def read(self, max_datagrams: int, time_limit: float) -> None:
-        """Read until the socket is empty or either limit is reached."""
+        """Read until the socket is empty or the datagram or time limit is reached."""
         deadline = self._reactor.seconds() + time_limit
         for index in range(max_datagrams):
             # Checking the time only before every fourth datagram is cheaper.
@@ -247,12 +247,12 @@ class UdpPort(abstract.FileDescriptor):
         return self.socket.fileno()
 
     def doRead(self) -> None:  # noqa: N802
-        """Read one turn's worth of datagrams."""
+        """Read as many datagrams as one reactor turn allows."""
         self.read(MAX_DATAGRAMS_PER_TURN, time_limit=MAX_READ_SECONDS_PER_TURN)
 
 
 class ProtocolDetector(TcpConnection):
-    """Wait for a client's first byte, then hand over to a link or a stream."""
+    """Choose the link or stream protocol based on a client's first byte."""
 
     net: Transport
 
@@ -297,7 +297,7 @@ class ThrottledTcpPort(tcp.Port):
         super().doRead()  # type: ignore[no-untyped-call]
 
     def createInternetSocket(self) -> socket.socket:  # noqa: N802
-        """Create the listening socket, which accepts IPv4 even if it is IPv6."""
+        """Create the listening socket. An IPv6 socket accepts IPv4 connections too."""
         listener: socket.socket = super().createInternetSocket()  # type: ignore[no-untyped-call]
         _enable_dual_stack(listener)
         return listener

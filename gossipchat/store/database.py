@@ -322,7 +322,9 @@ def check_sqlite_version(version: tuple[int, ...]) -> None:
 
 
 def stat_file(path: Path, suffix: str) -> os.stat_result:
-    """Stat the database file with the given suffix. A missing file gives all zeros."""
+    """
+    Stat the database file with the given suffix, or return zeros if it is missing.
+    """
     try:
         return os.stat(f"{path}{suffix}")
     except OSError:

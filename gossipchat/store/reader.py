@@ -212,7 +212,7 @@ class Reader:
         after: EntryId | None = None,
     ) -> list[Gap]:
         """
-        Return the gaps that may contain messages that belong on a page of history.
+        Return the gaps in the log that could hide messages from a page of history.
 
         The entries on either side of a gap determine the period that it could cover.
 
@@ -258,7 +258,9 @@ class Reader:
         return self.apply_amendments([self._require_message(entry_id)])[0]
 
     def find_by_token(self, author: AuthorKey, token: str) -> EntryId | None:
-        """Return the ID of this node's first message with an idempotency token."""
+        """
+        Return the ID of this node's first message with the given idempotency token.
+        """
         where = "token = :token AND author = :author ORDER BY n"
         matches = list(self.select(where, 1, token=token, author=author))
         return matches[0].id if matches else None
@@ -425,7 +427,11 @@ class Reader:
         return exact_matches or matches
 
     def _require_message(self, entry_id: EntryId) -> ChatMessage:
-        """Return the only entry that has or had an ID, or raise ``UsageError``."""
+        """
+        Look up an entry by its current or pre-fork ID.
+
+        Raise ``UsageError`` if the ID is unknown or ambiguous.
+        """
         matches = self._resolve(Reference(entry_id))
         if not matches:
             raise UsageError(
@@ -486,7 +492,9 @@ class Reader:
         return [_amend(message, amendments, withdrawn) for message in messages]
 
     def _assumed_target(self, edit: ChatMessage, reference: Reference) -> ChatMessage:
-        """Return a stand-in for the target of an edit if it is missing or ambiguous."""
+        """
+        Return a stand-in for an edit's target when the target is missing or ambiguous.
+        """
         for entry in self._resolve(Reference(reference.id)):
             if entry.id == reference.id:
                 return entry
@@ -596,7 +604,9 @@ def _message_from_row(row: Sequence[Any]) -> ChatMessage:
 def _amend(
     message: ChatMessage, amendments: Amendments, withdrawn_reactions: set[EntryId]
 ) -> ChatMessage:
-    """Apply a message's redaction, or else its latest edit and its reactions."""
+    """
+    Apply a message's latest edit and its reactions, or blank it if it is redacted.
+    """
     if message.kind == "edit" and message.target:
         return _amend_edit(message, amendments.get(message.target.id, []))
 

@@ -256,7 +256,11 @@ def _rename_database(source: Path, target: Path) -> None:
 
 
 def _recover_facts(old: sqlite3.Connection) -> list[tables.Fact | RoomRecord]:
-    """Read each kind of fact up to its first unreadable row."""
+    """
+    Read members, counters and room records from a corrupt database.
+
+    Each kind of record is read up to its first unreadable row.
+    """
     facts: list[tables.Fact | RoomRecord] = []
     # A corrupt column can contain anything, so any exception is possible.
     for fact_type in tables.FACT_KINDS:
@@ -269,12 +273,13 @@ def _recover_facts(old: sqlite3.Connection) -> list[tables.Fact | RoomRecord]:
 
 def _recover_room_records(old: sqlite3.Connection) -> Iterator[RoomRecord]:
     """
-    Yield the records of private rooms that appear to be intact.
+    Yield the private-room membership changes and keys that appear to be intact.
 
-    These cannot wait for the salvage. Retention may have deleted their batches, and
-    until a removal is restored the node would encrypt messages for the removed member.
-    A membership change is checked against its signature. A key needs no check, because
-    a corrupt key simply fails to decrypt anything.
+    These records must be restored before the batches are salvaged. Retention may have
+    deleted their batches, and until a removal is restored, the node would encrypt
+    messages for the removed member. A membership change is checked against its
+    signature. A key needs no check, because a corrupt key simply fails to decrypt
+    anything.
     """
     for record in tables.read_room_records(old):
         author, epoch, seq = record.id
@@ -295,8 +300,8 @@ def salvage(path: Path) -> Iterator[list[Batch]]:
     """
     Yield the batches that can be parsed from an old database, a few at a time.
 
-    The caller must verify their signatures. Because it can do that, nothing else in the
-    file has to be trusted.
+    The caller must verify the signatures of the batches, so nothing else in the file
+    has to be trusted.
     """
     batches: list[Batch] = []
     size = 0

@@ -74,7 +74,7 @@ batch that is dated too far in the future to be shown gets the highest possible 
 
 
 class AuthorDay(NamedTuple):
-    """The key of a daily total."""
+    """An author and a day, which together identify a daily byte total."""
 
     author: AuthorKey | None
     """The author, or None for this node, which is exempt from its own quota."""
@@ -170,10 +170,11 @@ class Retention:
 
     def _enforce_size_limit(self, max_bytes: int) -> None:
         """
-        Trim the largest authors down to a common size.
+        Enforce the size limit by trimming the authors that use the most space.
 
-        Simply deleting the oldest entries would let one author that floods the cluster
-        erase everyone else's history.
+        These authors are all reduced to the same size. Simply deleting the oldest
+        entries would let one author that floods the cluster erase everyone else's
+        history.
         """
         page_count = fetch_value(self._database, "PRAGMA page_count")
         free_pages = fetch_value(self._database, "PRAGMA freelist_count")
@@ -260,9 +261,9 @@ class Retention:
 
 def fair_share(sizes: Iterable[int], excess: int) -> int:
     """
-    Return the highest cap on the sizes that reduces their total by at least ``excess``.
+    Return the largest per-author size limit that frees at least ``excess`` bytes.
 
-    The result is 0 if the total is less than the excess.
+    The result is 0 if the sizes add up to less than ``excess``.
     """
     descending = [*sorted(sizes, reverse=True), 0]
     remaining = -excess

@@ -131,7 +131,7 @@ def split_words(text: str) -> str:
 def _message_showing(
     reader: Reader, matched_text: str, entry: ChatMessage
 ) -> ChatMessage | None:
-    """Return the message that currently shows the text of a matching entry, if any."""
+    """Return the message whose current text comes from a matching entry, if any."""
     if entry.kind != "edit":
         is_unchanged = entry.edited is None and not entry.redacted
         return entry if is_unchanged else None
@@ -171,7 +171,7 @@ def _search_unindexed(database: sqlite3.Connection, query: str) -> Iterator[int]
 def _index_next_entries(
     database: sqlite3.Connection, index: str, after: int
 ) -> int | None:
-    """Add the next entries to an index, and return the last one's arrival number."""
+    """Index the next entries, and return the arrival number of the last one."""
     last_n: int | None = fetch_value(
         database,
         "SELECT max(n) FROM (SELECT n FROM entries WHERE n > ? ORDER BY n LIMIT ?)",

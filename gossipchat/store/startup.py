@@ -140,7 +140,7 @@ def resume_arrival_numbers(database: sqlite3.Connection) -> int:
 
 
 def record_clean_shutdown(database: sqlite3.Connection, last_n: int) -> None:
-    """Record that the next startup can continue directly after this arrival number."""
+    """Record a clean shutdown, so that the next startup skips no arrival numbers."""
     _save_arrival_number(database, last_n, boot_id="")
 
 
@@ -265,7 +265,7 @@ def _highest_hlcs(
 
 
 def _last_hlc_at(wall_ms: int) -> int:
-    """Return the column value of the highest hybrid logical time in a millisecond."""
+    """Return the highest possible HLC in a given millisecond, encoded for SQLite."""
     next_millisecond = (max(wall_ms, 0) + 1) << COUNTER_BITS
     return to_signed(min(next_millisecond - 1, MAX_HLC))
 

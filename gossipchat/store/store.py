@@ -314,11 +314,15 @@ class Store:
         self._queue_write(lambda: self._tables.reveal(request), done)
 
     def reread(self, request: events.Reread, done: Callback[events.RereadDone]) -> None:
-        """Decode stored messages of private rooms again. See ``LogTables.reread``."""
+        """
+        Decode stored private-room messages again with the current room keys.
+
+        See ``LogTables.reread``.
+        """
         self._queue_write(lambda: self._tables.reread(request), done)
 
     def rename(self, change: Rename) -> None:
-        """Move batches to another feed ID, ahead of any write that is queued later."""
+        """Move batches to another feed ID before any later write is applied."""
 
         def retry_on_failure(error: StoreError | None) -> None:
             if error is not None:
@@ -366,7 +370,9 @@ class Store:
         self._queue_write(write, done)
 
     def end_salvage(self) -> None:
-        """Record that every readable batch of the old database has been salvaged."""
+        """
+        Record that every readable batch in the replaced database has been salvaged.
+        """
         self._queue_write(lambda: set_mark(self._connection, "salvage", 0))
 
     def read(
@@ -429,7 +435,7 @@ class Store:
                 self._record_failure(exc)
 
     def _take_queued_writes(self) -> list[_Job | None]:
-        """Wait for queued jobs. Return no jobs if it is time for background work."""
+        """Wait for queued jobs, or return an empty list when background work is due."""
         items: list[_Job | None] = []
         with suppress(Empty):
             items.append(self._write_queue.get(timeout=self._idle_timeout()))

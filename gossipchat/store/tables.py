@@ -215,7 +215,9 @@ class LogTables:
     def _record_new_batch(
         self, feed: _FeedRow, stored: StoredBatch, request: Persist
     ) -> None:
-        """Account for a new batch, and save the parts that must outlive retention."""
+        """
+        Update the totals for a new batch, and save the parts that outlive retention.
+        """
         batch = stored.batch
         author = batch.feed.author
         is_chained = not feed.last or batch.prev == feed.tip
@@ -239,7 +241,9 @@ class LogTables:
             self._save_introduction(batch)
 
     def _save_introduction(self, batch: Batch) -> None:
-        """Save the introduction that starts a feed, unless a newer one is stored."""
+        """
+        Save the author's introduction (a feed's first entry) unless it is outdated.
+        """
         entry = batch.entries()[0]
         if entry.kind == "open":
             self.database.execute(
@@ -353,7 +357,11 @@ class LogTables:
         )
 
     def _reread_range(self, signed: FeedId, seq: int) -> tuple[int, int]:
-        """Return where the batch that contains ``seq`` and the last batch start."""
+        """
+        Return the range of batches to reread, as their first sequence numbers.
+
+        The range runs from the batch that contains ``seq`` to the feed's last batch.
+        """
         (containing_first,) = self._select_signed_batches(
             "min(first)", signed, seq - MAX_BATCH_ENTRIES, seq, f"AND last >= {seq}"
         ).fetchone()
@@ -364,7 +372,9 @@ class LogTables:
         return first, last or 0
 
     def _read_chains(self, request: events.Reread) -> dict[HeldSpan, HashChain]:
-        """Follow the hash chain backward through each of the request's spans."""
+        """
+        Rebuild the hash chain for each sequence range in the request, newest first.
+        """
         chains = {}
         for held in request.spans:
             links = self._select_signed_batches(
@@ -400,7 +410,8 @@ class LogTables:
         """
         Delete a message's row if its kind has changed, and return the previous kind.
 
-        A future-dated message has no row yet, so its waiting copy is updated instead.
+        A future-dated message has no row in ``entries`` yet, so its copy in ``future``
+        is updated instead.
         """
         self.database.execute(
             "UPDATE future SET line = ? WHERE feed = ? AND seq = ?",
@@ -419,7 +430,7 @@ class LogTables:
     def _insert_late(
         self, feed_row: int, message: ChatMessage, wall_ms: int
     ) -> ChatMessage:
-        """Insert a message from an earlier batch, with a new arrival number."""
+        """Insert a message from an already stored batch, with a new arrival number."""
         n = self.next_n
         self.next_n += 1
         row = self._entry_row(n, feed_row, message, wall_ms, is_local=False)
@@ -506,7 +517,12 @@ class LogTables:
         )
 
     def _upsert_feed(self, feed: FeedId, signed_epoch: int) -> _FeedRow:
-        """Find or create a feed's row. The signed epoch differs only in a branch."""
+        """
+        Find or create a feed's row.
+
+        ``signed_epoch`` is the epoch in the feed's signatures. It differs from the
+        epoch in the feed ID only for a branch of a forked feed.
+        """
         row_id, floor, floor_tip = self.database.execute(
             "INSERT INTO feeds (author, epoch, signed) VALUES (?, ?, ?) ON CONFLICT"
             " DO UPDATE SET signed = iif(signed = epoch, excluded.signed, signed)"
@@ -573,7 +589,7 @@ def read_rule_changes(database: sqlite3.Connection) -> Iterator[ChatMessage]:
 
 
 def write_fact(database: sqlite3.Connection, fact: Fact | RoomRecord) -> None:
-    """Persist a fact, replacing any earlier fact about the same subject."""
+    """Persist a record such as a member or counter, replacing any earlier version."""
     # A member's name can contain surrogates, which SQLite cannot store as text. Both
     # ascii() and json.dumps() escape them.
     match fact:
@@ -610,7 +626,7 @@ def _write_room_record(database: sqlite3.Connection, record: RoomRecord) -> None
 
 
 def trim_members(database: sqlite3.Connection) -> None:
-    """Delete the members that exceed ``MEMBER_RETENTION_MS`` or ``MAX_MEMBERS``."""
+    """Delete members older than ``MEMBER_RETENTION_MS`` or beyond ``MAX_MEMBERS``."""
     members = "FROM facts WHERE kind = 'member'"
     database.execute(
         f"DELETE {members} AND (alive < (SELECT max(alive) {members}) - ?"

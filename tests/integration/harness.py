@@ -42,7 +42,7 @@ def encode_frames(*frames: Frame) -> bytes:
 
 class ManualReactor(PollReactor):
     """
-    A real reactor that the test runs step by step, with a clock that the test advances.
+    A real reactor that the test runs step by step, with a manually advanced clock.
 
     Attributes:
         cleanups: Closes the sockets, transports and threads at the end of the test.
@@ -145,7 +145,7 @@ class RecordingTransport(Transport):
         return any(isinstance(event, event_types) for event in self.events)
 
     def link_to(self, other: RecordingTransport) -> tuple[int, int]:
-        """Open a link, and return its number on this transport and on the other."""
+        """Open a link to another transport, and return its link number at each end."""
         our_count = len(self.emitted(LinkOpened))
         their_count = len(other.emitted(LinkOpened))
         self.links.dial(other.key, other.address)
@@ -171,7 +171,7 @@ class RecordingTransport(Transport):
 
 class RawClient(Protocol, ClientFactory):
     """
-    A TCP client that sends fixed bytes. The constructor returns once it is accepted.
+    A TCP client that sends fixed bytes. Construction waits for the server to accept.
     """
 
     transport: Any

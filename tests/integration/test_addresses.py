@@ -10,9 +10,11 @@ from tests.integration.harness import TransportTestCase
 class ResolveTests(TransportTestCase):
     def test_hanging_lookups_do_not_delay_other_lookups(self) -> None:
         """
-        Twenty lookups hang, which is more than a thread pool has threads. A literal
-        still resolves immediately, and another name resolves in the meantime. Its
-        addresses are canonical, usable, free of duplicates and in the resolver's order.
+        Twenty lookups hang at once, which would exhaust a thread pool.
+
+        An IP literal must still resolve immediately, and another host name must resolve
+        while the lookups hang. The resulting addresses are canonical, usable, free of
+        duplicates and in the resolver's order.
         """
         release_slow_lookups = Event()
 

@@ -97,7 +97,7 @@ class AsyncioTests(IntegrationTestCase):
         self.assertEqual(result.stdout, "")
         self.assertEqual(result.returncode, 1)
 
-    def test_example_test_passes_without_this_projects_pytest_settings(self) -> None:
+    def test_documented_example_passes_with_default_pytest_settings(self) -> None:
         example = str(EXAMPLES / "test_registry.py")
 
         result = run_python(

@@ -30,8 +30,12 @@ def signal_handlers() -> list[object]:
 
 
 class MembershipTests(IntegrationTestCase):
-    async def test_changes_reports_a_members_join_update_and_leave(self) -> None:
-        """The iterator ends with its own member, and signal handlers are left alone."""
+    async def test_change_iterator_reports_joins_updates_and_leaves(self) -> None:
+        """
+        The iterator ends when the member that created it leaves.
+
+        Running a member must also leave the process's signal handlers unchanged.
+        """
         handlers_before = signal_handlers()
         alice = await self.start_member("alice", tags={"role": "web"})
         changes = alice.changes()
@@ -151,7 +155,8 @@ class MessagingTests(IntegrationTestCase):
             await alice.event("deploy", bytes(5000))
         self.assertEqual(os.listdir(directory), [])
 
-    async def test_query_collects_acks_from_all_and_responses_from_some(self) -> None:
+    async def test_query_collects_acks_and_responses(self) -> None:
+        """Every member acks the query, even if its handler sends no response."""
         alice = await self.start_member("alice")
         bob = await self.start_member("bob", alice)
         queries_at_alice: list[IncomingQuery] = []
@@ -257,7 +262,7 @@ class EncryptionTests(IntegrationTestCase):
 
 
 class LifecycleTests(IntegrationTestCase):
-    async def test_startup_errors_name_constructor_arguments_instead_of_options(
+    async def test_startup_errors_refer_to_constructor_arguments_not_cli_options(
         self,
     ) -> None:
         parent = self.make_directory()
@@ -321,7 +326,8 @@ class LifecycleTests(IntegrationTestCase):
         await parent.stopService()
         self.assertIsNone(await alice.gone())
 
-    async def test_invalid_method_argument_is_named_and_changes_nothing(self) -> None:
+    async def test_invalid_argument_is_rejected_without_side_effects(self) -> None:
+        """Each error message names the parameter that was invalid."""
         alice: Any = await self.start_member("alice", tags={"role": "web"})
         invalid_calls: list[tuple[Callable[[], object], str]] = [
             (lambda: alice.set_tags({"http": 8080}), "put"),

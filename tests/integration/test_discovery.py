@@ -70,7 +70,7 @@ class DiscoveryTests(IntegrationTestCase):
                 self.beacon_times.append(self.reactor.seconds())
 
     def multicast(self, datagram: bytes) -> None:
-        """Send a datagram, and return once it and all earlier ones have been read."""
+        """Send a datagram, and wait until it and all earlier ones have been read."""
         self.observed.clear()
         self.observer.socket.sendto(datagram, self.observer.socket.getsockname())
         while True:

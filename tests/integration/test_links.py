@@ -55,9 +55,7 @@ UNKNOWN_PEER = AuthorKey(bytes(32))
 def fake_tcp_info(
     transport: RecordingTransport, link: int, *, retransmits: int, unacked: int
 ) -> None:
-    """
-    Simulate packet loss, which loopback never has. tests/e2e uses real partitions.
-    """
+    """Simulate packet loss, which never occurs on the loopback interface."""
     info = struct.pack("=2xB21xI", retransmits, unacked)
     fake_socket: Any = SimpleNamespace(getsockopt=lambda *args: info)
     transport.links.open[link]._socket = fake_socket
@@ -76,7 +74,7 @@ class LinkTestCase(TransportTestCase):
 
     def black_hole(self) -> Address:
         """
-        Return an address that ignores connection attempts, as its backlog is full.
+        Return the address of a listener whose full backlog makes connections hang.
         """
         listener, address = self.bind_socket(socket.SOCK_STREAM)
         listener.listen(0)
@@ -217,7 +215,9 @@ class DialTests(LinkTestCase):
 
 class HelloTests(LinkTestCase):
     def test_hello_has_the_documented_mac_and_the_current_node_name(self) -> None:
-        """The client sends protocol version 1, so it is also reported as older."""
+        """
+        The client uses protocol version 1, so the server reports it as an older peer.
+        """
         bob = self.start_transport(KEY)
         bob.name = NodeName("renamed")
 
@@ -333,7 +333,12 @@ class CloseTests(LinkTestCase):
         self.assertFalse(alice.has_emitted(LinkEnded, Drained))
 
     def assert_frames_precede_end(self, final_bytes: bytes, reason: str | None) -> None:
-        """Send 300 frames and then bytes that end the link, or else disconnect."""
+        """
+        Check that 300 frames are delivered before the end of the link is reported.
+
+        The client ends the link by sending ``final_bytes``, or by disconnecting if
+        ``reason`` is None.
+        """
         bob, client, link = self.connect_client()
         frames = MANY_FRAMES[:300]
 
@@ -389,7 +394,7 @@ class CloseTests(LinkTestCase):
         # This would time out if the connection were still open.
         bob.shut_down()
 
-    def test_stalled_link_that_is_replaced_is_aborted_immediately(self) -> None:
+    def test_stalled_link_is_aborted_immediately_when_replaced(self) -> None:
         self.assert_stalled_link_closes("replaced", within=0)
 
     def test_stalled_link_is_aborted_after_the_grace_period(self) -> None:
@@ -413,7 +418,7 @@ class CloseTests(LinkTestCase):
             )
 
     def test_link_socket_uses_a_tcp_user_timeout_instead_of_keepalive(self) -> None:
-        """Alice's settings overflow the socket options, so they must be clamped."""
+        """Alice's settings are too large for the socket options and must be clamped."""
         alice = self.start_transport(dead_peer_timeout=1e9, receive_buffer_bytes=2**32)
         bob = self.start_transport()
 
@@ -481,7 +486,11 @@ class FlowControlTests(LinkTestCase):
         self.assert_takes_a_whole_turn(Batches((b"batch",) * links.MAX_COST_PER_TURN))
 
     def assert_reading_never_pauses(self, frames: list[Frame], interval: float) -> None:
-        """The clock does not advance here, so a pause would cause a timeout."""
+        """
+        Send frames repeatedly, and check that the server never pauses reading.
+
+        The clock is frozen while the test waits for frames, so a pause would time out.
+        """
         bob, client, _ = self.connect_client()
         for repetition in range(1, 150):
             client.send(*frames)
@@ -559,7 +568,7 @@ class ClockTests(LinkTestCase):
     def test_slow_clock_response_is_ignored(self) -> None:
         self.assertEqual(self.measured_offsets(round_trip=2.1, clock_step=0), [])
 
-    def test_clock_response_is_ignored_if_our_clock_was_set_meanwhile(self) -> None:
+    def test_clock_response_is_ignored_if_the_local_clock_has_jumped(self) -> None:
         self.assertEqual(self.measured_offsets(round_trip=0, clock_step=60), [])
 
     def test_clock_requests_get_at_most_one_response_per_second(self) -> None:

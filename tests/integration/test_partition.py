@@ -112,7 +112,7 @@ class PartitionTests(NodeTestCase):
     async def test_partition_heals_and_messages_from_every_side_are_merged(
         self,
     ) -> None:
-        """Each node is isolated from both others, and declares them dead."""
+        """Each node is cut off from the other two and declares them dead."""
         anna = await self.start_behind_relay("anna")
         ben = await self.start_behind_relay("ben", f"--seed={anna.address}")
         cleo = await self.start_behind_relay("cleo", f"--seed={anna.address}")

@@ -75,7 +75,8 @@ class ServiceTests(NodeTestCase):
         with self.raises(SystemExit, "is in use by another node"):
             second.startService()
 
-    async def test_explicit_port_that_is_taken_fails_even_with_a_seed(self) -> None:
+    async def test_start_fails_if_the_requested_port_is_in_use(self) -> None:
+        """The node must not fall back to another port, even though it has a seed."""
         anna = (await self.start_service("anna")).node
         ben = self.make_service(
             "ben", f"--listen={anna.address}", f"--seed={anna.address}"

@@ -16,7 +16,7 @@ from tests.integration.support import wait_until
 
 class ThreeNodeClusterTests(NodeTestCase):
     async def start_cluster(self) -> list[NodeService]:
-        """Start three nodes in a chain, so that the last never joins the first."""
+        """Start three nodes, each using only the previous one as its seed."""
         anna = await self.start_service("anna")
         ben = await self.start_service("ben", f"--seed={anna.node.address}")
         cleo = await self.start_service("cleo", f"--seed={ben.node.address}")

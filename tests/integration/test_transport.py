@@ -67,7 +67,7 @@ def exchange(
     request: Message,
     response: Message | None,
 ) -> object:
-    """Run one stream, and return the response or error message that the client gets."""
+    """Send a request over a stream, and return the response or the error message."""
     if response is not None:
         server.handlers[StreamReceived] = lambda event: event.stream.respond(response)
     results: list[object] = []
@@ -149,9 +149,7 @@ class PortTests(TransportTestCase):
         self.assert_wildcard_port_talks_to(IPV6)
 
     def test_stop_closes_all_connections_and_emits_no_further_events(self) -> None:
-        """
-        Open links are closed gracefully. Everything else is aborted, in any state.
-        """
+        """Open links are closed gracefully, and all other connections are aborted."""
         alice = self.start_transport()
         bob = self.start_transport()
         silent = self.silent_server()
@@ -211,7 +209,7 @@ class PacketTests(TransportTestCase):
             rejection = bob.wait_for(PacketRejected, count)[-1]
             self.assertIn("unexpected error", rejection.reason)
 
-    def test_one_turn_reads_for_a_limited_time_but_drain_reads_everything(self) -> None:
+    def test_udp_reads_are_time_limited_per_turn_except_when_draining(self) -> None:
         alice = self.start_transport()
         bob = self.start_transport()
 
@@ -304,7 +302,11 @@ class UnauthenticatedClientTests(TransportTestCase):
     def assert_flood_does_not_lock_out_members(
         self, bob: RecordingTransport, data: bytes, counter: str
     ) -> None:
-        """Open 12 stalled connections to Bob, whose quota must allow only 4."""
+        """
+        Check that members can still reach Bob during a flood of 12 stalled connections.
+
+        Bob must be configured with a quota that allows only 4 of them.
+        """
         alice = self.start_transport()
         alice.link_to(bob)
 
@@ -344,7 +346,7 @@ class UnauthenticatedClientTests(TransportTestCase):
         self.assertEqual(bob.counters["streams.evicted"], 1)
 
     def test_undecryptable_stream_is_freed_without_garbage_collection(self) -> None:
-        """The collector counts objects rather than bytes, so it would run too late."""
+        """The garbage collector counts objects, not bytes, so it would run too late."""
         bob = self.start_transport(KEY)
         size = 1_000_000
         encrypted_stream = b"\x0a" + size.to_bytes(4) + b"\1" * size

@@ -50,7 +50,7 @@ def test_constructor_rejects_invalid_argument(
 
 
 class Consumer:
-    """A subscription to a source of numbers, with the numbers read from it so far."""
+    """A subscriber that records the numbers that it reads from a test source."""
 
     def __init__(self, buffered: int = 0) -> None:
         self.source = Watchers[int]()
@@ -61,7 +61,9 @@ class Consumer:
 
     @deferred
     async def read(self) -> None:
-        """Read until the end. A negative number makes the loop publish another item."""
+        """
+        Read until the subscription ends, republishing negative numbers as positive.
+        """
         async for number in self.subscription:
             self.received.append(number)
             if number < 0:
@@ -116,7 +118,7 @@ def send_pings(dispatcher: QueryDispatcher, count: int = 1) -> list[bytes]:
     return responses
 
 
-def test_query_name_has_one_handler_until_it_is_unregistered() -> None:
+def test_query_name_can_have_only_one_handler_at_a_time() -> None:
     dispatcher = QueryDispatcher()
     unregister_first = dispatcher.register("ping", lambda query: b"1")
     with pytest.raises(UsageError, match="already"):

@@ -41,9 +41,10 @@ IPV6_ROUTE = {"2001:db8::1": "2001:db8::5"}
         (WILDCARD, None, {}, "169.254.3.4:7"),
     ],
 )
-def test_advertise_address_prefers_requested_then_bound_then_default_route(
+def test_advertise_address_is_chosen_in_order_of_preference(
     bound: str, requested: Address | None, routes: dict[str, str], expected: str
 ) -> None:
+    """The order is the requested address, the bound address, then the default route."""
     address = choose_advertise_address(
         Address(bound, 7), requested, route=routes.get, interfaces=lambda _: INTERFACES
     )
@@ -54,10 +55,15 @@ def test_advertise_address_prefers_requested_then_bound_then_default_route(
 @pytest.mark.parametrize(
     "interfaces", [[], [*INTERFACES, SECOND_EXTERNAL_INTERFACE]], ids=["none", "two"]
 )
-def test_advertise_option_is_required_without_a_route_or_a_single_interface(
+def test_advertise_option_is_required_if_no_address_can_be_inferred(
     interfaces: list[NetworkInterface],
 ) -> None:
-    """A loopback address would be wrong, and picking one of two would be a guess."""
+    """
+    There is no default route, and the host has no external interface or has several.
+
+    Advertising a loopback address would be wrong, and picking one of two interfaces
+    would be a guess.
+    """
     with pytest.raises(AddressUnavailableError, match="--advertise HOST:7"):
         choose_advertise_address(
             Address("::", 7),
@@ -92,8 +98,10 @@ def test_connection_uid_is_known_only_for_an_open_loopback_connection(
     family: int, host: str
 ) -> None:
     """
-    The kernel lists a closed socket as owned by root, and falls back to a listener on
-    the same port. Neither may be mistaken for the client.
+    A closed socket or a listening socket must not be mistaken for the client.
+
+    The kernel reports a closed socket as owned by root. For an unknown connection, it
+    reports the listener on the same port.
     """
     uid = os.getuid() or NOBODY_UID
     with socket.create_server((host, 0), family=family) as server:

@@ -109,7 +109,7 @@ def persist_request_with(batch: Batch, **fields: Any) -> Persist:
 
 class BlockingStore:
     """
-    A ``Store`` whose methods wait for their result, and raise it if it is an error.
+    A ``Store`` wrapper whose methods block, then return a result or raise an error.
 
     Attributes:
         raw: The underlying store.

@@ -115,7 +115,7 @@ def test_new_store_cannot_be_opened_on_a_full_disk(small_disk: Path) -> None:
         Store(small_disk / "chat.db").open()
 
 
-def test_outdated_database_is_still_salvaged_after_a_full_disk(
+def test_outdated_database_is_salvaged_once_disk_space_is_freed(
     small_disk: Path,
 ) -> None:
     """The old file must stay in place until its replacement has been created."""
@@ -155,7 +155,7 @@ def can_switch_user() -> bool:
 @pytest.mark.skipif(not can_switch_user(), reason="switching users requires root")
 @pytest.mark.parametrize("file_mode", [None, 0o600, 0o644])
 def test_open_fails_without_write_permission(file_mode: int | None) -> None:
-    """Root can write anywhere, so the store is opened as the user nobody."""
+    """Root can write anywhere, so the test opens the store as the user ``nobody``."""
     # Other users cannot enter pytest's temporary directories.
     with TemporaryDirectory() as directory:
         Path(directory).chmod(0o755)

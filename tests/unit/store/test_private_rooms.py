@@ -208,7 +208,11 @@ def play(script: str, *nodes: Node) -> None:
 
 
 def family(script: str = "") -> list[Node]:
-    """Create Ann's room, invite Bob and Cat but not Dan and Eve, and run a script."""
+    """
+    Create five nodes and Ann's private room, then run the given ``play`` steps.
+
+    Bob and Cat are invited to the room. Dan and Eve are not.
+    """
     nodes = [Node(nick) for nick in ("ann", "bob", "cat", "dan", "eve")]
     play(f"sync; ann found; ann invite bob; ann invite cat; sync; {script}", *nodes)
     return nodes
@@ -225,7 +229,8 @@ def test_invited_user_sees_the_inviter_and_can_join_or_decline() -> None:
         assert not any(verify_batches(node.reader, 10**6))
 
 
-def test_invitation_includes_the_rules_but_history_only_on_request() -> None:
+def test_invitation_shares_history_only_on_request() -> None:
+    """The room's rules are shared with every invited user, with or without history."""
     *_, dan, eve = nodes = family("ann say before; ann mode +m; sync")
     play("bob invite dan; bob invite eve history; sync; ann say after; sync", *nodes)
     assert (dan.texts(), eve.texts()) == (["after"], ["before", "after"])
@@ -273,7 +278,7 @@ def test_modified_client_cannot_gain_privileges() -> None:
     assert not ann.chat.moderation.rules(ROOM).has("m")
 
 
-def test_message_is_encrypted_for_the_members_at_its_position_in_the_feed() -> None:
+def test_message_is_encrypted_for_the_members_at_the_time_of_sending() -> None:
     ann, bob, cat, *_ = family()
     ann.feed(
         ann.request("say", "one"), ann.request("kick", "bob"), ann.request("say", "two")
@@ -299,9 +304,10 @@ def test_room_key_that_was_not_persisted_is_not_used() -> None:
 
 
 @pytest.mark.parametrize("is_killed", [False, True])
-def test_messages_wait_for_their_missing_key_which_is_requested_once(
+def test_messages_are_held_until_their_missing_key_arrives(
     is_killed: bool,
 ) -> None:
+    """The key is requested only once, however many messages are waiting for it."""
     ann, bob, *_ = family()
     before, texts = len(bob.batches()), [f"line {number}" for number in range(700)]
     bob.perform("join")
@@ -410,9 +416,7 @@ def test_members_and_messages_are_independent_of_arrival_order(orders: int) -> N
     ]
 
     class CachingCipher(NodeCipher):
-        """
-        Cache opened envelopes, which would otherwise take most of the test's time.
-        """
+        """A cipher that caches decrypted key envelopes to keep the test fast."""
 
         opened: dict[bytes, Any] = {}  # noqa: RUF012
 
@@ -488,7 +492,7 @@ def test_leaving_keeps_earlier_actions_and_invalidates_later_ones() -> None:
     assert (cat.members(), cat.texts()) == ("ann cat dan", ["goodbye"])
 
 
-def test_leaving_member_cannot_reserve_entries_for_later_use() -> None:
+def test_member_cannot_use_withheld_entries_after_leaving() -> None:
     ann, bob, _, _, eve = family()
     withheld = bob.change("invite", eve.key)
     kept = (room_members.change_id(withheld[1]),)
@@ -498,7 +502,7 @@ def test_leaving_member_cannot_reserve_entries_for_later_use() -> None:
     assert (ann.members(), ann.texts()) == ("ann cat", [])
 
 
-def test_leave_that_arrives_first_does_not_invalidate_earlier_actions() -> None:
+def test_leave_received_out_of_order_does_not_invalidate_earlier_actions() -> None:
     ann, bob, *_ = family("bob invite dan; bob say goodbye; bob leave")
     ann.receive(reversed(bob.batches()))
     assert (ann.members(), ann.texts()) == ("ann cat dan", ["goodbye"])
@@ -628,7 +632,7 @@ def test_leaving_member_cannot_evict_their_guests_with_backdated_changes() -> No
     assert ann.members() == "ann cat dan"
 
 
-def test_change_that_is_too_large_to_repeat_does_not_crash_the_node() -> None:
+def test_change_too_large_to_republish_does_not_crash_the_node() -> None:
     ann, bob, _, dan, _ = family()
     long = Entry(1, WALL, (), *bob.change("invite", dan.key, rank=bytes(1000)))
     padding = bytes(1000 + MAX_ENTRY_BYTES - len(long.encode()))
@@ -650,10 +654,8 @@ def test_removed_member_cannot_hide_the_removal_from_new_members() -> None:
     assert new.members() == "ann cat new"
 
 
-def test_node_repeats_changes_only_for_rooms_that_it_has_joined() -> None:
-    """
-    Each author has a quota for changes, which strangers must not be able to use up.
-    """
+def test_node_republishes_changes_only_for_rooms_that_it_has_joined() -> None:
+    """Strangers must not be able to use up a node's quota of membership changes."""
     ann, bob, cat, *_ = family("ann mode +o bob; cat leave")
     bob.receive([*ann.batches(), *cat.batches()])
     assert not bob.chat.private_rooms.stored_bytes[bob.key, "room-change"]
@@ -695,7 +697,7 @@ def test_member_list_survives_a_database_rebuild(
 
 def count_executed_lines(work: Callable[[], object]) -> int:
     """
-    Count the lines of Python that a function runs, which is independent of the host.
+    Count the Python lines that a function executes, as a portable measure of work.
     """
     count, before = 0, sys.gettrace()
 

@@ -97,7 +97,9 @@ def all_messages(
 def test_pages_by_arrival_number_are_slices_of_all_messages(
     store: BlockingStore, all_messages: list[ChatMessage]
 ) -> None:
-    """A page starts after ``since``, or holds the latest messages if that is None."""
+    """
+    A page starts after ``since``, or holds the latest messages if ``since`` is None.
+    """
     assert [message.n for message in all_messages] == [*range(1, len(all_messages) + 1)]
     for room in (None, LOBBY, GARDEN, RoomName("#nowhere")):
         messages = [message for message in all_messages if room in (None, message.room)]
@@ -181,8 +183,9 @@ def test_batch_of_maximum_length_is_found_by_its_last_entry(
 
 def test_token_finds_the_first_local_message_that_used_it(store: BlockingStore) -> None:
     """
-    This covers all of our epochs, even if a peer restored the batch, but no other
-    author.
+    The lookup covers all of this node's epochs, but ignores other authors' tokens.
+
+    It includes this node's batches that were restored from a peer.
     """
     store.restart(local_author=FIRST_ID.author)
     bobs_batch = store.write(make_entry(token="t1"), by=make_author(BOB))
@@ -267,7 +270,7 @@ def test_amendments_from_another_nick_node_or_room_are_ignored(
 
 
 def test_third_node_cannot_react_to_a_direct_message(store: BlockingStore) -> None:
-    """Any node can use the nick after which the conversation is named."""
+    """The conversation's name is a nick, which any node could claim."""
     store.persist(
         persist_request_with(
             store.ann.compose([make_entry()]), room="@ann", peer=FIRST_ID.author
@@ -284,7 +287,9 @@ def test_superseded_and_redacted_text_is_hidden_in_edit_entries_too(
     store: BlockingStore, removal_kind: str
 ) -> None:
     """
-    This holds even if the original is not on the page, and a redaction is permanent.
+    Old text stays hidden even if the original message is not on the page.
+
+    A later edit cannot undo a redaction.
     """
 
     def displayed() -> list[tuple[str, str | None, bool]]:
@@ -324,7 +329,7 @@ def test_reactions_are_grouped_by_nick_and_can_be_withdrawn(
 def test_number_of_amendments_loaded_per_message_is_limited(
     store: BlockingStore,
 ) -> None:
-    """Otherwise a malicious member could make a page take seconds to load."""
+    """Without a limit, a malicious member could make a page take seconds to load."""
     ann, bob = make_author(ANN), make_author(BOB)
     store.write(make_entry("mine"), by=ann)
     for start in range(0, MAX_REACTIONS + 200, 200):
@@ -364,7 +369,7 @@ def test_search_gives_the_same_results_before_and_after_indexing(
         store.wait_for_index()
 
 
-def test_search_returns_the_newest_matches_in_a_room_oldest_first(
+def test_search_returns_the_newest_matches_in_chronological_order(
     store: BlockingStore,
 ) -> None:
     for start in range(0, 3 * INDEX_STEP, 250):

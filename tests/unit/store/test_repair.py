@@ -203,7 +203,9 @@ def test_corrupt_member_row_does_not_prevent_recovery_of_other_data(
 def test_corrupt_future_message_is_dropped_and_causes_a_rebuild(
     store: BlockingStore,
 ) -> None:
-    """If it stayed in the queue, the messages behind it would never be revealed."""
+    """
+    If the corrupt message stayed queued, it would block all later future messages.
+    """
     batch = store.ann.compose([make_entry()])
     store.persist(persist_request_with(batch, due_ms=WALL))
     store.restart("UPDATE future SET line = x'c1'")
@@ -226,7 +228,7 @@ def test_truncated_database_is_replaced(
 def test_salvage_recovers_every_batch_outside_the_corrupt_pages(
     store: BlockingStore, batches: list[Batch]
 ) -> None:
-    """The old file is not modified, and is offered at each startup until it is done."""
+    """Salvage does not modify the old file, and resumes at each startup until done."""
     store.raw.close()
     content = bytearray(store.path.read_bytes())
     pages = {

@@ -55,10 +55,14 @@ def test_backfilling_a_long_history_does_not_exceed_the_daily_quota(
     assert len(store.texts()) == 800
 
 
-def test_age_limit_deletes_messages_and_index_entries_and_raises_the_floor(
+def test_age_limit_deletes_old_messages_and_their_index_entries(
     store: BlockingStore,
 ) -> None:
-    """The floor carries the hash that the next batch chains to, and never decreases."""
+    """
+    Deletion raises the feed's floor, which is its last deleted sequence number.
+
+    The floor never decreases, and it keeps the hash that the next batch chains to.
+    """
     batches = write_daily_batches(store, 300)
     floor = FloorRaised(feed=store.ann.feed, floor=596, tip=batches[-3].tip)
     store.wait_for_index()
@@ -121,9 +125,10 @@ def test_size_limit_deletes_only_the_flooding_authors_messages(
 
 
 @given(st.lists(st.integers(0, 10**6), min_size=1), st.integers(1, 10**7))
-def test_fair_share_removes_the_excess_plus_less_than_one_byte_per_author(
-    sizes: list[int], excess: int
-) -> None:
+def test_fair_share_removes_just_enough_bytes(sizes: list[int], excess: int) -> None:
+    """
+    Rounding may remove more than the excess, but by less than one byte per author.
+    """
     share = fair_share(sizes, excess)
 
     removed = sum(max(0, size - share) for size in sizes)
@@ -194,7 +199,7 @@ def test_writes_rejected_by_a_full_disk_do_not_count_toward_the_quota(
 def test_local_messages_are_counted_but_exempt_from_the_quota(
     store: BlockingStore,
 ) -> None:
-    """Other nodes do apply their quota, so the count is needed to warn the user."""
+    """Other nodes still enforce the quota, so the count is needed to warn the user."""
     batch = store.write(PADDING, is_local=True)
 
     assert store.trim(author_bytes_per_day=100) == []

@@ -106,9 +106,7 @@ def test_latest_messages_of_each_room_are_restored_in_display_order(
 def test_remote_entry_within_the_skew_margin_does_not_advance_the_clock(
     store: BlockingStore, ahead_ms: int, restart_ms: int, advances_clock: bool
 ) -> None:
-    """
-    The time of a local entry is always reported, and the clock decides what to do.
-    """
+    """A local entry's timestamp, by contrast, is always passed to the clock."""
     store.write(make_entry(hlc=7), make_entry(wall_ms=WALL + ahead_ms))
     future_hlc = (WALL + ahead_ms) << 16
 
@@ -143,19 +141,20 @@ def test_arrival_numbers_jump_only_if_the_host_may_have_lost_power(
         assert restored.state.last_n == 2 + jump
 
 
-def test_arrival_numbers_resume_after_a_batch_with_the_highest_sequence_number(
+def test_arrival_numbers_resume_after_the_maximum_sequence_number(
     store: BlockingStore,
 ) -> None:
-    """SQLite turns a sum that overflows into a float."""
+    """SQLite converts an integer sum to a float if it overflows."""
     store.restart("UPDATE marks SET value = 1500 WHERE what = 'n'")
     store.write("last", by=store.ann.for_register(7, MAX_SEQ))
 
     assert store.restart().last_n == 1501
 
 
-def test_room_limit_lists_the_first_rooms_and_loads_the_most_recent(
+def test_listed_and_loaded_rooms_are_limited_in_number(
     store: BlockingStore,
 ) -> None:
+    """The listing keeps the first rooms seen, while startup loads the most recent."""
     names = [f"#{number:05}" for number in range(MAX_ROOMS + 256)]
     for chunk in batched(names, 256):
         store.write(*(make_entry(room=name) for name in chunk))
@@ -176,8 +175,10 @@ def test_users_and_direct_message_peers_are_restored(store: BlockingStore) -> No
 
 def test_latest_members_and_counters_are_restored(store: BlockingStore) -> None:
     """
-    Members are sorted with the most recently alive first, and expire 30 days before
-    that one, regardless of the current time. A name can contain any bytes.
+    Members are sorted by when they were last alive, most recent first.
+
+    A member expires if it was last alive over 30 days before the most recent member,
+    regardless of the current time. A name can contain any bytes.
     """
     oldest_kept_ms = WALL - MEMBER_RETENTION_MS
     departed = replace(member("päule 🦆", oldest_kept_ms), key=None, left=True)
@@ -192,7 +193,9 @@ def test_latest_members_and_counters_are_restored(store: BlockingStore) -> None:
     assert state.counters == {"clock": 2**64 - 1}
 
 
-def test_member_limit_evicts_the_least_recently_alive(store: BlockingStore) -> None:
+def test_member_limit_evicts_the_least_recently_seen_members(
+    store: BlockingStore,
+) -> None:
     store.remember(*(member(f"m{n}", WALL + n) for n in range(MAX_MEMBERS + 1500)))
 
     assert store.fetch_value("SELECT count(*) FROM facts") == MAX_MEMBERS

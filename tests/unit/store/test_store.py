@@ -54,7 +54,7 @@ def writer_blocked(store: BlockingStore) -> Iterator[None]:
 def test_batches_are_numbered_in_arrival_order_and_stored_once(
     store: BlockingStore,
 ) -> None:
-    """A duplicate, in the same request or a later one, uses up its arrival numbers."""
+    """A duplicate batch still consumes arrival numbers, whichever request it is in."""
     batches = [store.ann.compose([make_entry(str(index))] * 2) for index in range(4)]
 
     results = [
@@ -223,7 +223,9 @@ def test_wal_is_checkpointed_during_continuous_writes(store: BlockingStore) -> N
 
 @pytest.mark.parametrize("thread", ["writer", "reader"])
 def test_crash_of_a_store_thread_is_reported(tmp_path: Path, thread: str) -> None:
-    """Otherwise, callers would wait forever on a node that appears to be healthy."""
+    """
+    After an unreported crash, callers would wait forever on a healthy-looking node.
+    """
     crashes: SimpleQueue[BaseException] = SimpleQueue()
     store = Store(tmp_path / "chat.db", on_crash=crashes.put)
     store.open()
@@ -244,7 +246,9 @@ def test_crash_of_a_store_thread_is_reported(tmp_path: Path, thread: str) -> Non
 def test_future_dated_message_is_revealed_once_with_a_new_arrival_number(
     store: BlockingStore,
 ) -> None:
-    """Until it is due, it is replicated but affects neither the rooms nor the clock."""
+    """
+    Until it is due, the message is replicated but affects neither rooms nor the clock.
+    """
     first_id = EntryId(*store.ann.feed, 1)
     future_id = EntryId(*store.ann.feed, 2)
     batch = store.ann.compose(
