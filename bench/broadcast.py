@@ -152,7 +152,7 @@ def _prepare_cluster(job: Job) -> tuple[SimulatedCluster, str, list[SimulatedNod
 def _drop_prune_frames(
     source: Hashable, target: Hashable, frame: Frame
 ) -> Frame | None:
-    """Keep every link eager, which turns the broadcast trees into flooding."""
+    """Drop Prune frames, so that all links stay eager and every message is flooded."""
     return None if isinstance(frame, Prune) else frame
 
 

@@ -125,10 +125,10 @@ def _p50_and_p99(times: Sequence[float | None]) -> str:
 
 def _draw_chart(name: str, results: Results) -> None:
     """
-    Draw the distribution of detection times for the last cluster size.
+    Draw the distribution of detection times for the last cluster size measured.
 
-    The chart compares the protocols under the first fault or, if there is only one
-    protocol, it compares the faults.
+    The chart compares the protocols under the first fault. If only one protocol was
+    measured, the chart compares the faults instead.
     """
     size = results[-1][0].size
     failures = [

@@ -122,7 +122,7 @@ class Job:
 
     @property
     def label(self) -> str:
-        """The scenario with its level, such as ``loss 40``."""
+        """The scenario's name and severity, such as ``loss 40``."""
         return f"{self.scenario} {self.level}"
 
 
@@ -185,7 +185,12 @@ def format_tables(results: Results) -> str:
 
 
 def draw_chart(name: str, results: Results) -> None:
-    """Plot false positives against detection time, or as bars if either is missing."""
+    """
+    Plot false positives against detection time.
+
+    If the results lack either stall runs or crash runs, draw a bar chart of the false
+    positives instead.
+    """
     size = results[0][0].size
     points = {
         protocol: point
@@ -215,7 +220,11 @@ def draw_chart(name: str, results: Results) -> None:
 
 
 def scenarios_to_chart(results: Results) -> list[str]:
-    """Return the labels of the scenarios with false positives, or all if none had."""
+    """
+    Return the labels of the scenarios that had false positives.
+
+    If no scenario had a false positive, return every label.
+    """
     runs = [(job, outcome) for job, outcome in results if isinstance(outcome, Alarms)]
     harmful = [job.label for job, alarms in runs if alarms.deaths]
     return list(dict.fromkeys(harmful or [job.label for job, _ in runs]))
@@ -322,7 +331,11 @@ def _mean_false_positives(results: Results, protocol: str, label: str) -> float:
 
 
 def _trade_off_point(results: Results, protocol: str) -> Point | None:
-    """Return a protocol's point on the chart, if it has both stall and crash runs."""
+    """
+    Return a protocol's detection time and false positives as a chart point.
+
+    Return None unless the results include both stall and crash runs for the protocol.
+    """
     times = _detection_times(results, protocol)
     stalls = [
         (job.level, outcome.deaths)

@@ -297,7 +297,7 @@ def _repeat_in_background(function: Callable[[], None]) -> Iterator[None]:
 
 
 def _time_until(condition: Callable[[], object]) -> int:
-    """Poll a condition, and return the milliseconds until it became true."""
+    """Poll a condition, and return how many milliseconds it took to become true."""
     started_at = time.monotonic()
     while not condition():
         assert time.monotonic() < started_at + TIMEOUT, f"timed out after {TIMEOUT:g} s"

@@ -85,7 +85,7 @@ class ClientPool:
             self._writers += await asyncio.gather(*map(self._connect_client, numbers))
 
     async def send_messages(self, rate: float, seconds: float, rng: Random) -> int:
-        """Send messages, wait for them to arrive and return the expected deliveries."""
+        """Send messages, wait for them and return the expected number of deliveries."""
         started_at = time.monotonic()
         sent = 0
         expected = 0

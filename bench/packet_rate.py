@@ -63,7 +63,7 @@ M = TypeVar("M")
 
 
 class Round(NamedTuple):
-    """A prepared piece of work. Only ``run`` is timed, not the preparation."""
+    """One round of benchmark work. Only ``run`` is timed, not the setup."""
 
     run: Callable[[], int]
     """Processes some packets and returns their number."""
@@ -112,13 +112,17 @@ class NodeUnderTest:
         return self._apply(self._membership.handle(event, self.now))
 
     def receive_all(self, packets: Sequence[bytes]) -> int:
-        """Handle several packets, and return their number."""
+        """Handle several packets, and return how many were handled."""
         for packet in packets:
             self.receive(packet)
         return len(packets)
 
     def fire_timer(self, function_name: str) -> list[bytes]:
-        """Fire the oldest timer for a function, if any, and return the packets sent."""
+        """
+        Fire the oldest timer that calls the named function, if there is one.
+
+        Return the packets that the node sends as a result.
+        """
         timer = next((key for key in self._timers if _calls(key, function_name)), None)
         if timer is None:
             return []
@@ -126,7 +130,7 @@ class NodeUnderTest:
         return self._apply(self._membership.handle(TimerFired(timer), self.now))
 
     def discard_timers(self, function_name: str) -> None:
-        """Remove all timers for a function without firing them."""
+        """Remove all timers that call the named function, without firing them."""
         for timer in [key for key in self._timers if _calls(key, function_name)]:
             del self._timers[timer]
 
@@ -138,7 +142,9 @@ class NodeUnderTest:
         )
 
     def gossip_packet(self, *, incarnation: int, offset: int) -> bytes:
-        """Fill a packet with alive messages for consecutive members from an offset."""
+        """
+        Fill a packet with alive messages for consecutive members, from ``offset`` on.
+        """
         parts: list[bytes] = []
         remaining = self.codec.budget - COMPOUND_HEADER_BYTES
         for position in range(offset, offset + CLUSTER_SIZE - 1):

@@ -116,7 +116,7 @@ def format_table(results: Results) -> str:
 
 
 def draw_chart(name: str, results: Results) -> None:
-    """Draw each protocol's distribution of the time until all members are alive."""
+    """Draw the distribution of membership recovery times for each protocol."""
     by_protocol = group_by(results, lambda pair: pair[0].protocol)
     size = results[0][0].size
     draw_cdf(

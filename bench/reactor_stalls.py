@@ -194,7 +194,7 @@ def measure_flood(
 
 
 def measure_task(prepare: PrepareTask) -> IterationStats:
-    """Run one bulk task on a new node, after the effects of preparing it have ended."""
+    """Prepare a bulk task on a new node, let the node settle and measure the task."""
     with _running_node(encrypted=False) as node:
         start_task = prepare(node)
         settled_at = time.monotonic() + SETTLE_TIME

@@ -38,7 +38,11 @@ def _format_section(report: Path, charts: Sequence[Path]) -> str:
 
 
 def _report_name(chart: Path) -> str:
-    """Return the report for a chart, which is named ``REPORT`` or ``REPORT-SUFFIX``."""
+    """
+    Return the name of the report that a chart belongs to.
+
+    A chart is named either ``REPORT.svg`` or ``REPORT-SUFFIX.svg``.
+    """
     if chart.with_suffix(".md").exists():
         return chart.stem
     return chart.stem.rpartition("-")[0]

@@ -196,7 +196,11 @@ def _start_cluster(version: System, size: int) -> Sample:
 
 
 def _start_with_history(version: System, data_dir: Path) -> Sample:
-    """Return the ms until a node has served a page of history, and its memory in MB."""
+    """
+    Start a node, and measure how soon it serves a page of history.
+
+    Return the time in milliseconds and the node's memory in MB.
+    """
     started_at = time.monotonic()
     with _launch([version.executable("gossipchat"), "node"], data_dir=data_dir) as node:
         node.wait_until_up()
@@ -237,7 +241,7 @@ def _profile_imports(runs: int) -> dict[str, list[Sample]]:
 def _launch(
     command: Sequence[str], *, port: int = 0, data_dir: Path | None = None
 ) -> Iterator[RunningNode]:
-    """Run a node until the context exits, by default with an empty data directory."""
+    """Run a node until the context exits. By default, its data directory is empty."""
     with tempfile.TemporaryDirectory() as work_dir:
         data_dir = data_dir or Path(work_dir)
         log_path = Path(work_dir, "log")

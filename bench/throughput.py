@@ -88,7 +88,7 @@ class Plan:
 
 
 class SystemBenchmark:
-    """Runs the planned workloads on one system."""
+    """A runner for the planned workloads on one system."""
 
     def __init__(self, system: System, plan: Plan, progress: ProgressBar) -> None:
         self._system = system
@@ -202,7 +202,7 @@ def format_report(rows: Sequence[Row]) -> str:
 
 
 def draw_charts(name: str, rows: Sequence[Row]) -> None:
-    """Draw latency bars for the fixed-rate workloads, and curves for the rate ramp."""
+    """Chart the latency of the fixed-rate workloads and of the increasing-rate one."""
     fixed_rate_rows = [row for row in rows if row["workload"] != "all"]
     if fixed_rate_rows:
         _draw_latency_bars(name, fixed_rate_rows)

@@ -102,7 +102,7 @@ class MemberlistProtocol:
         return [SerfModel(harness, name, claims, self) for name in harness.names]
 
     def expected_confirmations(self, members: int) -> int:
-        """Return how many confirmations minimize the suspicion timeout."""
+        """Return how many confirmations reduce the suspicion timeout to its minimum."""
         expected = self.suspicion_mult - 2
         if self.lha_suspicion and 0 < expected <= members - 2:
             return expected
@@ -122,7 +122,11 @@ class MemberlistProtocol:
 
 
 def lifeguard_variants(alpha: int) -> list[MemberlistProtocol]:
-    """Return the Lifeguard paper's five variants: none, each part alone, and all."""
+    """
+    Return the paper's five Lifeguard variants, from no components to all three.
+
+    The variants in between each enable a single component.
+    """
     lifeguard = MemberlistProtocol(name="Lifeguard", suspicion_mult=alpha)
     baseline = replace(lifeguard, lha_probe=False, lha_suspicion=False, buddy=False)
     return [
@@ -192,7 +196,7 @@ class _QueuedClaim(NamedTuple):
 
 
 class _Suspicion(NamedTuple):
-    """A running suspicion. Each confirmation replaces it, which cancels its timer."""
+    """An active suspicion. A confirmation replaces this object to cancel its timer."""
 
     started_at: float
     expected_confirmations: int
@@ -200,7 +204,7 @@ class _Suspicion(NamedTuple):
 
 
 class MemberModel(Process):
-    """The member list, probe order and gossip queue that both models share."""
+    """The member list, probe order and gossip queue of the SWIM and Serf models."""
 
     # After a pause, Go's runtime fires overdue timers before it polls the sockets.
     reads_sockets_first = False
@@ -225,7 +229,7 @@ class MemberModel(Process):
         self._gossip_queue: dict[str, _QueuedClaim] = {}
 
     def status_of(self, name: str) -> Status:
-        """Return another member's status according to this one."""
+        """Return another member's status in this member's list."""
         return self._claims[name].status
 
     def _is_live(self, name: str) -> bool:
@@ -319,7 +323,9 @@ class MemberModel(Process):
         self.host.send(self._harness.hosts[to], Packet(kind, seq, claims, target), size)
 
     def _take_claims(self, max_bytes: int) -> tuple[list[Claim], int]:
-        """Select claims for one transmission, and return them with their total size."""
+        """
+        Select the claims to piggyback on one packet. Return them and their total size.
+        """
         # This is λ log n in the SWIM paper.
         max_transmissions = RETRANSMIT_MULT * ceil(log10(self._member_count + 1))
         queue = self._gossip_queue
@@ -496,7 +502,7 @@ class SerfModel(MemberModel):
     # --- Probes -----------------------------------------------------------------------
 
     def _reset_probe_order(self) -> None:
-        """Reap the members that have been dead for a while, as memberlist does here."""
+        """Reap long-dead members and then reset the probe order, as memberlist does."""
         for name in self._died_at:
             if not self._is_live_or_recently_dead(name):
                 self._reaped.add(name)
@@ -513,7 +519,7 @@ class SerfModel(MemberModel):
             self._start_probe_if_due()
 
     def _start_probe_if_due(self) -> None:
-        """End the current probe, and start another if a tick has occurred since."""
+        """End the current probe, and start the next one if it is already due."""
         self._probe = None
         if not self._is_probe_due:
             return
@@ -677,7 +683,9 @@ class SerfModel(MemberModel):
         self._schedule_gossip()
 
     def _push_pull_interval(self) -> float:
-        """Return the interval, which grows logarithmically above 32 members."""
+        """
+        Return the push/pull interval, which grows logarithmically above 32 members.
+        """
         doublings = max(0, ceil(log2(self._member_count / 32)))
         return PUSH_PULL_INTERVAL * (1 + doublings)
 
@@ -687,7 +695,11 @@ class SerfModel(MemberModel):
             self._push_pull(name)
 
     def _reconnect_tick(self) -> None:
-        """Rejoin a random failed member with probability failed / alive, like Serf."""
+        """
+        Try to rejoin a random failed member, as Serf does.
+
+        The probability of an attempt is the ratio of failed members to alive members.
+        """
         self.host.call_later(self._protocol.reconnect_interval, self._reconnect_tick)
         failed = [name for name in self._claims if not self._is_live(name)]
         alive_count = len(self._claims) - len(failed)

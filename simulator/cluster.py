@@ -920,7 +920,7 @@ class SimulatedNode(Process):
         self.cluster.links.close(effect.link, effect.reason)
 
     def _check_identity(self, effect: membership.CheckIdentity) -> None:
-        """Report whether a handshake with an address would prove the expected key."""
+        """Simulate a handshake, and report whether an address has the expected key."""
         target = self.cluster.node_at(effect.address)
         found = (
             target is not None
@@ -976,7 +976,11 @@ class SimulatedNode(Process):
         )
 
     def _can_reach(self, target: SimulatedNode) -> bool:
-        """Return whether a handshake with a node would be completed or refused."""
+        """
+        Return whether the target's host would respond to a connection attempt.
+
+        A refused connection counts as a response.
+        """
         if not target.host.is_up or target.host.paused:
             return False
         return self.cluster.network.can_connect(self.hostname, target.hostname)

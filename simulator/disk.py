@@ -134,7 +134,7 @@ class SimulatedDisk:
             self._apply_rename(request)
 
     def reveal(self, request: Reveal) -> Revealed:
-        """Make future-dated messages visible if they are due."""
+        """Make future-dated messages visible once their time has come."""
         if self.write_error:
             return Revealed(messages=(), next_due_ms=request.now_ms + REVEAL_RETRY_MS)
         by_due_time = sorted(
@@ -265,7 +265,7 @@ class SimulatedDisk:
 
     @property
     def next_due_ms(self) -> int | None:
-        """The time at which the next future-dated message is due, if there is one."""
+        """The time at which the next future-dated message becomes visible, if any."""
         due_times = (message.due_ms or 0 for message in self.future_messages.values())
         return min(due_times, default=None)
 
@@ -381,7 +381,7 @@ class WriteBackDisk(SimulatedDisk):
         self._journal.append(lambda disk: disk.rename(request))
 
     def reveal(self, request: Reveal) -> Revealed:
-        """Make due messages visible and journal the change."""
+        """Reveal the future-dated messages that are due, and journal the change."""
         if not self.write_error:
             self._journal.append(lambda disk: disk.reveal(request))
         return super().reveal(request)

@@ -62,7 +62,7 @@ class Participant(Protocol):
     host: Host
 
     def status_of(self, name: str) -> Status | None:
-        """Return another member's status according to this one."""
+        """Return another member's status in this member's list."""
 
 
 class MembershipProtocol(Protocol):
@@ -142,7 +142,7 @@ class Detection:
 
 @dataclass(frozen=True)
 class Alarms:
-    """False positives and related counts, after Lifeguard (arXiv:1707.00788, § V)."""
+    """Counts of false positives, as defined by Lifeguard (arXiv:1707.00788, § V)."""
 
     verdicts: int
     """Times that any member marked a healthy member dead, counting each observer."""
@@ -259,7 +259,7 @@ class Harness:
         self.observations.append(observation)
 
     def running_except(self, excluded: str) -> list[str]:
-        """Return the names of all running or paused members, except for one."""
+        """Return the names of all running or paused members except the given one."""
         return [name for name in self._running() if name != excluded]
 
     def all_consider(self, status: Status, subject: str) -> bool:
@@ -287,7 +287,7 @@ class Harness:
         return Traffic.of(self.hosts.values())
 
     def observations_of(self, status: Status, since: float = 0.0) -> list[Observation]:
-        """Return the changes to a given status, optionally only from a given time."""
+        """Return the observed changes to a status, optionally since a given time."""
         return [
             observation
             for observation in self.observations
@@ -330,7 +330,7 @@ class Harness:
         return name in self.faulty or self.hosts[name].was_stopped_since(window_start)
 
     def _delays_until(self, status: Status, subject: str, since: float) -> list[float]:
-        """Return how long each observer took to first give a member a status."""
+        """Return how long each observer took to first report a member with a status."""
         delays: dict[str, float] = {}
         for observation in self.observations_of(status, since):
             if observation.subject == subject:
@@ -338,7 +338,7 @@ class Harness:
         return list(delays.values())
 
     def _count_pauses_causing(self, status: Status, starts: Sequence[float]) -> int:
-        """Count the pauses after which a faulty member was given a status."""
+        """Count the pauses that caused a faulty member to be reported with a status."""
         observations = self.observations_of(status, since=min(starts, default=inf))
         pauses = {
             (observation.subject, bisect(starts, observation.at))
@@ -354,7 +354,11 @@ class Harness:
 def measure_crash_detection(
     protocol: MembershipProtocol, size: int, seed: int, failure_mode: str = "killed"
 ) -> Detection:
-    """Time the detection of a random member's failure at a random point in a period."""
+    """
+    Make a random member fail, and measure how long detection takes.
+
+    The failure occurs at a random point in the protocol period.
+    """
     harness = Harness(seed, protocol, size, LAB_NETWORK)
     harness.run(WARM_UP + harness.rng.random())
     victim = harness.rng.choice(harness.names)
@@ -587,7 +591,11 @@ def _time_milestones(
 
 
 def _sides_have_contact(harness: Harness, sides: Sequence[Sequence[str]]) -> bool:
-    """Return whether any member lists a member of a later side as alive."""
+    """
+    Return whether any member lists a member on another side as alive.
+
+    Each pair of sides is checked in one direction only, in the order of ``sides``.
+    """
     return any(
         harness.participants[observer].status_of(subject) is Status.ALIVE
         for side, later_side in combinations(sides, 2)

@@ -42,7 +42,11 @@ class Process:
         """Handle the request on an incoming stream, and optionally reply to it."""
 
     def resumed(self, gap: float) -> None:
-        """Handle the end of a ``gap``-second pause, after all buffered input."""
+        """
+        Handle the end of a pause that lasted ``gap`` seconds.
+
+        This is called after all buffered input has been delivered.
+        """
 
 
 class Host:

@@ -247,14 +247,18 @@ class InvariantChecker:
             )
 
     def _others_listed_as_alive(self, node: SimulatedNode) -> set[str]:
-        """Return the alive members, or none if the node was recently paused or dead."""
+        """
+        Return the other members that a node lists as alive.
+
+        The set is empty if the node is not running, or was recently paused or dead.
+        """
         recently = self._cluster.scheduler.now - ISOLATION_DEADLINE
         if not node.is_running or node.host.was_stopped_since(recently):
             return set()
         return node.alive_members() - {node.name}
 
     def _reachable_from(self, node: SimulatedNode) -> list[SimulatedNode]:
-        """Return a node and all running nodes that it has any path to or from."""
+        """Return a node and all running nodes connected to it, in either direction."""
         running = self._cluster.running_nodes
         reachable = [node]
         for current in reachable:  # The list grows as the search proceeds.
@@ -273,7 +277,7 @@ class InvariantChecker:
         )
 
     def _duration(self, condition: Hashable, is_true: bool) -> float:
-        """Return for how many seconds a condition has been true at every check."""
+        """Return how many seconds a condition has been continuously true."""
         if not is_true:
             self._true_since.pop(condition, None)
             return 0.0
@@ -320,8 +324,8 @@ def false_positives(cluster: SimulatedCluster, since: float) -> list[Violation]:
     Find running nodes that were declared dead after the given time.
 
     Members are matched by both name and address, because it is correct to declare a
-    destroyed clone dead. That can happen ten seconds after the fact, since only the few
-    nodes that knew the name at the clone's address probe it there.
+    destroyed clone dead. This can happen as late as ten seconds after the clone's
+    destruction, because only a few nodes know the clone's address and probe it.
     """
     running = {(node.name, node.address) for node in cluster.running_nodes}
     violations = []

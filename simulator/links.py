@@ -182,7 +182,7 @@ class SimulatedLinks:
         Break the links of a node whose process has exited.
 
         The kernel normally resets the connections. If the host lost power, the remote
-        ends only find out when they time out.
+        ends only notice when their links time out.
         """
         for end in [end for end in self._ends.values() if end.owner is owner]:
             del self._ends[end.number]

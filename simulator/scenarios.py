@@ -230,9 +230,9 @@ class FaultScenario:
         """
         Restart a node, normally without a seed.
 
-        The exception is a cloned node that has lost its member list. The other members
-        may know its name at its twin's address, so they would never contact it, and its
-        operator would have to supply a seed.
+        A clone or its original gets a seed if it has lost its member list. The other
+        members may associate the shared name with the other copy's address, in which
+        case they would never contact this node.
         """
         twins = self._twins()
         seeds = []
@@ -276,7 +276,7 @@ class FaultScenario:
                     self.checker.lost_entries.add(entry_id)
 
     def _twins(self) -> list[SimulatedNode]:
-        """Return the node that was cloned and then its clone, if there is a clone."""
+        """Return the original node and its clone, if a clone has been started."""
         if self.clone_hostname is None:
             return []
         clone = self.cluster.nodes[self.clone_hostname]
@@ -312,7 +312,7 @@ class FaultScenario:
 
 
 def say(scenario: FaultScenario) -> None:
-    """Send a message. Half of them are "ok", to test messages with identical text."""
+    """Send a message. Half of all messages say "ok", to test duplicate texts."""
     node = scenario.random_node()
     request_id = next(scenario.request_ids)
     text = scenario.rng.choice(["ok", f"line {request_id}"])

@@ -55,7 +55,7 @@ def send_request(
 
 
 class _Stream:
-    """One TCP exchange. Each step runs when the previous step's segment arrives."""
+    """One TCP request and response. Each arriving segment triggers the next step."""
 
     def __init__(
         self,

@@ -28,7 +28,7 @@ _network_numbers = count()
 
 
 def new_network_name() -> str:
-    """Return a unique name for a network, which also prefixes the names of hosts."""
+    """Return a unique network name, which is also used as a prefix for host names."""
     return f"gcbench{os.getpid():x}n{next(_network_numbers)}"
 
 
@@ -44,7 +44,7 @@ def exit_on_termination_signals() -> None:
 
 
 def remove_leftovers() -> None:
-    """Remove the namespaces and directories of benchmarks that no longer run."""
+    """Remove the namespaces and directories left behind by earlier benchmarks."""
     for namespace in sorted(NAMESPACE_DIR.glob("gcbench*")):
         if _is_orphaned(namespace.name, _NAMESPACE_PATTERN):
             remove_namespace(namespace.name)

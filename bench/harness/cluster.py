@@ -121,7 +121,9 @@ class ProcessCluster:
         self._connect(member)
 
     def send_message(self, sender: Member, number: int, text: str) -> None:
-        """Make a member send a message. The number identifies it in the results."""
+        """
+        Make a member send a message, which is identified by its number in the results.
+        """
         self._connections[sender.name].send_message(number, text)
 
     def watch(self, seconds: float, until: Callable[[], bool] | None = None) -> bool:
@@ -152,7 +154,11 @@ class ProcessCluster:
     def all_report(
         self, observers: Sequence[Member], subjects: Sequence[Member], status: str
     ) -> bool:
-        """Return whether every observer reports the status for every other subject."""
+        """
+        Return whether each observer sees each subject with the given status.
+
+        A member's view of itself is ignored.
+        """
         return all(
             self.views[observer.name].get(subject.name) == status
             for observer in observers
@@ -165,7 +171,9 @@ class ProcessCluster:
         return [change for change in self.changes if change.time >= start]
 
     def count_death_reports(self, since: float, among: Collection[str]) -> int:
-        """Count how often one of the named members has reported another one as dead."""
+        """
+        Count the death reports in which both observer and subject are named members.
+        """
         return sum(
             change.status == "dead"
             and change.subject in among

@@ -71,7 +71,11 @@ class Connection(Protocol):
         """Return the events that have arrived, or None if the member disconnected."""
 
     def send_message(self, number: int, text: str) -> None:
-        """Make the member send a message. ``SendCompleted`` repeats the number."""
+        """
+        Make the member send a message.
+
+        The resulting ``SendCompleted`` event carries the same message number.
+        """
 
     def close(self) -> None:
         """Close the connection."""
@@ -175,7 +179,9 @@ class KinshipConnection:
         return self._stdout.fileno()
 
     def send_message(self, number: int, text: str) -> None:
-        """Raise an error, because only kinship's membership is benchmarked."""
+        """
+        Raise an error, because the benchmarks do not send messages through kinship.
+        """
         raise NotImplementedError
 
     def read(self) -> list[Event] | None:

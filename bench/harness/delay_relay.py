@@ -50,7 +50,7 @@ STDOUT = 1
 
 @dataclass(slots=True)
 class Direction:
-    """One direction of a pair of devices, identified by their file descriptors."""
+    """One direction of traffic between two TAP devices, given as file descriptors."""
 
     source: int
     target: int
@@ -59,7 +59,7 @@ class Direction:
 
 
 class DelayModel:
-    """Decides when each frame is delivered."""
+    """A model of network delay that decides when each Ethernet frame is delivered."""
 
     def __init__(self, delay: float, jitter: float, rng: Random) -> None:
         self._delay = delay
@@ -67,14 +67,14 @@ class DelayModel:
         self._rng = rng
 
     def schedule(self, direction: Direction, now: float) -> float:
-        """Return the delivery time for a new frame, never before any earlier frame."""
+        """Return the delivery time for a new frame. Frames are never reordered."""
         delay = self._delay + self._rng.uniform(-self._jitter, self._jitter)
         direction.last_delivery_time = max(direction.last_delivery_time, now + delay)
         return direction.last_delivery_time
 
 
 class Relay:
-    """Forwards frames for all the device pairs of one bridge."""
+    """A relay that delays and forwards frames between the TAP devices of one bridge."""
 
     def __init__(self, delay_model: DelayModel) -> None:
         self._selector = DefaultSelector()

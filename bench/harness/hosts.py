@@ -29,7 +29,7 @@ class Usage:
     """TCP segments sent, including acknowledgments."""
 
     def since(self, earlier: "Usage") -> "Usage":
-        """Subtract an earlier reading from every field except memory."""
+        """Return the usage since an earlier reading. Memory keeps its current value."""
         return Usage(
             cpu_s=self.cpu_s - earlier.cpu_s,
             rss=self.rss,
@@ -103,7 +103,7 @@ class Host(ABC):
         return self._process.pid
 
     def kill(self) -> None:
-        """Kill the process. The host stays up and refuses connections to it."""
+        """Kill the process. The host stays up and refuses new connections."""
         assert self._process is not None
         self._process.kill()
         self._process.wait()

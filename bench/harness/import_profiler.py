@@ -22,7 +22,7 @@ LARGE_STDLIB_MODULES = ("_hashlib", "_sqlite3")
 
 
 class ImportProfiler:
-    """Tracks which package is being imported, and charges resource usage to it."""
+    """A profiler that attributes resource usage to the package being imported."""
 
     def __init__(self) -> None:
         self.costs: dict[str, list[float]] = {}
@@ -53,7 +53,9 @@ class ImportProfiler:
         bootstrap["_find_and_load"] = profiled
 
     def charge(self) -> None:
-        """Charge the usage since the previous call to the current package."""
+        """
+        Attribute the resources used since the previous call to the current package.
+        """
         pages = int(os.pread(self._statm, 99, 0).split()[1])
         megabytes = pages * os.sysconf("SC_PAGESIZE") / 1e6
         milliseconds = time.process_time() * 1e3

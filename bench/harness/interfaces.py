@@ -23,7 +23,11 @@ RELAY_EXIT_TIMEOUT = 5.0
 
 
 class InterfacePairs:
-    """The interface pairs of one bridge, and the relay process that delays them."""
+    """
+    The virtual interface pairs that connect hosts to a bridge.
+
+    If the network has a delay, a relay process forwards the frames within each pair.
+    """
 
     def __init__(self, bridge_namespace: str, config: NetworkConfig) -> None:
         self._bridge_namespace = bridge_namespace
@@ -54,7 +58,7 @@ class InterfacePairs:
         )
 
     def create(self, port: str, host_namespace: str) -> None:
-        """Create a pair with one end named ``port`` and the other end in the host."""
+        """Connect a host's namespace to a new bridge-side interface named ``port``."""
         host_side = ("name", HOST_INTERFACE, "netns", host_namespace)
         link = ("-n", self._bridge_namespace, "link")
         if self._relay is None:

@@ -120,7 +120,7 @@ def add_mode(parser: ArgumentParser) -> None:
 
 
 def add_only_mode(parser: ArgumentParser, flag: str) -> None:
-    """Accept ``--sim`` or ``--real`` in a benchmark that has only that mode."""
+    """Accept ``--sim`` or ``--real`` in a benchmark that supports only one of them."""
     parser.add_argument(
         flag, action="store_true", help="no effect; this benchmark has only one mode"
     )
@@ -133,7 +133,9 @@ def add_list(
     description: str,
     default: Iterable[str] | None = None,
 ) -> None:
-    """Add an option that selects some of the given choices, by default all of them."""
+    """
+    Add an option that selects a subset of the choices. The default is all choices.
+    """
     choices = list(choices)
     parser.add_argument(
         flag,
@@ -206,7 +208,7 @@ def add_name(parser: ArgumentParser) -> None:
 
 
 def add_json(parser: ArgumentParser) -> None:
-    """Add ``--json``."""
+    """Add ``--json``, which prints JSON instead of a table."""
     parser.add_argument(
         "--json", action="store_true", help="print JSON instead of a table"
     )
@@ -260,7 +262,7 @@ def parse(parser: ArgumentParser, argv: Sequence[str] | None = None) -> Namespac
 def require_real(
     parser: ArgumentParser, args: Namespace, flag: str, *, is_given: bool
 ) -> None:
-    """Exit with a usage error if an option for real processes lacks ``--real``."""
+    """Exit with a usage error if an option that needs ``--real`` is used without it."""
     if is_given and not args.real:
         parser.error(f"{flag} requires --real")
 

@@ -20,7 +20,9 @@ def results_dir() -> Path:
 
 
 def markdown_table(header: Sequence[str], rows: Sequence[Sequence[str]]) -> str:
-    """Format a table whose first column has labels and whose others have numbers."""
+    """
+    Format a Markdown table with labels in the first column and numbers in the rest.
+    """
     alignments = ["---"] + ["---:"] * (len(header) - 1)
     return "".join(f"| {' | '.join(row)} |\n" for row in (header, alignments, *rows))
 

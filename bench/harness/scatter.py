@@ -30,7 +30,9 @@ class Point(NamedTuple):
 def draw_scatter(
     name: str, *, title: str, points: Mapping[str, Point], x_label: str, y_label: str
 ) -> None:
-    """Draw numbered points with error bars to ``NAME.svg``, if matplotlib exists."""
+    """
+    Draw numbered points with error bars to ``NAME.svg``. This requires matplotlib.
+    """
     figure = new_figure(width=12)
     if figure is None:
         return
@@ -77,7 +79,7 @@ def group_overlapping(points: Mapping[str, Point]) -> list[list[str]]:
 
 
 def _annotate_with_numbers(axes: Any, points: Mapping[str, Point]) -> None:
-    """Write each point's legend number next to it. Overlapping points share a note."""
+    """Label each point with its legend number. Overlapping points share one label."""
     numbers = {label: str(number) for number, label in enumerate(points, start=1)}
     for group in group_overlapping(points):
         anchor = points[group[0]]
@@ -93,7 +95,9 @@ def _annotate_with_numbers(axes: Any, points: Mapping[str, Point]) -> None:
 
 
 def _height(point: Point) -> float:
-    """Return the position on the y axis, in powers of ten above the threshold."""
+    """
+    Return a point's position on the y axis, in decades above ``LINEAR_THRESHOLD``.
+    """
     if point.y < LINEAR_THRESHOLD:
         return point.y / LINEAR_THRESHOLD - 1
     return log10(point.y / LINEAR_THRESHOLD)

@@ -31,7 +31,7 @@ def read_cpu_ticks(path: Path = PROC_STAT) -> CpuTicks | None:
 
 
 def stolen_fraction(before: CpuTicks | None, after: CpuTicks | None) -> float | None:
-    """Return the fraction of non-idle time that was stolen, or None if unknown."""
+    """Return the fraction of non-idle CPU time taken by the hypervisor, if known."""
     if before is None or after is None:
         return None
     stolen = after.stolen - before.stolen

@@ -29,7 +29,7 @@ class System:
 
     @property
     def is_gossipchat(self) -> bool:
-        """Whether this is any version of gossipchat."""
+        """Whether this system is a version of gossipchat."""
         return self.bin_dir is not None
 
     @property

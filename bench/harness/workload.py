@@ -117,7 +117,7 @@ def run_workload(
 
 
 def warm_up(cluster: ProcessCluster, rng: Random) -> None:
-    """Send messages from all members, so that each one's broadcast tree can form."""
+    """Send messages from every member, so that all broadcast trees can form."""
     run_workload(
         cluster,
         rng,
@@ -128,7 +128,7 @@ def warm_up(cluster: ProcessCluster, rng: Random) -> None:
 
 
 class _Workload:
-    """Runs one workload and fills in its result."""
+    """A single run of a workload, which collects its measurements in a result."""
 
     def __init__(
         self, cluster: ProcessCluster, rng: Random, result: WorkloadResult
@@ -222,7 +222,12 @@ class _Workload:
         self._cluster.deliveries.clear()
 
     def _await_replication(self, entries_before: int, deadline: float) -> bool:
-        """Wait for all nodes to store equally many entries, then check that number."""
+        """
+        Wait until every node stores the same number of entries.
+
+        Return whether that happened by the deadline, with enough new entries to account
+        for every accepted message.
+        """
         members = self._cluster.members
         while time.monotonic() < deadline:
             counts = {node_status(member.data_dir)["entries"] for member in members}

@@ -50,7 +50,7 @@ Undo = Callable[[], None]
 
 @dataclass(frozen=True)
 class CrashResult:
-    """One run. Times are in seconds since the fault, or infinite after a timeout."""
+    """The result of one run, in seconds since the fault. A timeout is infinity."""
 
     system: str
     fault: str
@@ -226,7 +226,11 @@ def _measure_with_recovery(
 
 
 def _inject(cluster: ProcessCluster, fault: str, victim: Member, peer: Member) -> Undo:
-    """Start a fault. Only the firewall faults involve ``peer``."""
+    """
+    Inject a fault, and return a function that ends it.
+
+    Only the firewall faults use ``peer``.
+    """
     match fault:
         case "killed":
             victim.host.kill()

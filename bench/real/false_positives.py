@@ -105,7 +105,7 @@ class Tally:
 
 @dataclass(frozen=True)
 class FaultResult:
-    """One run."""
+    """The result of one run."""
 
     system: str
     fault: str
@@ -188,7 +188,8 @@ def count_reports(changes: Iterable[StatusChange], faulty: Collection[str]) -> T
     """
     Count the suspicions and deaths in a sequence of status changes.
 
-    A report starts a new death only if no other member considers the subject dead.
+    When several members consider the same member dead at once, that counts as one
+    death.
     """
     tally = Tally()
     considered_dead_by: defaultdict[str, set[str]] = defaultdict(set)

@@ -131,7 +131,11 @@ def plan_clusters(systems: Sequence[System], *, separate: bool) -> list[list[Sys
 
 
 def describe_layout(systems: Sequence[System], *, separate: bool) -> str:
-    """Return the part of the result name that says how the systems were combined."""
+    """
+    Return "alone", "separate" or "mixed", for use in the name of the results.
+
+    "mixed" means that gossipchat nodes and Serf agents share a cluster.
+    """
     if list(systems) == [GOSSIPCHAT]:
         return "alone"
     return "separate" if separate or SERF not in systems else "mixed"
@@ -177,7 +181,9 @@ def median_metrics(samples: Sequence[Metrics]) -> Metrics:
 
 
 def format_comparison(results: MetricsBySystem) -> str:
-    """Format a column for each system, and gossipchat's ratio to each other system."""
+    """
+    Format a table with a column per system and ratios of gossipchat to the others.
+    """
     ours = results[GOSSIPCHAT.name]
     others = [system for system in results if system != GOSSIPCHAT.name]
     rows = []
@@ -235,7 +241,11 @@ def _measure_cluster(
     args: Namespace,
     report_progress: ProgressCallback,
 ) -> MetricsBySystem:
-    """Run a cluster with one member per list item, and return each system's medians."""
+    """
+    Run an idle cluster, and return the median resource usage of each system.
+
+    The cluster has one member for each item in ``member_systems``.
+    """
     key = b64encode(secrets.token_bytes(32)).decode("ascii") if args.encrypt else None
     with create_network(config) as network:
         work_dir = new_work_dir()

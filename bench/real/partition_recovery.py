@@ -52,7 +52,11 @@ MUTED_TEXT_COLOR = "#6b7280"
 
 @dataclass(frozen=True)
 class Recovery:
-    """One run. Times are in seconds since the partition ended, or infinite if never."""
+    """
+    The result of one run.
+
+    Times are in seconds since the partition ended, or infinite after a timeout.
+    """
 
     system: str
     sides: str
@@ -316,7 +320,7 @@ def _send_from_each_side(
 
 
 def _pairs_not_alive(cluster: ProcessCluster) -> set[tuple[str, str]]:
-    """Return the (observer, subject) pairs in which the subject is not seen alive."""
+    """Return each (observer, subject) pair whose subject is not listed as alive."""
     return {
         (observer, subject)
         for observer in cluster.names
@@ -328,7 +332,7 @@ def _pairs_not_alive(cluster: ProcessCluster) -> set[tuple[str, str]]:
 def _wait_for_recovery(
     cluster: ProcessCluster, ended_at: float, texts: set[str]
 ) -> tuple[float, float]:
-    """Return the seconds until the member lists and the messages had converged."""
+    """Wait for the member lists and the messages to converge, and return both times."""
     members_time = math.inf
     messages_time = math.inf
 

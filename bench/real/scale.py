@@ -41,7 +41,7 @@ CHARTED_COLUMNS = (
 
 @dataclass(frozen=True)
 class ScaleResult:
-    """One run. Times are in seconds, or infinite after a timeout."""
+    """The result of one run. Times are in seconds, or infinite after a timeout."""
 
     system: str
     size: int
@@ -188,7 +188,7 @@ def _group_runs(results: Sequence[ScaleResult]) -> list[list[ScaleResult]]:
 
 
 def _columns(result: ScaleResult) -> dict[str, float]:
-    """Return the measurements of one run by column heading."""
+    """Return the measurements of one run, keyed by column heading."""
     columns = {STARTUP_TIME: result.startup_time, STARTUP_CPU: result.startup_cpu}
     for metric in IDLE_METRICS:
         if metric in result.idle_metrics:

@@ -8,7 +8,7 @@ import pytest
 
 @pytest.fixture
 def restore_signal_handlers() -> Iterator[None]:
-    """Restore the signal handlers that creating a benchmark network replaces."""
+    """Restore the signal handlers after a benchmark network has replaced them."""
     signums = (signal.SIGTERM, signal.SIGHUP)
     handlers = {signum: signal.getsignal(signum) for signum in signums}
     yield

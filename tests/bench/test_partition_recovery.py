@@ -10,7 +10,7 @@ def half_split(protocol: str) -> Job:
     return Job(protocol=protocol, size=4, shape="half", duration=10.0, seed=3)
 
 
-def test_simulated_nodes_recover_members_and_messages_without_false_positives() -> None:
+def test_simulated_cluster_recovers_from_a_partition_without_false_positives() -> None:
     job = half_split(FULL_STACK)
 
     times = simulate(job)

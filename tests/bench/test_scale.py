@@ -93,7 +93,7 @@ def test_chart_omits_timeouts_and_metrics_that_were_not_measured() -> None:
 
 @pytest.mark.processes
 @pytest.mark.usefixtures("restore_signal_handlers")
-def test_benchmark_of_three_processes_on_loopback_saves_all_metrics_except_traffic(
+def test_loopback_benchmark_saves_all_metrics_except_traffic(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     monkeypatch.setenv("BENCH_RESULTS", str(tmp_path))

@@ -24,7 +24,11 @@ LEFT = Status.LEFT
 
 
 def seeds(default_count: int) -> pytest.MarkDecorator:
-    """Parametrize a test with the first few seeds, or those set in the environment."""
+    """
+    Parametrize a test with the first few random seeds.
+
+    The environment can select different seeds.
+    """
     single_seed = os.environ.get("GOSSIPCHAT_SEED")
     if single_seed:
         return pytest.mark.parametrize("seed", [int(single_seed)])
@@ -49,7 +53,7 @@ def send_messages(
     interval: float = 0.02,
     length: int = 0,
 ) -> None:
-    """Make the nodes take turns sending ``count`` messages each, padded to a length."""
+    """Make the nodes take turns sending ``count`` padded messages each."""
     for number, name in product(range(count), names):
         text = f"{number} of {name}".ljust(length, ".")
         cluster.say(name, text, request_id=object())

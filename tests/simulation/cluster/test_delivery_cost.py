@@ -68,7 +68,7 @@ def count_calls() -> Iterator[Counter[str]]:
 
 
 def profile_conversation(messages: int, senders: int, burst: int) -> Counter[str]:
-    """Count the operations on all nodes while senders take turns, in bursts."""
+    """Count the operations on all nodes while senders take turns sending bursts."""
     config = ChatConfig(say_rate=0, signing_burst=senders)
     cluster = SimulatedCluster(1, chat_config=config)
     names = cluster.start_all(CLUSTER_SIZE)
@@ -173,9 +173,8 @@ def cost_of_80_updates(*, as_messages: bool) -> Cost:
     )
 
 
-def test_presence_updates_use_no_disk_writes_and_as_little_traffic_as_messages() -> (
-    None
-):
+def test_presence_updates_cause_no_disk_writes() -> None:
+    """Presence updates also use about as much traffic as messages of the same size."""
     presence = cost_of_80_updates(as_messages=False)
     messages = cost_of_80_updates(as_messages=True)
 

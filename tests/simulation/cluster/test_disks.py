@@ -40,10 +40,13 @@ def test_node_with_full_disk_forwards_messages_and_catches_up_later(seed: int) -
 
 
 @seeds(2)
-def test_failing_disk_does_not_block_others_and_serves_history_after_repair(
+def test_node_with_a_failing_disk_does_not_block_other_nodes(
     seed: int,
 ) -> None:
-    """Only n1 has n0's messages, and it cannot read them when n2 and n3 join."""
+    """
+    Only n1 has n0's messages, and its disk is failing when n2 and n3 join. The new
+    nodes can still exchange messages, and they get the history once the disk recovers.
+    """
     cluster = start_cluster(seed, size=2)
     for number in range(30):
         cluster.say("n0", f"message {number}")
@@ -70,8 +73,8 @@ def test_failing_disk_does_not_block_others_and_serves_history_after_repair(
 
 def test_unsynced_messages_lost_in_power_failure_are_fetched_again() -> None:
     """
-    A node syncs its own messages, but it can lose recent ones from other nodes. When
-    those are fetched again, they get new arrival numbers.
+    A node syncs its own messages to disk, but it can lose recent messages from other
+    nodes. The lost messages get new arrival numbers when they are fetched again.
     """
     cluster = start_cluster(5, size=3, disk_class=WriteBackDisk)
     cluster.run(3)

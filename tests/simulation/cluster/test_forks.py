@@ -100,7 +100,10 @@ def fork_feed(
 def test_all_nodes_store_both_branches_of_a_fork_under_the_same_ids(
     seed: int, trunk: int, left: int, right: int
 ) -> None:
-    """The longest branches exceed one 256-entry step of the search for a fork point."""
+    """
+    The search for the fork point advances 256 entries at a time. The longest branches
+    in this test need more than one step.
+    """
     cluster = start_cluster(seed, size=4)
     fork_feed(cluster, trunk=trunk, left=left, right=right)
     cluster.say("n0", "after the fork")  # This goes into a new epoch, not a branch.
@@ -162,7 +165,10 @@ def reactions_by_text(node: SimulatedNode, directory: Path) -> dict[str, list[st
 def test_references_to_forked_messages_resolve_to_the_correct_branch(
     seed: int, tmp_path: Path
 ) -> None:
-    """The two messages had the same ID when the reactions to them were sent."""
+    """
+    Each branch has a message that gets a reaction. The two messages have the same ID
+    until the fork is detected.
+    """
     cluster = start_cluster(seed, size=4)
     fork_feed(cluster, trunk=2, left=3, right=3, after_branch=react_to_latest_message)
 
@@ -215,12 +221,12 @@ def test_messages_from_both_copies_of_a_data_directory_are_delivered_once(
 
 
 @pytest.mark.parametrize("seed", [3, 9, 11, 13])
-def test_original_reclaims_its_name_within_two_seconds_after_its_clone_dies(
+def test_node_reclaims_its_name_within_two_seconds_after_its_clone_dies(
     seed: int,
 ) -> None:
     """
-    Some members know the name at the clone's address. With these seeds, recovery once
-    took 5 to 13 seconds.
+    Some members associate the name with the clone's address. This is a regression test:
+    with these random seeds, recovery used to take 5 to 13 seconds.
     """
     cluster = start_cluster(seed, size=5, conditions=LOSSY_NETWORK)
     cluster.run(3)

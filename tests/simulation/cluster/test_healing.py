@@ -37,14 +37,18 @@ PARTITIONS = [
 def run_partitioned(
     cluster: SimulatedCluster, sides: Iterable[list[str]], seconds: float
 ) -> None:
-    """Partition every side from every other, and run without healing."""
+    """Partition the sides from each other, and run the cluster in that state."""
     for side, other in combinations(sides, 2):
         cluster.partition(side, other)
     cluster.run(seconds)
 
 
 def heal_and_check_recovery(cluster: SimulatedCluster, grace: float = 0.0) -> None:
-    """Heal, and assert fast convergence with no deaths after ``grace`` seconds."""
+    """
+    End the partition, and assert that the cluster converges quickly.
+
+    No member may be declared dead after the first ``grace`` seconds.
+    """
     cluster.heal()
     grace_ends_at = cluster.scheduler.now + grace
     assert cluster.run_until(cluster.membership_converged, timeout=5)
@@ -70,7 +74,10 @@ def test_long_partition_heals_within_seconds_without_false_positives(
 def test_partition_heals_even_if_every_node_restarted_during_it(
     seed: int, sides: list[list[str]]
 ) -> None:
-    """The nodes restart without seeds, so they must find the other side from disk."""
+    """
+    The nodes restart without seeds, so they must use the member lists on their disks to
+    find the other side.
+    """
     cluster = start_cluster(seed, size=6)
     run_partitioned(cluster, sides, seconds=20)
     for name in cluster.nodes:
@@ -146,12 +153,12 @@ def test_short_three_way_partition_causes_no_false_positives_after_it_ends(
 
 
 @pytest.mark.parametrize(("seed", "duration"), [(0, 1.2), (1, 2.0), (2, 4.7), (3, 8.0)])
-def test_messages_sent_during_a_short_partition_arrive_quickly_with_few_duplicates(
+def test_messages_sent_during_a_short_partition_arrive_soon_after_it_ends(
     seed: int, duration: float
 ) -> None:
     """
-    The links survive the partition with full send buffers, and TCP's backoff would keep
-    them silent for about as long again. The nodes have to replace them.
+    The links survive the partition with full send buffers. TCP's backoff would keep
+    them silent for about the length of the partition, so the nodes must replace them.
     """
     cluster = start_cluster(seed, size=4)
     senders = ["n0", "n2"]
@@ -175,7 +182,7 @@ def test_messages_sent_during_a_short_partition_arrive_quickly_with_few_duplicat
 
 
 @pytest.mark.parametrize("shape", ["half", "three"])
-def test_concurrent_heals_list_each_member_at_most_twice_on_average(shape: str) -> None:
+def test_heal_frames_list_each_member_at_most_twice_on_average(shape: str) -> None:
     """
     Every name in a Heal frame is flooded over all links. If each node listed every
     member, the traffic would be quadratic in the size of the cluster.
@@ -217,7 +224,10 @@ def test_concurrent_heals_list_each_member_at_most_twice_on_average(shape: str) 
 def test_partition_heals_without_false_positives_when_there_are_no_links(
     size: int, shape: str, seed: int, duration: float
 ) -> None:
-    """Refutations travel only by gossip here. A lost one must not leave a suspect."""
+    """
+    Without links, refutations travel only by gossip. A member must not remain suspect
+    because a refutation was lost.
+    """
     result = measure_partition_recovery(
         GossipchatProtocol(), size, seed, shape, duration
     )

@@ -129,7 +129,9 @@ def test_paused_node_catches_up_and_does_not_suspect_healthy_members(
 
 @seeds(2)
 def test_crash_is_detected_in_a_cluster_with_encryption_and_a_label(seed: int) -> None:
-    """Both features add overhead, which leaves less room in each packet."""
+    """
+    Encryption and labels both add overhead, which leaves less room in each packet.
+    """
     cluster = start_cluster(seed, keys=(bytes(32),), label=b"prod")
 
     cluster.crash("n1")

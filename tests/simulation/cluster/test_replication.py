@@ -21,7 +21,7 @@ from tests.simulation.builders import (
 
 
 def caught_up(cluster: SimulatedCluster, *names: str) -> Callable[[], bool]:
-    """Build a condition that the given nodes have every acknowledged message."""
+    """Return a predicate that checks if the nodes have every acknowledged message."""
 
     def condition() -> bool:
         sent: set[EntryId] = set()
@@ -96,8 +96,8 @@ def test_message_that_reached_one_neighbor_spreads_after_its_author_crashes(
 @seeds(2)
 def test_late_joiner_backfills_the_history_with_few_duplicates(seed: int) -> None:
     """
-    The new node requests each range from one link, and its neighbors do not push old
-    batches. Odd seeds use small caches and request limits.
+    The new node requests each range over only one link, and its neighbors do not push
+    old batches. Runs with an odd random seed use small caches and request limits.
     """
     small_limits = ReplicationConfig(cache_bytes=20_000, max_wanted_bytes=40_000)
     config = small_limits if seed % 2 else None
@@ -252,7 +252,10 @@ def test_corrupted_batch_closes_the_link_and_is_fetched_after_reconnecting(
 
 @seeds(3)
 def test_ring_successor_behind_a_firewall_is_asked_to_dial_back(seed: int) -> None:
-    """Half of the nodes cannot dial their successors, so others relay the request."""
+    """
+    Half of the nodes cannot dial their ring successors, so other nodes relay their
+    dial-back requests.
+    """
     cluster = SimulatedCluster(seed)
     cluster.start("n0")
     cluster.run(0.1)

@@ -105,8 +105,9 @@ def test_restarted_node_receives_missed_user_events_but_a_new_node_does_not(
     seed: int,
 ) -> None:
     """
-    Gossip misses a node in about one run in thirty. The test waits for two push/pulls,
-    because every second one goes to a member that is known to be behind.
+    Gossip misses a node in about one run in thirty. The test waits for two push/pull
+    intervals, because only every second push/pull targets a member that is known to be
+    behind.
     """
     cluster = start_cluster(seed, size=5)
     two_push_pulls = 2 * MembershipConfig().push_pull_interval + 5
@@ -202,7 +203,10 @@ def test_coordinates_estimate_round_trip_time_within_a_factor_of_three(
 
 @seeds(3)
 def test_node_that_restarts_at_a_new_address_keeps_its_name(seed: int) -> None:
-    """The node proves its key, so it need not wait for the old address to expire."""
+    """
+    The node proves that it holds the same identity key, so it does not have to wait for
+    its old address to expire.
+    """
     cluster = start_cluster(seed, size=6)
     node = cluster.nodes["n2"]
     cluster.crash("n2")

@@ -44,7 +44,7 @@ def test_remote_node_tracks_500_users_through_login_restart_and_logout() -> None
 def test_user_lists_converge_after_restarts_partitions_and_clock_changes(
     seed: int,
 ) -> None:
-    """Restarts must also reuse the presence registers instead of accumulating them."""
+    """A restarted node must also reuse its presence registers rather than add more."""
     cluster = SimulatedCluster(seed)
     names = cluster.start_all(7)
     rng = cluster.scheduler.rng

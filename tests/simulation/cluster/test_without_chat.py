@@ -58,10 +58,13 @@ def test_replication_frames_are_only_exchanged_between_nodes_with_chat(
 
 
 @pytest.mark.parametrize("size", [6, 32, 64])
-def test_crash_of_a_node_with_or_without_chat_is_known_to_all_in_half_a_second(
+def test_all_nodes_in_a_mixed_cluster_detect_a_crash_within_half_a_second(
     size: int,
 ) -> None:
-    """Nodes without chat also have links, and crash confirmations travel over them."""
+    """
+    The test crashes one node with chat and one without. Nodes without chat also have
+    links, which carry the crash confirmations.
+    """
     cluster, with_chat, without_chat = start_mixed_cluster(size)
     victims = [with_chat[2], without_chat[2]]
 
@@ -74,7 +77,8 @@ def test_crash_of_a_node_with_or_without_chat_is_known_to_all_in_half_a_second(
     assert members_reported_as(cluster, DEAD) == set(victims)
 
 
-def test_partition_heals_within_five_seconds_when_both_sides_are_mixed() -> None:
+def test_partition_of_a_mixed_cluster_heals_within_five_seconds() -> None:
+    """Each side of the partition has nodes with chat and nodes without it."""
     cluster, with_chat, without_chat = start_mixed_cluster(32)
     side = with_chat[:8] + without_chat[:8]
     cluster.partition(side, [name for name in cluster.nodes if name not in side])

@@ -23,7 +23,9 @@ LOSSLESS = NetworkConditions.uniform(latency=0.002, spread=0.001)
 
 @pytest.mark.parametrize("size", [10, 40])
 def test_idle_swim_member_sends_two_packets_per_period(size: int) -> None:
-    """Section 5 of the SWIM paper reports 2.0, regardless of the cluster's size."""
+    """
+    Section 5 of the SWIM paper reports 2.0 packets per period for any cluster size.
+    """
     harness = Harness(1, SwimProtocol(), size, LOSSLESS)
     before = harness.traffic()
 
@@ -34,7 +36,10 @@ def test_idle_swim_member_sends_two_packets_per_period(size: int) -> None:
 
 
 def test_swim_mean_time_to_first_suspicion_matches_the_paper() -> None:
-    """Section 3.1 derives e / (e - 1) periods for random, synchronized probes."""
+    """
+    Section 3.1 of the SWIM paper derives a mean of e / (e - 1) periods, assuming that
+    probes are synchronized and their targets are random.
+    """
     delays = []
     for seed in range(100):
         harness = Harness(seed, SwimProtocol(round_robin=False), 24, LOSSLESS)
@@ -48,8 +53,11 @@ def test_swim_mean_time_to_first_suspicion_matches_the_paper() -> None:
     assert mean(delays) == pytest.approx(e / (e - 1), abs=0.25)
 
 
-def test_round_robin_swim_makes_every_member_suspect_a_crash_in_bounded_time() -> None:
-    """By section 4.3, each member probes the victim within 2n - 1 periods."""
+def test_round_robin_swim_suspects_a_crashed_member_within_a_bounded_time() -> None:
+    """
+    According to section 4.3 of the SWIM paper, each member probes the crashed member
+    within 2n - 1 periods.
+    """
     size = 8
     harness = Harness(5, SwimProtocol(suspicion_mult=1000), size)
     harness.run(3)
@@ -64,7 +72,10 @@ def test_round_robin_swim_makes_every_member_suspect_a_crash_in_bounded_time() -
 
 
 def test_memberlist_suspicion_timeouts_match_real_agents() -> None:
-    """With four real agents, one confirmation reduces 24 seconds to 11.38."""
+    """
+    In a cluster of four real Serf agents, one confirmation reduces the suspicion
+    timeout from 24 seconds to 11.38 seconds.
+    """
     protocol = MemberlistProtocol()
     timeouts = [protocol.suspicion_timeout(4, confirmations=n) for n in range(3)]
     assert timeouts == pytest.approx([24, 11.38, 4], abs=0.005)
@@ -74,7 +85,10 @@ def test_memberlist_suspicion_timeouts_match_real_agents() -> None:
 
 
 def test_memberlist_crash_detection_time_matches_real_agents() -> None:
-    """Sixteen real agents all knew of a crash after 6.8 seconds (range 6.2 to 9.8)."""
+    """
+    In a cluster of 16 real Serf agents, it took 6.8 seconds (range 6.2 to 9.8) for
+    every agent to learn of a crash.
+    """
     delays = []
     for seed in range(12):
         detection = measure_crash_detection(MemberlistProtocol(), size=16, seed=seed)
@@ -100,7 +114,7 @@ def test_memberlist_member_refutes_its_death_after_a_long_pause(seed: int) -> No
 
 
 @seeds(2)
-def test_long_partition_only_heals_with_serfs_reconnect_loop(seed: int) -> None:
+def test_long_partition_heals_only_if_serf_reconnection_is_enabled(seed: int) -> None:
     """On its own, memberlist forgets a dead member after half a minute."""
     memberlist = MemberlistProtocol(reconnect_interval=1e6)
     serf = MemberlistProtocol()
@@ -117,7 +131,10 @@ def test_long_partition_only_heals_with_serfs_reconnect_loop(seed: int) -> None:
 
 
 def test_lifeguard_reduces_false_positives_by_at_least_three_quarters() -> None:
-    """Members that only run for a millisecond at a time accuse healthy members."""
+    """
+    The faulty members run for only a millisecond between pauses, which makes them
+    suspect healthy members.
+    """
     variants = {variant.name: variant for variant in lifeguard_variants(alpha=4)}
 
     def false_positives(name: str) -> int:
@@ -149,7 +166,10 @@ def test_memberlist_tolerates_short_pauses_and_suspects_long_ones() -> None:
 
 
 def test_memberlist_has_no_false_positives_at_25_percent_packet_loss() -> None:
-    """Sixteen real agents also had none in one minute at this loss rate."""
+    """
+    Sixteen real Serf agents also had no false positives in one minute at this loss
+    rate.
+    """
     alarms = measure_packet_loss(MemberlistProtocol(), size=16, seed=1, loss=0.25)
 
     assert alarms.verdicts == 0

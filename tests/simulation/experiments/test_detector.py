@@ -23,7 +23,7 @@ def members_declared_dead(harness: Harness) -> set[str]:
 
 @seeds(2)
 @pytest.mark.parametrize("failure_mode", ["vanished", "frozen"])
-def test_unresponsive_member_is_known_to_be_dead_within_five_seconds(
+def test_unresponsive_member_is_declared_dead_within_five_seconds(
     seed: int, failure_mode: str
 ) -> None:
     harness = start_harness(seed)
@@ -38,7 +38,10 @@ def test_unresponsive_member_is_known_to_be_dead_within_five_seconds(
 
 @seeds(2)
 def test_three_simultaneous_host_failures_are_all_detected(seed: int) -> None:
-    """Detection must still work if one victim is a verifier for another."""
+    """
+    Detection must still work if one failed member is asked to verify the failure of
+    another.
+    """
     harness = start_harness(seed)
     victims = ["n3", "n7", "n11"]
 
@@ -82,8 +85,9 @@ def test_isolated_member_rejoins_within_two_periods_after_the_partition_ends(
     seed: int,
 ) -> None:
     """
-    One stale record is tolerated at first. Gossip misses a member about one time in
-    sixty, and that member only pings dead members every four or five periods.
+    One member list may still have a stale entry after two periods. About one time in
+    sixty, gossip misses a member, which must then find out by pinging the isolated
+    member. Dead members are only pinged every four or five periods.
     """
     harness = start_harness(seed, size=8)
     isolated = "n5"
@@ -111,7 +115,7 @@ def test_isolated_member_rejoins_within_two_periods_after_the_partition_ends(
 
 
 @seeds(2)
-def test_members_that_stall_repeatedly_do_not_get_healthy_members_declared_dead(
+def test_members_that_stall_repeatedly_cause_no_false_positives(
     seed: int,
 ) -> None:
     harness = start_harness(seed)

@@ -60,9 +60,12 @@ def test_paused_host_buffers_256_small_datagrams_and_drops_the_rest() -> None:
         (False, ["timer", "ping", ("resumed", 3.0)]),
     ],
 )
-def test_overdue_timers_fire_after_a_pause_in_the_order_the_process_chooses(
+def test_overdue_timers_fire_when_a_paused_process_resumes(
     reads_sockets_first: bool, expected: list[object]
 ) -> None:
+    """
+    Each process chooses whether its overdue timers or its buffered input go first.
+    """
     network, client, server, recorder = two_hosts(
         reads_sockets_first=reads_sockets_first
     )
@@ -106,7 +109,7 @@ def test_stream_is_refused_or_times_out_depending_on_the_fault(
 @pytest.mark.parametrize(
     ("kill_client", "expected"), [(False, ["hello", "re: hello"]), (True, [])]
 )
-def test_connection_attempt_is_retried_after_a_partition_unless_the_client_died(
+def test_connection_is_retried_after_a_partition_if_the_client_is_alive(
     kill_client: bool, expected: list[str]
 ) -> None:
     network, client, server, recorder = two_hosts()

@@ -36,8 +36,9 @@ def test_checker_reports_unreachable_members_that_are_still_listed_as_alive(
     detects_failures: bool, expected_violations: int, with_dead_clone: bool
 ) -> None:
     """
-    Without failure detection, each of four nodes wrongly lists the two on the other
-    side of the partition. A dead clone of one of them must not mask that.
+    Without failure detection, each of the four nodes still lists the two nodes across
+    the partition as alive. The checker must report this even if one of the nodes has a
+    dead clone.
     """
     config = None if detects_failures else NO_FAILURE_DETECTION
     cluster = start_cluster(1, size=4, membership_config=config)
