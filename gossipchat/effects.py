@@ -54,7 +54,11 @@ class Notify(Struct, frozen=True):
 
 
 class RequestCompleted(Struct, frozen=True):
-    """Return the result of a request. Each request is completed or rejected once."""
+    """
+    Return the result of a request to its caller.
+
+    Each request is either completed or rejected, exactly once.
+    """
 
     request_id: Hashable
     result: Any
@@ -79,7 +83,7 @@ class Count(Struct, frozen=True):
 
 class HandlingFailed(Struct, frozen=True):
     """
-    A notification that one of several items received together raised an exception.
+    A notification that handling one item of a group raised an exception.
 
     The item is dropped, and the others are still processed. See ``guarded``.
     """
@@ -169,7 +173,7 @@ class WantLink(Struct, frozen=True):
 
 
 class SendOverLinks(Struct, frozen=True):
-    """Send a membership frame over existing links."""
+    """Send a membership frame to peers over the links that are already open."""
 
     frame: MembershipFrame
     to: tuple[AuthorKey, ...] = ()
@@ -224,9 +228,10 @@ class Rename(Struct, frozen=True):
     """
     Move stored entries to another feed ID because a fork was discovered.
 
-    The entries of ``old`` from ``first`` up to the next gap move to ``new``. The move
-    applies only if the stored batch that starts at ``first`` ends with the hash
-    ``tip``. If ``tip`` is None, that batch must chain to the hash ``prev`` instead.
+    The entries of feed ``old``, starting at ``first`` and ending at the next gap, move
+    to feed ``new``. The move applies only if the stored batch that starts at ``first``
+    ends with the hash ``tip``. If ``tip`` is None, that batch must chain to the hash
+    ``prev`` instead.
     """
 
     old: FeedId
@@ -246,7 +251,7 @@ class Publish(Struct, frozen=True):
 
 
 class Gap(NamedTuple):
-    """An inclusive range of entries that this node is missing and a neighbor has."""
+    """An inclusive range of entries that this node lacks but a neighbor has."""
 
     feed: FeedId
     first: int
@@ -254,7 +259,7 @@ class Gap(NamedTuple):
 
 
 class BackfillRequest(Struct, frozen=True):
-    """Fetch the newest entries of each gap first, because a user is waiting."""
+    """A request to fetch the newest entries of each gap first, for a waiting user."""
 
     gaps: tuple[Gap, ...]
 
@@ -275,7 +280,7 @@ def guarded(
     item: object, handler: Callable[[], list[EffectT]]
 ) -> list[EffectT | Notify]:
     """
-    Call the handler for one of several items, so that a bug affects only that item.
+    Call the handler for one item of a group, isolating any exception it raises.
 
     Returns:
         The handler's effects, or a ``HandlingFailed`` notification if it raises.

@@ -33,7 +33,11 @@ class ConfigError(UsageError):
 
 
 class AddressUnavailableError(UsageError):
-    """This host does not have the given address. During boot, it may appear later."""
+    """
+    The address is not assigned to this host.
+
+    If the host is still booting, the address may become available later.
+    """
 
 
 class RefusedError(UsageError):

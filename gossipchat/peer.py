@@ -111,7 +111,7 @@ class Peer:
         return member.name if member is not None else None
 
     def handle(self, event: Event, moment: Moment) -> list[Effect]:
-        """Handle an event, and return the effects in the order to carry them out."""
+        """Handle an event, and return the resulting effects in execution order."""
         match event:
             case PacketReceived():
                 return self._receive_packet(event, moment)
@@ -149,7 +149,7 @@ class Peer:
         return result
 
     def _route(self, source: str, effect: Effect, moment: Moment) -> list[Effect]:
-        """Deliver an effect to other state machines; return what the driver must do."""
+        """Route an effect to other state machines, and return the driver's effects."""
         destination = ROUTES.get(type(effect))
         if destination is not None:
             return self._deliver(effect, moment, destination)
@@ -199,9 +199,11 @@ class Peer:
 
     def _receive_frames(self, event: FramesReceived, moment: Moment) -> list[Effect]:
         """
-        Pass membership its frames one at a time, and replication its frames together.
+        Dispatch received frames to the membership and replication state machines.
 
-        If one frame causes an exception, the effects of the others are preserved.
+        Membership frames are delivered one at a time, and replication frames as a
+        single event. If one frame causes an exception, the effects of the others are
+        preserved.
         """
         result: list[Effect] = []
         for_replication: list[FrameReceived] = []
@@ -299,8 +301,9 @@ class Peer:
         """
         Report the members that were restored from disk, which start out as dead.
 
-        Delivery receipts must count them as not having our new messages. Only members
-        whose logs show that they use chat are reported.
+        Chat needs these members so that delivery receipts count them as recipients that
+        do not have our new messages yet. Only members whose logs show that they use
+        chat are reported.
         """
         if not self._chat:
             return []
@@ -325,7 +328,9 @@ class Peer:
         return min(newest_first, key=_reachability_rank, default=None)
 
     def _forget_name(self, name: NodeName) -> AuthorKey | None:
-        """Remove a name from the tables, and return the key that it had."""
+        """
+        Remove a member's name from the lookup tables, and return its identity key.
+        """
         key = self._keys_by_name.pop(name, None)
         if key is not None:
             del self._members_by_key[key][name]
@@ -335,7 +340,7 @@ class Peer:
 
 
 def _owner_of(event: Event) -> str:
-    """Return the state machine that defines an event."""
+    """Return the state machine that is responsible for this type of event."""
     if isinstance(event, replication.Event):
         return REPLICATION
     if isinstance(event, chat.Event):

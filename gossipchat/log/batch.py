@@ -76,7 +76,11 @@ class Batch(Struct, frozen=True, eq=False, dict=True):
         return isinstance(other, Batch) and self.encoded == other.encoded
 
     def __ne__(self, other: object) -> bool:
-        """Negate ``__eq__``. The method inherited from Struct compares identities."""
+        """
+        Return the opposite of ``__eq__``.
+
+        This override is needed because the inherited method compares object identity.
+        """
         return not self == other
 
     def __hash__(self) -> int:
@@ -88,7 +92,7 @@ class Batch(Struct, frozen=True, eq=False, dict=True):
         return f"Batch({self.feed}, {self.first}..{self.last})"
 
     def with_feed(self, feed: FeedId) -> Batch:
-        """Return the batch assigned to another feed ID, such as that of a branch."""
+        """Return a copy of the batch with another feed ID, such as a branch's ID."""
         return self if feed == self.feed else replace(self, feed=feed)
 
     @property

@@ -85,7 +85,7 @@ class HybridClock:
 
     def roll_back(self, before: int) -> None:
         """
-        Undo the ticks since the clock had the value ``before``.
+        Roll the clock back to its earlier value ``before``, undoing later ticks.
 
         Call this only if none of the entries with those timestamps has left the node.
         Timestamps witnessed in the meantime still count. Without the rollback, a

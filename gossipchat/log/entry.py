@@ -42,7 +42,8 @@ class Entry(Struct, frozen=True):
     """
     One record in a log, such as a chat message or a reaction.
 
-    An entry does not contain its own ID. That follows from its position in a batch.
+    An entry does not contain its own ID. The ID is derived from the entry's position in
+    its batch.
     """
 
     hlc: int

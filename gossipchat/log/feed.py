@@ -139,7 +139,11 @@ class Feed:
         return None
 
     def tip_at(self, seq: int) -> bytes | None:
-        """Return the hash of an entry if it ends a segment, or ``GENESIS`` for 0."""
+        """
+        Return the hash of entry ``seq`` if it ends a segment, and None otherwise.
+
+        Sequence number 0 stands for the start of the feed, whose hash is ``GENESIS``.
+        """
         segment = self.segment_at(seq)
         if segment is not None and segment.last == seq:
             return segment.tip
@@ -193,7 +197,9 @@ class Feed:
         return moved
 
     def raise_floor(self, floor: int, tip: bytes) -> None:
-        """Remove all entries up to and including ``floor``, whose hash is ``tip``."""
+        """
+        Remove all entries up to and including entry ``floor``, whose hash is ``tip``.
+        """
         self.floor = max(self.floor, floor)
         # Removing the entry at the floor splits its segment, so that the lower part can
         # be discarded below.

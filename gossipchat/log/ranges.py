@@ -62,7 +62,7 @@ class Ranges(tuple[tuple[int, int], ...]):
         return self.minus(self.minus(other))
 
     def within(self, first: int, last: int) -> Ranges:
-        """Return the numbers in the set that are from ``first`` to ``last``."""
+        """Return the numbers in the set between ``first`` and ``last``, inclusive."""
         clipped = [(max(low, first), min(high, last)) for low, high in self]
         return Ranges([(low, high) for low, high in clipped if low <= high])
 

@@ -70,7 +70,11 @@ class Buckets:
             del self._sums[bucket]
 
     def hashes(self, count: int) -> bytes:
-        """Return ``count`` concatenated hashes. Bucket n goes into hash n % count."""
+        """
+        Return the hashes of ``count`` groups of buckets, concatenated.
+
+        Bucket ``n`` belongs to group ``n % count``.
+        """
         totals = [0] * count
         for bucket, total in self._sums.items():
             totals[bucket % count] += total
@@ -132,7 +136,7 @@ class DigestExchange:
         self._version_at_last_report = 0
 
     def tick(self) -> None:
-        """Schedule a digest if there is a reason to compare. Call this periodically."""
+        """Schedule a digest if one is needed. Call this method periodically."""
         if self.force_next or self._version_at_last_digest != self._buckets.version:
             self.is_due = True
             self._wants_reply = True
@@ -151,9 +155,9 @@ class DigestExchange:
         """
         Handle the neighbor's digest and return the feeds to advertise to it.
 
-        A mismatch is usually caused by recent changes, so most reports list only the
-        feeds that changed since the previous report. The next tick then compares again,
-        in case that was not enough.
+        A mismatch is usually caused by recent changes, so the result usually includes
+        only the feeds that changed since the previous comparison. The next tick then
+        compares again, in case an older feed also differs.
         """
         version = self._buckets.version
         is_full_report = (

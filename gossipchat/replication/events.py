@@ -20,7 +20,11 @@ Link = int
 
 
 class LinkOpened(Struct, frozen=True):
-    """A link is ready: both sides have proven their identity and the cluster key."""
+    """
+    A link has completed its handshake and is ready for use.
+
+    Both sides have proven their identity and their knowledge of the cluster key.
+    """
 
     link: Link
     peer: AuthorKey
@@ -66,7 +70,11 @@ class FrameReceived(Struct, frozen=True):
 
 
 class FramesReceived(Struct, frozen=True):
-    """Frames from one or more links, read together. Each link's frames are in order."""
+    """
+    A group of frames that were read together from one or more links.
+
+    The frames from each link are in the order in which they were received.
+    """
 
     frames: tuple[FrameReceived, ...]
 
@@ -115,7 +123,11 @@ class Salvaged(Struct, frozen=True):
 
 
 class FloorRaised(Struct, frozen=True):
-    """Retention has deleted a feed's entries up to ``floor``, whose hash is ``tip``."""
+    """
+    The retention policy has deleted a feed's entries up to entry ``floor``.
+
+    ``tip`` is the hash of the last deleted entry.
+    """
 
     feed: FeedId
     floor: int
@@ -183,7 +195,11 @@ Effect = _ForNetwork | _ForChat | _ForDriver
 
 
 class ForkSeen(Struct, frozen=True):
-    """A feed has forked at or before ``seq``: a host was cloned or a key was stolen."""
+    """
+    A notification that a feed has forked at or before entry ``seq``.
+
+    A fork means that a host was cloned or an identity key was stolen.
+    """
 
     feed: FeedId
     seq: int

@@ -167,7 +167,7 @@ class Intake:
         overlapping: list[Feed],
         loaded: Loaded | None,
     ) -> list[Effect]:
-        """Insert a batch that has the same root as a known branch."""
+        """Insert a batch that starts at the same fork point as a known branch."""
         siblings = self._inventory.branches_at(batch.signed, _root_of(batch))
         branch = self._inventory[_branch_started_by(batch)]
         is_stored = branch.id in siblings and branch in overlapping
@@ -269,7 +269,11 @@ class Intake:
         return push.forward(self._state, batch, self._now, is_live=is_live)
 
     def _drop_duplicate(self, batch: EncodedBatch) -> list[Effect]:
-        """Drop a batch that we do not need, and let Plumtree prune a redundant link."""
+        """
+        Drop a batch that we do not need.
+
+        If the batch arrived over a redundant link, the broadcast tree is pruned.
+        """
         is_live = self._record_arrival(batch)
         if is_live and self._sender is not None:
             push.handle_duplicate(
@@ -280,7 +284,7 @@ class Intake:
         return [Count("batches.duplicate")]
 
     def _drop_duplicate_in(self, batch: Batch, feed: Feed) -> list[Effect]:
-        """Drop a batch that is already in the given feed, or is below its floor."""
+        """Drop a batch that the feed already contains or that retention has deleted."""
         return self._drop_duplicate(EncodedBatch.of(batch.with_feed(feed.id)))
 
     def _reject(self, batch: Batch, counter: str) -> list[Effect]:
@@ -335,7 +339,7 @@ class Intake:
     def _compare_with_stored(
         self, batch: Batch, feeds: list[Feed], loaded: Loaded | None
     ) -> list[Effect]:
-        """Compare a batch with the batch that each feed stores at the same position."""
+        """Compare a batch with the stored batch at the same position in each feed."""
         for feed in feeds:
             try:
                 stored = self._find_stored(feed, batch.first, loaded)
@@ -479,7 +483,7 @@ class Intake:
 
     def _merge_continuation(self, batch: Batch) -> list[Effect]:
         """
-        Merge entries that turn out to continue a newly accepted batch into its feed.
+        Move any stored entries that follow a newly accepted batch into its feed.
 
         Entries that arrived ahead of a gap may be stored under a provisional branch ID
         or under the original feed ID. Closing the gap shows where they belong.

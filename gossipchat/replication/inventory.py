@@ -38,7 +38,7 @@ class Root(NamedTuple):
 
 class Inventory:
     """
-    Everything that this node has, including batches that are not yet on disk.
+    An index of the entries that this node has, including those not yet on disk.
 
     Attributes:
         feeds: All feeds, including branches and registers.
@@ -107,7 +107,7 @@ class Inventory:
         return self.buckets.hashes(2)
 
     def missing(self, feed_id: FeedId, offered: Ranges) -> Ranges:
-        """Return the entries among those offered that this node should request."""
+        """Return the offered entries that this node lacks and should request."""
         feed = self.feeds.get(feed_id)
         missing = offered.minus(feed.ranges) if feed else offered
         if not missing or not self.has_room_for(feed_id):
@@ -145,7 +145,7 @@ class Inventory:
         return False
 
     def member_up(self, member: AuthorKey) -> None:
-        """Record that a member is alive, which gives it priority when space is low."""
+        """Record that a member is alive, so it has priority when space runs low."""
         self._live_members.add(member)
         self._absent_authors.pop(member, None)
         self.members.put(member, None)
@@ -177,7 +177,7 @@ class Inventory:
     @contextmanager
     def removing(self, feed_id: FeedId, first: int, last: int) -> Iterator[Feed]:
         """
-        Yield a feed so that the caller can remove the given range from it.
+        Provide a context in which the caller removes the given range from a feed.
 
         The entry count, the cache and the digest are updated afterward.
         """
@@ -264,10 +264,11 @@ class Inventory:
 
     def _evict_registers_for(self, author: AuthorKey, needed: int) -> list[FeedId]:
         """
-        Try to free up space for an author. Only live members can cause evictions.
+        Evict other authors' registers to make room for the given author's.
 
-        Absent authors lose their registers first. After them comes the member that uses
-        the most space, but only if it would still use more than the given author.
+        Nothing is evicted unless the given author is a live member. Authors that are
+        not live members lose their registers first. Next is the member that uses the
+        most space, but only if it would still use more than the given author.
         """
         usage = self._register_bytes_by_author
         evicted = []
@@ -315,7 +316,9 @@ class Inventory:
         return [feed.id for feed in self.branches(signed) if roots.get(feed.id) == root]
 
     def is_blocked(self, author: AuthorKey) -> bool:
-        """Return whether an author has so many branches that we stop forwarding it."""
+        """
+        Return whether an author has too many branches for us to forward its batches.
+        """
         return len(self.roots.get(author, ())) > MAX_BRANCHES
 
     def may_branch(self, branch_id: FeedId, signed: FeedId, part: Segment) -> bool:
@@ -378,7 +381,11 @@ class EncodedBatch(Struct):
 
     @classmethod
     def of(cls, batch: Batch) -> EncodedBatch:
-        """Convert a batch. A register value also covers all lower sequence numbers."""
+        """
+        Create an instance from a parsed batch.
+
+        The range of a register value also includes all lower sequence numbers.
+        """
         first = 1 if batch.feed.epoch in REGISTERS else batch.first
         last = batch.last
         return cls(
@@ -392,7 +399,7 @@ class EncodedBatch(Struct):
 
 class BatchCache:
     """
-    The batches in memory, from which neighbors that are up to date are served.
+    An in-memory cache of batches, used to serve neighbors that are up to date.
 
     The size limit applies to batches that are also on disk, which are evicted in the
     order they were persisted. Pending batches and register values have no other copy,
@@ -423,7 +430,7 @@ class BatchCache:
         return None
 
     def gap_end(self, feed: FeedId, first: int, last: int) -> int:
-        """Shorten an uncached range to end before the next cached batch."""
+        """Return the last entry of an uncached range that precedes any cached batch."""
         batches = self._by_feed.get(feed, [])
         index = bisect_right(batches, first, key=_by_first)
         if index == len(batches):

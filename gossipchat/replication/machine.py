@@ -99,7 +99,11 @@ class Replication:
         self._overlay = Overlay(self.state)
 
     def handle(self, event: Event, now: float) -> list[Effect]:
-        """Handle an event. Flushes come first in the result, ahead of disk writes."""
+        """
+        Handle an event and return its effects.
+
+        Effects that send frames come before effects that write to disk.
+        """
         effects = self._dispatch(event, now)
         # Almost any event can produce output for any neighbor, so check all of them.
         sends: list[Effect] = []
@@ -129,12 +133,18 @@ class Replication:
 
     @property
     def last_linked(self) -> float | None:
-        """When the newest link that replicates logs opened, or None if none is open."""
+        """
+        The time at which the newest link that replicates logs was opened.
+
+        The value is None if no such link is open.
+        """
         opening_times = (neighbor.opened_at for neighbor in self.state.neighbors)
         return max(opening_times, default=None)
 
     def holds(self, entry: EntryId) -> bool:
-        """Return whether we have an entry in any branch, or retention deleted it."""
+        """
+        Return whether an entry is stored in any branch or was deleted by retention.
+        """
         feed = self._inventory[entry.feed]
         if feed.holds(entry.seq) or entry.seq <= feed.floor:
             return True
@@ -142,13 +152,17 @@ class Replication:
         return any(branch.holds(entry.seq) for branch in branches)
 
     def contiguous_end(self, feed: FeedId) -> int:
-        """Return the last entry of a feed that we have before its first gap."""
+        """Return the sequence number of the last entry before a feed's first gap."""
         stored = self._inventory[feed]
         first_segment = stored.segment_at(stored.floor + 1)
         return first_segment.last if first_segment else stored.floor
 
     def with_current_feed(self, batch: Batch) -> Batch:
-        """Update a pending batch's feed ID, which changes if a fork is discovered."""
+        """
+        Return a pending batch with its current feed ID.
+
+        The ID can change while the batch is pending if a fork is discovered.
+        """
         cached = self._inventory.cache.batches.get(batch.encoded)
         return batch.with_feed(cached.feed) if cached else batch
 
@@ -197,7 +211,7 @@ class Replication:
         return list(dict.fromkeys(chain.from_iterable(offers)))
 
     def gaps(self) -> list[Gap]:
-        """Return up to ``MAX_GAPS`` ranges that we lack and a neighbor has."""
+        """Return up to ``MAX_GAPS`` ranges that we lack but a neighbor has."""
         neighbors = self.state.neighbors
         offers = (islice(neighbor.offers, MAX_GAPS) for neighbor in neighbors)
         gaps = (
@@ -540,10 +554,10 @@ class Replication:
 
     def _coalesce(self, effects: list[Effect]) -> list[Effect]:
         """
-        Merge the increments of each counter, and all ``BatchesArrived`` effects.
+        Combine counter increments by name, and merge all ``BatchesArrived`` effects.
 
-        The batches are then written to disk together. They go last, after any
-        ``Rename``, and carry their final feed IDs.
+        Merging lets the batches be written to disk together. The merged effect comes
+        last, after any ``Rename``, and its batches carry their final feed IDs.
         """
         if not effects:
             return effects

@@ -53,7 +53,9 @@ class Outbox:
         return self.urgent.get(feed, NO_RANGES).union(self.normal.get(feed, NO_RANGES))
 
     def add(self, feed: FeedId, ranges: Ranges, *, urgent: bool = False) -> None:
-        """Queue entries. If a feed has too many ranges, they are merged into one."""
+        """
+        Queue entries of a feed, merging its ranges into one if there are too many.
+        """
         queue = self.urgent if urgent else self.normal
         queued = queue.get(feed, NO_RANGES).union(ranges)
         if len(queued) > MAX_RANGES_PER_FEED:
@@ -62,7 +64,7 @@ class Outbox:
             queue[feed] = queued
 
     def push(self, feed: FeedId, ranges: Ranges) -> None:
-        """Queue live entries. They are urgent unless their feed has a backlog."""
+        """Queue newly published entries, as urgent unless their feed has a backlog."""
         has_backlog = feed in self.urgent or feed in self.normal
         self.add(feed, ranges, urgent=not has_backlog)
 
@@ -75,7 +77,9 @@ class Outbox:
                     del queue[feed]
 
     def take_batches(self) -> list[EncodedBatch]:
-        """Dequeue the batches loaded from disk, plus one flush from the cache."""
+        """
+        Dequeue the batches loaded from disk, plus about ``flush_bytes`` of cached ones.
+        """
         batches = [
             batch
             for batch in self._loaded
@@ -129,7 +133,7 @@ class Outbox:
             self.remove(feed, span(first, last_skipped))
 
     def _take_cached(self, queue: _Queue) -> Iterator[EncodedBatch]:
-        """Dequeue cached batches round-robin until a round finds none."""
+        """Dequeue cached batches from each feed in turn until none are available."""
         found_any = True
         while found_any:
             found_any = False

@@ -156,7 +156,7 @@ class Overlay:
         ]
 
     def receive_dial_back(self, sender: AuthorKey, request: DialBack) -> list[Effect]:
-        """Act on a ``DialBack`` request for this node, or relay one for another."""
+        """Handle a ``DialBack`` request, or relay it if it is for another node."""
         if request.target == self._state.local_key:
             return self._dial_on_request(request.requester)
         # Relay only what comes directly from the requester, so that nothing can loop.
@@ -185,7 +185,12 @@ class Overlay:
         return effects
 
     def _dial_random_member(self, excluded: set[AuthorKey]) -> list[Effect]:
-        """Dial one member at a time, so that inbound links can count too."""
+        """
+        Dial a random member if this node has fewer links than its target.
+
+        Members are dialed one at a time, so that inbound links that open in the
+        meantime count toward the target.
+        """
         target = self._target_link_count()
         if len({*self._linked, *self._dialing}) >= target:
             return []
@@ -211,7 +216,11 @@ class Overlay:
         return [SendDatagram(to=to, datagram=request) for to in recipients]
 
     def _dial_on_request(self, peer: AuthorKey) -> list[Effect]:
-        """Dial a member that we did not choose, at most once per backoff period."""
+        """
+        Dial a member in response to a dial-back request or a digest mismatch.
+
+        Each member is dialed in this way at most once per backoff period.
+        """
         member = self.members.get(peer)
         if not member or member.on_request or len(self._dialing) >= MAX_DIAL_BACKS:
             return []
@@ -290,7 +299,11 @@ class Overlay:
         return neighbor.has_log == self._state.has_log
 
     def _choose_link_to_close(self, new: Neighbor) -> tuple[Neighbor | None, str]:
-        """Return the link, if any, that must close because of a new one, and why."""
+        """
+        Decide whether a new link requires closing a link, which may be the new one.
+
+        Return the link to close, or None, together with the reason.
+        """
         if new.peer == self._state.local_key:
             return new, "self"
         if self._is_leaving:
@@ -339,7 +352,12 @@ class Overlay:
         return unknown_count < self._config.inbound_for(1)
 
     def _least_trusted(self, neighbors: list[Neighbor]) -> Neighbor:
-        """Pick a non-member if there is one, and then the author that appeared last."""
+        """
+        Return the neighbor that we trust least.
+
+        A peer that is not a member is trusted less than any member. Otherwise, the peer
+        whose first entries arrived most recently is trusted least.
+        """
         authors = self._state.inventory.authors
         seniority = {author: index for index, author in enumerate(authors)}
 
@@ -421,8 +439,9 @@ class Overlay:
         """
         Close one link if membership changes have left us with too many.
 
-        Only links that we chose are considered, because the peer may depend on any
-        other. The link to our successor stays, and nothing is closed during a backfill.
+        Only links that this node chose to open are considered, because peers may depend
+        on the others. The link to our successor on the ring of keys stays open, and no
+        link is closed during a backfill.
         """
         limit = self._target_link_count() + SPARE_LINKS
         if self._is_full_mesh() or len(self._linked) <= limit:
@@ -464,7 +483,12 @@ class Overlay:
     # --- Anti-entropy over UDP with members that we have no link to -------------------
 
     def send_digest(self) -> list[Effect]:
-        """Send our digest to the member that differed last time, or to a random one."""
+        """
+        Send our digest to a member that we have no link to.
+
+        The previous recipient is chosen again if its digest differed from ours.
+        Otherwise the recipient is chosen at random.
+        """
         unlinked = [peer for peer in self.members if peer not in self._linked]
         if not unlinked or not self._state.has_log:
             return []
@@ -479,7 +503,11 @@ class Overlay:
     def receive_digest(
         self, sender: AuthorKey, datagram: DigestDatagram, now: float
     ) -> list[Effect]:
-        """Respond to a digest that differs, and dial a member that keeps differing."""
+        """
+        Compare a member's digest with ours, and respond if they differ.
+
+        After several consecutive mismatches with the same member, dial that member.
+        """
         our_digest = self._state.inventory.digest()
         differs = datagram.digest != our_digest
         if differs and not datagram.is_response:

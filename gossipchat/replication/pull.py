@@ -43,8 +43,9 @@ def next_haves(state: ReplicationState, neighbor: Neighbor) -> list[Have]:
     """
     Build the ``Have`` frames for a neighbor's next flush.
 
-    Entries that we or another node are about to push to the neighbor are omitted.
-    Otherwise it would request them and receive them twice.
+    The frames omit entries that are about to be pushed to the neighbor, whether by this
+    node or by another. Otherwise the neighbor would request those entries and receive
+    them twice.
     """
     items_by_freshness: dict[bool, list[FeedRanges]] = {}
     for feed_id in list(islice(neighbor.haves, FEEDS_PER_FRAME)):
@@ -65,7 +66,7 @@ def next_haves(state: ReplicationState, neighbor: Neighbor) -> list[Have]:
 
 def receive_have(state: ReplicationState, sender: Neighbor, item: FeedRanges) -> bool:
     """
-    Record what a neighbor has of one feed.
+    Record which entries of a feed a neighbor has.
 
     Returns:
         True if the neighbor has entries of the feed that we want.
@@ -90,7 +91,9 @@ def receive_have(state: ReplicationState, sender: Neighbor, item: FeedRanges) ->
 def _send_fork_evidence(
     state: ReplicationState, neighbor: Neighbor, author: AuthorKey
 ) -> None:
-    """Send the first batch of each branch, so the neighbor blocks the author too."""
+    """
+    Send the first batch of each branch so that the neighbor also blocks the author.
+    """
     if author not in neighbor.sent_fork_evidence:
         neighbor.sent_fork_evidence.add(author)
         for branch_id, root in state.inventory.roots[author].items():
@@ -100,7 +103,11 @@ def _send_fork_evidence(
 def _has_conflicting_tip(
     state: ReplicationState, feed_id: FeedId, last: int, tip_prefix: bytes
 ) -> bool:
-    """Return whether a neighbor's last entry differs from ours and we should see it."""
+    """
+    Return whether to fetch a neighbor's last entry because its hash differs.
+
+    A different hash indicates either a fork or another value of one of our registers.
+    """
     feed = state.inventory.feeds.get(feed_id)
     segment = feed.segment_at(last) if feed else None
     if segment is None or segment.tip.startswith(tip_prefix):
@@ -179,7 +186,11 @@ def _request_registers(state: ReplicationState, neighbor: Neighbor, now: float) 
 
 
 def _fill_window(state: ReplicationState, neighbor: Neighbor, now: float) -> None:
-    """Request more entries if half of the window is free and the disk is keeping up."""
+    """
+    Request more entries from a neighbor if half of its request window is free.
+
+    Nothing is requested while disk writes are falling behind.
+    """
     config = state.config
     is_disk_behind = 2 * state.inventory.cache.pending_bytes > config.max_pending_bytes
     if is_disk_behind or now < state.backfill_paused_until:
@@ -328,7 +339,11 @@ def expire_requests(state: ReplicationState, now: float) -> None:
 
 
 def _expire_request(state: ReplicationState, neighbor: Neighbor, feed: FeedId) -> None:
-    """Cancel a request. It goes to the same neighbor again only as a last resort."""
+    """
+    Cancel a request that has timed out.
+
+    The entries are requested from the same neighbor again only as a last resort.
+    """
     request = neighbor.requests.pop(feed)
     others = [other for other in state.neighbors if other is not neighbor]
     if feed.epoch in REGISTERS:
@@ -344,7 +359,11 @@ def _expire_request(state: ReplicationState, neighbor: Neighbor, feed: FeedId) -
 
 
 def recheck_offers(state: ReplicationState) -> None:
-    """Reconsider all offers, because something that blocked requests may have ended."""
+    """
+    Schedule another check of the entries that each neighbor has offered.
+
+    Call this when a condition that was blocking requests may have cleared.
+    """
     for neighbor in state.neighbors:
         neighbor.should_check_offers = bool(neighbor.offers or neighbor.register_offers)
 

@@ -119,7 +119,7 @@ def wait_or_graft(
     state: ReplicationState, announcer: Neighbor, feed: FeedId, now: float
 ) -> list[Effect]:
     """
-    Keep waiting for entries that a neighbor announced, or graft it if they are overdue.
+    Wait for announced entries, or graft the announcing neighbor if they are overdue.
 
     Call this when the announcement arrives, and again each time the graft timer fires.
     """
@@ -184,7 +184,7 @@ def _graft_and_request(
 def make_parent(
     state: ReplicationState, neighbor: Neighbor, author: AuthorKey, now: float
 ) -> None:
-    """Make a neighbor the parent for an author, grafting it if it was pruned."""
+    """Make a neighbor our parent in an author's tree, grafting it if it was pruned."""
     # Tracking only the authors that we store keeps the table bounded.
     if author in state.inventory.authors:
         neighbor.graft(author)
@@ -212,7 +212,11 @@ def handle_duplicate(
 
 
 def link_opened(state: ReplicationState, neighbor: Neighbor) -> None:
-    """Prune a new link for recently active authors, which already have a parent."""
+    """
+    Prune a new link from the broadcast trees of recently active authors.
+
+    We already have a parent in each of those trees, so the link would be redundant.
+    """
     for author in islice(reversed(state.parents), FEEDS_PER_FRAME):
         if author != neighbor.peer:
             neighbor.prune(author)
@@ -220,7 +224,7 @@ def link_opened(state: ReplicationState, neighbor: Neighbor) -> None:
 
 def link_ended(state: ReplicationState, lost: Neighbor) -> None:
     """
-    Graft all remaining links for each author that has lost its parent.
+    Graft all remaining links in each broadcast tree where we have lost our parent.
 
     The next batch then arrives without delay, and the slower links are pruned again.
     """
@@ -246,12 +250,17 @@ def next_tree_changes(neighbor: Neighbor) -> list[Prune | Graft]:
 
 
 def receive_prune(state: ReplicationState, sender: Neighbor, prune: Prune) -> None:
-    """Stop pushing to a neighbor. Unknown authors are ignored, to bound the state."""
+    """
+    Stop pushing the given authors' batches to a neighbor.
+
+    Unknown authors are ignored, so that a neighbor cannot make our state grow without
+    limit.
+    """
     sender.lazy.update(state.inventory.authors.keys() & prune.authors)
 
 
 def receive_graft(state: ReplicationState, sender: Neighbor, graft: Graft) -> None:
-    """Resume pushing to a neighbor, starting with the entries not yet announced."""
+    """Resume pushing batches to a neighbor, starting with those not yet announced."""
     sender.lazy.difference_update(graft.authors)
     for waiting in (sender.deferred, sender.unannounced):
         eager_feeds = [feed for feed in waiting if feed.author not in sender.lazy]

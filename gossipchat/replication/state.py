@@ -61,7 +61,11 @@ class Parent(NamedTuple):
 
 
 class ReplicationState(Struct):
-    """All replication state. See ``Replication`` for the first five fields."""
+    """
+    The mutable state that all parts of the replication protocol share.
+
+    The first five fields are described in the constructor of ``Replication``.
+    """
 
     local_key: AuthorKey
     config: ReplicationConfig
@@ -196,7 +200,7 @@ class Neighbor(Struct, eq=False):
     """Blocked authors whose branches we have already sent to the peer as evidence."""
 
     def may_have_output(self) -> bool:
-        """Return whether it is worth trying to build a flush for the peer."""
+        """Return whether there may be any frames to send to the peer."""
         return bool(
             self.digests.is_due
             or self.should_check_offers
@@ -262,9 +266,11 @@ class Neighbor(Struct, eq=False):
 
     def enforce_limit(self, limit: int, inventory: Inventory) -> None:
         """
-        Discard state so that at most ``limit`` known ranges and queued feeds remain.
+        Discard state about the peer to stay within a memory limit.
 
-        This is safe because a later digest exchange rediscovers anything that matters.
+        The limit applies separately to the number of ranges that the peer is known to
+        have and to the number of feeds queued for it. Discarding is safe because a
+        later digest exchange rediscovers any differences.
         """
         if len(self.outbox.urgent) + len(self.outbox.normal) > limit:
             self.outbox.urgent.clear()
@@ -282,7 +288,9 @@ class Neighbor(Struct, eq=False):
             self.offer_table(feed).pop(feed, None)
 
     def _value(self, feed_id: FeedId, inventory: Inventory) -> int:
-        """Rank an item of ``known`` by usefulness. The lowest is dropped first."""
+        """
+        Rank a feed in ``known`` by usefulness, so the least useful is dropped first.
+        """
         feed = inventory.feeds.get(feed_id)
         if feed is not None and not self.known[feed_id].minus(feed.ranges):
             return 0  # The peer has nothing that we lack.

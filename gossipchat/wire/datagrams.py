@@ -40,7 +40,7 @@ class DigestDatagram(ArrayMessage, frozen=True, tag=0):
 
 
 class DialBack(ArrayMessage, frozen=True, tag=1):
-    """Ask ``target`` to open a link to ``requester``, which cannot connect to it."""
+    """Ask ``target`` to dial ``requester``, because dialing ``target`` has failed."""
 
     requester: Key
     target: Key
@@ -61,7 +61,7 @@ class ReceiptDatagram(_FeedDatagram, frozen=True, tag=2):
 
 
 class ReceiptQueryDatagram(_FeedDatagram, frozen=True, tag=3):
-    """Request a ``ReceiptDatagram``, to find out whether a member has entry ``seq``."""
+    """A request for a receipt, to find out whether a member has entry ``seq``."""
 
     seq: Seq
 
@@ -86,7 +86,7 @@ class DatagramMessage(Struct, frozen=True):
 
 
 class SendDatagram(Struct, frozen=True):
-    """An effect that sends a datagram to the member with the given key, if known."""
+    """An effect that sends a datagram to a member, if the member's key is known."""
 
     to: AuthorKey
     datagram: Datagram

@@ -83,7 +83,7 @@ class ArrayMessage(Struct, frozen=True, array_like=True):
 
 
 class Hello(ArrayMessage, frozen=True, tag=0):
-    """The first frame in each direction. It proves knowledge of the cluster key."""
+    """The handshake frame, with which each side proves that it has the cluster key."""
 
     version: _U32
     mac: Hash
@@ -101,7 +101,7 @@ class Close(ArrayMessage, frozen=True, tag=8):
 
 class Clock(ArrayMessage, frozen=True, tag=24):
     """
-    The sender's wall time, sent as a request and as the response to that request.
+    A frame that carries the sender's wall time, as either a request or a response.
 
     Nodes exchange this frame periodically, so it also serves as a keepalive.
     """
@@ -199,7 +199,9 @@ class Batches(ArrayMessage, frozen=True, tag=3):
     batches: Annotated[tuple[bytes, ...], Meta(max_length=MAX_BATCHES_PER_FRAME)]
 
     def is_valid(self) -> bool:
-        """Check that no batch is empty and that a group of batches is small enough."""
+        """
+        Check that no batch is empty and that a multi-batch frame is not too large.
+        """
         sizes = [len(batch) for batch in self.batches]
         return all(sizes) and (len(sizes) == 1 or sum(sizes) <= MAX_MULTI_BATCH_BYTES)
 
@@ -218,10 +220,10 @@ class Prune(ArrayMessage, frozen=True, tag=6):
 
 class Digest(ArrayMessage, frozen=True, tag=7):
     """
-    Hashes that summarize the sender's inventory.
+    Hashes that summarize the sender's inventory, one for each group of feeds.
 
-    The receiver compares them with its own hashes, and advertises its feeds in the
-    groups that differ.
+    The receiver compares the hashes with its own. For each hash that differs, it
+    advertises its feeds in that group.
     """
 
     hashes: bytes
@@ -239,7 +241,7 @@ class Digest(ArrayMessage, frozen=True, tag=7):
 
 
 class Heal(ArrayMessage, frozen=True, tag=32):
-    """Ask members to refute reports of their death after a partition has ended."""
+    """Ask members to refute reports that they are dead, after a partition heals."""
 
     members: Annotated[
         tuple[tuple[_Name, _U32], ...], Meta(max_length=MAX_HEAL_MEMBERS)
@@ -248,7 +250,7 @@ class Heal(ArrayMessage, frozen=True, tag=32):
 
 
 class Claims(ArrayMessage, frozen=True, tag=35):
-    """Alive and dead messages, each encoded as it would be in a memberlist packet."""
+    """A frame of alive and dead messages, each encoded as in a memberlist packet."""
 
     messages: Annotated[tuple[_Message, ...], Meta(max_length=MAX_CLAIMS)]
 

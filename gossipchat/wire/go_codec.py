@@ -118,7 +118,9 @@ def decode(types_by_tag: dict[int, GoType], body: bytes, *, large: bool = False)
 
 @cache
 def readers(*classes: Any) -> dict[int, GoType]:
-    """Map the type byte of each class to its converter. Skip classes without one."""
+    """
+    Map each message class's type byte to its converter, skipping untagged classes.
+    """
     return {
         cls.__struct_config__.tag: type_of(cls)
         for cls in classes
@@ -218,7 +220,11 @@ class _StructCodec:
 
 
 def reject() -> NoReturn:
-    """Signal an invalid value in a converter. The enclosing struct adds the details."""
+    """
+    Raise an error for an invalid value inside a converter.
+
+    The converter of the enclosing struct adds the field name to the error.
+    """
     raise ValueError
 
 
@@ -309,7 +315,7 @@ def mapping(key_type: GoType, value_type: GoType, max_items: int) -> GoType:
 
 
 def or_nil(go_type: GoType, nil: object = None) -> GoType:
-    """Wrap a converter so that Go's nil corresponds to the Python value ``nil``."""
+    """Wrap a converter so that Go's nil maps to the value passed as ``nil``."""
     return GoType(
         expected=go_type.expected,
         read=lambda value: nil if value is None else go_type.read(value),
@@ -421,7 +427,7 @@ _MAP_MARKERS = frozenset([*range(0x80, 0x90), 0xDE, 0xDF])
 
 
 def _unpack_counting(body: bytes, unpacker: Any, counter: Iterator[int]) -> Any:
-    """Decode the next value, descending into containers so that every item counts."""
+    """Decode the next value, counting every nested item against the limit."""
     if next(counter) >= MAX_VALUES:
         reject()
     marker = body[unpacker.tell()]

@@ -179,7 +179,7 @@ def format_keyring_file(keys: Sequence[bytes]) -> str:
 
 
 def _remove_padding(padded: bytes) -> bytes:
-    """Remove PKCS #7 padding, which is 1 to 16 bytes that each hold its length."""
+    """Remove PKCS #7 padding: 1 to 16 bytes, each equal to the padding's length."""
     length = padded[-1] if padded else 0
     if not 1 <= length <= 16 or not padded.endswith(bytes([length]) * length):
         raise DecodeError("padding", padded[-16:], "1 to 16 equal bytes")

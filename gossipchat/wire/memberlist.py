@@ -35,7 +35,7 @@ NO_NAME = NodeName("")
 
 
 class State(IntEnum):
-    """A member's state, numbered as in a push/pull."""
+    """A member's state, with the numeric values that a push/pull message uses."""
 
     ALIVE = 0
     SUSPECT = 1

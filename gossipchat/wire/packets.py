@@ -54,7 +54,7 @@ COMPRESSED = go.struct(Algo=go.uint(0), Buf=go.BYTES)
 
 
 class Unpacked(NamedTuple):
-    """The contents of a packet, which include at least one valid message."""
+    """The result of unpacking a packet: at least one message, plus any errors."""
 
     messages: tuple[Message, ...]
     errors: tuple[DecodeError, ...] = ()
@@ -147,7 +147,7 @@ def label_header(label: bytes) -> bytes:
 
 def check_label(data: bytes | bytearray, header: bytes) -> None:
     """
-    Check that data starts with our label header and has no other label.
+    Check that data starts with our label header, or with none if we have no label.
 
     Raises:
         DecodeError: The data comes from a cluster with a different label.

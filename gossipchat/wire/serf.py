@@ -205,7 +205,7 @@ class Query(GoStruct, frozen=True, tag=4):
 
 
 class QueryResponse(GoStruct, frozen=True, tag=5):
-    """An ack or response for the query with the same ``ltime`` and ``id``."""
+    """An ack or response to a query, which is identified by ``ltime`` and ``id``."""
 
     ltime: U64
     id: U32 = field(name="ID")
@@ -273,7 +273,7 @@ _DIGEST = GoType(
 
 
 class Coordinate(GoStruct, frozen=True, tag=1):
-    """A Vivaldi network coordinate, in seconds. It is the payload of an ack."""
+    """A Vivaldi network coordinate, in seconds, sent as the payload of an ack."""
 
     vec: Annotated[tuple[float, ...], _VECTOR] = (0.0,) * 8
     error: Annotated[float, _FLOAT] = 1.5
@@ -322,7 +322,7 @@ def decode_serf(body: bytes) -> SerfMessage:
 
 
 def decode_as(cls: type[MessageT], body: bytes | None) -> MessageT | None:
-    """Decode a message of the given class, or return None if it is anything else."""
+    """Decode a message of the given class, or return None for any other input."""
     readers = go.readers(cast(Any, cls))
     try:
         return cast(MessageT, go.decode(readers, body or b"", large=cls is SerfState))

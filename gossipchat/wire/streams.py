@@ -93,7 +93,7 @@ def encode_stream(
     is_response: bool = False,
 ) -> bytes:
     """
-    Encode everything that one side of a stream sends.
+    Encode a request or response for sending over a TCP stream.
 
     Args:
         message: The request or response.

@@ -64,9 +64,7 @@ def login(account: str, *rooms: RoomName, **overrides: Any) -> events.SessionsCh
 
 
 def next_batch(author: Author, text: str, *after: Batch, wall_ms: int = WALL) -> Batch:
-    """
-    Build an author's next batch: one message that depends on the batches ``after``.
-    """
+    """Build an author's next batch, with one message that depends on ``after``."""
     seen = tuple(EntryId(*batch.feed, batch.last) for batch in after)
     hlc = (wall_ms << 16) + author.next_seq
     body = encode(MessageBody("bob", text, room=LOBBY))
@@ -74,7 +72,11 @@ def next_batch(author: Author, text: str, *after: Batch, wall_ms: int = WALL) ->
 
 
 class FakeChatNode:
-    """A chat state machine with a fake disk, whose writes finish unless ``is_busy``."""
+    """
+    A chat state machine with a fake disk.
+
+    Writes complete immediately unless ``is_busy`` is set.
+    """
 
     def __init__(
         self, key: Any = ANN, stored: Any = (), name: str = "node", **settings: Any
@@ -132,7 +134,9 @@ class FakeChatNode:
         return effects
 
     def begin_write(self, source: SayRequest | Batch) -> Persist:
-        """Start a write and leave it pending. It must be the only effect."""
+        """
+        Trigger a disk write, assert that it is the only effect and leave it pending.
+        """
         self.is_busy = True
         (write,) = (
             self.receive(source) if isinstance(source, Batch) else self.feed(source)
@@ -166,7 +170,9 @@ class FakeChatNode:
 
     @property
     def messages(self) -> list[ChatMessage]:
-        """The messages that were shown, except for ``open`` entries."""
+        """
+        The messages that were shown, except the ``open`` entries that start epochs.
+        """
         shown = (
             delivered
             for deliver in of_type(events.Deliver, self.effects)

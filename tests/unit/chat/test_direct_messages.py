@@ -60,7 +60,7 @@ def test_direct_message_is_visible_only_to_sender_and_recipient(kind: str) -> No
 
 
 @pytest.mark.parametrize("kind", ["x-odd", "hide", "kick"])
-def test_direct_message_has_its_nicks_sanitized_and_disallowed_kind_ignored(
+def test_nicks_and_kind_of_a_received_direct_message_are_sanitized(
     kind: str,
 ) -> None:
     plain = encode(MessageBody("a\nb", "text", kind=kind, peer="c d"))
@@ -85,7 +85,7 @@ def test_ciphertext_reveals_length_only_to_the_next_power_of_two() -> None:
         ANN_CIPHER.encrypt(BOB_CIPHER.local_key, bytes(16384))
 
 
-def test_decryption_fails_for_other_readers_wrong_author_or_modified_body() -> None:
+def test_decryption_fails_if_the_reader_author_or_ciphertext_is_wrong() -> None:
     body = ANN_CIPHER.encrypt(BOB_CIPHER.local_key, b"psst")
     assert ANN_CIPHER.decrypt(ANN_CIPHER.local_key, body) == (
         BOB_CIPHER.local_key,
@@ -186,7 +186,7 @@ def test_recipient_resolves_to_exactly_one_node_or_is_rejected(
     assert directory.peer_of(RoomName("@two")) == key(1)
 
 
-def test_directory_is_bounded_and_evicts_from_the_node_with_most_nicks() -> None:
+def test_full_directory_evicts_nicks_from_the_node_that_has_the_most() -> None:
     directory = directory_of(*(f"n{number}" for number in range(MAX_AUTHORS + 1)))
     assert "no user or node named" in resolve(directory, f"@n{MAX_AUTHORS}")
     directory = directory_of("one", "two")
@@ -203,7 +203,7 @@ def test_directory_is_bounded_and_evicts_from_the_node_with_most_nicks() -> None
 
 
 def test_key_change_is_reported_once_with_the_number_of_lost_messages() -> None:
-    """Someone who takes over a name must not get messages for its previous owner."""
+    """A node that takes over a name must not get messages meant for the old node."""
     directory = directory_of("one", "one")
     directory.record_member("one", key(0))
     assert resolve(directory, "@bob") == "node 0"

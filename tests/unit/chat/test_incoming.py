@@ -44,7 +44,7 @@ TOMORROW = next_batch(Author(BOB, 2), "tomorrow", wall_ms=TOO_FAR_AHEAD)
 
 
 def shown_texts(node: FakeChatNode) -> str:
-    """Return the shown texts, with a star after each message that has ``gap`` set."""
+    """Return the text of each shown message, plus ``*`` if its ``gap`` flag is set."""
     return " ".join(message.text + "*" * message.gap for message in node.messages)
 
 
@@ -68,7 +68,7 @@ def test_remote_message_is_shown_only_if_it_is_persisted() -> None:
 
 
 @pytest.mark.parametrize(("seconds", "late"), [(100, True), (5, False)])
-def test_message_that_sorts_before_a_shown_one_is_late_only_if_old(
+def test_out_of_order_message_is_marked_as_late_only_if_it_is_old(
     seconds: int, late: bool
 ) -> None:
     ann = FakeChatNode()
@@ -133,7 +133,10 @@ def test_message_waits_a_limited_time_for_its_dependencies(
     arrivals: str, shown: str
 ) -> None:
     """
-    Batches joined by ``+`` arrive in one frame. At ``full:``, the disk write fails.
+    Deliver batches in the order given by ``arrivals`` and check what is shown.
+
+    Batches joined by ``+`` arrive in the same frame. The prefix ``full:`` makes the
+    batch's disk write fail, and ``2s`` waits for two seconds.
     """
     ann = FakeChatNode(max_held_batches=2)
     for step in arrivals.split():
@@ -158,7 +161,7 @@ def test_newest_backfilled_messages_do_not_wait_for_older_history(count: int) ->
 @pytest.mark.parametrize(
     ("lost", "following"), [("question", "answer"), ("answer", "more")]
 )
-def test_message_is_marked_with_gap_if_its_dependency_fails_to_persist(
+def test_message_is_flagged_with_a_gap_if_its_dependency_cannot_be_persisted(
     lost: str, following: str
 ) -> None:
     ann = FakeChatNode(causal_wait=0)
@@ -192,7 +195,7 @@ def test_receipt_excludes_entries_that_are_held_back_or_not_yet_persisted() -> N
     assert ends == [ReceiptDatagram(feed, end) for end in (0, 0, 1)]
 
 
-def test_failed_write_table_and_node_name_length_are_bounded() -> None:
+def test_failed_writes_and_long_node_names_use_bounded_memory() -> None:
     ann = FakeChatNode(max_held_batches=2)
     for epoch in range(5):
         ann.fail_write(ann.begin_write(next_batch(Author(BOB, epoch), "hi")))
@@ -202,7 +205,7 @@ def test_failed_write_table_and_node_name_length_are_bounded() -> None:
     assert len(ann.chat.directory.node_name(bob.feed.author)) <= 512
 
 
-def test_message_dated_over_a_day_ahead_is_stored_and_shown_when_due() -> None:
+def test_message_from_over_a_day_in_the_future_is_hidden_until_it_is_due() -> None:
     """
     The message does not advance the hybrid clock until it is shown. Until then, the
     node checks the wall clock once a minute.
@@ -227,7 +230,8 @@ def test_future_dated_message_is_scheduled_again_after_a_restart() -> None:
     assert ann.fire_next_timer() == [events.Reveal(WALL + 3000, WALL + 3000)]
 
 
-def test_neighbor_clocks_apply_whether_compared_before_or_after_arrival() -> None:
+def test_future_dated_message_is_shown_if_neighbor_clocks_say_it_is_due() -> None:
+    """The clocks may be compared either before or after the message arrives."""
     before, after = FakeChatNode(), FakeChatNode()
     before.feed(events.ClocksCompared(10_000))
     for node in (before, after):
@@ -238,7 +242,7 @@ def test_neighbor_clocks_apply_whether_compared_before_or_after_arrival() -> Non
 
 
 @pytest.mark.parametrize("ahead_ms", [HOUR_MS, 24 * HOUR_MS - 200])
-def test_remote_message_advances_the_clock_unless_nearly_a_day_ahead(
+def test_remote_message_advances_the_clock_unless_it_is_far_in_the_future(
     ahead_ms: int,
 ) -> None:
     ann = FakeChatNode()

@@ -46,7 +46,7 @@ def test_message_is_published_and_acknowledged_only_after_it_is_persisted() -> N
     assert [(message.n, message.text) for message in ann.messages] == [(2, "hello")]
 
 
-def test_messages_sent_during_a_write_form_the_next_batch_up_to_a_limit() -> None:
+def test_messages_sent_during_a_write_are_grouped_into_the_next_batch() -> None:
     ann = FakeChatNode(max_pending=2)
     first = ann.begin_write(say("one"))
     assert ann.feed(say("two")) == ann.feed(say("three")) == []
@@ -55,7 +55,7 @@ def test_messages_sent_during_a_write_form_the_next_batch_up_to_a_limit() -> Non
     assert [message.text for message in second.batches[0].messages] == ["two", "three"]
 
 
-def test_failed_write_rejects_its_own_and_all_queued_requests() -> None:
+def test_failed_write_rejects_both_in_flight_and_queued_requests() -> None:
     """The sequence numbers of the failed batch are reused."""
     ann = FakeChatNode()
     write = ann.begin_write(say("one"))
@@ -190,7 +190,11 @@ def test_only_the_first_reply_references_a_remote_message() -> None:
 
 
 def test_first_message_after_restart_references_the_head_of_each_recent_feed() -> None:
-    """The authors may not have seen each other's messages, so each one is a head."""
+    """
+    The authors may not have seen each other's messages.
+
+    The new message must therefore reference the latest message in each feed.
+    """
     positions = (9, 2), (8, 1), (9, 1)
     last = [OrderKey(9 - age, key_of(BOB), *at) for age, at in enumerate(positions)]
     ann = FakeChatNode(stored={"rooms": {"#lobby": last}})
@@ -209,7 +213,7 @@ def test_user_can_send_a_burst_of_twenty_and_then_five_per_second() -> None:
     assert "too fast" in ann.rejection("hi")
 
 
-def test_node_introduces_itself_at_startup_only_if_it_has_no_earlier_entries() -> None:
+def test_node_introduces_itself_only_if_it_has_no_earlier_entries() -> None:
     (write,) = of_type(Persist, FakeChatNode().feed(effects.Started()))
     assert [message.kind for message in write.batches[0].messages] == ["open"]
     assert (
@@ -244,7 +248,7 @@ def test_sender_at_exactly_the_signing_rate_soon_stops_being_delayed() -> None:
 
 
 def test_flood_of_remote_batches_slows_signing_by_a_bounded_factor() -> None:
-    """The delay is at most six intervals, and it ends when the flood does."""
+    """The delay is at most six signing intervals, and it ends with the flood."""
     bucket = TokenBucket(1, INTERVAL)
     bucket.spend(0.0)
     bucket.record_remote_spending(100_000, 0.0)

@@ -56,7 +56,7 @@ class PresenceNode(FakeChatNode):
 
     @property
     def nicks(self) -> str:
-        """Each user as ``nick@node``, followed by ``?`` if they are unreachable."""
+        """All users as ``nick@node``, with a ``?`` after those who are unreachable."""
         return " ".join(
             f"{user.nick}@{user.node}" + "?"[user.reachable :] for user in self.users()
         )
@@ -89,7 +89,7 @@ def test_sessions_are_merged_into_one_user_on_every_node() -> None:
     }
 
 
-def test_changes_apply_locally_immediately_and_are_published_once_a_second() -> None:
+def test_local_changes_apply_immediately_but_are_published_once_a_second() -> None:
     ann = PresenceNode()
     ann.feed(login("ann"), login("ann", LOBBY), login("eve"))
     assert (len(ann.published), len(ann.notifications(User)), ann.nicks) == (
@@ -101,8 +101,12 @@ def test_changes_apply_locally_immediately_and_are_published_once_a_second() -> 
     assert [register.count for register in ann.published] == [1, 2]
 
 
-def test_earlier_claim_keeps_the_nick_until_its_node_is_forgotten() -> None:
-    """A nick that imitates the suffixed form gets a suffix too."""
+def test_first_user_to_claim_a_nick_keeps_it_until_their_node_is_forgotten() -> None:
+    """
+    The user who claims the nick later is shown with a suffix such as ``~abcd``.
+
+    A nick that already looks as if it had such a suffix gets a real one too.
+    """
     ann, bob = PresenceNode(), PresenceNode(BOB, "b")
     ann.feed(login("Zoe"))
     bob.feed(login("zoe"), after=1)
@@ -181,7 +185,7 @@ def test_nick_claim_survives_a_restart_until_the_next_logout() -> None:
         ann.receive_registers([ann.published[-2]])  # An outdated batch from a neighbor.
 
 
-def test_register_contested_by_a_clone_is_rewritten_only_after_a_delay() -> None:
+def test_register_overwritten_by_a_clone_is_rewritten_only_after_a_delay() -> None:
     """Two hosts with the same identity must not flood the network with updates."""
     ann, clone = PresenceNode(), PresenceNode()
     ann.feed(login("ann"))
@@ -208,10 +212,15 @@ def test_sender_without_a_login_is_listed_for_ten_minutes() -> None:
 
 
 @pytest.mark.parametrize("account", ["cron", "c1"])
-def test_speaker_is_replaced_by_a_user_who_logs_in_with_the_same_nick(
+def test_login_replaces_an_anonymous_sender_with_the_same_nick(
     account: str,
 ) -> None:
-    """A logged-in user is not changed by sending a message, and does not linger."""
+    """
+    A sender who is not logged in is listed as a user only temporarily.
+
+    Once the user has logged in, sending a message neither changes their profile nor
+    keeps them listed after they log out.
+    """
     ann, hello = PresenceNode(), say("hello", nick="Cron")
     ann.feed(hello, login(account, nick="cron"), hello)
     ann.feed(after=700)
@@ -220,7 +229,7 @@ def test_speaker_is_replaced_by_a_user_who_logs_in_with_the_same_nick(
     assert ann.feed(hello, SessionsChanged(account)) and ann.users() == []
 
 
-def test_reason_for_leaving_appears_only_in_the_update_that_leaves() -> None:
+def test_reason_for_leaving_is_not_repeated_in_later_updates() -> None:
     ann, bob = PresenceNode(), PresenceNode(BOB, "b")
     there, parted = login("ann", LOBBY), login("ann", reason="too loud")
     for step in (there, parted, there, SessionsChanged("ann", reason="bye\ud800")):
@@ -248,7 +257,11 @@ def test_user_who_never_sent_a_message_can_be_addressed_after_logout() -> None:
 
 
 def test_five_hundred_users_of_one_node_are_visible_on_another() -> None:
-    """The speaker is evicted to make room, and the 501st user is rejected."""
+    """
+    A node accepts 500 logged-in users and rejects the 501st.
+
+    A sender who was listed without logging in is evicted to make room.
+    """
     ann, bob, hello = PresenceNode(), PresenceNode(BOB, "b"), say("hello", nick="cron")
     ann.feed(hello, *(login(f"u{number}", LOBBY) for number in range(501)), hello)
     with pytest.raises(RefusedError, match="500 users"):
@@ -265,7 +278,7 @@ def test_five_hundred_users_of_one_node_are_visible_on_another() -> None:
 
 
 def test_largest_valid_profile_fits_in_a_register_entry() -> None:
-    """Otherwise, a node could accept a user whom it cannot publish."""
+    """Otherwise, a node could accept a user whose profile it cannot publish."""
     ann, account, note = PresenceNode(), "a" * 128, "☃" * 66
     rooms = tuple(RoomName(f"#{n:02}" + "☃" * 60) for n in range(4))
     session = ann.presence.validate_session(
@@ -296,7 +309,7 @@ def test_invalid_session_is_rejected(overrides: Any, reason: str) -> None:
         )
 
 
-def test_malformed_register_entry_lists_no_user() -> None:
+def test_malformed_register_entry_adds_no_users_to_the_roster() -> None:
     """A member can sign arbitrary bytes in its own registers."""
     ann, carl = PresenceNode(), Author(CARL, REGISTERS[0])
     ann.meet(PresenceNode(CARL, "c"))
@@ -312,7 +325,7 @@ PROFILES = st.builds(Profile, st.sampled_from("xy"), NICKS, claimed=st.integers(
 
 
 @given(st.lists(st.tuples(st.integers(0, 3), PROFILES), max_size=12), st.randoms())
-def test_any_arrival_order_gives_the_same_roster_with_one_holder_per_nick(
+def test_roster_is_the_same_for_any_arrival_order_and_has_unique_nicks(
     updates: list[tuple[int, Profile]], rng: Random
 ) -> None:
     writers = [Author(key, epoch) for key in (BOB, CARL) for epoch in REGISTERS[:2]]

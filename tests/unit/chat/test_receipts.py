@@ -41,7 +41,11 @@ def sent_to(effects: list[Effect]) -> list[int]:
 
 
 def receipts(node: FakeChatNode) -> list[str]:
-    """Format the requested receipts, and then the notified ones, as ``names/total``."""
+    """
+    Format each receipt as ``names/total``.
+
+    Receipts returned by requests come first, followed by those from notifications.
+    """
     results = [
         response.result
         for response in of_type(RequestCompleted, node.effects)
@@ -80,8 +84,10 @@ def test_member_is_counted_once_and_only_if_its_receipt_covers_the_entry() -> No
 
 def test_live_members_that_have_not_confirmed_are_queried_for_30_seconds() -> None:
     """
-    Receipts can be lost. Members are not queried about a very recent message, because
-    they are about to report it anyway.
+    Receipts can be lost, so the author asks for any that are missing.
+
+    Members are not queried about a very recent message, because they are about to send
+    a receipt for it anyway.
     """
     node = node_in_cluster(4)
     node.feed(say("one"), receipt_from(1, 2), member(3, reachable=False))
@@ -114,7 +120,7 @@ def test_receipt_request_queries_unresponsive_members_three_times() -> None:
     assert receipts(node) == ["1/3", "1 0/3"] and node.feed(after=2) == []
 
 
-def test_author_and_members_choose_the_same_64_reporters_in_a_large_cluster() -> None:
+def test_all_nodes_of_a_large_cluster_agree_on_which_64_members_send_receipts() -> None:
     queried = sent_to(
         node_in_cluster(80).feed(ReceiptRequest(1, EntryId(*LOCAL_FEED, 1)))
     )
@@ -126,7 +132,7 @@ def test_author_and_members_choose_the_same_64_reporters_in_a_large_cluster() ->
     assert sorted(queried) == reporters and len(reporters) == 64
 
 
-def test_tallies_and_pending_requests_are_bounded() -> None:
+def test_receipt_tallies_and_pending_requests_are_bounded() -> None:
     node = node_in_cluster(2)
     for number in range(70):
         last = node.feed(say("hi"), ReceiptRequest(number, EntryId(*LOCAL_FEED, 1)))[-1]

@@ -58,7 +58,7 @@ TEXTS = st.sampled_from(
 def test_rules_are_the_same_for_any_arrival_order(
     texts: list[str], random: Random
 ) -> None:
-    """This is what lets the two sides of a partition merge their rules mode by mode."""
+    """Order independence lets the two sides of a partition merge their rules."""
     entries = [entry(n, text) for n, text in enumerate(texts, 1)]
     shuffled = Rules(10, random.sample(entries, len(entries)))
     assert state(shuffled.for_room(LOBBY)) == state(rules(*texts))
@@ -95,7 +95,7 @@ def test_joining_requires_the_room_key_and_a_free_slot() -> None:
     assert closed.mode_blocking_join(ANNA, "sesame", 1) == ""
 
 
-def test_mode_command_is_split_into_changes_and_malformed_ones_are_rejected() -> None:
+def test_mode_command_is_split_into_changes_or_rejected_if_malformed() -> None:
     changes = modes.parse_mode_command("+mb-o *!*@evil bert")
     assert list(map(str, changes)) == ["+m", "+b:*!*@evil", "-o:bert"]
     assert not modes.parse_mode_entry("+b +k: +l:x +l:\u0663 -o m +x +mm")
@@ -137,7 +137,11 @@ def test_eviction_retains_the_same_rules_for_any_arrival_order() -> None:
 
 
 def test_number_of_masks_checked_is_bounded() -> None:
-    """A modified node can set any number of masks, and each message is checked."""
+    """
+    Every message is checked against the masks, so their number must be limited.
+
+    A malicious node can set any number of masks.
+    """
     many = rules(" ".join(f"+b:{n}!*@*" for n in range(10 * modes.MAX_MASKS)))
     assert len(many.masks("b")) == 2 * modes.MAX_MASKS
 
@@ -162,7 +166,7 @@ def test_number_of_masks_checked_is_bounded() -> None:
         ("ann mode +be eve *@node.*; eve say hello", ""),
     ],
 )
-def test_only_operators_change_rules_and_other_users_must_obey_them(
+def test_room_rules_are_enforced_and_only_operators_can_change_them(
     steps: str, reason: str
 ) -> None:
     node = FakeChatNode()

@@ -210,7 +210,7 @@ def test_batch_that_violates_a_limit_can_be_neither_parsed_nor_signed(
 @pytest.mark.parametrize(
     "entry_sizes", [[1] * MAX_BATCH_ENTRIES, [MAX_ENTRY_BYTES] * 7]
 )
-def test_batch_at_the_limits_parses_but_fails_verification_if_entries_are_invalid(
+def test_maximum_size_batch_with_invalid_entries_parses_but_fails_verification(
     entry_sizes: list[int],
 ) -> None:
     contents = [bytes(size) for size in entry_sizes]

@@ -43,7 +43,7 @@ def test_clock_follows_wall_time_forward_but_not_backward(wall_ms: int) -> None:
     assert milliseconds(clock.tick(wall_ms - 1)) == wall_ms
 
 
-def test_full_counter_overflows_into_the_next_millisecond() -> None:
+def test_logical_counter_overflows_into_the_next_millisecond() -> None:
     clock = HybridClock(timestamp(5, counter=0xFFFF))
 
     assert clock.tick(5) == timestamp(6)
@@ -82,7 +82,7 @@ def test_clock_is_not_moved_back_when_the_wall_clock_is_merely_slow(
 
 
 @given(timestamps, timestamps, st.integers(0, MAX_WALL_MS))
-def test_rollback_undoes_a_tick_but_keeps_times_witnessed_since(
+def test_rollback_undoes_a_tick_but_keeps_timestamps_witnessed_after_it(
     start: int, remote: int, wall_ms: int
 ) -> None:
     never_ticked = HybridClock(start)

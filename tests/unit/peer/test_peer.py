@@ -103,7 +103,7 @@ def _notification_for(change: Member | MemberForgotten) -> Notify:
         pytest.param([], False, id="never-known"),
     ],
 )
-def test_datagram_is_sent_to_the_current_address_of_the_key_if_it_is_known(
+def test_datagram_is_sent_to_the_current_address_of_a_known_member(
     changes: list[Member | MemberForgotten], is_sent: bool
 ) -> None:
     node = PeerHarness()
@@ -151,7 +151,8 @@ def test_key_of_a_renamed_node_resolves_to_its_live_name() -> None:
     assert node.peer.name_of(BENS_KEY) is None
 
 
-def test_shared_key_resolves_to_the_live_member_or_else_the_last_to_die() -> None:
+def test_key_shared_by_two_members_resolves_to_the_live_one() -> None:
+    """If neither member is alive, the key resolves to the one that went down last."""
     node = PeerHarness()
     clone = replace(BEN, name=NodeName("clone"), address=OTHER_ADDRESS, incarnation=2)
 
@@ -188,7 +189,7 @@ def test_exception_from_one_frame_is_reported_and_other_effects_survive() -> Non
     assert counters == ["healed", "healed", "before", "after"]
 
 
-def test_dead_members_with_chat_are_reported_to_chat_at_startup() -> None:
+def test_dead_members_that_use_chat_are_reported_at_startup() -> None:
     """Otherwise a message sent after a restart would appear delivered to everyone."""
     node = PeerHarness()
     dead = replace(BEN, status=Status.DEAD)

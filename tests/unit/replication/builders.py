@@ -33,7 +33,7 @@ def key(number: int) -> AuthorKey:
 
 
 def feed_of(number: int, epoch: int = 1) -> FeedId:
-    """Return the ID of a feed with a fake key, for which no batch can be signed."""
+    """Return a feed ID with a fake author key, which cannot sign any batches."""
     return FeedId(key(number), epoch)
 
 

@@ -94,10 +94,10 @@ def test_each_side_discovers_every_entry_that_it_lacks(
 
 
 @pytest.mark.parametrize("differences", [0, 1, 50])
-def test_traffic_to_compare_11000_feeds_grows_only_with_the_differences(
+def test_digest_traffic_depends_on_the_differences_not_the_number_of_feeds(
     differences: int,
 ) -> None:
-    """Listing all the feeds would take 1.3 MB."""
+    """The nodes compare 11,000 feeds. Listing all of them would take 1.3 MB."""
     rng = Random(7)
     keys = [AuthorKey(rng.randbytes(32)) for _ in range(1000)]
     authors = keys + [keys[0]] * 10_000
@@ -122,7 +122,8 @@ def test_new_node_learns_about_2000_feeds_in_frames_of_a_valid_size() -> None:
     assert all(encode_frame(frame) for frame in frames)
 
 
-def test_next_digest_reveals_lost_batches_and_the_link_then_stays_idle() -> None:
+def test_lost_batches_are_discovered_by_the_next_digest_exchange() -> None:
+    """The link then stays idle, because neither node's inventory has changed."""
     sender = ReplicationHarness(9)
     receiver = ReplicationHarness()
     connect(sender, receiver)
@@ -141,7 +142,8 @@ def test_next_digest_reveals_lost_batches_and_the_link_then_stays_idle() -> None
     assert exchange(sender, receiver) == []
 
 
-def test_persistent_mismatch_gets_a_full_report_periodically_and_when_idle() -> None:
+def test_persistent_mismatch_eventually_causes_unchanged_feeds_to_be_listed() -> None:
+    """Unchanged feeds are advertised periodically, and again once changes stop."""
     unchanged_feed = feed_of(7)
     node = node_with_feeds({unchanged_feed: 3})
     node.open_link(1)

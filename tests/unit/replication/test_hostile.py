@@ -140,7 +140,7 @@ class HostileNetwork(RuleBasedStateMachine):
         return BatchesNotPersisted(batches)
 
     def link_to(self, peer: int) -> int:
-        """Return the peer's latest link, even if closed, or 0 if it had none."""
+        """Return the peer's latest link, open or closed, or 0 if it never had one."""
         return self.links_by_peer.get(peer, 0)
 
     @rule(peer=peers, dialed=st.booleans())

@@ -47,7 +47,7 @@ def write_batch(rng: Random, writer: Author, entry_count: int) -> Batch:
 
 
 def make_random_batches(rng: Random) -> list[Batch]:
-    """Build a feed that may fork repeatedly, some register values and one more feed."""
+    """Build batches for a feed that may fork, for registers and for a second feed."""
     writers = [author(1)]
     fork_probability = rng.choice((0, 0.05, 0.15, 0.5))
     batches = []
@@ -66,7 +66,7 @@ def make_random_batches(rng: Random) -> list[Batch]:
 
 class Fuzzer:
     """
-    Play the network and the disk for one node, and check its invariants.
+    Simulate the network and the disk for one node, and check its invariants.
 
     Attributes:
         batches: All batches that the authors have signed.
@@ -124,7 +124,12 @@ class Fuzzer:
             self._handle(self._random_event(batch))
 
     def _random_event(self, batch: Batch) -> Event:
-        """Usually deliver the batch over a link, but sometimes do something rarer."""
+        """
+        Return a random event, which usually delivers the batch over a link.
+
+        Less often, the batch is published or salvaged, or a stored batch is corrupted
+        or deleted by retention.
+        """
         draw = self._rng.random()
         pending = self._node.state.inventory.cache.pending
         on_disk = [stored for stored in self._stored if stored.encoded not in pending]
@@ -241,7 +246,7 @@ def test_inventory_stays_consistent_under_random_forks_and_disk_faults(
 
 
 def test_fuzzer_reaches_forks_and_every_reason_for_dropping_a_batch() -> None:
-    """This guards against changes that would leave the fuzz test with nothing to do."""
+    """Guard against changes that stop the fuzzer from reaching these code paths."""
     expected = {
         "forks",
         "batches.accepted",

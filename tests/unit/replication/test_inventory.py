@@ -53,7 +53,7 @@ def digest(node: ReplicationHarness) -> bytes:
 
 
 @given(st.permutations(BATCHES + ONE_PER_AUTHOR[1:]), st.integers(0, 9))
-def test_digest_depends_only_on_the_stored_batches_and_not_on_how_they_arrived(
+def test_digest_does_not_depend_on_how_the_stored_batches_arrived(
     batches: list[Batch], persisted_count: int
 ) -> None:
     node = node_with(batches)
@@ -96,7 +96,7 @@ def test_batches_that_exceed_an_inventory_limit_are_dropped_and_counted(
     assert bool(node.core.behind()) == (reason == "busy")
 
 
-def test_member_is_accepted_after_unknown_authors_have_reached_their_limit() -> None:
+def test_member_is_accepted_even_if_the_limit_on_unknown_authors_is_reached() -> None:
     node = node_with(ONE_PER_AUTHOR, max_unknown_authors=2)
 
     node.update_members(ONE_PER_AUTHOR[4].feed.author)
@@ -106,7 +106,8 @@ def test_member_is_accepted_after_unknown_authors_have_reached_their_limit() -> 
     assert entry_counts == [1, 1, 0, 0, 1]
 
 
-def test_floor_is_advertised_and_entries_below_it_are_not_served_or_fetched() -> None:
+def test_entries_below_the_retention_floor_are_neither_served_nor_fetched() -> None:
+    """The node also advertises the floor to its neighbors."""
     node = node_with(BATCHES)
     node.handle(FloorRaised(FEED, floor=3, tip=BATCHES[2].tip))
     assert node.drain_all() == [(1, Have((FeedRanges.of(FEED, ((4, 5),), floor=3),)))]
@@ -208,7 +209,7 @@ def test_fork_that_starts_before_the_stored_entries_is_reported_once() -> None:
     assert node.core.entries == 8
 
 
-def test_last_entry_is_requested_if_a_feed_of_equal_length_has_another_tip() -> None:
+def test_last_entry_is_requested_if_a_neighbor_has_a_different_hash_for_it() -> None:
     trunk, ours, theirs = make_fork(2, 2, 2)
     node = node_with(trunk + ours)
 
@@ -245,7 +246,7 @@ def test_author_with_too_many_branches_is_stored_but_not_forwarded() -> None:
     assert len(node.batches_sent(3)) == MAX_BRANCHES + 1
 
 
-def test_branch_limit_also_applies_to_forks_at_successively_earlier_entries() -> None:
+def test_branch_limit_applies_when_each_fork_starts_earlier_than_the_last() -> None:
     (trunk,) = make_fork(30)
     node = node_with(trunk)
     conflicting = []
@@ -263,7 +264,7 @@ def test_branch_limit_also_applies_to_forks_at_successively_earlier_entries() ->
 def test_feed_whose_id_collides_with_a_branch_id_is_not_merged_with_the_branch(
     branch_index: int,
 ) -> None:
-    """Merging them would produce an invalid Have frame, which would close any link."""
+    """A merge would produce an invalid Have frame, and peers would close the link."""
     _trunk, *branches = make_fork(0, 1, 1)
     first_batches = [branch[0] for branch in branches]
     contested_id = branch_id(first_batches[branch_index])
@@ -285,7 +286,7 @@ def test_batch_below_the_floor_of_its_branch_is_dropped_as_a_duplicate() -> None
 
 
 def test_node_starts_a_new_epoch_when_another_process_writes_to_its_feed() -> None:
-    """This happens even though the node has not written a conflicting entry yet."""
+    """The epoch changes even if the node has not written a conflicting entry yet."""
     writer = author(1)
     core = Replication(FEED.author, ReplicationConfig(), Random(1), {}, author=writer)
     core.handle(events.LinkOpened(1, peer=key(2), dialed=True), now=0.0)

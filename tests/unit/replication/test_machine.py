@@ -64,7 +64,7 @@ def test_link_gets_its_next_flush_only_after_it_has_drained() -> None:
     assert node.drain(2) == []
 
 
-def test_busy_feeds_share_each_flush_and_a_quiet_feed_overtakes_them() -> None:
+def test_busy_feeds_take_turns_and_do_not_delay_a_quiet_feed() -> None:
     node = ReplicationHarness(1, 2, flush_bytes=900)
     backlog = [batch for number in range(8) for batch in make_batches(number, 30)]
     node.receive_batches(1, *backlog)
@@ -92,7 +92,11 @@ def test_backfilled_batches_are_advertised_but_not_pushed() -> None:
 
 
 def test_batch_is_sent_again_each_time_it_is_requested() -> None:
-    """The neighbor may have failed to persist it. Requests for others are ignored."""
+    """
+    The neighbor may have failed to persist the batch the first time.
+
+    Requests for entries that the node does not have are ignored.
+    """
     node = ReplicationHarness(1)
     node.handle(Publish(BATCHES[0]))
     unavailable = [want(2, 2**60), want(1, 9, feed=OTHER_BATCH.feed)]
@@ -105,8 +109,12 @@ def test_batch_is_sent_again_each_time_it_is_requested() -> None:
     assert node.effects_of(Load) == []
 
 
-def test_urgent_entries_are_loaded_first_and_entries_not_on_disk_are_skipped() -> None:
-    """Only one read is in progress at a time, and it overlaps the previous flush."""
+def test_urgent_entries_are_loaded_from_disk_before_other_entries() -> None:
+    """
+    Only one read runs at a time, while the previous frames are being sent.
+
+    Entries that turn out not to be on disk are skipped.
+    """
     stored = Feed(FEED, [Segment(first=1, last=5, prev=b"", tip=b"")])
     node = ReplicationHarness(1, feeds=[stored], flush_bytes=900)
     receive_together(node, (1, want(1, 5)), (1, want(5, 5, urgent=True)))
@@ -126,7 +134,7 @@ def test_urgent_entries_are_loaded_first_and_entries_not_on_disk_are_skipped() -
     assert node.batches_sent(1) == [BATCHES[4], BATCHES[1]]
 
 
-def test_batch_that_failed_to_persist_is_not_served_and_is_accepted_again() -> None:
+def test_batch_that_could_not_be_persisted_is_forgotten_until_it_is_resent() -> None:
     node = ReplicationHarness(1)
     node.receive_batches(1, BATCHES[0])
 
@@ -166,7 +174,7 @@ def test_salvaged_batches_are_accepted_once_and_corrupt_ones_are_skipped() -> No
     ]
 
 
-def test_frames_received_together_are_coalesced_even_if_one_raises() -> None:
+def test_frames_received_together_are_coalesced_even_if_one_causes_an_error() -> None:
     """The result is one disk write, and one flush for each link."""
     node = ReplicationHarness(1, 2, 3)
     broken_frame = Have(cast(Any, None))

@@ -48,7 +48,7 @@ def node_with_members(*members: int) -> ReplicationHarness:
 
 
 def dials(effects: list[Effect]) -> list[int]:
-    """Return the numbers of the members that the effects dial."""
+    """Return the key number of each member that is dialed in ``effects``."""
     return [effect.peer[0] for effect in effects if isinstance(effect, Dial)]
 
 
@@ -61,7 +61,7 @@ def receive_datagram(
 # --- Dialing --------------------------------------------------------------------------
 
 
-def test_small_cluster_dials_larger_keys_first_and_smaller_keys_after_a_delay() -> None:
+def test_node_in_a_small_cluster_delays_dialing_members_with_smaller_keys() -> None:
     node = node_with_members(50, 60, 150, 160)
     assert dials(node.advance(0.7)) == [150, 160]
 
@@ -74,9 +74,10 @@ def test_small_cluster_dials_larger_keys_first_and_smaller_keys_after_a_delay() 
 @pytest.mark.parametrize(
     ("largest_key", "successor", "inbound_links"), [(110, 110, 0), (99, 10, 3)]
 )
-def test_large_cluster_dials_the_successor_and_random_members_up_to_log_n_links(
+def test_node_in_a_large_cluster_dials_its_successor_and_a_few_random_members(
     largest_key: int, successor: int, inbound_links: int
 ) -> None:
+    """The target number of links grows with the logarithm of the cluster size."""
     node = node_with_members(*range(10, 40), largest_key)
     for number in range(20, 20 + inbound_links):
         node.open_link(number, dialed=False)
@@ -153,7 +154,7 @@ def test_next_member_on_the_ring_is_dialed_when_the_successor_dies() -> None:
 # --- Closing links --------------------------------------------------------------------
 
 
-def test_only_outbound_links_other_than_the_successor_are_closed_as_spare() -> None:
+def test_inbound_and_successor_links_are_never_closed_as_surplus() -> None:
     node = node_with_members(110, *range(10, 40))
     for number in (110, *range(10, 20)):
         node.open_link(number, dialed=number in (110, 10, 11))
@@ -174,7 +175,7 @@ def test_leaving_node_closes_all_links_and_opens_no_new_ones() -> None:
     assert dials(node.advance(60)) == []
 
 
-def test_silent_link_is_redialed_and_is_also_closed_if_its_buffer_is_full() -> None:
+def test_silent_link_is_redialed_but_closed_only_if_its_buffer_is_full() -> None:
     node = ReplicationHarness(110, 120)
     node.update_members(110, 120)
     node.advance(60)
@@ -200,7 +201,12 @@ def test_silent_link_is_redialed_and_is_also_closed_if_its_buffer_is_full() -> N
 def test_peers_that_never_wrote_anything_share_ten_inbound_slots(
     members: range,
 ) -> None:
-    """Strangers may be about to join, and members may be invented by an attacker."""
+    """
+    The limit applies to both members and non-members.
+
+    A non-member may be about to join, and a member may have been invented by an
+    attacker.
+    """
     node = node_with_members(*members)
 
     for number in range(101, 113):
@@ -219,7 +225,7 @@ def test_link_to_our_own_key_is_closed_immediately() -> None:
 
 
 def test_established_author_displaces_a_newcomer_when_inbound_slots_are_full() -> None:
-    """Fake members can write entries too, but cannot gain seniority over real ones."""
+    """Fake members can write entries too, but their entries will be more recent."""
     node = ReplicationHarness(1)
     genuine, *invented = (make_batches(number, 1)[0] for number in range(1, 50))
     node.receive_batches(1, genuine, *invented)
@@ -236,7 +242,7 @@ def test_established_author_displaces_a_newcomer_when_inbound_slots_are_full() -
     assert len(node.core.links()) == link_count
 
 
-def test_members_displace_strangers_when_inbound_slots_are_full() -> None:
+def test_members_displace_non_members_when_inbound_slots_are_full() -> None:
     members = range(1, 30)
     strangers = range(120, 220)
     node = node_with_members(*members)
@@ -251,13 +257,18 @@ def test_members_displace_strangers_when_inbound_slots_are_full() -> None:
 @pytest.mark.parametrize("seconds_apart", [0, MIN_LINK_LIFETIME])
 @pytest.mark.parametrize("smaller_key_dialed_old", [False, True])
 @pytest.mark.parametrize("smaller_key_dialed_new", [False, True])
-def test_both_sides_close_the_same_one_of_two_duplicate_links(
+def test_both_sides_agree_on_which_duplicate_link_to_close(
     peer: AuthorKey,
     seconds_apart: float,
     smaller_key_dialed_old: bool,
     smaller_key_dialed_new: bool,
 ) -> None:
-    """The new link wins, unless the smaller key dialed just before the larger one."""
+    """
+    The newer link is normally kept.
+
+    The exception is when the node with the smaller key dialed just before the node with
+    the larger key.
+    """
     old_link, new_link = 1, 2
     we_are_smaller = peer > LOCAL_KEY
     node = ReplicationHarness()
@@ -290,7 +301,7 @@ def test_failed_dial_sends_a_dial_back_request_directly_and_via_a_neighbor() -> 
     ]
 
 
-def test_dial_back_request_causes_one_dial_and_no_request_in_return() -> None:
+def test_dial_back_request_causes_one_dial_but_no_further_dial_back_request() -> None:
     """Otherwise two nodes that cannot connect would exchange requests forever."""
     node = node_with_members(3)
     request = DialBack(requester=key(3), target=LOCAL_KEY)
@@ -303,7 +314,8 @@ def test_dial_back_request_causes_one_dial_and_no_request_in_return() -> None:
     assert receive_datagram(node, request, sender=5) == []
 
 
-def test_dial_back_is_ignored_for_strangers_and_relayed_only_for_its_sender() -> None:
+def test_dial_back_request_with_an_unknown_or_forged_requester_is_ignored() -> None:
+    """A request is relayed only if it comes directly from the requester."""
     node = node_with_members(3)
     for_stranger = DialBack(requester=key(9), target=LOCAL_KEY)
     assert receive_datagram(node, for_stranger, sender=3) == []

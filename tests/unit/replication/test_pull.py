@@ -74,7 +74,7 @@ def test_newest_entries_are_requested_before_older_ones() -> None:
     assert take_wants(node) == [(1, want(1, 90))]
 
 
-def test_backfill_request_makes_the_end_of_a_pending_range_urgent_only_once() -> None:
+def test_backfill_request_makes_the_newest_missing_entries_urgent_only_once() -> None:
     node = node_with_offers(100, newest_first=5)
     node.receive_batches(1, BATCHES[-1])
     node.drain_all()
@@ -130,7 +130,7 @@ def test_request_window_shrinks_when_entries_are_large() -> None:
     assert take_wants(node) == [(1, want(21, 21))]
 
 
-def test_timed_out_request_moves_to_another_neighbor_and_is_retried_there() -> None:
+def test_timed_out_request_is_retried_with_another_neighbor() -> None:
     node = node_with_offers(10)
 
     assert wants_after(node, 4.5) == []

@@ -100,7 +100,7 @@ def test_new_link_is_pruned_unless_it_leads_to_the_author() -> None:
         pytest.param(2 * HOP_DELAY, 9, id="much-slower"),
     ],
 )
-def test_direct_link_to_the_author_replaces_the_parent_unless_it_is_much_slower(
+def test_author_replaces_the_parent_unless_the_direct_link_is_much_slower(
     delay: float, pruned_link: int
 ) -> None:
     node = node_in_tree()
@@ -119,7 +119,7 @@ def test_direct_link_to_the_author_replaces_the_parent_unless_it_is_much_slower(
 
 
 def node_with_lazy_link(*, dialed: bool = True) -> ReplicationHarness:
-    """Start a node whose parent is link 1 and that link 2 has pruned."""
+    """Start a node whose parent is on link 1 and that has been pruned by link 2."""
     node = ReplicationHarness(1)
     node.open_link(2, dialed=dialed)
     node.receive_batches(1, BATCHES[0])
@@ -184,7 +184,7 @@ def test_grafted_node_pushes_both_unannounced_and_later_batches() -> None:
 @pytest.mark.parametrize(
     ("round_trip", "timeout"), [(0.001, GRAFT_TIMEOUT), (0.1, 0.3)]
 )
-def test_announcer_is_grafted_after_a_timeout_and_its_batch_is_pushed_onward(
+def test_announcer_is_grafted_after_a_timeout_and_its_batch_is_forwarded(
     round_trip: float, timeout: float
 ) -> None:
     node = node_in_tree()

@@ -30,9 +30,10 @@ FEED = OLD_VALUES[0].feed
 
 
 @given(st.permutations(OLD_VALUES + TIED_VALUES))
-def test_latest_register_value_wins_in_any_order_and_is_not_persisted(
+def test_latest_register_value_wins_regardless_of_arrival_order(
     values: list[Batch],
 ) -> None:
+    """Register values are kept only in memory and are not written to disk."""
     latest = max(TIED_VALUES, key=lambda batch: batch.tip)
     node = ReplicationHarness(1, cache_bytes=1)
 
@@ -65,7 +66,8 @@ def test_register_is_requested_once_per_neighbor_even_while_the_disk_is_full() -
         assert links == expected_links
 
 
-def test_member_can_evict_a_strangers_register_but_a_stranger_evicts_nothing() -> None:
+def test_only_members_can_cause_registers_to_be_evicted() -> None:
+    """A member's register can displace a non-member's, but not vice versa."""
     member, stranger, other_stranger = 1, 2, 3
     node = ReplicationHarness(1, max_register_bytes=2 * MIN_ENTRY_BYTES)
     node.update_members(FEED.author)
@@ -85,7 +87,7 @@ def test_member_can_evict_a_strangers_register_but_a_stranger_evicts_nothing() -
     assert node.core.registers_of(author(stranger).feed.author) == []
 
 
-def test_registers_of_dead_members_are_evicted_before_the_largest_live_one() -> None:
+def test_registers_of_dead_members_are_evicted_before_those_of_live_members() -> None:
     node = ReplicationHarness(1, max_register_bytes=5 * MIN_ENTRY_BYTES)
     small = register_value(1, first=2)
     large = register_value(2, first=2, entries=4)

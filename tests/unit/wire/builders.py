@@ -48,7 +48,7 @@ def lzw_compress(plain: bytes) -> bytes:
 
 
 def lzw_bomb(rounds: int) -> bytes:
-    """Build a decompression bomb in which each round of 5 kB yields 7 MB of zeros."""
+    """Build a decompression bomb in which every 5 kB expands to 7 MB of zeros."""
     # Each code stands for one more zero than the code before it.
     one_round = [CLEAR, 0, *range(258, 4095)]
     return pack_lzw_codes(one_round * rounds + [END])

@@ -86,7 +86,7 @@ ALL_SAMPLES = [sample for group in SAMPLES.values() for sample in group]
 
 
 def generate_input(rng: Random, protocol: str) -> bytes:
-    """Usually mutate a sample of the protocol, and sometimes produce other data."""
+    """Generate a fuzz input, usually by mutating a valid sample of the protocol."""
     draw = rng.random()
     if draw < 0.15:
         return rng.randbytes(rng.randrange(120))

@@ -111,7 +111,7 @@ def test_packet_with_four_nested_layers_is_accepted() -> None:
     assert PacketCodec().unpack(FOUR_LAYERS) == Unpacked((Ack(1),))
 
 
-def test_compound_of_255_parts_is_read_up_to_any_truncation() -> None:
+def test_truncated_compound_message_still_yields_its_complete_parts() -> None:
     compound = b"\7\xff" + b"\0\3" * 255 + b"\x08hi" * 255
     assert PacketCodec().unpack(compound) == Unpacked((UserMessage(b"hi"),) * 255)
 
@@ -120,7 +120,7 @@ def test_compound_of_255_parts_is_read_up_to_any_truncation() -> None:
     assert len(truncated.errors) == 1
 
 
-def test_budget_is_1400_bytes_minus_the_encryption_and_label_overhead() -> None:
+def test_packet_budget_is_1400_bytes_minus_the_encryption_and_label_overhead() -> None:
     codec = PacketCodec(KEYRING, b"blue")
     assert PacketCodec().budget == 1400
     assert PacketCodec(KEYRING).budget == 1371

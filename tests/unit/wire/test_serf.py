@@ -44,7 +44,7 @@ def raw_state_with_events(slots: int, events_per_slot: int) -> bytes:
 
 @given(strategies.serf_messages)
 def test_every_serf_message_round_trips(message: serf.SerfMessage) -> None:
-    """This includes the difference between a nil payload and an empty one."""
+    """The round trip preserves the difference between nil and empty payloads."""
     assert decode_serf(encode_serf(message)) == message
 
 

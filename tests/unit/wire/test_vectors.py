@@ -31,7 +31,7 @@ untested_captures = set(VECTORS)
 
 
 def for_captures(prefix: str) -> pytest.MarkDecorator:
-    """Run a test on each capture with this prefix that no earlier test has claimed."""
+    """Parametrize a test with the captures that match a prefix and have no test yet."""
     names = sorted(name for name in untested_captures if name.startswith(prefix))
     untested_captures.difference_update(names)
     return pytest.mark.parametrize("name", names)
@@ -60,7 +60,11 @@ def as_events(slot: dict[str, Any]) -> serf.EventsAt:
 
 
 def keyring_and_label(name: str, nonce: bytes) -> tuple[KeyRing | None, bytes]:
-    """Return the settings of a capture's cluster. The keyring reuses the nonce."""
+    """
+    Return the keyring and label of the cluster that a capture came from.
+
+    The keyring always uses the given nonce, so its output can match the capture.
+    """
     key = VECTORS[name].get("key")
     keyring = KeyRing([bytes.fromhex(key)], nonces=lambda: nonce) if key else None
     return keyring, VECTORS[name].get("label", "").encode()
@@ -80,7 +84,7 @@ def test_captured_compound_splits_into_its_parts_and_is_rebuilt_exactly(
 
 
 @for_captures("ml-compress")
-def test_lzw_output_matches_gos_in_both_directions(name: str) -> None:
+def test_lzw_codec_matches_the_go_implementation(name: str) -> None:
     plain = EXPECTED[name]["plain"]
     assert lzw_decompress(EXPECTED[name]["Buf"], limit=len(plain)) == plain
     assert compressed_message(plain) == RAW[name]
