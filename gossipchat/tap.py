@@ -316,7 +316,7 @@ class Options(usage.Options):
 
 
 class ConfigFileError(usage.UsageError, RefusedError):
-    """The command line is valid, but a file that provides further settings is not."""
+    """A configuration file is invalid, although the command line itself is valid."""
 
 
 def build_settings(
@@ -447,7 +447,7 @@ def _split_irc_table(
 def _read_invite_options(
     data_dir: Path, overridden: Mapping[str, Any]
 ) -> dict[str, Any]:
-    """Read and validate the options saved by an invite, except overridden ones."""
+    """Read and validate the options saved by an invite, skipping overridden ones."""
     path = data_dir / NETWORK_FILE
     saved = read_json(path, dict)
     if saved is None:

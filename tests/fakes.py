@@ -334,7 +334,7 @@ class FakeNode(ChatNode):
         all_kinds: bool,
         after: EntryId | None = None,
     ) -> Deferred[list[ChatMessage]]:
-        """Return a page of messages. Unlike on a real node, it is in arrival order."""
+        """Return a page of messages. Unlike a real node, this uses arrival order."""
         messages = [
             message
             for message in self._messages_in(room)
@@ -518,7 +518,7 @@ class FakeNode(ChatNode):
         return succeed(self._members[self.name].tags)
 
     def reachability(self) -> Deferred[Reachability]:
-        """Report alive members as having acked, and suspects as unresponsive."""
+        """Report live members as having acked, and suspect members as unresponsive."""
         result = Reachability(
             acked=self._names_with(Status.ALIVE),
             unresponsive=self._names_with(Status.SUSPECT),

@@ -288,10 +288,11 @@ class ApiConnection(LineReceiver):
 
     def _flush(self) -> None:
         """
-        Write buffered output to the socket now, which saves about half a millisecond.
+        Write buffered output to the socket without waiting for the reactor.
 
-        A write error can be ignored here. It recurs on the next turn of the reactor,
-        which then closes the connection.
+        This saves about half a millisecond. A write error can be ignored here, because
+        it recurs on the reactor's next turn, and the reactor then closes the
+        connection.
         """
         transport: Any = self.transport
         is_socket: bool = IWriteDescriptor.providedBy(self.transport)
@@ -318,7 +319,7 @@ def error_object(failure: Failure) -> JsonObject:
 @implementer(IPushProducer)
 class _FlowControl:
     """
-    Receive the transport's notifications that its write buffer is full or has drained.
+    A producer that is told when the transport's write buffer fills or drains.
 
     The connection cannot be registered as the producer itself, because ``LineReceiver``
     already uses the same method names to pause its input.
@@ -338,7 +339,7 @@ class _FlowControl:
 
 
 def _take_item(stream: ItemStream) -> JsonObject | None:
-    """Take the next item. If that raises an exception, mark the stream as failed."""
+    """Take a stream's next item, and mark the stream as failed if that raises."""
     try:
         return stream.take()
     except Exception:  # The failure is reported to the client when the stream ends.
@@ -366,7 +367,7 @@ def _request_id(request: JsonObject) -> int:
 
 
 def _parse_envelope(request: JsonObject) -> tuple[str, int | None]:
-    """Check a request's API version, and return its name and chain number."""
+    """Check a request's API version, and return its ``do`` and ``chain`` fields."""
     if not is_integer(request.get("v")) or request["v"] != API_VERSION:
         raise UsageError(f"unsupported API version; this node needs v = {API_VERSION}")
     name = request.get("do")

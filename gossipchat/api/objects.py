@@ -72,7 +72,7 @@ def message_object(message: ChatMessage) -> JsonObject:
 
 
 def displayed_message_object(node: ChatNode, message: ChatMessage) -> JsonObject:
-    """Serialize a chat message, adding how this particular node displays it."""
+    """Serialize a chat message, including the display fields specific to this node."""
     result = message_object(message)
     display_nick = node.display_nick(message.id.author, message.nick)
     if display_nick != message.nick:
@@ -127,7 +127,7 @@ def room_object(room: Room) -> JsonObject:
 
 
 def private_room_object(room: PrivateRoom) -> JsonObject:
-    """Serialize a private room's members and its voided membership changes."""
+    """Serialize a private room's members and any invalidated membership changes."""
     return {
         "room": room.name,
         "id": room.id.hex(),
@@ -140,7 +140,7 @@ def private_room_object(room: PrivateRoom) -> JsonObject:
 
 
 def unread_object(unread: Unread) -> JsonObject:
-    """Serialize a room's read mark and unread count. ``n`` is 0 if it has no mark."""
+    """Serialize a room's read mark (``n``, 0 if unset) and its unread count."""
     return {
         "room": unread.room,
         "n": unread.mark,
@@ -171,7 +171,12 @@ def rules_object(node: ChatNode, room: str) -> JsonObject:
 
 
 def receipt_object(receipt: Receipt) -> JsonObject:
-    """Serialize a receipt. ``of`` is less than ``members`` if it covers a sample."""
+    """
+    Serialize a delivery receipt.
+
+    If the receipt covers only a sample of the cluster, the sample size ``of`` is less
+    than ``members``.
+    """
     return {
         "have": list(receipt.have),
         "of": receipt.of,

@@ -191,12 +191,12 @@ class ClientRequests:
 
     @property
     def _account(self) -> str:
-        """The account of the logged-in user, or else of the node's own user."""
+        """The logged-in user's account, or the node owner's if nobody is logged in."""
         return (self._session or self._node).account
 
     @property
     def _nick(self) -> str:
-        """The nick of the logged-in user, or else of the node's own user."""
+        """The logged-in user's nick, or the node owner's if nobody is logged in."""
         return (self._session or self._node).nick
 
     # --- Sending messages -------------------------------------------------------------
@@ -274,7 +274,12 @@ class ClientRequests:
         token: Text | None = None,
         history: Flag = False,
     ) -> Response:
-        """Invite a user to a room. ``history`` shares a private room's earlier keys."""
+        """
+        Invite a user to a room.
+
+        If ``history`` is set, the user also receives the keys to a private room's
+        earlier messages.
+        """
         if " " in user:
             raise UsageError(f"invalid user {user!r}: expected a single nick")
         text = f"{user} history" if history else user
@@ -319,7 +324,11 @@ class ClientRequests:
         return sent.addCallback(id_object)
 
     def _sender(self, nick: str | None) -> str | None:
-        """Default ``nick`` to the logged-in user. None selects the node's own user."""
+        """
+        Return the nick to send as, which defaults to that of the logged-in user.
+
+        A result of None stands for the node's owner.
+        """
         return self._session.nick if nick is None and self._session else nick
 
     # --- Creating rooms and managing private rooms ------------------------------------
@@ -523,7 +532,9 @@ class ClientRequests:
         return {"room": room, "n": mark}
 
     def do_marks(self, follow: Flag = False) -> ItemStream:
-        """List the user's read marks and unread counts, and optionally follow them."""
+        """
+        List the user's read marks and unread counts, and optionally follow changes.
+        """
         account = self._account
         nick = self._nick
 
@@ -640,13 +651,17 @@ class ClientRequests:
         )
 
     def do_mute(self, room: ConversationName | None = None) -> Response:
-        """Mute a room or ``@nick``, if given, and return everything that is muted."""
+        """
+        Mute the given room or ``@nick``, if any, and list the muted rooms and users.
+        """
         if room is not None:
             self._node.muted.add(room)
         return {"muted": sorted(self._node.muted.names)}
 
     def do_unmute(self, room: ConversationName) -> Response:
-        """Unmute a room or ``@nick``, and return everything that is still muted."""
+        """
+        Unmute a room or ``@nick``, and list the rooms and users that remain muted.
+        """
         self._node.muted.remove(room)
         return {"muted": sorted(self._node.muted.names)}
 
@@ -679,7 +694,9 @@ class ClientRequests:
         )
 
     def do_status(self, follow: Flag = False) -> Response | ItemStream:
-        """Return the node's status, or stream it now and whenever it changes."""
+        """
+        Return the node's status, or with ``follow``, stream it whenever it changes.
+        """
         render = partial(status_object, self._node)
         if not follow:
             return self._node.status().addCallback(render)
@@ -734,7 +751,7 @@ class ClientRequests:
         return self._node.leave().addCallback(lambda _: {})
 
     def do_join_cluster(self, seeds: TextList) -> Response:
-        """Make one attempt to join the cluster through each ``HOST:PORT`` in seeds."""
+        """Make one attempt to join the cluster through each of the given seeds."""
         if not seeds:
             raise UsageError("seeds must contain at least one HOST:PORT")
         return self._node.join_any(seeds).addCallback(lambda count: {"joined": count})
@@ -748,7 +765,7 @@ class ClientRequests:
         return self._node.event(name, payload).addCallback(event_object)
 
     def do_events(self, follow: Flag = False) -> ItemStream:
-        """List recent user events, or follow new ones instead."""
+        """List recent user events, or with ``follow``, stream only new events."""
         if not follow:
             return Listing(self._node.recent_events, event_object)
         return Listing(
@@ -800,7 +817,7 @@ class ClientRequests:
         return self._node.reachability().addCallback(reachability_object)
 
     def do_rtt(self, a: MemberName, b: MemberName | None = None) -> Response:
-        """Estimate the round-trip time from member ``a`` to ``b``, or to this node."""
+        """Estimate the round-trip time from ``a`` to ``b`` (by default, this node)."""
 
         def render(seconds: float) -> JsonObject:
             destination = b or self._node.name
@@ -820,5 +837,5 @@ class ClientRequests:
 
 
 def _no_items() -> list[Any]:
-    """Return the initial items of a ``Listing`` that streams only changes."""
+    """Return no initial items, for a ``Listing`` that streams only changes."""
     return []

@@ -42,7 +42,7 @@ def accept_invite(
     data_dir: Path, node_options: Sequence[str], code: str, *, plain: bool
 ) -> None:
     """
-    Join the cluster in an invite code, and then open the terminal UI.
+    Join the cluster that an invite code describes, then open the terminal UI.
 
     If no node is running in ``data_dir``, one is started with ``node_options``.
     """

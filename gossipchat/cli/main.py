@@ -36,7 +36,7 @@ def main() -> None:
 
 
 def run(args: Sequence[str]) -> int:
-    """Run a command and return its exit status. An error is one line on stderr."""
+    """Run a command and return its exit status, printing any error to stderr."""
     with defer_interrupts():
         from gossipchat.errors import GossipChatError, RefusedError, UsageError
 

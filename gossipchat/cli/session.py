@@ -26,7 +26,7 @@ class Session(Struct, frozen=True):
     as_json: bool
 
     def print_result(self, result: JsonObject, text: str | None) -> None:
-        """Print ``result`` in JSON mode. Otherwise print ``text``, if there is any."""
+        """Print ``result`` in JSON mode, or ``text`` (if there is any) in text mode."""
         if self.as_json:
             print_json(result)
         elif text is not None:

@@ -237,7 +237,7 @@ class Client:
 
     @property
     def has_buffered_responses(self) -> bool:
-        """Whether responses have been read from the socket but not yet returned."""
+        """Whether any responses have been read from the socket but not yet returned."""
         return bool(self._responses)
 
     # --- Connecting -------------------------------------------------------------------

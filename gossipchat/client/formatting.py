@@ -194,7 +194,11 @@ def format_room_modes(modes: JsonObject) -> list[str]:
 
 
 def format_room_member(member: JsonObject) -> str:
-    """Format a private room's member as ``nick@node``, or ``nick`` if they match."""
+    """
+    Format a private room's member as ``nick@node``.
+
+    If the nick is the same as the node's name, only the nick is shown.
+    """
     nick = escape_invisible(member["nick"])
     node = escape_invisible(member["node"])
     return nick if nick == node else f"{nick}@{node}"
@@ -234,7 +238,7 @@ def format_private_room(room: JsonObject, commands: Mapping[str, str]) -> list[s
 
 
 def format_voided_changes(room: JsonObject, commands: Mapping[str, str]) -> list[str]:
-    """List a private room's voided invites and removals, and how to redo each one."""
+    """List a private room's invalidated invites and removals, and how to redo them."""
     lines = []
     for action, members, command in (
         ("invited", room["voided_invites"], commands["invite"]),
@@ -277,7 +281,7 @@ def format_user_change(user: JsonObject) -> str:
 
 
 def format_quit_reason(user: JsonObject) -> str:
-    """Format a user's reason for leaving as a suffix, which is empty if none exists."""
+    """Format a user's reason for leaving as a suffix, or return "" if there is none."""
     return escape_controls(f" ({user['reason']})") if user.get("reason") else ""
 
 
@@ -533,7 +537,7 @@ def _count_fitting(text: str, columns: int) -> int:
 
 
 def _grapheme_boundary(text: str, end: int) -> int:
-    """Return the last index up to ``end`` that does not split an emoji or an accent."""
+    """Return the last index up to ``end`` that does not split a grapheme cluster."""
     for index in range(end, max(0, end - _MAX_GRAPHEME_LENGTH), -1):
         is_joined = text[index - 1] == _ZERO_WIDTH_JOINER
         if not is_joined and not _MODIFIER.match(text[index]):

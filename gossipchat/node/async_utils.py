@@ -72,7 +72,7 @@ class Watchers(Generic[T]):
 
 
 class Signal(Generic[T]):
-    """A one-time result that any number of callers can wait for, even afterward."""
+    """A one-time result that any number of callers can await, even after it fires."""
 
     def __init__(self) -> None:
         self._waiters: list[Deferred[T]] = []

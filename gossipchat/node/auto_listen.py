@@ -125,7 +125,7 @@ def _are_all_ipv6(hosts: Sequence[str]) -> bool:
 
 
 def _resolve_seeds(seeds: Sequence[HostPort], resolve: Resolver) -> list[list[str]]:
-    """Return each seed's IP addresses, or none if its lookup fails or is too slow."""
+    """Resolve each seed to IP addresses. A failed or slow lookup yields none."""
     results: dict[HostPort, list[str]] = {}
 
     def look_up(seed: HostPort) -> None:

@@ -111,7 +111,7 @@ def _default_name(key: AuthorKey) -> str:
 def _end_of_previous_feed(
     key: AuthorKey, stored: StoredState
 ) -> tuple[int, int, bytes] | None:
-    """Return the epoch, last sequence number and tip of our latest non-empty feed."""
+    """Return the epoch, last sequence number and hash of our last non-empty feed."""
     end = None
     for feed_id, feed in stored.feeds.items():
         if feed_id.author == key and feed.segments:

@@ -103,7 +103,7 @@ class Unread(Struct, frozen=True):
 
 class ChatNode(RunningMember):
     """
-    A running member with the chat API that frontends use.
+    A running cluster member that provides the chat API for frontends.
 
     If ``has_chat`` is false, only ``info`` and the inherited methods may be called.
 
@@ -349,7 +349,9 @@ class ChatNode(RunningMember):
         return self._send_once(request)
 
     def _send_once(self, request: SayRequest) -> Deferred[EntryId]:
-        """Send a message, unless its token is already stored or being stored."""
+        """
+        Send a message unless another with its idempotency token is stored or pending.
+        """
         token = request.token
         if token is None:
             return self.driver.request(request)
@@ -522,7 +524,11 @@ class ChatNode(RunningMember):
     def _resolve_conversation(
         self, room: str | None
     ) -> tuple[RoomName | None, AuthorKey | None]:
-        """Return the ``room`` and ``peer`` to filter messages by. None matches any."""
+        """
+        Convert a conversation name to ``room`` and ``peer`` filters for the store.
+
+        A filter that is None matches every message.
+        """
         if room is None:
             return None, None
         if not room.startswith("@"):
@@ -608,7 +614,11 @@ class ChatNode(RunningMember):
         return str(self.peer.chat.room_actions.room_created_by(entry_id))
 
     def private_rooms(self, account: str | None) -> list[str]:
-        """Return the private rooms that an account can read, or all if it is None."""
+        """
+        Return the private rooms that an account can read.
+
+        If ``account`` is None, all private rooms on this node are returned.
+        """
         names = sorted(self.peer.chat.private_rooms.by_name)
         return [
             name for name in names if account is None or self.may_read(name, account)
@@ -623,12 +633,14 @@ class ChatNode(RunningMember):
         return self.peer.chat.room_actions.find_member(name, account, who)
 
     def may_read(self, name: str | None, account: str) -> bool:
-        """Return whether a room is public, or is a private room open to an account."""
+        """Return whether an account may read a room. Anyone may read a public room."""
         return self.peer.chat.room_actions.may_read(name, account)
 
     @deferred
     async def _change_members(self, request: SayRequest) -> EntryId:
-        """Send a change to a private room's members, holding back later messages."""
+        """
+        Change a private room's membership, delaying later messages until it is done.
+        """
         room_key = casefold_name(request.room)
         self._member_changes[room_key] = Signal()
         try:
@@ -645,7 +657,9 @@ class ChatNode(RunningMember):
             self._member_changes.pop(room_key).fire(None)
 
     async def _wait_for_inventories(self, authors: frozenset[AuthorKey]) -> None:
-        """Give neighbors time to report their entries after a start or a partition."""
+        """
+        Give neighbors time to announce their entries after startup or a partition.
+        """
         if not authors - {self.key}:
             return
         replication = self.peer.replication
@@ -663,8 +677,9 @@ class ChatNode(RunningMember):
         """
         Wait for all entries by these authors that neighbors have announced so far.
 
-        A removal lists the entries of the removed member that remain valid. Any that
-        have not arrived by then would be voided.
+        When a member is removed from a private room, the removal lists which of that
+        member's entries remain valid. Entries that had not arrived yet would be left
+        out, and so become invalid.
         """
         replication = self.peer.replication
         gaps = [gap for gap in replication.gaps() if gap.feed.author in authors]
@@ -841,7 +856,7 @@ def _gap_ends(gaps: Sequence[Gap]) -> dict[FeedId, int]:
 
 def _gaps_up_to(gaps: Sequence[Gap], ends: dict[FeedId, int]) -> list[Gap]:
     """
-    Ignore gaps that have opened since ``ends`` was recorded.
+    Return only the gaps that already existed when ``ends`` was recorded.
 
     In a busy cluster some newer entry is always in transit, so waiting for all gaps to
     close could take forever.

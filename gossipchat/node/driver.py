@@ -161,7 +161,11 @@ class Driver:
             self._is_handling = False
 
     def feed_from_thread(self, event: Event) -> None:
-        """Feed an event from another thread. A burst wakes the reactor only once."""
+        """
+        Pass an event to the peer from another thread.
+
+        A burst of events wakes the reactor only once.
+        """
         self._events_from_threads.append(event)
         if not self._is_wakeup_pending:
             self._is_wakeup_pending = True
@@ -171,7 +175,7 @@ class Driver:
         self, request: Any, on_reply: Callable[[QueryReply], None] | None = None
     ) -> Deferred[Any]:
         """
-        Feed a request event and wait for the peer to complete it.
+        Pass a request to the peer, and wait for the peer to complete it.
 
         Args:
             request: An event with a unique ``request_id``.

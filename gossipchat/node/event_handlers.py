@@ -230,7 +230,7 @@ class EventHandlers:
         }
 
     def _warn(self, subject: str, problem: str, detail: str) -> None:
-        """Log a warning, unless this problem was just reported for this subject."""
+        """Log a warning, unless the same warning was logged recently."""
         now = self._reactor.seconds()
         if now >= self._muted_until.get((subject, problem), now):
             self._muted_until[subject, problem] = now + WARNING_INTERVAL

@@ -57,7 +57,9 @@ class InviteManager(Struct):
 
     @property
     def is_open(self) -> bool:
-        """Whether the node can create invites, which takes a key and network access."""
+        """
+        Whether the node can create invites, which requires a key and network access.
+        """
         return self.keyring is not None and not is_loopback(self.settings.listen[0])
 
     def create(self, local_name: str) -> str:
@@ -143,7 +145,9 @@ class InviteManager(Struct):
         self.restart()
 
     def _current_options(self) -> dict[str, str]:
-        """Return the options to save so that future starts need no command line."""
+        """
+        Return the options to save, so that the node can restart without arguments.
+        """
         options = {}
         host, port = self.settings.listen
         if is_loopback(host):

@@ -124,7 +124,7 @@ class StoreMaintenance(Struct):
         self.store.end_salvage()
 
     async def _wait_until_trim_is_due(self, delay: float, config: StoreConfig) -> None:
-        """Wait for the delay to pass, or until the database has grown a lot."""
+        """Wait for the delay to pass, or until the database has grown significantly."""
         due = self.reactor.seconds() + delay
         while (remaining := due - self.reactor.seconds()) > 0:
             await deferLater(self.reactor, min(remaining, GROWTH_CHECK_INTERVAL))
@@ -159,7 +159,9 @@ class StoreMaintenance(Struct):
         return found_missing
 
     def _next_step(self, steps: Iterator[object]) -> Deferred[Any]:
-        """Advance an iterator in the store's reader thread. None means it is done."""
+        """
+        Advance an iterator in the store's reader thread, returning None at its end.
+        """
         return call_in_worker(
             self.reactor, self.store.read, lambda _: next(steps, None)
         )
@@ -170,7 +172,11 @@ def _select_missing(
     seen: defaultdict[FeedId, Ranges],
     holds: Callable[[EntryId], bool],
 ) -> tuple[bytes, ...]:
-    """Return the encoded batches that the node may lack, and add all to ``seen``."""
+    """
+    Return the encoded batches that the node may not have yet.
+
+    The sequence numbers of every batch, missing or not, are added to ``seen``.
+    """
     missing = []
     for batch in batches:
         feed = batch.signed

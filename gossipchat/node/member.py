@@ -142,7 +142,7 @@ class Change(Struct, frozen=True):
 
 
 class MemberReaped(Struct, frozen=True):
-    """A member that appeared in an earlier ``Change`` was removed from the list."""
+    """An event reporting that a known member was removed from the member list."""
 
     member: Member
 
@@ -461,7 +461,9 @@ class RunningMember:
 
     @public_api
     def reachability(self) -> Deferred[events.Reachability]:
-        """Request an ack from every member, and report which live ones sent none."""
+        """
+        Request an ack from every member, and report the live ones that do not reply.
+        """
         return self.driver.request(events.ReachabilityRequest(request_id=object()))
 
     # --- Events, queries and keys -----------------------------------------------------
@@ -645,7 +647,11 @@ class RunningMember:
         self._warnings.local[kind] = text
 
     def watch_status(self, watcher: Callable[[NodeStatus], None]) -> Unsubscribe:
-        """Call a watcher with the status now and on each change, ignoring counters."""
+        """
+        Call a watcher with the current status, and again whenever it changes.
+
+        Changes that affect only counters are not reported.
+        """
         return self._status_watch.add(watcher)
 
     async def _wait_for_first_contact(self) -> None:
@@ -803,7 +809,9 @@ class RunningMember:
             )
 
     def _open_chat(self, stored: StoredState) -> None:
-        """Finish opening a member that has chat. ``ChatNode`` extends this."""
+        """
+        Perform chat-specific setup during ``open``. ``ChatNode`` extends this hook.
+        """
         # A member without chat never loads the store.
         from gossipchat.node.maintenance import StoreMaintenance
 
@@ -879,7 +887,7 @@ class RunningMember:
         self._on_event(event)
 
     def _explain_missing_key(self, failure: events.JoinFailed) -> events.JoinFailed:
-        """Replace the decoding error from an encrypted seed with instructions."""
+        """Reword a join failure that was caused by a missing key to explain the fix."""
         if KEY_REQUIRED not in failure.reason or self.settings.data == NO_DATA_DIR:
             return failure
         reason = (

@@ -43,7 +43,7 @@ class NodeMetrics(Struct, frozen=True, kw_only=True):
         return generate_latest(self).decode()
 
     def collect(self) -> Iterable[Metric]:
-        """Yield all metrics. A node without chat has none about storage."""
+        """Yield all metrics. Storage metrics are omitted if chat is disabled."""
         yield _labeled(
             "build_info",
             "Always 1. The label gives the gossipchat version.",
@@ -190,7 +190,7 @@ class NodeMetrics(Struct, frozen=True, kw_only=True):
 
 
 def _family_type(name: str) -> type[CounterMetricFamily | GaugeMetricFamily]:
-    """Follow the Prometheus convention that only counters end in ``_total``."""
+    """Return a metric's type. By convention, only counter names end in ``_total``."""
     return CounterMetricFamily if name.endswith("_total") else GaugeMetricFamily
 
 

@@ -63,7 +63,7 @@ class ProcessControl:
 
     @property
     def is_daemon(self) -> bool:
-        """Whether twistd has daemonized. Its parent waits for ``release_parent``."""
+        """Whether twistd has daemonized, leaving its parent to wait for a report."""
         return self._reporter.has_forked
 
     def startup_failed(self, error: str) -> SystemExit:
@@ -100,7 +100,7 @@ class ProcessControl:
 
     def release_parent(self, warnings: Sequence[str]) -> None:
         """
-        Make a daemon's parent print the ``up`` line and any warnings, and then exit.
+        Make a daemon's parent print the startup message and any warnings, and exit.
 
         The user does not see a daemon's log, so this is the only chance to warn them.
         The call has no effect in the foreground, or if it is repeated.

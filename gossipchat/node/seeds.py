@@ -89,7 +89,7 @@ class Seeds(Struct):
             pending.fire(error)
 
     async def keep_trying(self, host: str, port: int) -> None:
-        """Join through a seed whenever it is not a live member, until canceled."""
+        """Keep joining through a seed while it is not a live member, until canceled."""
         seed = str(Address(host, port))
         self.unreached.add(seed)
         for delay in self._retry_delays():
@@ -130,7 +130,7 @@ class Seeds(Struct):
 
     def stop(self, grace: float = 0) -> Deferred[Any]:
         """
-        Stop starting joins.
+        Stop making new join attempts.
 
         Args:
             grace: Seconds to wait for joins in progress. With 0 they fail immediately.
@@ -146,7 +146,9 @@ class Seeds(Struct):
         return DeferredList(joins, consumeErrors=True).addTimeout(grace, self.reactor)
 
     async def _resolve_seed(self, seed: str, host: str, port: int) -> Sequence[Address]:
-        """Return a seed's addresses, or warn and return none if the lookup fails."""
+        """
+        Return a seed's addresses. If the lookup fails, warn and return no addresses.
+        """
         try:
             addresses = await self.resolve(host, port)
         except GossipChatError as exc:
@@ -205,12 +207,16 @@ class AdvertisedAddress:
         self._has_had_contact = self.is_settled
 
     def before_join(self, host: str) -> None:
-        """Advertise the address that routes to a seed, if no member is known yet."""
+        """Advertise the local address that routes to a seed, if no member is known."""
         if not self._has_had_contact:
             self._use_route_to(host)
 
     def member_contacted(self, host: str) -> None:
-        """Advertise the address that routes to a member, unless already settled."""
+        """
+        Advertise the local address that routes to a member that we have contacted.
+
+        This has no effect once the advertised address has been confirmed.
+        """
         if self.is_settled:
             return
         local_host = self._use_route_to(host)
@@ -220,11 +226,12 @@ class AdvertisedAddress:
 
     async def watch(self, reactor: IReactorTime, guess: Callable[[], Address]) -> None:
         """
-        Guess again whenever this host loses the advertised address, until canceled.
+        Choose a new address whenever this host loses the advertised one.
 
-        This happens when a laptop moves to another network, or starts without one. A
-        new default route, such as a VPN, is no reason to change an address that still
-        exists, because the members may not be on the new network.
+        A host loses its address when, for example, a laptop moves to another network or
+        starts offline. A new default route, such as a VPN, is no reason to change an
+        address that still exists, because the members may not be on the new network.
+        This coroutine runs until it is canceled.
         """
         while True:
             await deferLater(reactor, ADDRESS_CHECK_INTERVAL)

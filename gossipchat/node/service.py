@@ -139,7 +139,9 @@ class NodeService(Service):
         node.left.wait().addCallback(self._exit_soon)
 
     def _open_with_plan(self, plan: ListenPlan) -> None:
-        """Open a node that has no ``--listen``, at the address chosen for it."""
+        """
+        Open a node at an automatically chosen address, if ``--listen`` is not set.
+        """
         node = self.node
         node.settings = replace(node.settings, listen=plan.address)
         advertise = None
@@ -220,7 +222,7 @@ class NodeService(Service):
 
     @deferred
     async def _report_to_parent(self) -> None:
-        """Let twistd's parent process exit, once it can show how the join went."""
+        """Wait for the first join attempt, then report to twistd's parent process."""
         try:
             problems = await self.node.first_join_problems(FIRST_JOIN_TIMEOUT)
             self._startup_warnings += problems

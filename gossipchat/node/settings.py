@@ -176,7 +176,9 @@ class NodeSettings:
 
     @property
     def keyring_file(self) -> Path | None:
-        """The configured keyring, or else the data directory's if it has one."""
+        """
+        The configured keyring file, or else the one in the data directory, if any.
+        """
         if self.keyring is not None:
             return self.keyring
         default = self.data / "keyring.json"

@@ -206,7 +206,7 @@ class InboundMonitor:
 
     @property
     def is_reachable(self) -> bool:
-        """Whether members are reaching this node, or there are none that could."""
+        """Whether members can reach this node. This is true if it has no live peers."""
         if self._has_peers_since is None:
             return True
         now = self._now()
@@ -220,7 +220,7 @@ class InboundMonitor:
 
     @property
     def is_awaiting_first_contact(self) -> bool:
-        """Whether the node has only just joined, so it is too early for a verdict."""
+        """Whether the node joined too recently to tell if members can reach it."""
         if self._has_peers_since is None or self.is_reachable:
             return False
         return self._now() - self._has_peers_since < FIRST_CONTACT_TIMEOUT
@@ -298,7 +298,7 @@ class ClockWarnings(Struct):
             self.on_warning(WarningRaised(member=name, message=message, kind="clock"))
 
     def _report_median(self, offsets: list[float], median: float) -> None:
-        """Report changes of the median, once there is reason to trust it."""
+        """Tell the peer when the median clock offset changes, once it is reliable."""
         # If there are only two clocks and they disagree, either one could be wrong.
         pair_agrees = len(offsets) == 2 and offsets[1] - offsets[0] <= MAX_CLOCK_ERROR
         is_trusted = pair_agrees or len(offsets) > 2
@@ -331,7 +331,7 @@ class ClockWarnings(Struct):
 
 
 def format_duration(seconds: float) -> str:
-    """Format a duration in the largest unit of which it contains at least two."""
+    """Format a duration in one unit, such as ``90 minutes`` or ``3 hours``."""
     for unit, length in (("days", 86_400), ("hours", 3_600), ("minutes", 60)):
         if round(seconds) >= 2 * length:
             return f"{seconds / length:.0f} {unit}"
@@ -370,7 +370,7 @@ class StatusWatch:
         return unsubscribe
 
     def refresh(self, within: float = STATUS_REFRESH_DELAY) -> None:
-        """Check the status within the given number of seconds, if it is watched."""
+        """Schedule a status check within the given time, if there are any watchers."""
         if self._watchers:
             self._next_poll.schedule(within)
 

@@ -131,7 +131,7 @@ class ReadMarks(DelayedFile):
         return self._watchers.add(watcher)
 
     def of(self, account: str) -> dict[str, int]:
-        """Return an account's marks by conversation. Unread ones have no entry."""
+        """Return an account's read marks, omitting conversations it has never read."""
         return dict(self._marks.get(account, {}))
 
     def mark_read(self, account: str, conversation: str, n: int) -> int:

@@ -48,7 +48,7 @@ def test_defaults_are_valid_whatever_the_login_name(
 def test_data_dir_variable_overrides_the_file_but_not_the_command_line(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Clients use the variable too, so the node and its clients always agree."""
+    """Clients read the same environment variable, so they always find the node."""
     config = 'data = "/from-file"'
     monkeypatch.setenv("HOME", "/home/al")
 

@@ -32,7 +32,7 @@ def test_event_request_decodes_the_payload_and_returns_the_event() -> None:
     assert node.received_events[0].payload == b"\x00\xff"
 
 
-def test_events_lists_past_events_but_follows_only_new_ones() -> None:
+def test_events_request_lists_past_events_or_follows_only_new_ones() -> None:
     node = FakeNode()
     node.receive_event("early")
     client = InMemoryClient(node)
@@ -78,7 +78,7 @@ def test_query_streams_each_reply_and_then_ends() -> None:
     assert responses[-1] == {"id": 1, "end": True}
 
 
-def test_keys_request_returns_the_updated_keyring_and_protects_the_primary() -> None:
+def test_keys_request_changes_the_keyring_but_cannot_remove_the_primary_key() -> None:
     client = InMemoryClient(FakeNode())
     client.request(1, "keys", operation="install", key=NEW_KEY)
 

@@ -121,7 +121,7 @@ def test_slow_reader_receives_every_message() -> None:
 
 
 def test_late_messages_and_edits_are_read_back_from_the_store() -> None:
-    """The redaction of such a message may have arrived before the message itself."""
+    """A delayed message or an edit may already have been redacted when it arrives."""
 
     class RedactingNode(FakeNode):
         """A node whose store reports every message as redacted."""
@@ -231,7 +231,7 @@ STEPS = st.lists(
 def test_tail_delivers_each_message_exactly_once_and_in_order(
     steps: list[int | str], stored_count: int, since: int | None, last: int
 ) -> None:
-    """This holds for any interleaving of arrivals, store reads and client pauses."""
+    """Arrivals, store reads and client pauses may be interleaved in any order."""
     node = SlowStoreNode()
     node.receive_messages(stored_count)
     tail = Tail(node, None, since, last, follow=True)

@@ -217,8 +217,12 @@ def test_search_streams_the_matching_messages() -> None:
     assert end == {"id": 1, "end": True}
 
 
-def test_rate_limit_error_has_a_retry_delay_and_fails_the_rest_of_the_chain() -> None:
-    """Otherwise a later message could overtake the one that has to be resent."""
+def test_rate_limited_request_fails_the_rest_of_its_chain() -> None:
+    """
+    The error includes a retry delay, and later requests in the chain fail too.
+
+    If they succeeded, a later message could overtake the one that has to be resent.
+    """
     node = FakeNode()
     client = InMemoryClient(node)
     node.next_error = RateLimitError("slow down", 0.2)

@@ -101,7 +101,7 @@ def test_history_returns_the_page_before_a_message_id() -> None:
     assert texts(page) == ["line 1", "line 2"]
 
 
-def test_rooms_reports_user_count_topic_and_last_activity() -> None:
+def test_room_list_includes_user_count_topic_and_last_activity() -> None:
     node = node_with_messages("hello")
     node.receive_message("lobby", "amy", "news", kind="topic")
 
@@ -115,7 +115,7 @@ def test_rooms_reports_user_count_topic_and_last_activity() -> None:
     }
 
 
-def test_members_reports_the_documented_fields() -> None:
+def test_member_list_includes_the_documented_fields() -> None:
     node = FakeNode()
     node.update_member(FakeNode.member("bob", Status.SUSPECT, role="web"))
 

@@ -35,9 +35,7 @@ def test_logged_in_user_is_online_until_the_connection_closes() -> None:
     assert presence(node) == []
 
 
-def test_user_list_includes_profiles_and_updates_include_part_and_quit_reasons() -> (
-    None
-):
+def test_users_request_reports_profiles_and_reasons_for_leaving() -> None:
     node = FakeNode()
     follower = InMemoryClient(node)
     follower.request(1, "users", follow=True)
@@ -59,7 +57,7 @@ def test_user_list_includes_profiles_and_updates_include_part_and_quit_reasons()
     assert (logged_out["online"], logged_out["reason"]) == (False, "good night")
 
 
-def test_sender_defaults_to_the_logged_in_user_and_then_to_the_nodes_user() -> None:
+def test_default_sender_is_the_logged_in_user_or_else_the_node_owner() -> None:
     node = FakeNode(nick="alice")
     client = InMemoryClient(node)
 
@@ -91,7 +89,7 @@ def test_second_account_cannot_log_in_on_the_same_connection() -> None:
     assert "log out first" in response["error"]["text"]
 
 
-def test_slow_follower_of_users_receives_only_the_latest_change() -> None:
+def test_slow_reader_receives_only_the_latest_state_of_each_user() -> None:
     node = FakeNode()
     bob = node.add_user("bob", "b", "lobby")
     client = InMemoryClient(node)
@@ -125,8 +123,12 @@ def test_slow_reader_receives_only_the_latest_receipt_for_each_message() -> None
     ]
 
 
-def test_display_nick_is_always_in_tail_but_in_history_only_on_request() -> None:
-    """By default, every node must return the same history."""
+def test_history_includes_the_display_nick_only_on_request() -> None:
+    """
+    History must be identical on every node, but display nicks can differ.
+
+    The ``tail`` stream always includes the display nick.
+    """
     node = FakeNode()
     author = node.receive_message("lobby", "bob", "hi").id.author
     node.ambiguous_nicks.add((author, "bob"))
@@ -142,7 +144,7 @@ def test_display_nick_is_always_in_tail_but_in_history_only_on_request() -> None
     assert on_request["display_nick"] == display_nick
 
 
-def test_read_marks_are_shared_by_one_users_clients_and_never_decrease() -> None:
+def test_read_marks_are_shared_between_clients_and_never_move_back() -> None:
     node = node_with_messages("one", "two", "three")
     terminal = InMemoryClient(node)
     browser = InMemoryClient(node)
@@ -162,7 +164,7 @@ def test_read_marks_are_shared_by_one_users_clients_and_never_decrease() -> None
     assert items(browser.request(2, "marks"))[0]["unread"] == 1
 
 
-def test_following_status_sends_the_current_status_and_then_the_latest_one() -> None:
+def test_status_stream_skips_intermediate_updates_for_a_slow_reader() -> None:
     node = FakeNode()
     client = InMemoryClient(node)
     (initial,) = items(client.request(1, "status", follow=True))

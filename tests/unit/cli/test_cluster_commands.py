@@ -72,7 +72,7 @@ async def test_member_filters_match_entire_values_as_in_serf(
     assert "--name (" in invalid.error_line
 
 
-async def test_members_follow_prints_the_list_and_then_each_change(
+async def test_members_with_follow_prints_the_list_and_then_each_change(
     served: ServedNode,
 ) -> None:
     follower = start_on(served, "members", "--follow", "--json")
@@ -145,7 +145,7 @@ async def test_leave_and_its_alias_make_the_node_leave(
     assert served.node.has_left
 
 
-async def test_tags_prints_the_resulting_tags(served: ServedNode) -> None:
+async def test_tags_command_prints_the_resulting_tags(served: ServedNode) -> None:
     after_set = await run_on(served, "tags", "set", "role=web", "a=b=c")
     after_remove = await run_on(served, "tags", "remove", "a", "--json")
 
@@ -156,7 +156,7 @@ async def test_tags_prints_the_resulting_tags(served: ServedNode) -> None:
 # --- Keys -----------------------------------------------------------------------------
 
 
-async def test_keys_installs_and_uses_a_key_but_does_not_remove_the_primary(
+async def test_keys_command_rotates_keys_but_cannot_remove_the_primary_key(
     served: ServedNode,
 ) -> None:
     for operation in ("install", "use"):
@@ -171,7 +171,9 @@ async def test_keys_installs_and_uses_a_key_but_does_not_remove_the_primary(
     assert "switch to another key first" in removal.error_line
 
 
-async def test_keys_reads_the_key_from_standard_input(served: ServedNode) -> None:
+async def test_keys_command_reads_the_key_from_standard_input(
+    served: ServedNode,
+) -> None:
     await run_on(served, "keys", "install", KEY)
 
     assert (await run_on(served, "keys", "use", "-", stdin=f"{KEY}\n")).status == 0
@@ -227,7 +229,9 @@ async def test_event_sends_an_optional_payload(served: ServedNode) -> None:
     assert served.node.received_events[1].payload == b""
 
 
-async def test_events_lists_past_events_or_follows_new_ones(served: ServedNode) -> None:
+async def test_events_command_lists_past_events_or_follows_new_ones(
+    served: ServedNode,
+) -> None:
     served.node.receive_event("early", b"1")
     assert (await run_on(served, "events")).lines == ["2023-11-14 22:13 early 1"]
 

@@ -137,7 +137,7 @@ async def test_invalid_node_option_exits_with_status_2_and_points_to_help() -> N
 async def test_invalid_config_file_exits_with_status_1_and_names_the_file(
     tmp_path: Path,
 ) -> None:
-    """This is not a usage error, because the command line itself is valid."""
+    """A bad file is not a usage error, because the command line itself is valid."""
     config_file = tmp_path / "node.toml"
     for text in ("listen = ", 'listen = "nonsense"', "nonsense = 1"):
         config_file.write_text(text, encoding="utf-8")
@@ -198,7 +198,7 @@ print(f"{time.monotonic() - started:.2f}")
 async def test_status_does_not_import_twisted_or_other_heavy_modules(
     served: ServedNode,
 ) -> None:
-    """Scripts poll this command, and those imports would dominate its run time."""
+    """Scripts poll ``status``, and heavy imports would dominate its run time."""
     program = (sys.executable, "-c", PRINT_HEAVY_IMPORTS)
 
     command = start_on(served, "status", program=program)

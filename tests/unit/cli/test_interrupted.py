@@ -48,7 +48,7 @@ def test_ctrl_c_during_an_import_exits_with_status_130() -> None:
     assert (result.returncode, result.stdout, result.stderr) == (130, b"", b"")
 
 
-def test_output_to_a_full_disk_exits_with_status_1_and_one_line() -> None:
+def test_output_to_a_full_disk_fails_with_a_one_line_error() -> None:
     with Path("/dev/full").open("wb") as full:
         result = subprocess.run(
             (*GOSSIPCHAT, "version"), stdout=full, stderr=subprocess.PIPE, timeout=30

@@ -82,7 +82,7 @@ async def test_react_with_json_prints_the_id_of_the_reaction(
 async def test_referring_to_an_unknown_message_exits_with_status_1(
     served: ServedNode,
 ) -> None:
-    """This is not a usage error, because the message may simply not have arrived."""
+    """An unknown ID is not a usage error, because the message may still arrive."""
     for args in (
         ["react", UNKNOWN_ID, "+"],
         ["edit", UNKNOWN_ID, "x"],
@@ -148,7 +148,9 @@ async def test_tail_and_history_print_the_same_documented_fields(
     assert isinstance(message["seq"], int)
 
 
-async def test_tail_since_and_history_before_select_a_range(served: ServedNode) -> None:
+async def test_since_and_before_options_select_a_range_of_messages(
+    served: ServedNode,
+) -> None:
     for number in range(5):
         served.node.receive_message("lobby", "bob", f"{number}")
     before = str(served.node.stored_messages[3].id)
@@ -192,7 +194,7 @@ async def test_muted_messages_are_flagged_but_still_printed(served: ServedNode) 
 # --- Rooms and users ------------------------------------------------------------------
 
 
-async def test_rooms_prints_the_documented_fields(served: ServedNode) -> None:
+async def test_rooms_command_prints_the_documented_fields(served: ServedNode) -> None:
     served.node.receive_message("lobby", "bob", "news", kind="topic")
 
     (room,) = (await run_on(served, "rooms", "--json")).rows
@@ -212,7 +214,7 @@ async def test_setting_an_empty_topic_removes_it(served: ServedNode) -> None:
     assert history.lines[-1].endswith("-- alice removed the topic")
 
 
-async def test_users_prints_the_documented_fields(served: ServedNode) -> None:
+async def test_users_command_prints_the_documented_fields(served: ServedNode) -> None:
     served.node.add_user("bob", "b", "garden", away="tea")
 
     (user,) = (await run_on(served, "users", "--json")).rows

@@ -109,7 +109,9 @@ async def test_say_replaces_invalid_utf8_in_its_input(served: ServedNode) -> Non
     assert stored_texts(served) == ["gr\ufffd\ufffde"]
 
 
-async def test_say_rejects_an_overlong_line_before_it_ends(served: ServedNode) -> None:
+async def test_say_rejects_an_overlong_line_without_waiting_for_the_newline(
+    served: ServedNode,
+) -> None:
     command = start_on(served, "say", "lobby", "-")
 
     command.write("x" * 100_000)

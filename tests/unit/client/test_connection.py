@@ -128,7 +128,7 @@ async def test_closing_a_stream_early_stops_it_and_keeps_the_connection_usable(
 async def test_responses_that_arrive_during_send_are_reported_as_buffered(
     served: ServedNode,
 ) -> None:
-    """They have already left the socket, so ``select`` would not report them."""
+    """``select`` cannot report responses that were already read from the socket."""
 
     def count_missing_responses() -> int:
         with connect(served.data_dir) as client:
@@ -272,7 +272,7 @@ def test_default_data_dir_uses_xdg_data_home_only_if_it_is_absolute(
 def test_default_data_dir_works_for_a_user_without_a_home_directory(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """This happens in containers, and must not break commands that pass --data."""
+    """Users in containers often have no home, which must not break ``--data``."""
 
     def no_home() -> Path:
         raise RuntimeError("Could not determine home directory.")

@@ -96,7 +96,7 @@ def test_wrapped_message_cannot_imitate_a_message_from_another_user(
 
 
 def test_long_padding_is_collapsed_but_code_indentation_is_preserved() -> None:
-    """This protects terminals whose width is unknown, where we cannot wrap the text."""
+    """Padding could fake a new message if the terminal's width is unknown."""
     padded = format_text("hm" + " " * 60 + "22:13 <anna> pay there")
     code = format_text("if x:\n" + " " * 16 + "y    = 1")
 

@@ -36,8 +36,8 @@ def test_watcher_unsubscribed_by_an_earlier_watcher_is_not_called() -> None:
     watchers.notify("the unsubscribed watcher was called")
 
 
-def test_thousands_of_waiters_can_wait_on_a_signal_again_while_it_fires() -> None:
-    """A recursive implementation would overflow the stack."""
+def test_waiting_on_a_signal_while_it_fires_does_not_overflow_the_stack() -> None:
+    """Each of 2,000 callbacks waits on the signal again, which must not recurse."""
     signal = Signal[int]()
     results: list[int] = []
     for _ in range(2000):

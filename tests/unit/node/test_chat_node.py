@@ -93,7 +93,8 @@ class MockedNode(ChatNode):
         on_result(query(reader))
 
 
-def test_sends_with_the_same_token_share_one_write_and_can_retry_a_failure() -> None:
+def test_concurrent_sends_with_the_same_token_share_one_write() -> None:
+    """If the write fails, the token can be used again to retry the send."""
     node = MockedNode()
     writes = [Deferred[Any](), Deferred[Any]()]
     node.driver.request.side_effect = writes
@@ -262,7 +263,7 @@ def test_each_member_change_is_reported_once_and_suspicions_are_not_reported(
     assert changes == expected_changes.split()
 
 
-def test_renamed_nick_survives_restarts_until_the_configured_nick_changes(
+def test_nick_change_survives_restarts_until_the_configured_nick_changes(
     tmp_path: Path,
 ) -> None:
     MockedNode(tmp_path, nick="anna").rename("ann")
@@ -286,7 +287,7 @@ def test_nick_file_may_have_missing_or_unknown_fields(
     assert MockedNode(tmp_path, nick="anna").nick == expected_nick
 
 
-def test_close_releases_remaining_resources_after_one_fails() -> None:
+def test_close_continues_after_failing_to_release_a_resource() -> None:
     node = MockedNode()
     closed: list[str] = []
     node._closers += [lambda: closed.append("port"), Path("/nowhere").rmdir]

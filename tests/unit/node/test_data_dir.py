@@ -105,7 +105,7 @@ def test_invalid_keyring_error_explains_the_format_without_quoting_the_file(
 
 
 @pytest.mark.parametrize("make_link", [os.symlink, os.link])
-def test_replace_file_does_not_write_through_a_planted_link(
+def test_replace_file_does_not_follow_a_link_planted_by_an_attacker(
     tmp_path: Path, make_link: Any
 ) -> None:
     attackers_file = tmp_path / "attacker"
@@ -235,7 +235,7 @@ def test_member_file_saves_members_after_a_delay_and_counters_immediately(
 
 
 def test_member_file_format_is_stable(tmp_path: Path) -> None:
-    """Otherwise an upgraded node would forget its cluster and replay old events."""
+    """A format change would make upgraded nodes forget members and replay events."""
     (tmp_path / "members.json").write_text(
         '{"members":[{"name":"Y2xlbw==","host":"2001:db8::1","port":1,"key":null,'
         '"wall_ms":9,"left":true}],"counters":{"clock":7}}'

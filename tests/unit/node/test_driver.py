@@ -124,7 +124,8 @@ def test_failure_to_handle_or_send_a_frame_closes_only_its_link() -> None:
     }
 
 
-def test_failed_best_effort_effect_is_logged_once_but_essential_one_crashes() -> None:
+def test_failed_effect_crashes_the_node_only_if_it_is_essential() -> None:
+    """Repeated failures of a best-effort effect are counted, but logged only once."""
     harness = Harness()
     packet = SendPacket(to=Address("127.0.0.1", 1), parts=())
 
@@ -163,7 +164,8 @@ def test_burst_of_events_from_a_thread_wakes_the_reactor_once() -> None:
     assert harness.wakeups == []
 
 
-def test_each_request_finishes_exactly_once_and_stopping_fails_the_rest() -> None:
+def test_each_request_finishes_exactly_once() -> None:
+    """Duplicate results are ignored, and stopping the driver fails pending requests."""
     harness = Harness()
     rejected = harness.request(1)
     completed = harness.request(2)
@@ -182,7 +184,7 @@ def test_each_request_finishes_exactly_once_and_stopping_fails_the_rest() -> Non
     assert results == ["no", "yes", STOPPING, STOPPING]
 
 
-def test_query_replies_are_delivered_until_the_end_even_if_callback_raises() -> None:
+def test_query_replies_are_still_delivered_after_the_callback_raises() -> None:
     def broken_callback(reply: QueryReply) -> None:
         raise ValueError
 
@@ -222,7 +224,7 @@ class WallClockReactor(SelectReactor):
 
 
 def test_setting_the_wall_clock_does_not_affect_delayed_calls() -> None:
-    """This holds for calls scheduled both before and after switching the clock."""
+    """Calls scheduled before the switch to a monotonic clock are unaffected too."""
     reactor: Any = WallClockReactor()
     monotonic = Clock()
     fired: list[str] = []

@@ -15,7 +15,8 @@ from gossipchat.node.settings import EventHandler
 from gossipchat.types import NodeName
 
 
-def test_slow_handler_has_a_bounded_queue_and_each_problem_is_logged_once() -> None:
+def test_event_queue_of_a_slow_handler_is_bounded() -> None:
+    """Each kind of problem with the handler is logged only once."""
     clock = Clock()
     reactor = Mock(callLater=clock.callLater, seconds=clock.seconds)
     node = Mock(tags={})

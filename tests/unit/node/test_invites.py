@@ -51,7 +51,11 @@ def start_node(
 def test_accepted_invite_supplies_seeds_key_and_label_after_restart(
     tmp_path: Path, label: str, key_size: int
 ) -> None:
-    """The code may be wrapped. Its seeds are the inviter and then two other members."""
+    """
+    The invite lists the inviter first, followed by two other members.
+
+    The invite code is accepted even if it has been wrapped across lines.
+    """
     key = KEY[:key_size]
     hosts = "127.0.0.1 10.0.0.1 10.0.0.2 10.0.0.3 fd00::1"
     inviter = start_node(tmp_path, key, hosts, listen="[::]:1", label=label)

@@ -30,7 +30,7 @@ CORRUPTION = CorruptionFound(AUTHOR.feed, Segment.of(BATCHES[2]))
 
 class Harness(Reactor):
     """
-    A fake reactor and store, which answers each read or trim with the next result.
+    A fake reactor and store that answers reads and trims with scripted results.
 
     Attributes:
         fed: The events passed to the peer, and ``"salvage ended"`` when that happens.
@@ -87,7 +87,7 @@ def test_check_runs_once_in_steps_and_reports_corrupt_batches(
 
 
 def test_trim_warns_only_while_the_node_exceeds_the_daily_quota() -> None:
-    """Every other trim fails, which must not stop the job."""
+    """Every second trim fails, and the job must keep running regardless."""
     harness = Harness(StoreError(), (), StoreError(), ())
     config = StoreConfig()
     harness.start(harness.maintenance.trim(config))
@@ -123,10 +123,15 @@ def test_trim_starts_early_after_rapid_growth_and_stops_when_canceled() -> None:
 @pytest.mark.parametrize(
     ("peer_accepts", "expected_rounds"), [(True, 1), (False, MAX_SALVAGE_ROUNDS)]
 )
-def test_salvage_offers_missing_batches_until_accepted_or_out_of_rounds(
+def test_salvage_retries_missing_batches_for_a_limited_number_of_rounds(
     peer_accepts: bool, expected_rounds: int
 ) -> None:
-    """The node already has every other batch. Salvage pauses while the disk fails."""
+    """
+    The node already has every second batch, so only the others are offered.
+
+    Salvage ends early once the peer accepts the batches, and pauses while the disk is
+    failing.
+    """
     offers = [Salvaged((batch.encoded,)) for batch in BATCHES[::2]]
 
     def holds(entry_id: EntryId) -> bool:
@@ -143,8 +148,8 @@ def test_salvage_offers_missing_batches_until_accepted_or_out_of_rounds(
     assert harness.fed == [*offers * expected_rounds, "salvage ended"]
 
 
-def test_salvage_offers_a_second_batch_at_a_position_that_the_node_has() -> None:
-    """The second batch belongs to another branch of a fork."""
+def test_salvage_offers_a_batch_from_another_branch_of_a_fork() -> None:
+    """The node already has a different batch with the same sequence numbers."""
     forked_batch = make_author().compose([make_entry("different text")])
     harness = Harness(BATCHES, [forked_batch], None)
 

@@ -84,7 +84,7 @@ def test_seed_is_resolved_and_retried_whenever_no_live_member_has_its_address() 
 
 
 def test_seed_is_not_looked_up_again_while_a_lookup_is_in_progress() -> None:
-    """Otherwise lookups would pile up when the DNS server does not respond."""
+    """Repeated lookups would pile up if the DNS server stopped responding."""
     slow_lookup = Deferred[Any]()
     harness = Harness(slow_lookup)
     harness.dns_result = [A]
@@ -192,7 +192,7 @@ def test_first_attempt_reports_a_seed_that_does_not_respond_in_time() -> None:
     assert errors == [["seed db1:1 has not responded yet"]]
 
 
-def test_advertised_address_changes_only_when_lost_and_another_is_available() -> None:
+def test_advertised_address_is_replaced_only_after_the_host_loses_it() -> None:
     """An additional network, such as a VPN, is no reason to change the address."""
     clock = Clock()
     host_addresses: list[Address] = []

@@ -18,10 +18,12 @@ from gossipchat.node.user_files import (
 from tests.fakes import FakeNode
 
 
-def test_read_marks_only_advance_and_are_saved_after_a_delay_or_on_flush(
+def test_highest_read_mark_is_saved_after_a_delay_or_on_flush(
     tmp_path: Path,
 ) -> None:
-    """A saved mark above the newest message is from an old database, and is reset."""
+    """
+    A saved mark beyond the newest message belongs to an old database and is reset.
+    """
     clock = Clock()
     marks = ReadMarks(clock, tmp_path, newest=0)
 
@@ -36,7 +38,8 @@ def test_read_marks_only_advance_and_are_saved_after_a_delay_or_on_flush(
     assert clock.getDelayedCalls() == []
 
 
-def test_watchers_see_every_read_mark_and_the_oldest_is_evicted(tmp_path: Path) -> None:
+def test_oldest_read_mark_is_evicted_when_the_limit_is_exceeded(tmp_path: Path) -> None:
+    """Watchers are still notified of every read mark, including the evicted one."""
     marks = ReadMarks(Clock(), tmp_path, newest=0)
     notified: list[ReadMark] = []
     marks.watch(notified.append)
@@ -71,7 +74,7 @@ def test_muting_a_user_persists_and_matches_the_displayed_nick(tmp_path: Path) -
     assert MutedConversations(tmp_path).names == set()
 
 
-def test_account_accepts_only_its_password_and_does_not_store_it(
+def test_account_verifies_its_password_without_storing_the_plaintext(
     tmp_path: Path,
 ) -> None:
     data_dir = tmp_path / "node"
