@@ -87,7 +87,7 @@ def evaluate(
 
 
 def named_in(*texts: str) -> Callable[[str], bool]:
-    """Build a predicate for whether the texts mention a test or the file it is in."""
+    """Return a predicate that checks whether the texts mention a test or its file."""
     names = set(re.findall(r"tests/[\w/]+\.py(?:::\w+)*|\btest_\w+", "\n".join(texts)))
 
     def is_named(test: str) -> bool:
@@ -124,7 +124,9 @@ def retry_tests(tests: Sequence[str]) -> Outcome:
 
 @pytest.hookimpl(trylast=True)
 def pytest_sessionfinish(session: pytest.Session, exitstatus: int) -> None:
-    """Write the outcome of the run. With pytest-xdist, only the controller does so."""
+    """
+    Save the test results. With pytest-xdist, only the controller process saves them.
+    """
     if hasattr(session.config, "workerinput"):
         return
     reporter: Any = session.config.pluginmanager.get_plugin("terminalreporter")

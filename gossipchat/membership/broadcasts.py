@@ -28,7 +28,7 @@ MAX_QUEUE_LENGTH = 4096
 
 
 class Broadcast(NamedTuple):
-    """An encoded message in a queue. Instances sort by sending priority."""
+    """An encoded message in a gossip queue. Messages sort by sending priority."""
 
     transmits: int
     negative_length: int
@@ -96,7 +96,7 @@ class BroadcastQueue:
 
     def take(self, room: int, max_messages: int, max_transmits: int) -> list[bytes]:
         """
-        Select the messages for one packet, and count each of them as sent once more.
+        Select the messages for one packet, and increment their transmit counts.
 
         Args:
             room: The number of bytes available, including each part's length field.
@@ -206,7 +206,7 @@ class Broadcasts:
         return tuple(parts)
 
     def _max_transmits(self) -> int:
-        """Return how often to send a message so that it reaches all members."""
+        """Return how many times to send a message so that it reaches all members."""
         return self._retransmit_mult * ceil(log10(len(self._members) + 1))
 
     def _room_after(self, parts: Sequence[bytes]) -> int:

@@ -106,7 +106,7 @@ crashes."""
 def handle_suspected(
     state: MembershipState, event: Suspected, now: float
 ) -> list[Effect]:
-    """Update a suspect's timer, and start verifying it if this node is a verifier."""
+    """Update a suspect's timer, and verify the suspicion if this node is a verifier."""
     suspect = state.members.suspects.get(event.suspicion.node)
     if suspect is None:
         return []
@@ -128,10 +128,10 @@ def handle_suspected(
 
 def restart_suspicions(state: MembershipState, now: float) -> None:
     """
-    Give every suspect its full timeout again, because we may have missed a refutation.
+    Restart every suspect's timeout, because we may have missed a refutation.
 
     The running timers are left alone and reschedule themselves when they fire. Starting
-    thousands of new timers after a stall could cause another stall.
+    thousands of new timers after a process stall could cause another stall.
     """
     for suspect in state.members.suspects.values():
         if suspect.suspicion:
@@ -158,7 +158,7 @@ def restart_checks(state: MembershipState, now: float) -> list[Effect]:
 
 
 def handle_check_answered(state: MembershipState, check: Check) -> list[Effect]:
-    """Record that the target of a check acked: directly, indirectly or over TCP."""
+    """Record that a checked member sent an ack directly, indirectly or over TCP."""
     check.answered = True
     if isinstance(check, CrashCheck):
         return _abandon_crash_check(state, check)
@@ -195,8 +195,9 @@ def _handle_suspicion_timeout(
     """
     Handle a suspect that did not refute before memberlist's timeout expired.
 
-    A Serf agent is declared dead. A gossipchat node must also fail a verification by
-    this node, and its timeout starts again in case it passes.
+    A Serf agent is declared dead. A gossipchat node is declared dead only if it also
+    fails this node's verification. Its suspicion timeout is restarted in case it passes
+    the verification.
     """
     suspect = state.members.get(name)
     if suspect is None or suspect.suspicion is None:
@@ -220,7 +221,7 @@ def _handle_suspicion_timeout(
 
 
 def _current_suspect(state: MembershipState, check: Check) -> MemberRecord | None:
-    """Return the target of a check, or None if the suspicion being checked is over."""
+    """Return the member being checked, or None if the suspicion no longer applies."""
     suspect = state.members.suspects.get(check.name)
     if suspect is None or suspect.incarnation > check.incarnation:
         return None
@@ -292,7 +293,12 @@ def _start_verification(
 def _continue_verification(
     state: MembershipState, check: Verification, now: float
 ) -> list[Effect]:
-    """Reach a verdict if possible. Otherwise keep trying, for up to two windows."""
+    """
+    Declare the suspect dead if there is enough evidence, or ping it again.
+
+    After two verification windows without a verdict, the verification is considered
+    inconclusive.
+    """
     if state.verifications.get(check.name) is not check:
         return []
     suspect = _current_suspect(state, check)
@@ -314,7 +320,11 @@ def _continue_verification(
 def _continue_inconclusive(
     state: MembershipState, check: Verification, suspect: MemberRecord
 ) -> list[Effect]:
-    """Ping the suspect once per period, since no other node may prompt it to refute."""
+    """
+    Ping the suspect once per probe period after an inconclusive verification.
+
+    This node may be the only one that is still prompting the suspect to refute.
+    """
     check.inconclusive = True
     inconclusive = sum(other.inconclusive for other in state.verifications.values())
     if inconclusive > state.config.max_verifications:
@@ -386,11 +396,11 @@ def _detect_isolation(
     state: MembershipState, check: Verification, now: float
 ) -> list[Effect]:
     """
-    Suspect the other members that we pinged, if none of them has responded.
+    Suspect the other members that this node pinged, if none of them responded.
 
-    This lets an isolated node notice its isolation within seconds. It does not gossip
-    these suspicions. They would spread when the partition ends, and the whole cluster
-    would have to verify and refute them.
+    This lets an isolated node notice its isolation within seconds. The node does not
+    gossip these suspicions, because they would spread when the partition ends, and the
+    whole cluster would have to verify and refute them.
     """
     if check.reached:
         return []
@@ -407,7 +417,7 @@ def _ping_other_verifiers(
     state: MembershipState, check: Verification, suspect: MemberRecord
 ) -> list[Effect]:
     """
-    Send a ping and our suspicion to each of the other verifiers until it acks.
+    Send a ping and our suspicion to each other verifier that has not acked yet.
 
     The acks also show that our own network is working. If there are too few verifiers
     for that, random members are pinged as well.
@@ -529,7 +539,12 @@ def _was_recently_unreachable(
 def _check_reported_death(
     state: MembershipState, member: MemberRecord, claim: Dead, now: float
 ) -> list[Effect]:
-    """Forward a death report and start a death check, or accept it unchecked."""
+    """
+    Forward a report that a member is dead, and ping the member to check it.
+
+    The report is applied without a check if the member is a Serf agent or if too many
+    checks are already running.
+    """
     running = state.death_checks.get(member.name)
     if running is not None and running.incarnation >= claim.incarnation:
         return []
@@ -585,7 +600,7 @@ def _death_check_delays(state: MembershipState, suspect: MemberRecord) -> list[f
 def _continue_death_check(
     state: MembershipState, check: DeathCheck, now: float
 ) -> list[Effect]:
-    """Send the next ping, or accept the death if all pings have gone unanswered."""
+    """Ping the suspect again, or declare it dead if every ping went unanswered."""
     if state.death_checks.get(check.name) is not check:
         return []
     suspect = _current_suspect(state, check)
@@ -650,7 +665,7 @@ def check_for_crash(
 def handle_witness_request(
     state: MembershipState, peer: AuthorKey, request: Verify, now: float
 ) -> list[Effect]:
-    """Act as a witness: test whether a member has crashed, and report to the peer."""
+    """Check on a peer's behalf whether a member has crashed, and report the result."""
     requester = {peer: request.nonce}
     member = state.members.get(request.name)
     if member is None or member.incarnation != request.incarnation:
@@ -733,7 +748,7 @@ def _start_crash_check(
 def _continue_crash_check(
     state: MembershipState, check: CrashCheck, now: float
 ) -> list[Effect]:
-    """Send the next UDP ping, or evaluate our own test after the last ping fails."""
+    """Send the next UDP ping of a crash check, or evaluate the check after the last."""
     if state.crash_checks.get(check.name) is not check:
         return []
     if check.pings < CRASH_PING_COUNT:
@@ -753,7 +768,7 @@ def _continue_crash_check(
 
 
 def _ask_witnesses(state: MembershipState, check: CrashCheck) -> list[Effect]:
-    """Ask linked peers to repeat the test, unless this node is only a witness."""
+    """Ask linked peers to repeat a crash check, if this node initiated the check."""
     if not check.nonce or state.crash_checks.get(check.name) is not check:
         return []
     linked = state.members.choose_alive(
@@ -776,7 +791,7 @@ def _ask_witnesses(state: MembershipState, check: CrashCheck) -> list[Effect]:
 def _handle_witness_timeout(
     state: MembershipState, check: CrashCheck, now: float
 ) -> list[Effect]:
-    """Decide on the basis of the witnesses that responded in time."""
+    """Finish a crash check using only the witnesses that responded in time."""
     if state.crash_checks.get(check.name) is not check:
         return []
     effects = _confirm_crash(state, check, MIN_CONFIRMATIONS, now)
@@ -786,7 +801,7 @@ def _handle_witness_timeout(
 def _confirm_crash(
     state: MembershipState, check: CrashCheck, required: int, now: float
 ) -> list[Effect]:
-    """Declare the member dead if our own test and enough witnesses agree."""
+    """Declare a member dead if this node and enough witnesses agree that it crashed."""
     confirmations = sum(check.witnesses.values())
     if not check.gone or confirmations < max(1, required):
         return []

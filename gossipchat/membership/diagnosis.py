@@ -102,7 +102,7 @@ def record_valid_packet(state: MembershipState, source: Address) -> list[Effect]
 
 def record_own_death(state: MembershipState, now: float) -> list[Effect]:
     """
-    Record that this node had to refute its own death.
+    Record that this node had to refute a report that it was dead.
 
     If that keeps happening, other members receive our packets but cannot reach us. The
     usual cause is a wrong advertised address.
@@ -155,7 +155,7 @@ def update_alone_warning(state: MembershipState) -> list[Effect]:
 def _identify_sender(
     state: MembershipState, source: Address, count: int
 ) -> MemberRecord | None:
-    """Return the member that is using an unknown key, if the evidence is sufficient."""
+    """Return the member that is using an unknown key, if it can be identified."""
     on_host = [
         member
         for member in state.members.others()

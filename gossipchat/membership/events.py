@@ -67,8 +67,8 @@ class StreamReceived(Struct, frozen=True):
     """
     Another node opened a TCP stream and sent a ping, a push/pull or a user message.
 
-    Any ``RespondOnStream`` must be among the effects of this event, because the driver
-    closes the stream once it has carried them out.
+    To respond, the handler must return ``RespondOnStream`` immediately, because the
+    driver closes the stream once it has carried out this event's effects.
     """
 
     stream: Hashable
@@ -218,7 +218,7 @@ class TagsRequest(Struct, frozen=True):
 
 
 class ReachabilityRequest(Struct, frozen=True):
-    """Test which live members acknowledge a query, producing a ``Reachability``."""
+    """Test which live members acknowledge a query. The result is a ``Reachability``."""
 
     request_id: Hashable
     timeout: float | None = None
@@ -448,7 +448,7 @@ class BroadcastQueued(Struct, frozen=True):
 
 
 class Suspected(Struct, frozen=True):
-    """A suspicion was accepted, either as a new one or as a confirmation."""
+    """A member became suspect, or another accuser confirmed an existing suspicion."""
 
     suspicion: Suspect
     moves_deadline: bool = True
@@ -462,13 +462,13 @@ class MemberReturned(Struct, frozen=True):
 
 
 class NameClaimed(Struct, frozen=True):
-    """An alive message gives a known name, possibly ours, a new address or key."""
+    """An alive message has a new address or key for a known name, possibly our own."""
 
     claim: Alive
 
 
 class NameVoteLost(Struct, frozen=True):
-    """The cluster voted that our name belongs to a rival node."""
+    """The cluster voted that this node's name belongs to another node."""
 
     rival: Alive
 

@@ -53,7 +53,7 @@ def _send_gossip(state: MembershipState, now: float) -> list[Effect]:
 def _choose_recipients(
     state: MembershipState, count: int, now: float
 ) -> list[MemberRecord]:
-    """Choose among live members and recently dead ones, which may still refute."""
+    """Choose gossip recipients among the live members and recently dead members."""
     cutoff = now - state.config.gossip_to_the_dead
 
     def is_recipient(member: MemberRecord) -> bool:

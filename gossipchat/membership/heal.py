@@ -104,7 +104,7 @@ class _DeadMember(NamedTuple):
 
 def ping_next_dead_member(state: MembershipState, now: float) -> list[Effect]:
     """
-    Ping one dead member if this node is due to. Call this once per probe period.
+    Ping one dead member if it is this node's turn. Call this once per probe period.
 
     The live members share the work, so that the cluster as a whole sends about
     ``reconnect_pings`` pings per period. Targets are chosen round-robin, because a
@@ -174,7 +174,7 @@ def handle_member_returned(
     state: MembershipState, name: NodeName, now: float
 ) -> list[Effect]:
     """
-    Start a heal with a member that was dead and is alive again.
+    Start partition recovery (a heal) when a dead member turns out to be alive.
 
     The member may have restarted, or it may be the first sign that a partition has
     ended. Every node sees it return, but only the node that is responsible for it
@@ -218,8 +218,9 @@ def _choose_ping_target(candidates: list[_DeadMember], turn: int) -> _DeadMember
     """
     Choose the dead member to ping on the given turn.
 
-    A long-running cluster accumulates members that will never return. To keep them
-    from delaying a heal, every other turn is reserved for the most recent deaths.
+    A long-running cluster accumulates members that will never return. To keep them from
+    delaying recovery from a partition, every second ping goes to one of the members
+    that died most recently.
     """
     if len(candidates) <= RECENTLY_DEAD_COUNT:
         return candidates[turn % len(candidates)]
@@ -243,10 +244,11 @@ def _handle_anonymous_ack(
     state: MembershipState, name: NodeName, address: Address, now: float
 ) -> list[Effect]:
     """
-    Ping again by name, because any node at the address acks an anonymous ping.
+    Ping a dead member by name after a ping without a name was acked.
 
-    The second ping is needed even if the member has been marked alive in the meantime.
-    It may still consider us dead, and only a named ping tells it who we are (see
+    Any node at the address could have acked the first ping. The second ping is needed
+    even if the member has been marked alive in the meantime, because the member may
+    still consider us dead, and only a named ping tells it who we are (see
     ``handle_ping``).
     """
     return [_ping_dead_member(state, name, address, include_name=True)]
@@ -264,7 +266,7 @@ def _handle_named_ack(
 def _rejoin_if_alone(
     state: MembershipState, address: Address, now: float
 ) -> list[Effect]:
-    """Join through an unknown sender if this node has lost its member list."""
+    """Rejoin through the sender of a ping if this node knows no other members."""
     if len(state.members) != 1:
         return []
     return _request_member_list(state, address, Purpose.RECONNECT, now)
@@ -291,7 +293,7 @@ def _prompt_refutation(
 def _make_contact(
     state: MembershipState, name: NodeName, address: Address, now: float
 ) -> list[Effect]:
-    """Start a heal with a member that we consider dead but that is responding."""
+    """Start partition recovery after hearing from a member that we consider dead."""
     healing = state.healing
     if not healing.greeted.allows((name, address), RETRY_INTERVAL, now):
         return []
@@ -318,7 +320,7 @@ def _make_contact(
 def _send_greeting(
     state: MembershipState, name: NodeName, address: Address
 ) -> list[Effect]:
-    """Send a dead member a ping, a suspicion for it to refute and our alive message."""
+    """Send a dead member a ping, a suspicion to refute, and our own alive message."""
     parts = [encode(state.ping(name))]
     member = state.members.get(name)
     # A member restored from disk has incarnation 0, so there is nothing to refute.
@@ -337,7 +339,7 @@ def _send_greeting(
 
 def _start_heal(state: MembershipState, now: float) -> list[Effect]:
     """
-    Discard pending verdicts, because a partition may have just ended.
+    Discard pending reports of failures, because a partition may have just ended.
 
     Suspicions and deaths in the gossip queue would now reach healthy members on the
     other side, so they are dropped, and the suspicion timers restart. Verifications in
@@ -359,10 +361,11 @@ def _sweep_dead_members(state: MembershipState, now: float) -> list[Effect]:
     """
     Ping the members that are still dead shortly after the start of a heal.
 
-    The flood travels over links, so it misses Serf agents and any third side of the
-    partition. Each node normally pings only the members that it is responsible for. In
-    a small cluster it pings all of them: it may be the only node that knows of a death,
-    in which case no other node would prompt the member to refute.
+    Heal requests are flooded over links, so they do not reach Serf agents or members in
+    a third part of the partitioned cluster. Each node normally pings only the members
+    that it is responsible for. In a small cluster it pings all of them: it may be the
+    only node that knows of a death, in which case no other node would prompt the member
+    to refute.
     """
     dead_members = _dead_members(state)
     sample_size = min(len(dead_members), MAX_SWEEP_CANDIDATES)
@@ -379,9 +382,11 @@ def _sweep_dead_members(state: MembershipState, now: float) -> list[Effect]:
 
 def _is_responsible_for(state: MembershipState, member: MemberRecord) -> bool:
     """
-    Return whether this node is the member's successor on the ring, or there is none.
+    Return whether this node is responsible for contacting a dead member.
 
-    Nodes with the same member list agree on the successor without coordination.
+    The member's successor on the hash ring is responsible. If there is no successor,
+    every node is. Nodes with the same member list agree on the successor without
+    coordination.
     """
     successors = state.members.successors(member.position, count=1, exclude=member)
     return not successors or successors[0] is state.local
@@ -394,7 +399,7 @@ def handle_member_list(
     state: MembershipState, response: PushPull, now: float
 ) -> list[Effect]:
     """
-    Handle the push/pull response of a heal: request refutations, then merge it.
+    Compare a peer's member list with ours, request refutations, then merge it.
 
     The peer responds before it merges our list, so the response shows the other side's
     view of the cluster from before the heal.
@@ -424,7 +429,7 @@ def _find_disputed_members(
     state: MembershipState, response: PushPull
 ) -> list[tuple[NodeName, int]]:
     """
-    Find the members that are alive on exactly one side.
+    Find the members that are considered alive on only one side of a partition.
 
     Returns:
         Each member's name and the incarnation that it must exceed. That is its
@@ -520,7 +525,7 @@ def handle_link_opened(
 def _record_heal_requests(
     state: MembershipState, requests: Iterable[tuple[NodeName, int]], now: float
 ) -> list[NodeName]:
-    """Record heal requests, and return the members for which the request is new."""
+    """Record requests to refute, and return the members whose request is new."""
     names = []
     for name, incarnation in requests:
         member = state.members.get(name)
@@ -552,7 +557,7 @@ def forward_claims(
     state: MembershipState, names: list[NodeName], source: AuthorKey | None, now: float
 ) -> list[Effect]:
     """
-    Flood the alive messages of updated members over the links, if a heal is under way.
+    During a heal, send the alive messages of updated members over all links.
 
     Args:
         state: The membership state.
@@ -625,7 +630,9 @@ def _heal_frames(members: Iterable[MemberRecord]) -> list[frames.MembershipFrame
 
 
 def _claims_frames(members: Iterable[MemberRecord]) -> list[frames.MembershipFrame]:
-    """Pack the alive messages of the given members, skipping any that are not alive."""
+    """
+    Build ``Claims`` frames for the given members, skipping any that are not alive.
+    """
     messages = [
         encode(member.as_alive()) for member in members if member.state is State.ALIVE
     ]

@@ -165,7 +165,9 @@ class Membership:
     def _spread(
         self, broadcasts: list[events.BroadcastQueued], cause: Event, now: float
     ) -> list[Effect]:
-        """Gossip newly queued messages. During a heal, flood them over links too."""
+        """
+        Gossip newly queued messages. During a heal, also send them over all links.
+        """
         source = None
         match cause:
             case events.MembershipFrameReceived(peer, frames.Claims()):
@@ -397,7 +399,7 @@ class Membership:
         return effects
 
     def _restore_members(self, now: float) -> None:
-        """List the members from disk as dead or left, until we hear from them again."""
+        """Add the persisted members, marked as dead or left until we hear from them."""
         state = self.state
         for stored in self._stored_members[: state.config.max_members - 1]:
             age_ms = max(0, state.local_node.started_ms - stored.wall_ms)

@@ -168,10 +168,11 @@ class MemberRecord(Struct, eq=False):
     @property
     def status(self) -> Status:
         """
-        The status that users see. A member that is about to leave is still alive.
+        The status that users see.
 
-        A member that sent its own leave message counts as left even if its leave intent
-        was lost. Serf, and ``serf_status``, call it failed until the intent arrives.
+        A member that is about to leave is still shown as alive. A member that sent its
+        own leave message is shown as left even if its leave intent was lost, whereas
+        Serf and ``serf_status`` consider it failed until the intent arrives.
         """
         if self.state is State.ALIVE:
             return Status.ALIVE
@@ -239,11 +240,13 @@ class MemberRecord(Struct, eq=False):
         return SendPacket(to=self.address, parts=parts, crc=self.supports_checksums)
 
     def is_implausible(self, incarnation: int) -> bool:
-        """Return whether an incarnation is too far ahead of ours to be genuine."""
+        """
+        Return whether an incarnation is too far above the recorded one to be genuine.
+        """
         return incarnation > self.incarnation + MAX_INCARNATION_JUMP
 
     def is_up_to_date_with(self, node: NodeState) -> bool:
-        """Return whether a push/pull lists the member as alive and adds nothing new."""
+        """Return whether a push/pull entry is alive and adds nothing to this record."""
         return (
             self.in_table
             and node.state is State.ALIVE
@@ -331,13 +334,15 @@ class Members:
         self._ring.sort(key=_by_position)
 
     def restore(self, member: MemberRecord) -> None:
-        """Add a member from disk, outside the table, unless its name is taken."""
+        """
+        Add a persisted member to the list but not the SWIM table, if its name is free.
+        """
         self._by_name.setdefault(member.name, member)
 
     def set_state(
         self, member: MemberRecord, incarnation: int, state: State, now: float
     ) -> None:
-        """Set another member's incarnation and state, and put it in the table."""
+        """Set another member's incarnation and state, and add it to the SWIM table."""
         # Switching between dead and left does not reset the time of death.
         if state is not member.state and (member.is_live or state is State.ALIVE):
             member.changed_at = now
@@ -448,13 +453,15 @@ class Members:
         return list(islice(eligible, count))
 
     def choose(self, count: int, where: MemberFilter) -> list[MemberRecord]:
-        """Choose up to ``count`` other members of the table that match, at random."""
+        """
+        Randomly choose up to ``count`` other SWIM table members that pass a filter.
+        """
         return self._choose(self._table, count, where)
 
     def choose_alive(
         self, count: int, where: MemberFilter = lambda member: True
     ) -> list[MemberRecord]:
-        """Choose up to ``count`` other alive members that match, at random."""
+        """Randomly choose up to ``count`` other alive members that pass a filter."""
         return self._choose(
             self._ring,
             count,
@@ -464,7 +471,9 @@ class Members:
     def _choose(
         self, candidates: list[MemberRecord], count: int, where: MemberFilter
     ) -> list[MemberRecord]:
-        """Try cheap random draws first, then fall back to scanning the candidates."""
+        """
+        Choose members by random sampling, and fall back to a full scan if that fails.
+        """
         table = self._table
         if len(table) > SMALL_TABLE_SIZE and len(table) >= 4 * count:
             chosen: list[MemberRecord] = []

@@ -94,7 +94,7 @@ def handle_name_claimed(
 
 
 def handle_vote_lost(state: MembershipState, rival: Alive, now: float) -> list[Effect]:
-    """Give up our name after losing a vote, provided that the rival still responds."""
+    """Give up our name after losing a vote, if the node that won still responds."""
     reason = NameCheckReason.VOTE_LOST
     return _start_name_check(state, reason, rival, rival.address, now)
 
@@ -158,7 +158,9 @@ def _key_of(state: MembershipState, claim: Alive) -> AuthorKey | None:
 def handle_name_in_use(
     state: MembershipState, check: NameCheck, now: float
 ) -> list[Effect]:
-    """Finish a name check whose target has acked, showing that the name is taken."""
+    """
+    Finish a name check after receiving an ack, which shows that the name is taken.
+    """
     if state.names.checks.get((check.name, check.address)) is not check:
         return []
     del state.names.checks[check.name, check.address]
@@ -272,7 +274,7 @@ def _handle_name_free(
 def _handle_claim_to_our_name(
     state: MembershipState, claim: Alive, now: float
 ) -> list[Effect]:
-    """Find out whether a rival really exists, reusing a recent result if possible."""
+    """Check whether another node really uses our name, unless we checked recently."""
     names = state.names
     if claim.address not in names.rivals:
         names.rivals.put(claim.address, now)
@@ -285,7 +287,7 @@ def _handle_claim_to_our_name(
 
 
 def _override_stale_claim(state: MembershipState, claim: Alive) -> list[Effect]:
-    """Supersede a claim that places our name at an address where no node responds."""
+    """Override an alive message that maps our name to an unresponsive address."""
     local = state.local
     if claim.incarnation < local.incarnation or local.is_implausible(claim.incarnation):
         return []
@@ -293,7 +295,7 @@ def _override_stale_claim(state: MembershipState, claim: Alive) -> list[Effect]:
 
 
 def _resolve_conflict(state: MembershipState, rival: Alive, now: float) -> list[Effect]:
-    """Decide what to do about another node that responds to our name."""
+    """Resolve a conflict with another node that answers pings under our name."""
     if _key_of(state, rival) == state.local.key:
         message = (
             f"{rival.address} responds with this node's name and key; it is either a"
@@ -354,7 +356,7 @@ def _try_to_reclaim_name(state: MembershipState, now: float) -> list[Effect]:
 
 
 def _reclaim_name(state: MembershipState, now: float) -> list[Effect]:
-    """Switch back to our preferred name, and have the cluster forget the fallback."""
+    """Switch back to our preferred name, and ask the cluster to forget the fallback."""
     name = state.names.preferred_name
     if name is None or state.has_left:
         return []

@@ -30,15 +30,15 @@ class Cooldowns(BoundedDict[Hashable, float]):
     """A bounded map from actions to the time at which each one last happened."""
 
     def happened_within(self, action: Hashable, seconds: float, now: float) -> bool:
-        """Return whether the action happened less than the given seconds ago."""
+        """Return whether the action happened within the given number of seconds."""
         return now - self.get(action, NEVER) < seconds
 
     def allows(self, action: Hashable, interval: float = inf, now: float = 0.0) -> bool:
         """
         Return whether the action may happen now, and record it if so.
 
-        An action is allowed once per ``interval`` seconds. By default it is allowed
-        only once, or again after it has been evicted from the map.
+        An action is allowed once per ``interval`` seconds. With the default interval,
+        an action is not allowed again until it has been evicted from the map.
         """
         if self.happened_within(action, interval, now):
             return False

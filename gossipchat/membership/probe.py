@@ -162,7 +162,7 @@ def handle_nack(state: MembershipState, nack: Nack) -> None:
 
 
 def handle_tcp_response(probe: ProbeRound, response: Message) -> None:
-    """Record the response to a probe's TCP ping. It counts if no UDP ack comes."""
+    """Record the response to a probe's TCP ping, for use if no UDP ack arrives."""
     probe.answered = isinstance(response, Ack) and response.seq_no == probe.seq_no
 
 
@@ -206,7 +206,12 @@ def _is_still_relevant(state: MembershipState, probe: ProbeRound) -> bool:
 
 
 def _choose_target(state: MembershipState, now: float) -> MemberRecord | None:
-    """Alternate between our successor on the ring and the shuffled member list."""
+    """
+    Choose the next member to probe.
+
+    The choice alternates between this node's successor on the ring and the next member
+    in the shuffled probe order.
+    """
     probing = state.probing
     priority_target = state.members.get(probing.priority_target)
     probing.priority_target = NO_NAME
@@ -274,7 +279,7 @@ def _send_indirect_pings(
 def _handle_probe_timeout(
     state: MembershipState, probe: ProbeRound, now: float
 ) -> list[Effect]:
-    """Suspect a target that sent no ack over UDP, unless it acked over TCP."""
+    """Suspect a member whose probe timed out, unless it acked over TCP."""
     if probe is not state.probing.round:
         return []
     state.probing.round = None
@@ -298,7 +303,7 @@ def _handle_probe_timeout(
 def ack_ping(
     state: MembershipState, ping: Ping, source: Address, digest: bytes, now: float
 ) -> SendPacket:
-    """Build the ack for a ping. It carries our coordinate, a digest and gossip."""
+    """Build the ack for a ping, with our coordinate, member list digest and gossip."""
     if ping.source_node == state.probing.predecessor:
         state.probing.predecessor_seen_at = now
         state.probing.predecessor_misses = 0

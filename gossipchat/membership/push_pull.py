@@ -112,7 +112,11 @@ def start_push_pull(
 def handle_request(
     state: MembershipState, stream: Hashable, remote: PushPull, now: float
 ) -> list[Effect]:
-    """Respond to a push/pull, then merge it. This order avoids echoing the request."""
+    """
+    Respond to a push/pull request, then merge the sender's state.
+
+    Responding first avoids echoing the sender's own state back to it.
+    """
     response = _snapshot(state, join=remote.join, alive_only=False)
     return [events.RespondOnStream(stream, response), *merge(state, remote, now)]
 
@@ -163,9 +167,10 @@ def _find_rival(state: MembershipState, response: PushPull, now: float) -> Alive
     """
     Return the node that already has our name in the cluster that we are joining.
 
-    A rival is returned even if the seed lists it as dead, since that may be forged.
-    This applies only if this node is joining alone. Members that it learned of a moment
-    ago do not count, because their packets may have overtaken the seed's response.
+    The node is returned even if the seed lists it as dead, because the report of its
+    death may be forged. The result is None if this node already belongs to a cluster
+    with other live members. Members that were discovered only a moment ago do not
+    count, because their packets may have overtaken the seed's response.
     """
     for member in state.members.others():
         if member.is_live and member.first_seen_at < now - MIN_VOTER_AGE:
@@ -374,9 +379,9 @@ def catch_up(state: MembershipState, now: float) -> list[Effect]:
     """
     Start a push/pull if this node seems to have missed an update.
 
-    That is the case when the last two members that acked our probes agree on a digest,
-    and ours has been different and unchanged since before their acks. Call this once
-    per probe period.
+    An update was probably missed if the last two members that acked our probes reported
+    the same member list digest, while our own digest is different and has not changed
+    since before their acks. Call this once per probe period.
     """
     push_pull = state.push_pull
     digest = current_digest(state)
@@ -401,7 +406,7 @@ def catch_up(state: MembershipState, now: float) -> list[Effect]:
 
 
 def digest_for(state: MembershipState, recipient: NodeName, now: float) -> bytes:
-    """Return the digest to include in an ack. Only gossipchat nodes are sent one."""
+    """Return the digest to send in an ack. Serf agents are not sent a digest."""
     member = state.members.get(recipient)
     if member is None or member.key is None:
         return b""
@@ -437,7 +442,12 @@ def current_digest(state: MembershipState) -> bytes:
 def _find_member_ahead(
     state: MembershipState, our_digest: bytes
 ) -> MemberRecord | None:
-    """Return the last member to ack, if the last two agree on a different digest."""
+    """
+    Return a member whose member list seems to be newer than ours, if there is one.
+
+    This is the member that acked most recently, provided that the last two members to
+    ack reported the same digest and that it differs from ours.
+    """
     acks = islice(reversed(state.probing.recent_acks), CATCH_UP_ACK_COUNT)
     members = state.members.named(dict.fromkeys(name for name, _ in acks))
     if len(members) < 2:
@@ -458,7 +468,7 @@ def _has_digest_since(member: MemberRecord, cutoff: float) -> bool:
 
 
 def _push_pull_interval(state: MembershipState) -> float:
-    """Scale the interval with the cluster size, to slow the growth in total traffic."""
+    """Return the push/pull interval, which grows with the cluster to limit traffic."""
     doublings = max(0, ceil(log2(len(state.members) / SCALE_THRESHOLD)))
     return state.config.push_pull_interval * (doublings + 1)
 

@@ -41,7 +41,7 @@ def announce(state: MembershipState) -> list[Effect]:
 
 
 def raise_incarnation(state: MembershipState, above: int = 0) -> list[Effect]:
-    """Increment this node's incarnation, past ``above`` if needed, and announce it."""
+    """Raise our incarnation above its current value and ``above``, and announce it."""
     if state.has_left:
         return []
     highest = max(state.local.incarnation, above)
@@ -113,7 +113,7 @@ def change_tags(
 
 
 def change_address(state: MembershipState, address: Address) -> list[Effect]:
-    """Announce a new address. Other nodes verify it before accepting it (``names``)."""
+    """Announce this node's new address, which other nodes verify before accepting."""
     local = state.local
     if address == local.address or state.has_left:
         return []

@@ -215,7 +215,7 @@ class PushPullState(Struct):
 
 
 class HealState(Struct):
-    """When each step of a heal last ran, and the updates waiting to be flooded."""
+    """The state of partition recovery: when each step last ran, and unsent updates."""
 
     turns: float = 0.0
     """Accumulates this node's share of the pings to dead members. One ping is sent each
@@ -368,7 +368,9 @@ class MembershipState:
 
     @property
     def has_left(self) -> bool:
-        """Whether this node has announced that it left, and so no longer refutes."""
+        """
+        Whether this node has announced its departure and stopped refuting suspicions.
+        """
         return self.leave_phase >= LeavePhase.SENDING_LEAVE
 
     def ping(self, name: NodeName, waiter: Check | Callback | None = None) -> Ping:

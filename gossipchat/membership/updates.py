@@ -55,7 +55,7 @@ class VersionRange(NamedTuple):
 
 
 def version_range(vsn: Vsn, layer: str) -> VersionRange:
-    """Extract the versions of one of the ``PROTOCOL_LAYERS`` from a ``Vsn``."""
+    """Extract one protocol's version range from memberlist's ``Vsn`` field."""
     offset = PROTOCOL_LAYERS[layer]
     return VersionRange(
         minimum=vsn[offset], maximum=vsn[offset + 1], current=vsn[offset + 2]
@@ -275,7 +275,9 @@ def _describe_alive(previous_status: Status | None, *, moved: bool) -> str:
 
 
 def apply_suspect(state: MembershipState, claim: Suspect, now: float) -> list[Effect]:
-    """Start or confirm a suspicion. ``death.handle_suspected`` takes it from there."""
+    """
+    Start or confirm a suspicion, which ``death.handle_suspected`` then follows up.
+    """
     member = state.members.get(claim.node)
     if member is state.local:
         return refute_suspicion(state, claim, now)
@@ -386,10 +388,10 @@ def _mark_dead(
 
 def retry_deferred_claim(state: MembershipState, now: float) -> list[Effect]:
     """
-    Retry one claim that a member has moved, if that member is no longer alive.
+    Retry one rejected address change for a member that is no longer alive.
 
-    Such a claim is rejected if the member responds at its old address, or does not
-    respond at its new one. If every other node accepted the claim, it will not be
+    An address change is rejected if the member responds at its old address, or does not
+    respond at its new one. If every other node accepted the change, it will not be
     gossiped again, so this node has to retry it. Call this once per probe period.
     """
     for member in state.members.named(state.names.deferred_claims):
@@ -401,7 +403,7 @@ def retry_deferred_claim(state: MembershipState, now: float) -> list[Effect]:
 def _retry_claim_for(
     state: MembershipState, member: MemberRecord, now: float
 ) -> list[Effect]:
-    """Retry a recent claim that a suspect or dead member has a different address."""
+    """Retry a recently rejected address change for a suspect or dead member."""
     deferred = state.names.deferred_claims.pop(member.name, None)
     if deferred is None:
         return []
@@ -417,7 +419,7 @@ def _retry_claim_for(
 
 
 def reap(state: MembershipState, now: float) -> list[Effect]:
-    """Forget members that are long gone, and refresh the live members on disk."""
+    """Remove long-gone members, and persist the records of the live members again."""
     config = state.config
     effects = diagnosis.expire_address_warning(state, now)
     for member in list(state.members.others()):

@@ -128,7 +128,12 @@ def read_sources(directory: str) -> list[Source]:
 
 
 def component_of(name: str) -> str:
-    """Return ``wire`` for ``gossipchat.wire.frames``, or the top-level package."""
+    """
+    Return the component that a module belongs to.
+
+    For example, ``gossipchat.wire.frames`` belongs to ``wire``. A module outside
+    gossipchat belongs to its top-level package.
+    """
     return name.removeprefix("gossipchat.").partition(".")[0]
 
 
@@ -207,7 +212,7 @@ def _is_sans_io(name: str) -> bool:
 
 
 def reactor_violations(source: Source) -> Iterator[str]:
-    """Report uses of the global reactor below the node, where it must be passed in."""
+    """Report uses of the global reactor in layers that must take it as an argument."""
     if LAYER_OF.get(source.component, 0) >= LAYER_OF["node"]:
         return
     for line, name in source.imports:

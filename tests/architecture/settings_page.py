@@ -29,7 +29,7 @@ apply to `--profile lan`, `wan` and `local`, in that order.
 
 
 def render_settings_page() -> str:
-    """Return the page as Markdown."""
+    """Render the settings reference page as Markdown."""
     lines = [INTRODUCTION]
     for table in TABLES:
         lines += _section(f"`[{table}]`", table_config(table))

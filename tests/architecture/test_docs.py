@@ -64,7 +64,7 @@ def test_example_node_config_is_valid(tmp_path: Path) -> None:
     assert settings.listen == ("10.0.0.2", 7946)
 
 
-def test_example_irc_config_is_valid_and_a_wrong_type_is_reported(
+def test_example_irc_config_is_accepted_unless_a_value_has_the_wrong_type(
     tmp_path: Path,
 ) -> None:
     config = load_example_config("how-to/use-irc.md", tmp_path).irc_config
@@ -81,7 +81,7 @@ def test_slash_command_of_the_terminal_ui_is_documented(slash_command: str) -> N
 
 @pytest.mark.parametrize("name", REQUEST_NAMES)
 def test_api_request_has_a_table_row_that_lists_its_fields(name: str) -> None:
-    """Optional fields must be in brackets."""
+    """In the table row for each API request, optional fields must be in brackets."""
     (row,) = re.findall(
         rf"^\| [^|]*`{name}`.*$", read_page("reference/api.md"), re.MULTILINE
     )

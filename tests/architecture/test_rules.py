@@ -37,7 +37,9 @@ def test_package_and_simulator_have_no_import_cycles() -> None:
 
 
 def test_protocol_core_and_simulator_do_no_io() -> None:
-    """A seed replays only if nothing reads a real clock, file or random source."""
+    """
+    A simulation is reproducible only if it uses no real clock, file or randomness.
+    """
     assert violations(io_violations, *PACKAGE, *SIMULATOR) == []
 
 
@@ -119,7 +121,7 @@ def test_layer_rule_allows_downward_imports(path: str, text: str) -> None:
         "def f():\n    from gossipchat.chat import a",
     ],
 )
-def test_cycle_is_found_however_its_last_import_is_written(closing_import: str) -> None:
+def test_import_cycle_is_detected_for_every_import_style(closing_import: str) -> None:
     chain = [
         module("chat/a.py", "from gossipchat.chat.b import B"),
         module("chat/b.py", "from gossipchat.chat import c"),

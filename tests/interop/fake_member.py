@@ -74,7 +74,7 @@ class FakeMember:
 
     def acked_by(self, address: str, datagram: bytes) -> set[int]:
         """
-        Send a datagram and return the sequence numbers of the pings that were acked.
+        Send a datagram, and return the sequence numbers of the acks that come back.
 
         A sentinel ping follows the datagram. Once the sentinel is acked, no further
         acks are expected, so there is no need to wait for a timeout.

@@ -105,12 +105,13 @@ UNUSUAL_PACKETS: dict[str, tuple[bytes, set[int]]] = {
 """Each case is a packet and the sequence numbers that the receiver should ack."""
 
 
-def test_agent_and_node_parse_unusual_packets_alike_except_for_255_part_compound(
+def test_agent_and_node_parse_unusual_packets_the_same_way(
     lab: Lab,
 ) -> None:
     """
-    An 8-bit overflow makes the agent misread a compound message with 128 or more parts.
-    This is why a node never sends more than 127.
+    The one exception is a compound message with 255 parts. An 8-bit overflow makes the
+    agent misread a compound message with 128 or more parts, which is why a node never
+    sends more than 127.
     """
     agent, node = start_agent_and_node(lab)
     parts = [encoded_ping(seq_no) for seq_no in range(255)]
@@ -132,8 +133,9 @@ def test_incarnation_0_is_ignored_and_port_0_defaults_to_the_receivers_port(
     lab: Lab,
 ) -> None:
     """
-    The agent and the node each get a different name with port 0. Otherwise, one of them
-    could learn the address from the other's gossip before it handles our packet.
+    The agent and the node are each told about a different member with port 0.
+    Otherwise, one of them could learn the address from the other's gossip before it
+    handles our packet.
     """
     agent, node = start_agent_and_node(lab)
 

@@ -169,7 +169,9 @@ def test_node_detects_that_an_agent_crashes_rejoins_and_leaves(
 
 
 def test_agent_that_restarts_quickly_is_not_declared_dead(lab: Lab) -> None:
-    """The agent starts at incarnation 1 again, and refutes the node's old record."""
+    """
+    The agent restarts at incarnation 1, and refutes the node's outdated record of it.
+    """
     node = lab.start("node")
     agent = SerfAgent(lab, "agent", "-tag", "try=1")
     agent.join(node)
@@ -197,12 +199,13 @@ def test_agent_that_restarts_quickly_is_not_declared_dead(lab: Lab) -> None:
     assert agent.warnings_about(node) == []
 
 
-def test_dead_node_can_rejoin_with_a_new_data_directory_and_then_the_old_one(
+def test_dead_node_can_rejoin_with_a_different_data_directory(
     lab: Lab,
 ) -> None:
     """
-    Ben keeps his name and address, but each data directory has its own identity key.
-    The agent knows nothing about these keys. Anna must switch to the current one.
+    Ben rejoins with a new data directory, and later with his original one. He keeps his
+    name and address, but each directory has its own identity key. The agent knows
+    nothing about these keys, but Anna must switch to Ben's current key.
     """
     agent = SerfAgent(lab, "agent")
     anna = lab.start("anna", seeds=[agent])

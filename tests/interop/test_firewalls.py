@@ -122,12 +122,13 @@ def test_indirect_pings_keep_members_alive_when_direct_traffic_is_blocked(
     assert len(follower.names("suspect")) <= 2, "the relay did not respond in time"
 
 
-def test_node_survives_on_tcp_pings_and_refutes_suspicion_after_a_full_outage(
+def test_node_survives_blocked_udp_and_recovers_from_a_full_outage(
     lab: FirewallLab,
 ) -> None:
     """
     While only UDP is blocked, the TCP fallback ping keeps the node alive. Once TCP is
-    blocked too, the node is suspected. It refutes that when the firewall is cleared.
+    blocked too, the node is suspected. It refutes the suspicion when the firewall is
+    cleared.
     """
     agent_one = SerfAgent(lab, "one")
     agent_two = SerfAgent(lab, "two")

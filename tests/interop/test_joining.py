@@ -109,10 +109,13 @@ def test_join_fails_in_both_directions_if_keys_do_not_match(
     assert_no_new_members(agent, node)
 
 
-def test_member_with_delegate_version_0_gets_a_response_but_is_not_admitted(
+def test_member_with_delegate_version_0_is_not_admitted(
     lab: Lab,
 ) -> None:
-    """The delegate version is memberlist's name for the Serf protocol version."""
+    """
+    The member's join request still gets a response. The delegate version is
+    memberlist's name for the Serf protocol version.
+    """
     agent, node = start_agent_and_node(lab)
 
     with FakeMember() as fake:
@@ -143,7 +146,7 @@ def test_agent_with_oldest_supported_serf_protocol_can_join_a_node(lab: Lab) -> 
 
 
 def test_node_that_joins_with_a_name_in_use_renames_itself(lab: Lab) -> None:
-    """Both the agent and the other node keep the name assigned to its first owner."""
+    """Both the agent and the other node continue to map the name to its first owner."""
     agent = SerfAgent(lab, "agent")
     original = lab.start("twin", seeds=[agent])
     witness = lab.start("witness", seeds=[agent])

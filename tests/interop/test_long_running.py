@@ -48,11 +48,12 @@ def start_nodes(agents: list[SerfAgent], key: str, *names: str) -> list[NodeProc
 
 @pytest.mark.minute
 @pytest.mark.parametrize("key", [None, random_key()], ids=["plain", "encrypted"])
-def test_node_stays_alive_exchanges_state_and_leaves_without_agent_warnings(
+def test_long_running_node_causes_no_warnings_in_the_agents_log(
     lab: Lab, key: str | None
 ) -> None:
     """
-    The node stays in the cluster for longer than Serf's failure detection timers.
+    The node stays in the cluster for longer than Serf's failure detection timeouts,
+    exchanges state with the agent, and then leaves.
 
     An agent starts its first push/pull after 30 to 60 seconds. One time in 64 it fails
     to pick a peer, so the timeouts allow for further rounds.

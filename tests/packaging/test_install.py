@@ -117,7 +117,7 @@ def test_wheel_contains_the_expected_files_and_installs(sandbox: Sandbox) -> Non
     sandbox.assert_commands_work()
 
 
-def test_hosts_with_the_wheel_and_a_shared_key_discover_each_other_and_chat(
+def test_installed_nodes_with_a_shared_key_discover_each_other_and_chat(
     wired: NamespaceLab, sandbox: Sandbox
 ) -> None:
     """

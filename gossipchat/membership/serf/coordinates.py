@@ -112,7 +112,11 @@ class Coordinates:
         self._apply_force(ORIGIN, -gravity)
 
     def _apply_force(self, remote: Coordinate, force: float) -> None:
-        """Move ``force`` seconds away from a coordinate, or toward it if negative."""
+        """
+        Move our coordinate away from another coordinate by ``force`` seconds.
+
+        A negative force moves it toward the other coordinate.
+        """
         vec = self.local.vec
         height = self.local.height
         direction = list(map(sub, vec, remote.vec))

@@ -101,7 +101,7 @@ def _broadcast(state: MembershipState, intent: Intent) -> list[Effect]:
 
 
 def _prune_reaped_member(state: MembershipState, intent: Intent) -> list[Effect]:
-    """Stop trying to reach a pruned member that has already left the member list."""
+    """Stop trying to reconnect to a reaped member if the intent asks to prune it."""
     is_prune = isinstance(intent, LeaveIntent) and intent.prune
     if not is_prune or intent.node not in state.last_addresses:
         return []
@@ -198,7 +198,7 @@ def continue_leave(state: MembershipState, now: float) -> list[Effect]:
 def _finish_phase(
     state: MembershipState, phase: LeavePhase, now: float
 ) -> list[Effect]:
-    """Start the phase that follows ``phase``, unless the node has already moved on."""
+    """Start the next phase of a graceful leave, unless ``phase`` has already ended."""
     if phase is not state.leave_phase:
         return []
     timeout = LEAVE_PHASE_TIMEOUT
@@ -236,7 +236,7 @@ def _send_leave_message(state: MembershipState, now: float) -> list[Effect]:
 
 
 def _should_linger(state: MembershipState) -> bool:
-    """Return whether there are more live members than were notified directly."""
+    """Return whether some live members must learn of our departure through gossip."""
     notified = state.config.gossip_nodes
     return len(_choose_live(state, notified + 1)) > notified
 

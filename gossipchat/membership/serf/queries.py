@@ -590,7 +590,7 @@ def _count_vote(
     response: QueryResponse,
     source: Address | None,
 ) -> None:
-    """Count a vote, provided that it comes from a live member's own address."""
+    """Count a name conflict vote if it was sent from a live member's own address."""
     voter = state.members.get(response.sender)
     if voter is None or not voter.is_live or voter.address != source:
         return
@@ -604,7 +604,7 @@ def _count_vote(
 
 
 def _is_vote_lost(state: MembershipState, vote: NameVote) -> bool:
-    """Decide by majority. In a tie, the node with the smaller key keeps the name."""
+    """Return whether this node lost the name vote. In a tie, the smaller key wins."""
     votes = vote.votes or vote.newcomer_votes
     for_us = votes[state.local.address]
     against_us = votes.total() - for_us

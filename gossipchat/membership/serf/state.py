@@ -79,7 +79,11 @@ class LamportClock:
 
 @dataclass
 class LamportRing(Generic[Item]):
-    """A ring buffer that deduplicates events or queries over 512 Lamport times."""
+    """
+    A ring buffer for deduplicating Serf's user events or queries.
+
+    The buffer covers the 512 most recent Lamport times.
+    """
 
     counter: str
     """The name under which ``newest`` is persisted, to prevent replays after a
@@ -100,7 +104,7 @@ class LamportRing(Generic[Item]):
     ignored."""
 
     def __post_init__(self) -> None:
-        """Ignore everything that was already seen before the restart."""
+        """Set the cutoff so that items seen before the last restart are ignored."""
         self.cutoff = self.newest or 0
 
     def initialize(self, cutoff: int) -> list[Effect]:

@@ -149,7 +149,7 @@ def listed(
     meta: bytes = b"",
     vsn: str = "152255",
 ) -> NodeState:
-    """Build the description of one member in a push/pull."""
+    """Build one member's entry for the member list in a push/pull."""
     return NodeState(
         name=NodeName(name),
         address=MY_ADDRESS if name == ME else address_of(name),
@@ -171,7 +171,7 @@ def serf(message: SerfMessage) -> UserMessage:
 
 
 class Effects(list[events.Effect]):
-    """A list of effects, with methods for finding the interesting ones."""
+    """A list of effects, with helper methods for filtering them in assertions."""
 
     def of(self, kind: type[T]) -> list[T]:
         """Return the effects of the given type."""

@@ -80,9 +80,7 @@ def test_serf_agent_is_declared_dead_after_the_same_timeout_as_in_memberlist(
     assert "declared by me" in node.effects.notified(events.MemberChanged)[-1].reason
 
 
-def test_confirmation_that_moves_the_deadline_into_the_past_expires_the_timeout() -> (
-    None
-):
+def test_suspicion_expires_if_a_confirmation_moves_its_deadline_into_the_past() -> None:
     node = Harness(b.quiet_config(), auto_ack=True).start(BOB, EVE, "joe")
     node.receive(suspect(BOB, by=EVE))
     assert node.status_after(15.0, BOB) is Status.SUSPECT
@@ -141,7 +139,7 @@ OTHERS = (EVE, "ann", "joe")
 
 class Verifier(Harness):
     """
-    A node that has just learned that Bob is suspected. Bob does not respond to it.
+    A test node that has just learned that Bob is suspected and cannot reach him.
 
     Args:
         accuser: The member that suspects Bob.
@@ -175,8 +173,8 @@ class Verifier(Harness):
 
 def test_verifier_tries_direct_indirect_and_tcp_pings_before_declaring_death() -> None:
     """
-    It pings Bob every 200 ms. From the second attempt on, it also uses each helper once
-    and tries TCP once.
+    The verifier pings Bob every 200 ms. Starting with the second attempt, it also pings
+    him once through each helper and once over TCP.
     """
     node = Verifier()
     assert not node.effects.sent(IndirectPing)
@@ -199,7 +197,10 @@ def test_verifier_tries_direct_indirect_and_tcp_pings_before_declaring_death() -
 def test_verifier_resends_its_suspicion_to_other_verifiers_until_they_ack(
     accuser: str, pings_to_joe: int
 ) -> None:
-    """The first accuser starts immediately. Others wait for three failed pings."""
+    """
+    A verifier that raised the suspicion itself contacts the other verifiers
+    immediately. Any other verifier first waits for three of its pings to fail.
+    """
     node = Verifier(accuser, unresponsive=["joe"])
 
     node.advance(0.95)
@@ -223,7 +224,10 @@ def test_single_ack_prevents_a_suspect_from_being_declared_dead(transport: str) 
 
 
 def test_verifier_that_reaches_too_few_other_members_does_not_declare_death() -> None:
-    """Its own network may be at fault. A new suspicion restarts the verification."""
+    """
+    The verifier's own network may be at fault. A new suspicion restarts the
+    verification.
+    """
     node = Verifier(unresponsive=["ann", "joe"])
     assert node.status_after(10, BOB) is Status.SUSPECT
 
@@ -298,7 +302,7 @@ def test_stall_restarts_the_check_in_progress(
 @pytest.mark.parametrize(
     ("bob_responds", "expected"), [(False, Status.DEAD), (True, Status.SUSPECT)]
 )
-def test_suspicion_timeout_starts_a_verification_that_needs_no_second_accuser(
+def test_verification_after_the_suspicion_timeout_needs_no_second_accuser(
     bob_responds: bool, expected: Status
 ) -> None:
     config = replace(VERIFIER_CONFIG, probe_interval=1, suspicion_max_mult=1)
@@ -424,9 +428,11 @@ def test_death_report_is_rejected_if_the_member_acks_or_refutes() -> None:
     assert node.status_after(5, BOB) is Status.ALIVE
 
 
-def test_death_check_is_skipped_for_leaves_serf_agents_and_reports_over_the_limit() -> (
-    None
-):
+def test_death_report_is_accepted_without_a_check_in_special_cases() -> None:
+    """
+    The check is skipped for a leave message, for a Serf agent, and when too many checks
+    are already running.
+    """
     names = b.numbered_names(MAX_DEATH_CHECKS + 3)
     node = non_verifier(BOB, *names)
 
@@ -472,7 +478,10 @@ def test_death_report_from_a_member_restored_from_disk_is_trusted() -> None:
 def test_member_listed_as_dead_in_a_push_pull_is_only_prompted_to_refute(
     incarnation: int, expected_count: int
 ) -> None:
-    """Prompts are rate-limited, and none is sent if the member already refuted."""
+    """
+    The node rate-limits these prompts, and sends none if the member has already
+    refuted.
+    """
     names = b.numbered_names(30)
     node = Harness(CHECK_DEATHS_CONFIG).start(*names)
 
@@ -493,7 +502,11 @@ BOB_CRASHED = Claims(messages=(encode(dead(BOB)),))
 
 
 def node_linked_to_bob_and(*others: str) -> Harness:
-    """Start a node with links, and a dead record of Bob under an earlier name."""
+    """
+    Start a node that has links to Bob and to the other given members.
+
+    The node also has a dead record with Bob's key under an earlier name.
+    """
     node = Harness(CRASH_CONFIG).start()
     old_meta = b.signed_meta("before", b.private_key_of(BOB))
     node.receive(alive("before", meta=old_meta), dead("before"))
@@ -600,7 +613,10 @@ def test_crash_check_is_discarded_if_the_member_restarts_in_the_meantime() -> No
 
 
 def test_crash_checks_are_deduplicated_and_limited_in_number() -> None:
-    """Each of 20 members is requested twice. The last four exceed the limit."""
+    """
+    Bob asks the node to check each of 20 members twice. The checks of the last four
+    members exceed the limit.
+    """
     names = b.numbered_names(20)
     node = node_linked_to_bob_and().add_nodes(*names)
 
@@ -611,9 +627,7 @@ def test_crash_checks_are_deduplicated_and_limited_in_number() -> None:
     assert node.effects.frames(Verified) == [Verified(NONCE, gone=False)] * 8
 
 
-def test_refused_tcp_ping_starts_a_crash_check_but_a_cleanly_closed_link_does_not() -> (
-    None
-):
+def test_crash_check_starts_after_a_refused_tcp_ping_but_not_a_clean_close() -> None:
     node = node_linked_to_bob_and(*OTHERS)
     assert node.handle(LinkLost(b.key_of(BOB), reason="leaving")) == []
 

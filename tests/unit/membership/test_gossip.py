@@ -36,9 +36,7 @@ def test_gossip_timer_runs_only_while_there_are_messages_and_recipients() -> Non
     assert node.advance(10) == []
 
 
-def test_gossip_round_sends_full_packets_of_different_messages_to_three_members() -> (
-    None
-):
+def test_gossip_round_sends_a_different_full_packet_to_each_of_three_members() -> None:
     node = Harness(NO_PROBES_CONFIG, budget=1200).start(*b.numbered_names(60))
 
     packets = node.advance(0.2).of(SendPacket)
@@ -92,7 +90,8 @@ def test_random_choice_of_members_is_uniform_and_respects_the_filter(
     assert sorted(member.name for member in chosen) == ["n0", "n2"]
 
 
-def test_queue_orders_messages_by_fewest_transmits_then_longest_then_newest() -> None:
+def test_queue_sends_the_least_transmitted_messages_first() -> None:
+    """Ties go to the longest message, and then to the newest."""
     queue = BroadcastQueue(limit=100)
     queue.put(b"sent before")
     take(queue)
@@ -137,7 +136,8 @@ def test_full_queue_drops_the_message_that_was_sent_most_often() -> None:
     assert take(queue)[0] == b"new"
 
 
-def test_packet_is_filled_with_claims_then_intents_then_queries_then_events() -> None:
+def test_packet_is_filled_from_the_queues_in_priority_order() -> None:
+    """The order is membership claims, intents, queries and user events."""
     broadcasts = empty_broadcasts()
     broadcasts.events.put(b"event, the longest")
     broadcasts.queries.put(b"query")

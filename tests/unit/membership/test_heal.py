@@ -123,10 +123,11 @@ def test_reaped_member_that_returns_and_then_leaves_is_no_longer_pinged() -> Non
     assert not node.advance(10).sent(Ping)
 
 
-def test_dead_member_that_acks_is_pinged_by_name_and_then_greeted() -> None:
+def test_dead_member_that_acks_is_identified_before_it_is_asked_to_refute() -> None:
     """
-    Another node may have taken over the address, so the node confirms Bob's identity
-    before greeting him. It increments its own incarnation only once per partition.
+    Another node may have taken over the address, so the node pings Bob by name before
+    it sends him a suspicion and its own alive message. The node increments its
+    incarnation only once per partition.
     """
     node = node_with_bob_dead()
 
@@ -151,7 +152,7 @@ def test_dead_member_that_acks_is_pinged_by_name_and_then_greeted() -> None:
     assert node.receive(Ack(named_ping.seq_no)) == []
 
 
-def test_dead_member_pinging_from_new_address_gets_one_suspicion_per_interval() -> None:
+def test_suspicions_sent_to_a_dead_member_at_a_new_address_are_rate_limited() -> None:
     """
     Bob pings twice per interval and gets one suspicion. Eve gets none: she is a Serf
     agent with no identity key, so she could not prove that she has moved.
@@ -283,7 +284,10 @@ def test_heal_frame_with_unknown_name_or_implausible_incarnation_is_ignored() ->
 
 
 def test_heal_discards_death_reports_that_have_not_been_gossiped_yet() -> None:
-    """They would otherwise reach the other side, where those members are healthy."""
+    """
+    The reports would otherwise reach the other side of the partition, where those
+    members are healthy.
+    """
     node = node_with_members(BOB, "carl")
     node.receive(dead(BOB))
 

@@ -75,7 +75,7 @@ def test_has_live_member_at_counts_this_node_and_suspects_but_not_dead_members()
     assert node.membership.has_live_member_at(b.address_of("c"))
 
 
-def test_restarted_node_continues_above_its_persisted_incarnation_and_clock() -> None:
+def test_restarted_node_resumes_above_its_persisted_incarnation_and_clock() -> None:
     fresh = Harness(local=LocalNode(ME, b.MY_ADDRESS, b.MY_KEY))
     effects = fresh.handle(Started())
     counters = {counter.what: counter.value for counter in effects.of(PersistCounter)}

@@ -46,7 +46,7 @@ def finish_handshake(node: Harness, check: events.CheckIdentity, found: bool) ->
 def newcomer_with_rival(
     rival_state: State = State.ALIVE, rival_responds: bool = True
 ) -> Harness:
-    """Join through Bob, whose member list already has our name at ``NEW_ADDRESS``."""
+    """Join through Bob, who lists another node with our name at ``NEW_ADDRESS``."""
     local = LocalNode(ME, b.MY_ADDRESS, b.MY_KEY, fallback=(MY_FALLBACK_NAME, ""))
     node = Harness(b.quiet_config(), local=local, auto_ack=True).start()
     if not rival_responds:
@@ -96,7 +96,7 @@ def test_name_moves_to_a_new_address_if_the_old_address_does_not_respond() -> No
     assert node.member(BOB).address == NEW_ADDRESS
 
 
-def test_new_key_is_accepted_only_after_a_handshake_finds_it_at_the_address() -> None:
+def test_new_identity_key_is_accepted_only_after_a_tls_handshake_proves_it() -> None:
     """Anyone can sign an identity tag for another member's name."""
     node = node_that_knows_bob(b.signed_meta(BOB))
     claim = alive(BOB, incarnation=2, meta=b.signed_meta(BOB, b.private_key_of(EVE)))
@@ -116,7 +116,10 @@ def test_new_key_is_accepted_only_after_a_handshake_finds_it_at_the_address() ->
 
 
 def test_claim_with_an_unreachable_new_address_is_retried_for_thirty_seconds() -> None:
-    """The claim may never be gossiped again, but it may also be forged."""
+    """
+    The node retries because the claim may never be gossiped again. It eventually gives
+    up because the claim may be forged.
+    """
     node = node_that_knows_bob(b.signed_meta(BOB))
     moved = alive(BOB, incarnation=2, meta=b.signed_meta(BOB), address=NEW_ADDRESS)
     node.receive(dead(BOB), moved)
@@ -230,9 +233,8 @@ def test_identity_tag_has_the_documented_format() -> None:
     BOBS_PRIVATE_KEY.public_key().verify(decoded[32:], signed_data)
 
 
-def test_identity_tag_is_valid_for_one_name_and_cluster_and_results_are_cached() -> (
-    None
-):
+def test_identity_tag_is_valid_only_for_one_name_and_cluster() -> None:
+    """Verification results are cached, including those for invalid tags."""
     meta = encode_tags({IDENTITY_TAG: identity_tag(BOBS_PRIVATE_KEY, BOB, b"lab")})
     assert len(meta) <= 142
     verified_key.cache_clear()

@@ -149,7 +149,10 @@ def test_each_missing_nack_worsens_the_local_health_score(
 
 
 def test_poor_health_score_lengthens_a_probe_and_defers_the_next_one() -> None:
-    """Each refutation adds one period, up to eight in total. Each ack removes one."""
+    """
+    Each refutation lengthens the probe by one period, up to a total of eight periods.
+    Each ack shortens it by one period.
+    """
     node = Harness(b.quiet_config()).start(BOB)
     node.receive(*(suspect(ME, incarnation) for incarnation in range(1, 20)))
 
@@ -196,9 +199,8 @@ def test_tcp_ack_with_the_wrong_sequence_number_is_ignored() -> None:
     assert node.status_after(0.5, BOB) is Status.SUSPECT
 
 
-def test_probes_carry_gossip_but_a_probe_of_a_suspect_carries_only_the_suspicion() -> (
-    None
-):
+def test_probe_carries_gossip_unless_its_target_is_a_suspect() -> None:
+    """A probe of a suspect carries only the suspicion."""
     node, _ = start_probing(BOB, config=MembershipConfig(gossip_interval=900.0))
     assert node.effects.sent(Alive)
 
@@ -224,10 +226,11 @@ def test_stall_cancels_the_probe_in_progress() -> None:
     assert node.status_after(0.99, BOB) is Status.ALIVE
 
 
-def test_node_acks_anonymous_pings_and_its_own_but_not_pings_for_other_members() -> (
-    None
-):
-    """If a ping has a source address, the ack goes there instead of to the sender."""
+def test_node_does_not_ack_pings_that_are_addressed_to_other_members() -> None:
+    """
+    The node acks pings with its own name or with no name. If a ping has a source
+    address, the ack goes to that address instead of to the sender.
+    """
     node = Harness(b.quiet_config()).start()
 
     effects = node.receive(
@@ -405,7 +408,7 @@ def test_stall_restarts_the_wait_for_the_predecessors_probe() -> None:
     assert len(pinged_within(node, 2)) == 2
 
 
-def test_node_watches_the_next_member_back_once_its_predecessor_is_suspected() -> None:
+def test_node_watches_the_next_predecessor_once_the_current_one_is_suspected() -> None:
     node = node_just_probed_by_predecessor()
 
     node.receive(suspect(PREDECESSOR))

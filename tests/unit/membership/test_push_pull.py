@@ -79,9 +79,8 @@ def serf_state_of(node: Harness) -> SerfState:
     return state
 
 
-def test_join_is_reported_after_the_merge_and_followed_up_while_members_appear() -> (
-    None
-):
+def test_join_is_followed_by_push_pulls_until_no_new_members_appear() -> None:
+    """The join is reported only after the seed's member list has been merged."""
     node = Harness(b.quiet_config(), auto_ack=True).start()
     nodes = tuple(map(b.listed, b.numbered_names(24)))
 
@@ -136,7 +135,8 @@ def test_periodic_push_pulls_are_less_frequent_in_a_large_cluster(
     assert not any(request.join for _, request in push_pulls)
 
 
-def test_push_pull_response_is_merged_and_gossiped_and_errors_are_counted() -> None:
+def test_valid_push_pull_response_is_merged_and_gossiped() -> None:
+    """Error responses and invalid member records are counted."""
     node = Harness(auto_ack=True).start(BOB)
     opened, _request = node.advance(30).push_pulls()[0]
     stream = opened.stream
@@ -151,7 +151,8 @@ def test_push_pull_response_is_merged_and_gossiped_and_errors_are_counted() -> N
     assert alive(EVE) in node.advance(1).sent(Alive)
 
 
-def test_incoming_stream_accepts_pings_and_user_messages_but_ignores_others() -> None:
+def test_incoming_stream_ignores_unexpected_message_types() -> None:
+    """Pings and user messages are accepted."""
     node = Harness().start(BOB)
 
     def receive_on_stream(message: Message) -> b.Effects:
@@ -220,7 +221,7 @@ def test_merge_accepts_a_departure_but_treats_a_death_as_a_suspicion(
         (State.SUSPECT, "156255", True),
     ],
 )
-def test_one_member_with_incompatible_versions_causes_the_push_pull_to_be_rejected(
+def test_push_pull_is_rejected_if_any_member_has_incompatible_versions(
     state: State, vsn: str, is_rejected: bool
 ) -> None:
     """As in memberlist, the sender still gets a normal response."""
@@ -396,7 +397,7 @@ def digest_of(node: Harness, pinged_by: NodeName = BOB) -> bytes:
 def node_receiving_digests(
     config: MembershipConfig, bobs: bytes, eves: bytes
 ) -> Harness:
-    """Start a node whose probes Bob and Eve ack with the given digests."""
+    """Start a node, and have Bob and Eve ack its probes with the given digests."""
     node = Harness(config, auto_ack=True).start().add_nodes(BOB, EVE)
     for name, digest in ((BOB, bobs), (EVE, eves)):
         coordinate = Coordinate(digest=digest_of(node) if digest == OURS else digest)

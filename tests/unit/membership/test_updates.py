@@ -130,10 +130,13 @@ def test_claims_converge_in_any_order_if_each_is_delivered_twice(
         pytest.param(b"\xff\x93", None, ["dropped.tags"], id="malformed-tags"),
     ],
 )
-def test_new_member_is_reported_persisted_and_gossiped_even_if_its_tags_are_invalid(
+def test_new_member_is_accepted_even_if_its_tags_are_invalid(
     meta: bytes, expected_key: AuthorKey | None, expected_counters: list[str]
 ) -> None:
-    """Port 0 in the claim is replaced with this node's own port."""
+    """
+    The member is reported, persisted and gossiped. Port 0 in its alive message is
+    replaced with this node's own port.
+    """
     node = Harness(b.quiet_config()).start()
     address_without_port = b.address_of(BOB)._replace(port=0)
 
@@ -146,9 +149,11 @@ def test_new_member_is_reported_persisted_and_gossiped_even_if_its_tags_are_inva
     assert alive(BOB, meta=meta) in node.advance(1).sent(Alive)
 
 
-def test_only_visible_changes_are_reported_and_only_lasting_ones_are_persisted() -> (
-    None
-):
+def test_member_changes_are_reported_and_persisted_only_when_necessary() -> None:
+    """
+    A new incarnation alone is not reported. Suspicions, refutations and tag changes are
+    reported but not persisted.
+    """
     node = Harness().start(BOB)
     steps: list[tuple[Message, list[tuple[Status, str]], int]] = [
         (alive(BOB, 2), [], 0),
@@ -212,7 +217,10 @@ def test_member_with_incompatible_protocol_versions_is_ignored_with_one_warning(
 
 
 def test_full_member_list_evicts_the_longest_dead_member_first() -> None:
-    """The node looks for candidates only once per second, so "d" is dropped twice."""
+    """
+    The node looks for members to evict only once per second, so the new member "d" is
+    rejected twice before it is admitted.
+    """
     node = Harness(b.quiet_config(max_members=4), auto_ack=True).start("a", "b", "c")
     for name in ("c", "b"):
         assert node.receive(alive("d")).counters() == ["dropped.member_limit"]

@@ -133,7 +133,7 @@ plausible_coordinates = st.builds(
 
 
 @given(st.lists(st.tuples(plausible_coordinates, st.floats(0, 10)), max_size=30))
-def test_local_coordinate_stays_valid_whatever_coordinates_a_member_reports(
+def test_local_coordinate_stays_valid_for_arbitrary_peer_coordinates(
     samples: list[tuple[Coordinate, float]],
 ) -> None:
     coordinates = Coordinates(Random(0))

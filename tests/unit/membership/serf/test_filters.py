@@ -47,16 +47,17 @@ def test_invalid_or_expensive_expression_is_rejected(expression: str) -> None:
 
 @example("a$", "a\n")
 @given(st.text("aé.^$|]}", max_size=8), st.text("aé]\n\udcff", max_size=5))
-def test_simple_expression_matches_the_same_with_and_without_re2(
+def test_simple_expression_gives_the_same_result_with_and_without_re2(
     expression: str, value: str
 ) -> None:
     """Adding parentheses forces the expression to be evaluated by RE2."""
     assert matches(expression, value) == matches(f"({expression})", value)
 
 
-def test_without_re2_simple_expressions_work_and_others_name_the_missing_package(
+def test_only_simple_expressions_work_if_re2_is_not_installed(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
+    """Any other expression raises an error that names the missing package."""
     # This makes "import re2" fail as if the package were not installed.
     monkeypatch.setitem(sys.modules, "re2", None)
 

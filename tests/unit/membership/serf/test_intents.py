@@ -49,7 +49,7 @@ def test_newest_intent_determines_whether_a_member_has_left_or_died(
         ([PRUNE_INTENT], Status.ALIVE, Status.ALIVE),
     ],
 )
-def test_pruned_member_is_forgotten_if_it_is_gone_within_six_seconds(
+def test_pruned_member_is_forgotten_if_it_dies_or_leaves_within_six_seconds(
     messages: list[Message],
     status_before_delay: Status | None,
     status_after_delay: Status | None,
@@ -63,9 +63,10 @@ def test_pruned_member_is_forgotten_if_it_is_gone_within_six_seconds(
 
 
 @pytest.mark.parametrize("name", [BOB, EVE], ids=["known-member", "unknown-member"])
-def test_only_a_newer_valid_intent_is_gossiped_and_advances_the_clock(
+def test_outdated_and_invalid_intents_are_not_gossiped(
     name: NodeName,
 ) -> None:
+    """Only the newest valid intent is gossiped and advances the Lamport clock."""
     node = b.idle_node(BOB)
 
     node.receive(*(b.serf(JoinIntent(ltime, name)) for ltime in (70, 69, 2**64 - 1)))
@@ -92,7 +93,7 @@ def test_intent_about_an_unknown_member_is_buffered_for_five_minutes(
     assert node.status(EVE) is Status.DEAD
 
 
-def test_intent_that_evicts_an_unexpired_one_from_the_buffer_is_not_gossiped() -> None:
+def test_intent_is_not_gossiped_if_buffering_it_evicts_an_unexpired_intent() -> None:
     """Otherwise, intents that no longer fit in any buffer would circulate forever."""
     config = b.quiet_config(b.LAN_CONFIG, max_intents=3)
     node = Harness(config, auto_ack=True).start(BOB)
@@ -239,9 +240,10 @@ def test_leaving_node_does_not_refute_leave_intents_about_itself() -> None:
 @pytest.mark.parametrize(
     "config", [MembershipConfig.wan(), MembershipConfig.local()], ids=["wan", "local"]
 )
-def test_leave_is_idempotent_finishes_within_five_seconds_and_stops_all_timers(
+def test_graceful_leave_finishes_within_five_seconds(
     config: MembershipConfig,
 ) -> None:
+    """A repeated request to leave is harmless, and no timers remain afterward."""
     node = b.idle_node(BOB, EVE, config=config)
     assert not node.handle(LeaveRequest()).status_changes()
     assert node.handle(LeaveRequest()) == []

@@ -166,19 +166,21 @@ def test_relayed_response_is_forwarded_unchanged_if_it_fits_in_a_packet() -> Non
         ((b"\7",), 0),
     ],
 )
-def test_node_replies_only_if_it_matches_all_filters_but_always_forwards_the_query(
+def test_node_replies_to_a_query_only_if_all_filters_match(
     filters: tuple[wire.Filter, ...], reply_count: int
 ) -> None:
-    """A missing tag counts as empty. An invalid or unknown filter never matches."""
+    """
+    The query is forwarded either way. A missing tag counts as empty, and an invalid or
+    unknown filter never matches.
+    """
     node = b.idle_node(BOB)
 
     assert len(replies_to(node, make_query(filters=filters))) == reply_count
     assert node.advance(5).serf_sent(Query)
 
 
-def test_tag_filters_stop_matching_until_the_next_second_once_the_budget_is_used() -> (
-    None
-):
+def test_tag_filters_do_not_match_while_the_cpu_budget_is_exhausted() -> None:
+    """The budget for evaluating regular expressions is renewed every second."""
     node = b.idle_node(BOB)
     expensive = TagFilter("role", "(t?){990}e")
     cheap = TagFilter("role", "^test$")
@@ -191,9 +193,9 @@ def test_tag_filters_stop_matching_until_the_next_second_once_the_budget_is_used
     assert len(replies_to(node, make_query(id=99, filters=(cheap,)))) == 1
 
 
-def test_conflict_query_is_answered_with_the_known_member_unless_the_name_is_ours() -> (
-    None
-):
+def test_name_conflict_query_is_answered_with_the_owner_of_the_name() -> None:
+    """The node does not respond to a conflict query about its own name."""
+
     def payloads_for(name: bytes) -> list[bytes | None]:
         query = make_query(name="_serf_conflict", flags=0, payload=name)
         return [response.payload for response in replies_to(b.idle_node(BOB), query)]
@@ -226,10 +228,10 @@ def test_new_node_accepts_only_queries_that_are_newer_than_its_first_push_pull()
     assert replies_to(node, make_query(ltime=8))
 
 
-def test_advancing_only_this_nodes_clock_does_not_make_it_ignore_normal_queries() -> (
-    None
-):
-    """The attacker uses messages that no other member sees."""
+def test_node_still_answers_queries_after_an_attacker_advances_its_clock() -> None:
+    """
+    The attacker's messages reach no other member, so only this node's clock jumps.
+    """
     node = b.idle_node(BOB)
 
     push_query_clock(node, 2**39)
@@ -238,9 +240,7 @@ def test_advancing_only_this_nodes_clock_does_not_make_it_ignore_normal_queries(
     assert replies_to(node, make_query(ltime=2))
 
 
-def test_local_response_is_sent_to_the_origin_once_and_only_before_the_deadline() -> (
-    None
-):
+def test_local_response_is_sent_only_once_and_only_before_the_deadline() -> None:
     node = b.idle_node(BOB)
 
     effects = node.receive(b.serf(make_query(id=7, name="load", payload=b"?")))
@@ -501,7 +501,7 @@ def test_key_list_limits_the_number_and_length_of_keys_and_error_messages() -> N
 
 
 @pytest.mark.parametrize("operation", ["install", "use", "remove"])
-def test_key_change_is_delegated_to_the_driver_and_its_result_is_sent_once(
+def test_driver_performs_a_key_change_and_the_result_is_sent_once(
     operation: str,
 ) -> None:
     origin = b.idle_node(BOB)
@@ -555,7 +555,7 @@ MY_FALLBACK_NAME = fallback_name(ME, b.MY_KEY)
 def established_node_with_rival(
     rival_meta: bytes = b"", rival_responds: bool = True
 ) -> Harness:
-    """Start a node that has long known the members a to e, and then meets a rival."""
+    """Start a node in an established cluster, and have another node claim its name."""
     local = LocalNode(ME, b.MY_ADDRESS, b.MY_KEY, fallback=(MY_FALLBACK_NAME, ""))
     node = Harness(b.quiet_config(), local=local, auto_ack=True).start(*"abcde")
     node.advance(15)
@@ -590,8 +590,9 @@ def test_node_switches_to_its_fallback_name_if_it_loses_the_vote(
     for_rival: str, for_us: str, rival_key_owner: str | None, loses_name: bool
 ) -> None:
     """
-    Each letter is one member's vote. A capital letter is a vote in that member's name
-    from a different address. In a tie, the node with the smaller key keeps the name.
+    Each letter in the test parameters stands for one member's vote. A capital letter is
+    a vote that uses the member's name but comes from a different address. In a tie, the
+    node with the smaller key keeps the name.
     """
     rival_meta = b""
     if rival_key_owner is not None:

@@ -116,8 +116,11 @@ def test_event_buffer_limits_bytes_per_lamport_time_and_in_total() -> None:
     assert delivered(node, event(513, payload)) == [513]
 
 
-def test_serf_state_omits_the_oldest_events_to_stay_decodable_after_a_flood() -> None:
-    """A new node that cannot decode the state never accepts events or queries."""
+def test_serf_state_omits_the_oldest_events_after_a_flood_of_events() -> None:
+    """
+    The state must stay small enough to decode, because a new node that cannot decode it
+    would never accept events or queries.
+    """
     node = b.idle_node()
     for number in range(17):
         slots = tuple(
@@ -144,7 +147,10 @@ def test_events_from_before_the_node_joined_or_restarted_are_not_delivered(
     remote_events: tuple[EventsAt, ...],
     first_delivered: int,
 ) -> None:
-    """The seed's clock jumps on a restart, so its newest event is a better cutoff."""
+    """
+    The cutoff is the seed's newest event rather than the seed's clock, because the
+    clock jumps ahead when the seed restarts.
+    """
     node = Harness(b.quiet_config(), local=b.local_node(last_seen_ltime)).start()
     assert not delivered(node, event(1))
 
@@ -167,7 +173,7 @@ def test_limit_on_lamport_times_advances_with_the_wall_clock() -> None:
     assert delivered(node, event(MIN_LTIME_LIMIT + 1000))
 
 
-def test_lamport_clock_is_persisted_well_ahead_of_its_value_and_infrequently() -> None:
+def test_lamport_clock_reserves_values_in_advance_to_limit_disk_writes() -> None:
     clock = LamportClock(counter="clock", value=1)
     writes: list[PersistCounter] = []
 
