@@ -110,7 +110,7 @@ class InviteManager(Struct):
         if self.keyring is not None and invite.key not in self.keyring.keys:
             raise RefusedError(
                 "this node has the key of another cluster; choose another directory"
-                " with --data DIR, or move its keyring.json aside and restart it"
+                " with --data DIR, or move keyring.json aside and restart the node"
             )
         network = {"seed": invite.seeds, "label": invite.label}
         self._restart_with(network, key=invite.key)

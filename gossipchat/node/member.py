@@ -664,8 +664,8 @@ class RunningMember:
             return []
         return [
             f"other members are not reaching this node at {self.address} and may"
-            " consider it dead; allow UDP and TCP to that port, or restart the node"
-            " with a --listen or --advertise address that they can reach"
+            " consider it dead; if they are running, allow UDP and TCP to that port, or"
+            " restart the node with a --listen or --advertise address they can reach"
         ]
 
     async def _count_missing_entries(self) -> dict[AuthorKey, int]:

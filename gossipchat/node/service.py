@@ -167,8 +167,8 @@ class NodeService(Service):
             text = (
                 f"listening on {node.bound} without an encryption key, so anyone who"
                 " can reach that port can join the cluster and read its public rooms;"
-                " give every member the same keyring (`gossipchat keygen --write`), or"
-                " pass --open to hide this warning"
+                " if the cluster has no key yet, give every member the same keyring"
+                " (`gossipchat keygen --write`), or pass --open to hide this warning"
             )
             self._warn_at_startup(text)
             node.add_warning("unencrypted", text)

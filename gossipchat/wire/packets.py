@@ -199,7 +199,9 @@ def _unpack_container(payload: bytes) -> Unpacked:
             if not _is_container(part):
                 messages.append(decode(part))
             elif depth == MAX_NESTING:
-                raise DecodeError("packet", "more layers", f"at most {MAX_NESTING}")
+                raise DecodeError(
+                    "packet", "deep nesting", f"at most {MAX_NESTING} levels"
+                )
             elif part[0] == COMPOUND:
                 stack += [(inner, depth + 1) for inner in reversed(_split_parts(part))]
             else:

@@ -104,7 +104,7 @@ def start_user_query(
     """
     if not request.name or request.name.startswith(INTERNAL_PREFIX):
         raise UsageError(
-            f"a query needs a name that does not start with {INTERNAL_PREFIX}"
+            f"a query name must not be empty or start with {INTERNAL_PREFIX}"
         )
     if not 0 <= request.relay_factor <= MAX_RELAY_FACTOR:
         raise UsageError(

@@ -286,8 +286,8 @@ def test_response_is_also_sent_through_the_requested_number_of_relays() -> None:
     [
         (UserEventRequest(1, "", b""), "needs a name"),
         (UserEventRequest(1, "deploy", bytes(1400)), "bytes fit in a packet"),
-        (QueryRequest(1, "", b""), "needs a name"),
-        (QueryRequest(1, "_serf_x", b""), "does not start with _serf_"),
+        (QueryRequest(1, "", b""), "must not be empty"),
+        (QueryRequest(1, "_serf_x", b""), "start with _serf_"),
         (QueryRequest(1, "load", bytes(1024)), "Serf's limit is 1024 bytes"),
         (QueryRequest(1, "load", b"", timeout=0.0), "at most 3600 seconds"),
         (QueryRequest(1, "load", b"", timeout=float("nan")), "at most 3600 seconds"),
