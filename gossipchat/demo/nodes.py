@@ -62,8 +62,8 @@ class DemoNode:
     A node that runs in a child process.
 
     Attributes:
-        side: The number of the node's side of a partition. Nodes can reach each other
-            only if they are on the same side.
+        side: A number that identifies which side of a network partition the node is on.
+            Nodes can reach each other only if they are on the same side.
     """
 
     def __init__(self, *, name: str, host: str, port: int, parent_dir: Path) -> None:
@@ -91,7 +91,7 @@ class DemoNode:
 
     @property
     def has_started(self) -> bool:
-        """Whether the most recent process has reported a successful startup."""
+        """Whether the node has logged a successful startup since its last launch."""
         return any(line.startswith("gossipchat up:") for line in self._log_lines())
 
     def start(self, seeds: Iterable[DemoNode], cleanup_fd: int) -> None:

@@ -74,7 +74,7 @@ class ConversationView(Protocol):
     """
     The interface through which slash commands access conversations.
 
-    Both the plain mode and the full-screen mode implement it.
+    Both plain mode and full-screen mode implement it.
     """
 
     @property
@@ -199,7 +199,7 @@ class UsersView:
     The users who are online, from the ``users`` stream.
 
     Args:
-        local_user: The user of this terminal, whose own changes are not announced.
+        local_user: The user of this terminal. Changes to this user are not announced.
     """
 
     def __init__(self, local_user: Sender) -> None:
@@ -264,7 +264,7 @@ class UsersView:
 
     def handle_update(self, user: JsonObject, current_room: str) -> list[str]:
         """Record a change to a user, and announce it if it affects the current room."""
-        # Items without a time belong to the initial listing and are not changes.
+        # Items without a timestamp belong to the initial listing and are not changes.
         is_change = "time" in user
         key = (user["id"], user["account"])
         previous = self._users.pop(key, None)
@@ -313,7 +313,7 @@ class MembersView:
     The members of the cluster, from the ``members`` stream.
 
     Args:
-        local_name: The name of the local node, whose own changes are not announced.
+        local_name: The local node's name. Changes to its status are not announced.
     """
 
     def __init__(self, local_name: str) -> None:
@@ -353,7 +353,7 @@ class MembersView:
         Split ``NICK TEXT`` into the recipient and the text.
 
         The recipient can also be ``NODE``, ``@NODE`` or ``NICK@NODE``. Node names can
-        contain spaces, so such names are tried first, starting with the longest.
+        contain spaces, so names with spaces are tried first, longest first.
         """
         names_with_spaces = [name for name in self.by_name if " " in name]
         for name in sorted(names_with_spaces, key=len, reverse=True):
@@ -428,7 +428,7 @@ class ReceiptsView:
 
     @property
     def last_sent_count(self) -> str:
-        """The delivery count of the user's last message, or empty if it is unknown."""
+        """The delivery count of the user's last message, or ``""`` if it is unknown."""
         return self._counts.get(self._last_sent_id, "")
 
     def handle_sent(self, result: JsonObject) -> list[str]:

@@ -217,11 +217,12 @@ def test_search_streams_the_matching_messages() -> None:
     assert end == {"id": 1, "end": True}
 
 
-def test_rate_limited_request_fails_the_rest_of_its_chain() -> None:
+def test_later_requests_in_a_chain_are_refused_after_a_rate_limit_error() -> None:
     """
-    The error includes a retry delay, and later requests in the chain fail too.
+    Requests with the same ``chain`` number must take effect in order.
 
-    If they succeeded, a later message could overtake the one that has to be resent.
+    If a later request succeeded, its message would overtake the one that has to be
+    resent. The rate limit error tells the client how long to wait before retrying.
     """
     node = FakeNode()
     client = InMemoryClient(node)

@@ -70,7 +70,7 @@ def test_screen_fills_the_terminal_without_overflowing(
     assert max(urwid.calc_width(line, 0, len(line)) for line in lines) < width
 
 
-def test_member_lists_are_separated_by_a_bar_at_the_partition() -> None:
+def test_vertical_line_separates_the_two_sides_of_a_partition() -> None:
     rows = render_screen(
         partitioned_experiment(3), timeline=[], selected=None, footer=[], size=(80, 24)
     )

@@ -91,7 +91,7 @@ def test_corrupt_batch_is_repaired_without_changing_its_messages(
     store.restart(f"UPDATE runs SET encoded = {corrupt_value} WHERE first = {seq}")
     assert find_corruption(store) == [CorruptionFound(batch.feed, Segment.of(batch))]
 
-    # It is reported as already stored, so that users do not see it a second time.
+    # The batch is reported as already stored, so that users do not see it twice.
     assert store.put(batch).already_stored == (0,)
 
     assert find_corruption(store) == []
@@ -173,7 +173,7 @@ def test_database_with_an_older_schema_is_replaced_and_salvaged(
 def test_database_with_a_corrupt_schema_is_replaced_and_salvaged(
     store: BlockingStore,
 ) -> None:
-    """SQLite's error message quotes the corrupt schema, so it is not valid UTF-8."""
+    """SQLite's error message is invalid UTF-8 because it quotes the corrupt schema."""
     batch = store.write("1")
 
     state = store.restart(
@@ -200,11 +200,12 @@ def test_corrupt_member_row_does_not_prevent_recovery_of_other_data(
     assert state.counters == {"clock": 5}
 
 
-def test_corrupt_future_message_is_dropped_and_causes_a_rebuild(
+def test_corrupt_future_dated_message_is_dropped_and_the_database_is_rebuilt(
     store: BlockingStore,
 ) -> None:
     """
-    If the corrupt message stayed queued, it would block all later future messages.
+    Messages dated in the future wait in a queue until they are due. A corrupt message
+    that stayed in the queue would block all the messages behind it.
     """
     batch = store.ann.compose([make_entry()])
     store.persist(persist_request_with(batch, due_ms=WALL))
