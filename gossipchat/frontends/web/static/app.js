@@ -1,11 +1,12 @@
 /**
- * The page: the node tells something, it becomes state, and the state is drawn.
+ * Entry point of the web UI. Events from the node update the state, which is then
+ * rendered.
  *
- * What is drawn gets the one `App`. It knows the parts that do things: `history`,
- * `speaker`, `memory` and the `connection`.
+ * Components receive the single `App`, which owns `history`, `speaker`, `storage` and
+ * `connection`.
  */
 
-import { Memory, isLooking, linkKey, listen, notify } from "./browser.js";
+import { BrowserStorage, isWindowActive, linkKey, listen, notify } from "./browser.js";
 import { RoomView } from "./chat.js";
 import { ClusterView } from "./cluster.js";
 import { Help } from "./commands.js";
@@ -18,13 +19,16 @@ import { html, render } from "./preact.js";
 import { NewPrivateRoom, Readers } from "./private.js";
 import { Finder, Sidebar } from "./rooms.js";
 import { Speaker } from "./speaker.js";
-import { Chat, isPrivate, isSealed } from "./state.js";
+import { Chat, isDirect, isPrivateRoom } from "./state.js";
 import { clock, nameOf, plain } from "./words.js";
 
 const LOBBY = "#lobby";
 const DRAW_MS = 16;
-const NEWS_MS = 120;
-/** What the node tells is drawn no more often than that: typing comes first. */
+/**
+ * Minimum interval between renders caused by node events, so that typing stays
+ * responsive.
+ */
+const UPDATE_MS = 120;
 
 class App {
   chat = new Chat();
@@ -32,68 +36,73 @@ class App {
   history = new History(this);
   speaker = new Speaker(this);
 
-  // What the user has before them
+  // UI state
   room = null;
+  /** The view shown on a small screen: "chat", "rooms" or "cluster". */
   view = "chat";
-  /** On a small screen: "chat", "rooms" or "cluster". */
   dialog = null;
-  /** The words with which the finder opens next. */
-  sought = "";
+  /** The initial query for the next time the search dialog opens. */
+  searchQuery = "";
+  /** The ID of the message whose menu is open. */
   menu = null;
-  /** The line whose menu is open. */
+  /** The message whose delivery the diagram shows. Defaults to our last message. */
   chosen = null;
-  /** The line of which the picture shows who has it, if not the last own one. */
   problem = null;
+  /**
+   * Filter for the member table, which also sets `member` (the open row) and
+   * `isUnfolded`.
+   */
   filter = "";
-  /** Of the table of members; also: `member`, the open one, and `isUnfolded`. */
 
   constructor() {
     const url = new URL("socket", location.href.replace(/^http/, "ws"));
     this.connection = new Connection(url, linkKey(), {
       opened: (hello) => this.opened(hello),
-      changed: (how, why) => this.set({ how, why, changedAt: Date.now() }),
+      changed: (connectionState, closeReason) => this.set({ connectionState, closeReason, changedAt: Date.now() }),
     });
     listen(this);
-    setInterval(() => this.draw(this.askForLast()), 10000); // "4 min" becomes "5 min"
+    // Keep relative times current.
+    setInterval(() => this.draw(this.refreshReceipt()), 10000);
   }
 
-  // --- what the node tells ---------------------------------------------------------
+  // --- node events -----------------------------------------------------------------
 
-  /** A new connection: ask for all there is, and for what was missed. */
+  /** On each new connection, request the current state and any missed messages. */
   async opened({ name, id, nick }) {
     const { chat, connection } = this;
     if (chat.me.id && chat.me.id !== id) return location.reload();
     chat.me = { name, id, nick };
     chat.users.clear();
-    this.cluster = new Cluster(name, this.cluster.news);
+    this.cluster = new Cluster(name, this.cluster.updates);
     if (!this.room) {
       this.begin();
-      clearTimeout(this.drawing); // drawing an empty room would only delay its lines
-      this.drawing = setTimeout(() => this.drawNow(), NEWS_MS);
+      // Rendering an empty room would only delay its messages.
+      clearTimeout(this.drawing);
+      this.drawing = setTimeout(() => this.drawNow(), UPDATE_MS);
     }
-    this.ask("login");
-    if (chat.away) this.ask("away", { text: chat.away });
+    this.request("login");
+    if (chat.away) this.request("away", { text: chat.away });
     for (const room of chat.joined) this.join(room);
-    const lines = await this.ask("tail", { last: 1 });
-    if (!lines) return; // lost again
-    const n = lines[0]?.n ?? 0;
-    if (n < chat.newest) return location.reload(); // the node has another database
+    const messages = await this.request("tail", { last: 1 });
+    if (!messages) return; // The request failed.
+    const n = messages[0]?.n ?? 0;
+    if (n < chat.newest) return location.reload(); // The node's database was replaced.
     chat.newest ??= n;
     const { socket } = connection;
     await this.history.fetch(chat.room(this.room), "all");
-    this.drawNow(); // what was said is there before hundreds of members are
+    this.drawNow(); // Show the messages before loading hundreds of members.
     if (socket !== connection.socket) return;
-    const follow = (what, fields, then) =>
-      connection.follow(what, fields, (one) => {
-        then(one);
-        this.drawNews();
+    const follow = (command, fields, onItem) =>
+      connection.follow(command, fields, (item) => {
+        onItem(item);
+        this.drawUpdates();
       });
-    follow("tail", { follow: true, since: chat.newest }, (line) => this.said(line));
+    follow("tail", { follow: true, since: chat.newest }, (message) => this.receiveMessage(message));
     follow("members", { follow: true }, (member) => this.memberChanged(member));
     follow("users", { follow: true }, (user) => this.userChanged(user));
     follow("status", { follow: true }, (status) => (this.cluster.status = status));
     follow("private_rooms", { follow: true }, (readers) => this.readersChanged(readers));
-    follow("receipts", {}, (receipt) => chat.got(receipt));
+    follow("receipts", {}, (receipt) => chat.addReceipt(receipt));
     await this.readMarks();
     follow("marks", { follow: true }, (mark) => chat.marked(mark));
     this.listRooms();
@@ -101,49 +110,49 @@ class App {
     this.speaker.send();
   }
 
-  /** What this browser remembers, before anything is shown. */
+  /** Restore the state stored in this browser before the first render. */
   begin() {
-    this.memory = new Memory(this.chat.me.id);
-    for (const name of this.memory.recall("rooms", [LOBBY]))
+    this.storage = new BrowserStorage(this.chat.me.id);
+    for (const name of this.storage.load("rooms", [LOBBY]))
       this.chat.room(name).joined = true;
     this.speaker.restore();
-    this.go(this.memory.recall("room", LOBBY));
+    this.go(this.storage.load("room", LOBBY));
   }
 
-  said(line) {
+  receiveMessage(message) {
     const room = this.chat.room(this.room);
-    const isSeen = this.isReading && room.place === null;
-    const { anew, called } = this.chat.said(line, isSeen ? room : null);
-    if (anew) this.history.refresh(anew);
-    // After a split the topic that comes last need not be the one that counts.
-    if (line.kind === "topic") this.listRoomsSoon();
-    if (called && !isLooking()) notify(this, line, called.name);
+    const isSeen = this.isReading && room.scrollPosition === null;
+    const { stale, mentioned } = this.chat.receiveMessage(message, isSeen ? room : null);
+    if (stale) this.history.refresh(stale);
+    // After a partition, the last topic to arrive may not be the one that wins.
+    if (message.kind === "topic") this.listRoomsSoon();
+    if (mentioned && !isWindowActive()) notify(this, message, mentioned.name);
   }
 
-  /** A conversation follows a new nick, with what is being written there. */
+  /** Move a conversation and its draft when the peer changes nick. */
   userChanged(user) {
     const { from, to } = this.chat.userChanged(user) ?? {};
     if (!to) return;
-    const draft = this.memory.recall(`draft ${from}`);
-    if (draft) this.speaker.putBack(to, draft);
-    this.memory.keep(`draft ${from}`, null);
+    const draft = this.storage.load(`draft ${from}`);
+    if (draft) this.speaker.restoreDraft(to, draft);
+    this.storage.store(`draft ${from}`, null);
     if (this.room !== from && this.room !== to) return;
     const isTyping = document.activeElement === this.box;
     this.speaker.edit(null);
     this.room = to;
     this.drawNow();
     if (isTyping) this.box.focus();
-    this.memory.keep("room", to);
+    this.storage.store("room", to);
     this.history.fetch(this.chat.room(to), "all");
   }
 
   readersChanged(readers) {
     this.chat.readersChanged(readers);
-    if (readers.state === "invited") this.listRoomsSoon(); // for its topic
+    if (readers.state === "invited") this.listRoomsSoon(); // Fetch the room's topic.
   }
 
-  /** The user has made a private room, unless the node has declined. */
-  founded(readers) {
+  /** Open a newly created private room. `readers` is empty if the request failed. */
+  privateRoomCreated(readers) {
     if (!readers) return;
     this.readersChanged(readers);
     this.go(readers.room);
@@ -152,15 +161,19 @@ class App {
 
   memberChanged(member) {
     if (!["back", "new"].includes(this.cluster.memberChanged(member))) return;
-    clearTimeout(this.asking);
-    this.asking = setTimeout(() => this.askForLast(), 1500); // it gets it now
+    clearTimeout(this.receiptTimer);
+    // Let the member sync first.
+    this.receiptTimer = setTimeout(() => this.refreshReceipt(), 1500);
   }
 
-  /** Until these are here nothing counts as read, or nobody would know what is new. */
+  /**
+   * Load the read marks. Nothing is marked read before then, or the unread position
+   * would be lost.
+   */
   async readMarks() {
     const search = { words: this.chat.me.nick, limit: 100, display: true };
-    const found = await this.connection.ask("search", search).catch(() => []);
-    for (const mark of await this.ask("marks", {}, [])) this.chat.marked(mark, found);
+    const found = await this.connection.request("search", search).catch(() => []);
+    for (const mark of await this.request("marks", {}, [])) this.chat.marked(mark, found);
     const room = this.chat.room(this.room);
     if (!this.hasMarks) room.newAfter = (room.unread && room.read) || null;
     this.set({ hasMarks: true });
@@ -174,24 +187,27 @@ class App {
   }
 
   async listRooms() {
-    for (const { room, ...about } of await this.ask("rooms", {}, []))
+    for (const { room, ...about } of await this.request("rooms", {}, []))
       Object.assign(this.chat.room(room), about);
     this.draw();
   }
 
-  /** Ask the node; where it declines, the user reads why, and *otherwise* is given. */
-  async ask(what, fields, otherwise = null) {
+  /**
+   * Send a request. On failure, return `fallback` and show the error unless it is a
+   * disconnect.
+   */
+  async request(command, fields, fallback = null) {
     try {
-      return await this.connection.ask(what, fields);
-    } catch (refusal) {
-      if (refusal.kind !== "lost") this.tell(refusal.message);
-      return otherwise;
+      return await this.connection.request(command, fields);
+    } catch (error) {
+      if (error.kind !== "lost") this.showNotice(error.message);
+      return fallback;
     }
   }
 
   // --- rooms -----------------------------------------------------------------------
 
-  /** Look into a room, or talk with `@NICK`. */
+  /** Open a room, or a direct message conversation with `@NICK`. */
   go(text) {
     const name = this.chat.named(text);
     const room = this.chat.room(name);
@@ -201,77 +217,77 @@ class App {
     if (this.room) this.chat.room(this.room).newAfter = null;
     room.newAfter = (room.unread && room.read) || null;
     this.set({ room: name, menu: null, chosen: null, problem: null });
-    this.memory.keep("room", name);
-    if (!isPrivate(name) && !room.joined) this.join(room);
+    this.storage.store("room", name);
+    if (!isDirect(name) && !room.joined) this.join(room);
     this.history.fetch(room, "all");
     return room;
   }
 
-  /** Be in *room* from now on, unless the node says that no room can have its name. */
+  /** Join `room` and persist that. The join is undone if the node rejects the name. */
   async join(room) {
-    if (isSealed(room.name)) return; // the node says who is in those
-    this.keepJoined(room, true);
+    if (isPrivateRoom(room.name)) return; // The node tracks private room membership.
+    this.storeJoined(room, true);
     try {
-      await this.connection.ask("join", { room: room.name });
+      await this.connection.request("join", { room: room.name });
     } catch ({ kind, message }) {
       if (kind === "usage") {
-        this.keepJoined(room, false);
+        this.storeJoined(room, false);
         if (this.room === room.name) this.go(LOBBY);
         this.chat.rooms.delete(room.name);
       }
-      if (kind !== "lost") this.tell(message);
+      if (kind !== "lost") this.showNotice(message);
     }
   }
 
   leave(name) {
-    this.ask("part", { room: name });
-    this.keepJoined(this.chat.room(name), false);
+    this.request("part", { room: name });
+    this.storeJoined(this.chat.room(name), false);
     this.go(LOBBY);
   }
 
-  keepJoined(room, isJoined) {
+  storeJoined(room, isJoined) {
     room.joined = isJoined;
     const names = this.chat.joined.map(({ name }) => name);
-    this.memory.keep("rooms", names.filter((name) => !isSealed(name)));
+    this.storage.store("rooms", names.filter((name) => !isPrivateRoom(name)));
   }
 
-  /** To the room above or below in the list. */
+  /** Switch to the previous or next conversation in the sidebar. */
   step(by) {
     const names = [...this.chat.joined, ...this.chat.people].map(({ name }) => name);
     this.go(names.at((names.indexOf(this.room) + by) % names.length));
   }
 
-  /** Mute or unmute *room*; without one, only see what is muted. */
+  /** Mute or unmute `room`. Without a room, only fetch the mute list. */
   async mute(room, isMuted = true) {
-    const answer = await this.ask(isMuted ? "mute" : "unmute", { room });
-    if (answer) this.chat.muted = new Set(answer.muted);
-    if (answer && room && isPrivate(room)) {
-      for (const one of this.chat.rooms.values()) one.clear();
+    const response = await this.request(isMuted ? "mute" : "unmute", { room });
+    if (response) this.chat.muted = new Set(response.muted);
+    if (response && room && isDirect(room)) {
+      for (const cachedRoom of this.chat.rooms.values()) cachedRoom.clear();
       this.history.fetch(this.chat.room(this.room), "all");
     }
     this.draw();
   }
 
-  /** Whether the user sees the chat: on a phone, the rooms or the cluster may hide it. */
+  /** Whether the chat is visible. On a phone, the rooms or cluster view may hide it. */
   get isReading() {
-    return isLooking() && (this.view === "chat" || this.box?.offsetParent !== null);
+    return isWindowActive() && (this.view === "chat" || this.box?.offsetParent !== null);
   }
 
-  /** The user has *room* before their eyes, up to its end. */
+  /** Mark `room` as read because the user has scrolled to its end. */
   seeEnd(room) {
-    if (!this.hasMarks || !isLooking() || this.room !== room.name) return;
+    if (!this.hasMarks || !isWindowActive() || this.room !== room.name) return;
     if (room.unread) this.draw();
     if (!this.chat.seen(room)) return;
-    for (const place of [room.name, ...room.former]) {
-      const name = place.replace(/^(@[^@]+)@.*/, "$1"); // marks are kept by nick
-      this.ask("read", { room: name, n: room.read });
+    for (const conversation of [room.name, ...room.former]) {
+      const name = conversation.replace(/^(@[^@]+)@.*/, "$1"); // Marks are stored by nick.
+      this.request("read", { room: name, n: room.read });
     }
   }
 
-  /** What comes from now on is new to who looks at something else. */
+  /** Place the unread divider at the current end when the window loses focus. */
   lookAway() {
     const room = this.chat.rooms.get(this.room);
-    if (room?.place === null) room.newAfter = this.chat.newest;
+    if (room?.scrollPosition === null) room.newAfter = this.chat.newest;
   }
 
   escape() {
@@ -281,66 +297,69 @@ class App {
     this.box.focus();
   }
 
-  // --- who has a line --------------------------------------------------------------
+  // --- delivery receipts -----------------------------------------------------------
 
-  get shownLine() {
+  get shownMessage() {
     const { chat } = this;
-    const isOwn = (line) => chat.isMine(line) && chat.receiptOf(line);
-    return this.chosen ?? chat.room(this.room).lines.findLast(isOwn);
+    const isOursWithReceipt = (message) => chat.isMine(message) && chat.receiptOf(message);
+    return this.chosen ?? chat.room(this.room).messages.findLast(isOursWithReceipt);
   }
 
-  choose(line) {
-    this.set({ chosen: line, view: line ? "cluster" : this.view });
-    if (line) this.askWhoHas(line);
+  choose(message) {
+    this.set({ chosen: message, view: message ? "cluster" : this.view });
+    if (message) this.requestReceipt(message);
   }
 
-  /** How far has the chosen line got, or the last own one, unless all have it? */
-  askForLast() {
-    const line = this.chosen ?? (this.room && this.chat.lastOwn(this.room));
-    const receipt = line && this.chat.receiptOf(line);
-    const haveAll = receipt?.members > 1 && receipt.have.length >= receipt.of;
-    if (line && !haveAll && !document.hidden) this.askWhoHas(line);
+  /**
+   * Refresh the receipt of the selected message, or our last one, unless it is fully
+   * delivered.
+   */
+  refreshReceipt() {
+    const message = this.chosen ?? (this.room && this.chat.lastSentMessage(this.room));
+    const receipt = message && this.chat.receiptOf(message);
+    const isFullyDelivered = receipt?.members > 1 && receipt.have.length >= receipt.of;
+    if (message && !isFullyDelivered && !document.hidden) this.requestReceipt(message);
   }
 
-  async askWhoHas({ id }) {
-    const receipt = await this.connection.ask("receipt", { target: id }).catch(() => {});
-    if (receipt) this.chat.got({ id, ...receipt });
+  async requestReceipt({ id }) {
+    const receipt = await this.connection.request("receipt", { target: id }).catch(() => {});
+    if (receipt) this.chat.addReceipt({ id, ...receipt });
     this.draw();
   }
 
   // --- drawing ---------------------------------------------------------------------
 
-  set(what) {
-    Object.assign(this, what);
+  set(changes) {
+    Object.assign(this, changes);
     this.draw();
   }
 
-  /** Tell the user a sentence, above the box. */
-  tell = (problem) => this.set({ problem });
+  /** Show a notice above the message box. */
+  showNotice = (problem) => this.set({ problem });
 
-  /** Draw what has changed, together with what changes in the same moment. */
+  /** Schedule a render. Changes made in quick succession share one render. */
   draw() {
     this.drawing ??= setTimeout(() => this.drawNow(), DRAW_MS);
   }
 
-  drawNews() {
-    const pause = Math.max(DRAW_MS, this.drawnAt + NEWS_MS - performance.now());
-    this.drawingNews ??= setTimeout(() => this.drawNow(), pause);
+  drawUpdates() {
+    const pause = Math.max(DRAW_MS, this.drawnAt + UPDATE_MS - performance.now());
+    this.updateTimer ??= setTimeout(() => this.drawNow(), pause);
   }
 
   drawNow() {
     clearTimeout(this.drawing);
-    clearTimeout(this.drawingNews);
-    this.drawing = this.drawingNews = null;
+    clearTimeout(this.updateTimer);
+    this.drawing = this.updateTimer = null;
     render(html`<${Page} app=${this} />`, document.body);
     this.drawnAt = performance.now();
-    if (!this.history.isPast) return;
-    this.history.isPast = false;
-    this.drawNews();
+    if (!this.history.isBackfill) return;
+    this.history.isBackfill = false;
+    this.drawUpdates();
   }
 }
 
-const AWAY = {
+const CONNECTION_WARNINGS = {
   lost: "Reconnecting… Messages will be sent automatically.",
   silent: "This node is not responding.",
 };
@@ -354,15 +373,15 @@ const DIALOGS = {
 };
 
 function Page({ app }) {
-  const { chat, cluster, dialog, how, view } = app;
-  const { calls, me } = chat;
-  if (!app.room || how === "closed")
+  const { chat, cluster, dialog, connectionState, view } = app;
+  const { mentionCount, me } = chat;
+  if (!app.room || connectionState === "closed")
     return html`<p class="wait" role="status">
-      ${how === "lost" && "Can't connect to gossipchat. Is the node running?"}${app.why}
+      ${connectionState === "lost" && "Can't connect to gossipchat. Is the node running?"}${app.closeReason}
     </p>`;
-  document.title = `${calls ? `(${calls}) ` : ""}${nameOf(app.room)} · ${nameOf(me.nick)}`;
-  const summary = AWAY[how]
-    ? { isBad: true, text: `${AWAY[how]} (since ${clock(app.changedAt)})` }
+  document.title = `${mentionCount ? `(${mentionCount}) ` : ""}${nameOf(app.room)} · ${nameOf(me.nick)}`;
+  const summary = CONNECTION_WARNINGS[connectionState]
+    ? { isBad: true, text: `${CONNECTION_WARNINGS[connectionState]} (since ${clock(app.changedAt)})` }
     : cluster.summary(Date.now());
   const isAlone = cluster.members.size === 1;
   const tab = (name, title) =>
@@ -377,7 +396,7 @@ function Page({ app }) {
       <header class=${summary.isBad ? "bad" : ""}>
         <b><bdi>${nameOf(me.nick)}</bdi></b>
         <p role="status">${plain(summary.text)}</p>
-        ${chat.away && button("Clear away status", () => app.ask("away"), "act")}
+        ${chat.away && button("Clear away status", () => app.request("away"), "act")}
         ${isAlone && button("Invite or join", () => app.set({ dialog: "invite" }), "send")}
         <button class="find" onClick=${() => app.set({ dialog: "finder" })}>
           Search<span> or jump to a room <kbd>Ctrl K</kbd></span>
@@ -394,7 +413,7 @@ function Page({ app }) {
       <${RoomView} app=${app} room=${chat.room(app.room)} />
       <${ClusterView} app=${app} />
       <nav class="tabs" aria-label="Views">
-        ${tab("chat", "Chat")} ${tab("rooms", calls ? `Rooms (${calls})` : "Rooms")}
+        ${tab("chat", "Chat")} ${tab("rooms", mentionCount ? `Rooms (${mentionCount})` : "Rooms")}
         ${tab("cluster", "Cluster")}
       </nav>
       ${dialog && html`<${DIALOGS[dialog]} app=${app} />`}

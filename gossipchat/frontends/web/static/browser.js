@@ -1,37 +1,40 @@
 /**
- * What the browser gives: a memory, the keyboard, notifications, and files that are
- * dropped.
+ * Browser integration: local storage, keyboard shortcuts, notifications and dropped
+ * files.
  */
 
-import { isPrivate } from "./state.js";
+import { isDirect } from "./state.js";
 import { nameOf, plain } from "./words.js";
 
-/** Things that this browser remembers for the node *id*, also when it is closed. */
-export class Memory {
+/** Persistent browser storage, namespaced by node ID. */
+export class BrowserStorage {
   constructor(id) {
     this.prefix = `${id} `;
   }
 
-  /** Null, or an empty text, forgets it. */
-  keep(what, value) {
-    if (value === null || value === "") localStorage.removeItem(this.prefix + what);
-    else localStorage.setItem(this.prefix + what, JSON.stringify(value));
+  /** Store a value. Null or an empty string removes the key. */
+  store(key, value) {
+    if (value === null || value === "") localStorage.removeItem(this.prefix + key);
+    else localStorage.setItem(this.prefix + key, JSON.stringify(value));
   }
 
-  recall(what, otherwise = null) {
-    return JSON.parse(localStorage.getItem(this.prefix + what)) ?? otherwise;
+  load(key, fallback = null) {
+    return JSON.parse(localStorage.getItem(this.prefix + key)) ?? fallback;
   }
 
-  /** All that was kept under names that begin with *what*. */
-  all(what) {
-    const isIt = ([name]) => name.startsWith(this.prefix + what);
+  /** Return all values whose keys start with `key`. */
+  all(key) {
+    const matches = ([name]) => name.startsWith(this.prefix + key);
     return Object.entries(localStorage)
-      .filter(isIt)
+      .filter(matches)
       .map(([, value]) => JSON.parse(value));
   }
 }
 
-/** The key in the link by which the page was opened: it stays in this tab alone. */
+/**
+ * Return the access key from the URL fragment and move it to this tab's session
+ * storage.
+ */
 export function linkKey() {
   const key = location.hash.slice(1) || sessionStorage.getItem("key");
   if (key) sessionStorage.setItem("key", key);
@@ -39,28 +42,28 @@ export function linkKey() {
   return key;
 }
 
-/** Whether the user has the page before their eyes. */
-export const isLooking = () => document.hasFocus() && !document.hidden;
+/** Whether this tab is visible and focused. */
+export const isWindowActive = () => document.hasFocus() && !document.hidden;
 
-/** Somebody speaks to the user, who looks elsewhere. */
-export function notify(app, line, room) {
-  if (app.memory.recall("sound")) beep();
-  if (!app.memory.recall("notify")) return;
-  const where = isPrivate(room) ? "" : ` in ${nameOf(room)}`;
-  const title = nameOf(line.display_nick ?? line.nick) + where;
-  const note = new Notification(title, { body: plain(line.text), tag: room });
-  note.onclick = () => {
+/** Notify the user of a mention or direct message. */
+export function notify(app, message, room) {
+  if (app.storage.load("sound")) beep();
+  if (!app.storage.load("notify")) return;
+  const where = isDirect(room) ? "" : ` in ${nameOf(room)}`;
+  const title = nameOf(message.display_nick ?? message.nick) + where;
+  const notification = new Notification(title, { body: plain(message.text), tag: room });
+  notification.onclick = () => {
     window.focus();
     app.go(room);
   };
 }
 
-/** The user ticks, or unticks, that they want a "notify" or a "sound". */
-export async function allow(app, what, box) {
-  if (box.checked && what === "sound") beep();
-  if (box.checked && what === "notify")
-    box.checked = (await Notification.requestPermission()) === "granted";
-  app.memory.keep(what, box.checked || null);
+/** Handle a change to the "notify" or "sound" checkbox. */
+export async function allow(app, setting, checkbox) {
+  if (checkbox.checked && setting === "sound") beep();
+  if (checkbox.checked && setting === "notify")
+    checkbox.checked = (await Notification.requestPermission()) === "granted";
+  app.storage.store(setting, checkbox.checked || null);
 }
 
 function beep() {
@@ -73,13 +76,13 @@ function beep() {
   tone.onended = () => audio.close();
 }
 
-/** Keys that work wherever one is; `commands.js` lists them for people. */
+/** Handle global keyboard shortcuts. `commands.js` lists them in the help dialog. */
 function pressed(app, event) {
   const { key, code, altKey, ctrlKey, metaKey, target } = event;
   const isTyping = target.matches("input, textarea");
-  // with Alt, some keyboards give another character than the one on the key
+  // With Alt held, some keyboards produce a different character, so use the key code.
   const name = altKey ? `Alt ${code.replace("Key", "")}` : key;
-  const act = {
+  const action = {
     "Ctrl k": () => app.set({ dialog: "finder" }),
     "Alt A": () => app.go(app.chat.waiting[0]?.name ?? app.room),
     "Alt ArrowUp": () => app.step(-1),
@@ -87,9 +90,9 @@ function pressed(app, event) {
     "?": () => !isTyping && app.set({ dialog: "help" }),
     Escape: () => !app.dialog && app.escape(),
   }[ctrlKey || metaKey ? `Ctrl ${name}` : name];
-  if (act && act() !== false) event.preventDefault();
+  if (action && action() !== false) event.preventDefault();
   else if (key.length === 1 && key !== " " && !isTyping && !ctrlKey && !metaKey)
-    app.box?.focus(); // and the character goes there
+    app.box?.focus(); // The typed character then goes to the message box.
 }
 
 const NO_FILES =
@@ -97,7 +100,8 @@ const NO_FILES =
 
 export function listen(app) {
   addEventListener("keydown", (event) => pressed(app, event));
-  addEventListener("hashchange", () => location.reload()); // a new link, in the same tab
+  // A new link was opened in this tab.
+  addEventListener("hashchange", () => location.reload());
   addEventListener("focus", () => app.draw());
   addEventListener("blur", () => app.lookAway());
   for (const kind of ["dragover", "drop", "paste"])
@@ -105,6 +109,6 @@ export function listen(app) {
       const { types } = event.dataTransfer ?? event.clipboardData;
       if (!types.includes("Files") || types.includes("text/plain")) return;
       event.preventDefault();
-      if (kind !== "dragover") app.tell(NO_FILES);
+      if (kind !== "dragover") app.showNotice(NO_FILES);
     });
 }

@@ -1,39 +1,39 @@
 /**
- * The middle of the page: a room, and what was said in it.
+ * The center pane: a conversation and its messages.
  */
 
 import { Composer } from "./composer.js";
-import { newsText } from "./members.js";
-import { Pure, button, written } from "./parts.js";
+import { updateText } from "./members.js";
+import { Pure, button, richText } from "./parts.js";
 import { Component, html } from "./preact.js";
-import { Lock, Standing } from "./private.js";
-import { isPrivate } from "./state.js";
-import { clock, colour, count, day, nameOf, plain } from "./words.js";
+import { Lock, MembershipBanner } from "./private.js";
+import { isDirect } from "./state.js";
+import { clock, color, count, day, nameOf, plain } from "./words.js";
 
 const EMOJI = ["👍", "❤️", "😂", "🎉", "👀", "✅"];
 
-const MOST_CHARACTERS = 3000;
-const MOST_ROWS = 20;
-/** Of a text that is shown at once; a button brings the rest. */
+/** Longer messages are truncated, with a button to show the rest. */
+const MAX_CHARACTERS = 3000;
+const MAX_ROWS = 20;
 
-const NEAR = 600;
-/** Pixels from an end of what is held at which more is fetched. */
+/** Fetch more history within this distance of either end of the loaded messages. */
+const PREFETCH_PX = 600;
 
-const AT_END = 30;
-/** Pixels from the end of a room at which the view follows what comes. */
+/** Within this distance of the bottom, the view follows new messages. */
+const AT_END_PX = 30;
 
 export function RoomView({ app, room }) {
   const { name, topic, readers } = room;
-  const isIt = (one) => one.name === name;
-  const person = isPrivate(name) && (app.chat.people.find(isIt) ?? {});
+  const matches = (candidate) => candidate.name === name;
+  const person = isDirect(name) && (app.chat.people.find(matches) ?? {});
   const muted = person?.user ? `@${person.nick.toLowerCase()}` : name;
   const isMuted = app.chat.muted.has(muted);
-  const about = person ? `Direct message · ${whereabouts(person)}` : topic;
+  const about = person ? `Direct message · ${presenceText(person)}` : topic;
   return html`
     <main class="chat" aria-label=${`Chat in ${nameOf(name)}`}>
       <div class="head">
         <h1><bdi>${nameOf(person?.nick ?? name)}</bdi></h1>
-        <p class="about" dir="auto">${written(about)}</p>
+        <p class="about" dir="auto">${richText(about)}</p>
         ${readers && html`<${Lock} ...${{ app, readers }} />`}
         ${!person && button("Topic", () => app.speaker.begin(`/topic ${topic}`), "")}
         ${room.joined && !readers && name !== "#lobby" && button("Leave", () => app.leave(name), "")}
@@ -41,27 +41,27 @@ export function RoomView({ app, room }) {
           ${isMuted ? "Muted" : "Mute"}
         </button>
       </div>
-      ${readers && html`<${Standing} ...${{ app, readers }} />`}
+      ${readers && html`<${MembershipBanner} ...${{ app, readers }} />`}
       <${Log} key=${name} app=${app} room=${room} />
       <${Composer} key=${`box ${name}`} app=${app} to=${person?.nick ?? name} />
     </main>
   `;
 }
 
-function whereabouts({ user }) {
+function presenceText({ user }) {
   if (!user) return "Offline, will receive messages later";
   if (!user.reachable) return "Unreachable, will receive messages later";
   return user.away === null ? `Online on ${nameOf(user.node)}` : `Away: ${user.away}`;
 }
 
 /**
- * The lines. The view follows what comes while it is at the end; else what the user reads
- * stays where it is, whatever is put in above or below.
+ * The message list. At the bottom it follows new messages. Elsewhere it preserves the
+ * scroll position when rows are inserted above or below.
  */
 class Log extends Component {
   componentDidMount() {
-    this.settle(this.props.room.place);
-    this.observer = new ResizeObserver(() => this.settle(this.props.room.place));
+    this.settle(this.props.room.scrollPosition);
+    this.observer = new ResizeObserver(() => this.settle(this.props.room.scrollPosition));
     this.observer.observe(this.box);
   }
 
@@ -69,19 +69,22 @@ class Log extends Component {
     this.observer.disconnect();
   }
 
-  /** The user may have scrolled since the last event told of it. */
+  /**
+   * Capture the position again, since the user may have scrolled after the last scroll
+   * event.
+   */
   getSnapshotBeforeUpdate() {
-    this.look();
-    return this.props.room.place;
+    this.trackScroll();
+    return this.props.room.scrollPosition;
   }
 
-  componentDidUpdate(_, __, place) {
+  componentDidUpdate(_, __, position) {
     const { history } = this.props.app;
     const goal = history.goal && this.row(history.goal);
-    if (goal) place = { key: history.goal, offset: this.box.clientHeight / 3 };
-    else if (history.isLeaping) place = null;
-    history.isLeaping = false;
-    this.settle(place);
+    if (goal) position = { key: history.goal, offset: this.box.clientHeight / 3 };
+    else if (history.isJumpingToEnd) position = null;
+    history.isJumpingToEnd = false;
+    this.settle(position);
     if (!goal) return;
     history.goal = null;
     goal.classList.add("found");
@@ -90,34 +93,37 @@ class Log extends Component {
 
   row = (key) => this.list.querySelector(`[data-key="${key}"]`);
 
-  /** Scroll to *place*, or to the end. */
-  settle(place) {
-    const row = place && this.row(place.key);
-    this.box.scrollTop = row ? row.offsetTop - place.offset : this.box.scrollHeight;
-    this.look();
+  /** Scroll to `position`, or to the end if it is null. */
+  settle(position) {
+    const row = position && this.row(position.key);
+    this.box.scrollTop = row ? row.offsetTop - position.offset : this.box.scrollHeight;
+    this.trackScroll();
   }
 
-  /** Where is the user: at the end, or which row is the first to be seen, and where? */
-  look() {
+  /**
+   * Record the first visible row and its offset (null at the end), and prefetch
+   * history.
+   */
+  trackScroll() {
     const { app, room } = this.props;
     const { scrollTop, scrollHeight, clientHeight } = this.box;
-    if (!clientHeight) return; // on a phone, behind another view
+    if (!clientHeight) return; // Hidden behind another view on a phone.
     const below = scrollHeight - scrollTop - clientHeight;
-    // days and the "new" line move when older lines are put in: they can't be held on to
+    // Dividers move when older messages are inserted, so they cannot be scroll anchors.
     const isSeen = (row) =>
       row.offsetTop + row.offsetHeight > scrollTop && !row.matches(".day, .new");
-    const isAbove = below > AT_END || !room.atEnd;
+    const isAbove = below > AT_END_PX || !room.atEnd;
     const row = isAbove && [...this.list.children].find(isSeen);
-    const place = row && { key: row.dataset.key, offset: row.offsetTop - scrollTop };
-    if (!place !== !room.place) app.draw(); // the button comes, or goes
-    room.place = place || null;
-    if (!place) app.seeEnd(room);
-    if (!this.list.children.length) return; // the first page is about to be drawn
-    if (scrollTop < NEAR) app.history.fetch(room, "older");
-    if (below < NEAR) app.history.fetch(room, "newer");
+    const position = row && { key: row.dataset.key, offset: row.offsetTop - scrollTop };
+    if (!position !== !room.scrollPosition) app.draw(); // Show or hide the jump button.
+    room.scrollPosition = position || null;
+    if (!position) app.seeEnd(room);
+    if (!this.list.children.length) return; // The first page is about to render.
+    if (scrollTop < PREFETCH_PX) app.history.fetch(room, "older");
+    if (below < PREFETCH_PX) app.history.fetch(room, "newer");
   }
 
-  /** Up and down go from line to line, once one of them has the focus. */
+  /** Move the focus between messages with the arrow keys. */
   move(event) {
     const step = { ArrowUp: -1, ArrowDown: 1 }[event.key];
     const buttons = [...this.list.querySelectorAll("button.more")];
@@ -128,7 +134,7 @@ class Log extends Component {
   }
 
   render({ app, room }) {
-    const rows = app.chat.rows(room, app.cluster.news);
+    const rows = app.chat.rows(room, app.cluster.updates);
     const last = rows.findLast((row) => row.kind === "line");
     const isEmpty = room.atStart && !rows.length;
     return html`
@@ -137,10 +143,10 @@ class Log extends Component {
         role="log"
         aria-label=${`Messages in ${nameOf(room.name)}`}
         aria-relevant="additions"
-        aria-live=${app.history.isPast ? "off" : "polite"}
+        aria-live=${app.history.isBackfill ? "off" : "polite"}
         tabindex="-1"
         ref=${(box) => (this.box = box)}
-        onScroll=${() => this.look()}
+        onScroll=${() => this.trackScroll()}
         onKeyDown=${(event) => this.move(event)}
       >
         ${isEmpty && html`<p class="empty">No messages yet.</p>`}
@@ -148,48 +154,48 @@ class Log extends Component {
           ${rows.map((row) => this.draw(row, row === last))}
         </ol>
       </div>
-      ${room.place && html`<${Below} app=${app} room=${room} />`}
+      ${room.scrollPosition && html`<${JumpToLatest} app=${app} room=${room} />`}
     `;
   }
 
-  draw({ kind, key, time, line, one, news, late, isSame }, isLast) {
+  draw({ kind, key, time, message, one, update, late, isSame }, isLast) {
     const { app } = this.props;
     if (kind === "day" || kind === "new") {
       const text = kind === "day" ? day(time, Date.now()) : "New";
       return html`<li key=${key} data-key=${key} class=${kind}>${text}</li>`;
     }
-    if (kind === "written") return html`<${Written} key=${key} one=${one} />`;
-    if (kind === "news") return html`<${News} key=${key} ...${{ app, news, late }} />`;
-    const isMine = app.chat.isMine(line);
-    const isChosen = app.chosen?.id === line.id;
-    const receipt = isMine || isChosen ? app.chat.receiptOf(line) : null;
-    const how = { isSame, isMine, isChosen, isLast, isOpen: app.menu === line.id };
-    return html`<${Line} key=${key} id=${key} ...${{ app, line, receipt, ...how }} />`;
+    if (kind === "written") return html`<${PendingMessage} key=${key} one=${one} />`;
+    if (kind === "news") return html`<${ClusterUpdate} key=${key} ...${{ app, update, late }} />`;
+    const isMine = app.chat.isMine(message);
+    const isChosen = app.chosen?.id === message.id;
+    const receipt = isMine || isChosen ? app.chat.receiptOf(message) : null;
+    const flags = { isSame, isMine, isChosen, isLast, isOpen: app.menu === message.id };
+    return html`<${Message} key=${key} id=${key} ...${{ app, message, receipt, ...flags }} />`;
   }
 }
 
-const Below = ({ app, room }) =>
+const JumpToLatest = ({ app, room }) =>
   button(
     `${room.below ? `${room.below} new` : "Jump to latest"} ↓`,
     () => app.history.toEnd(room),
     "below",
   );
 
-/** What stands before changes of a room's rules. */
+/** Text prefixes for moderation messages. */
 const RULES = { mode: "set mode ", invite: "invited ", kick: "removed " };
 
-/** By what such lines know users, behind their nicks. */
+/** Matches the user IDs that follow nicks in moderation messages. */
 const USER_IDS = /=[0-9a-f]{64}\/\S*/gu;
 
-/** One line that somebody said. */
-class Line extends Pure {
-  render({ app, id, line, receipt, isSame, isMine, isChosen, isLast, isOpen }) {
-    const { kind, late, redacted, reactions, edited, fork, gap } = line;
-    const nick = nameOf(line.display_nick ?? line.nick);
-    const call = app.chat.namesMe(line) ? " call" : "";
+/** A single chat message. */
+class Message extends Pure {
+  render({ app, id, message, receipt, isSame, isMine, isChosen, isLast, isOpen }) {
+    const { kind, late, redacted, reactions, edited, fork, gap } = message;
+    const nick = nameOf(message.display_nick ?? message.nick);
+    const mentionClass = app.chat.mentionsMe(message) ? " call" : "";
     const notes = [
       edited && "edited",
-      late && `arrived at ${clock(line.arrived)}`,
+      late && `arrived at ${clock(message.arrived)}`,
       fork && "from a forked feed",
       gap && "an earlier message is missing",
     ].filter(Boolean);
@@ -197,69 +203,69 @@ class Line extends Pure {
       class="more"
       tabindex=${isLast ? 0 : -1}
       aria-expanded=${isOpen}
-      aria-label=${`Message actions: ${nick}, ${clock(line.time)}`}
-      onClick=${() => app.set({ menu: isOpen ? null : line.id })}
+      aria-label=${`Message actions: ${nick}, ${clock(message.time)}`}
+      onClick=${() => app.set({ menu: isOpen ? null : message.id })}
     >⋯</button>`;
     return html`
-      <li data-key=${id} class=${`line ${redacted ? "gone" : kind}${call}`}>
-        <time datetime=${line.time} aria-hidden=${isSame}>${clock(line.time)}</time>
-        <bdi class=${`nick ${isMine ? "me" : colour(line.nick)}`} title=${nick}
+      <li data-key=${id} class=${`line ${redacted ? "gone" : kind}${mentionClass}`}>
+        <time datetime=${message.time} aria-hidden=${isSame}>${clock(message.time)}</time>
+        <bdi class=${`nick ${isMine ? "me" : color(message.nick)}`} title=${nick}
         >${nick}</bdi>
         <div class="said">
-          <p dir="auto">${this.text(line, nick)}</p>
+          <p dir="auto">${this.text(message, nick)}</p>
           ${notes.map((note) => html`<small>${note}</small>`)}
-          ${reactions && html`<${Reactions} ...${{ app, line, reactions }} />`}
-          ${isOpen && html`<${Menu} ...${{ app, line, isMine, nick }} />`}
+          ${reactions && html`<${Reactions} ...${{ app, message, reactions }} />`}
+          ${isOpen && html`<${Menu} ...${{ app, message, isMine, nick }} />`}
         </div>
-        ${receipt && html`<${Receipt} ...${{ app, line, receipt, isChosen }} />`}
+        ${receipt && html`<${Receipt} ...${{ app, message, receipt, isChosen }} />`}
         ${kind !== "topic" && !RULES[kind] && !redacted && more}
       </li>
     `;
   }
 
-  text({ kind, redacted, text: said, edited }, nick) {
+  text({ kind, redacted, text: originalText, edited }, nick) {
     if (redacted) return "This message was deleted.";
-    const text = edited ?? said;
-    if (RULES[kind]) return [RULES[kind], written(said.replace(USER_IDS, ""))];
+    const text = edited ?? originalText;
+    if (RULES[kind]) return [RULES[kind], richText(originalText.replace(USER_IDS, ""))];
     if (kind === "topic")
-      return text ? ["set the topic: ", written(text)] : "cleared the topic";
-    const rows = text.slice(0, MOST_CHARACTERS).split("\n", MOST_ROWS + 1);
-    const shown = this.state.isWhole ? text : rows.slice(0, MOST_ROWS).join("\n");
+      return text ? ["set the topic: ", richText(text)] : "cleared the topic";
+    const rows = text.slice(0, MAX_CHARACTERS).split("\n", MAX_ROWS + 1);
+    const shown = this.state.isExpanded ? text : rows.slice(0, MAX_ROWS).join("\n");
     const more = text.length - shown.length;
-    const whole = () => this.setState({ isWhole: true });
+    const expand = () => this.setState({ isExpanded: true });
     return [
       kind === "emote" && `${nick} `,
-      written(shown),
-      more > 0 && button(`… ${count(more, "more character")}`, whole),
+      richText(shown),
+      more > 0 && button(`… ${count(more, "more character")}`, expand),
     ];
   }
 }
 
-/** How far an own line got. */
-function Receipt({ app, line, receipt: { have, of, members }, isChosen }) {
+/** The delivery status of a message. */
+function Receipt({ app, message, receipt: { have, of, members }, isChosen }) {
   const isAll = have.length >= of;
   const noun = members > of ? "sampled member" : "member";
-  const words = `Delivered to ${have.length} of ${count(of, noun)}`;
+  const label = `Delivered to ${have.length} of ${count(of, noun)}`;
   const sign = isAll ? (members > 1 ? "✓" : "local only") : `${have.length}/${of}`;
   return html`<button
     class=${`got ${isAll ? "all" : ""}`}
     tabindex="-1"
     aria-pressed=${isChosen}
-    aria-label=${words}
-    title=${words}
-    onClick=${() => app.choose(isChosen ? null : line)}
+    aria-label=${label}
+    title=${label}
+    onClick=${() => app.choose(isChosen ? null : message)}
   >${sign}</button>`;
 }
 
-function Reactions({ app, line, reactions }) {
+function Reactions({ app, message, reactions }) {
   const chip = ([emoji, nicks]) => {
     const isMine = nicks.includes(app.chat.me.nick);
-    const who = nicks.map(nameOf).join(", ");
+    const names = nicks.map(nameOf).join(", ");
     return html`<button
       aria-pressed=${isMine}
-      aria-label=${`${plain(emoji)}: ${who}`}
-      title=${who}
-      onClick=${() => app.speaker.react(line, emoji, isMine)}
+      aria-label=${`${plain(emoji)}: ${names}`}
+      title=${names}
+      onClick=${() => app.speaker.react(message, emoji, isMine)}
     >${plain(emoji)} ${nicks.length}</button>`;
   };
   return html`<div class="reactions">${Object.entries(reactions).map(chip)}</div>`;
@@ -267,32 +273,32 @@ function Reactions({ app, line, reactions }) {
 
 const focusFirst = (menu) => menu?.firstElementChild.focus();
 
-/** What can be done with a line; it opens below the text. */
-function Menu({ app, line, isMine, nick }) {
+/** The message actions menu, shown below the text. */
+function Menu({ app, message, isMine, nick }) {
   const { speaker } = app;
-  const act = (text, then, label) => {
+  const menuItem = (text, action, label) => {
     const clicked = ({ target }) => {
       target.closest("li").querySelector(".more").focus();
       app.set({ menu: null });
-      then();
+      action();
     };
     return html`<button aria-label=${label} onClick=${clicked}>${text}</button>`;
   };
   const react = (emoji) =>
-    act(emoji, () => speaker.react(line, emoji), `React with ${emoji}`);
+    menuItem(emoji, () => speaker.react(message, emoji), `React with ${emoji}`);
   return html`
     <div class="menu" role="group" aria-label="Message actions" ref=${focusFirst}>
       ${EMOJI.map(react)}
-      ${isMine && act("Edit", () => speaker.edit(line))}
-      ${isMine && act("Delete", () => speaker.refer("redact", line))}
-      ${!isMine && act(`Message ${nick}`, () => app.go(`@${line.display_nick ?? line.nick}`))}
-      ${act("Message info", () => app.choose(line))}
+      ${isMine && menuItem("Edit", () => speaker.edit(message))}
+      ${isMine && menuItem("Delete", () => speaker.refer("redact", message))}
+      ${!isMine && menuItem(`Message ${nick}`, () => app.go(`@${message.display_nick ?? message.nick}`))}
+      ${menuItem("Message info", () => app.choose(message))}
     </div>
   `;
 }
 
-/** An own line that is not on disk yet. */
-function Written({ one }) {
+/** An outgoing message that the node has not confirmed yet. */
+function PendingMessage({ one }) {
   return html`
     <li data-key=${one.token} class="line written">
       <time>${clock(one.time)}</time>
@@ -303,15 +309,15 @@ function Written({ one }) {
   `;
 }
 
-/** What happened in the cluster, where it happened; and what came late because of it. */
-function News({ app, news, late }) {
-  const isBad = news.what === "lost" || news.what === "ended";
+/** A membership update in the timeline, with a link to the messages that it delayed. */
+function ClusterUpdate({ app, update, late }) {
+  const isBad = update.type === "lost" || update.type === "ended";
   const show = () => app.history.show(late[0]);
   return html`
-    <li data-key=${news.time} class=${`news ${isBad ? "bad" : "good"}`}>
-      <time>${clock(news.time)}</time>
+    <li data-key=${update.time} class=${`news ${isBad ? "bad" : "good"}`}>
+      <time>${clock(update.time)}</time>
       <p>
-        ${newsText(news)}${" "}
+        ${updateText(update)}${" "}
         ${late.length > 0 && button(`${count(late.length, "message")} arrived late`, show)}
       </p>
     </li>

@@ -1,15 +1,15 @@
 /**
- * The right side: the cluster as this node sees it, as a picture and as a table.
+ * The right pane: this node's view of the cluster, as a diagram and a table.
  */
 
-import { CENTRE, WIDTH, layout } from "./layout.js";
+import { CENTER, WIDTH, layout } from "./layout.js";
 import { health } from "./members.js";
 import { Pure, button } from "./parts.js";
 import { html } from "./preact.js";
 import { clock, count, duration, nameOf, since } from "./words.js";
 
-const MOST_ROWS = 12;
-/** Of the table; a button shows all. */
+/** Maximum number of table rows shown until the user expands the table. */
+const MAX_ROWS = 12;
 
 const SIGN = { well: "●", slow: "◌", lost: "○", ended: "✕" };
 const TEAR = "l6 -5l6 5".repeat(27);
@@ -18,24 +18,24 @@ const TICK = "l2.4 2.6l4.6 -5.4";
 export function ClusterView({ app }) {
   const { cluster, chat } = app;
   const { members, status } = cluster;
-  const line = app.shownLine;
-  const receipt = line && chat.receiptOf(line);
-  const whose = line && chat.isMine(line) ? "your" : "the";
+  const message = app.shownMessage;
+  const receipt = message && chat.receiptOf(message);
+  const whose = message && chat.isMine(message) ? "your" : "the";
   const isEverywhere = receipt?.members > 1 && receipt.have.length >= receipt.members;
   const legend = isEverywhere
     ? "Delivered to everyone"
-    : `Received ${whose} ${clock(line?.time ?? 0)} message`;
+    : `Received ${whose} ${clock(message?.time ?? 0)} message`;
   const about = receipt ? `✓ ${legend} · ` : "";
   const seen = { by: cluster.by, receipt, links: status.linked.join("\n") };
   return html`
     <aside class="cluster" aria-label="Cluster">
-      ${members.size > 0 && html`<${Picture} ...${{ cluster, ...seen }} />`}
+      ${members.size > 0 && html`<${Diagram} ...${{ cluster, ...seen }} />`}
       <p class="foot">
         ${about}${count(status.linked.length, "direct link")}${" "}
         ${app.chosen && button("Done", () => app.choose(null))}
       </p>
       ${status.warnings.map(warning)}
-      ${members.size > MOST_ROWS && html`<${Filter} app=${app} />`}
+      ${members.size > MAX_ROWS && html`<${Filter} app=${app} />`}
       <${Table} ...${{ app, cluster, receipt }} />
       <p class="foot">
         ${members.size === 1 && "No one else has joined yet. "}
@@ -48,30 +48,30 @@ export function ClusterView({ app }) {
 const warning = ({ member, text }) =>
   html`<p class="warning">${nameOf(member ? `${member}: ${text}` : text)}</p>`;
 
-/** The picture. Its label is one sentence; the table says the same in words. */
-class Picture extends Pure {
+/** The cluster diagram. Its label is a summary; the table gives the details as text. */
+class Diagram extends Pure {
   render({ cluster, receipt }) {
     const { linked } = cluster.status;
     const { dots, tears, height, middle, radius, isNamed } = layout(cluster);
     const [me] = dots;
     const { well, slow } = cluster.by;
-    const has = new Set(receipt?.have);
-    const isSome = receipt?.members > receipt?.of;
+    const recipients = new Set(receipt?.have);
+    const isSample = receipt?.members > receipt?.of;
     const number = receipt
       ? `${receipt.have.length}/${receipt.of}`
       : well.length + slow.length;
-    const words = receipt ? (isSome ? "in sample" : "delivered") : "online";
+    const caption = receipt ? (isSample ? "in sample" : "delivered") : "online";
     const isLinked = ({ member }) =>
       linked.includes(member.name) && health(member) !== "lost";
-    const marks = (place) => ({
-      isMe: place === me,
-      hasIt: has.has(place.member.name),
-      isPale: receipt && health(place.member) === "well" && !has.has(place.member.name),
-      name: isNamed || place === me || place.isApart ? nameOf(place.member.name) : "",
+    const marks = (position) => ({
+      isMe: position === me,
+      isDelivered: recipients.has(position.member.name),
+      isPale: receipt && health(position.member) === "well" && !recipients.has(position.member.name),
+      name: isNamed || position === me || position.isApart ? nameOf(position.member.name) : "",
     });
     const tear = ({ y, time, length }) => html`
       <path class="tear" d=${`M13 ${y + 6}${TEAR}`} />
-      <text class="lost" x=${CENTRE} y=${y + 26}>
+      <text class="lost" x=${CENTER} y=${y + 26}>
         ${length} unreachable ${since(time, Date.now())}
       </text>
     `;
@@ -80,58 +80,58 @@ class Picture extends Pure {
     return html`
       <svg viewBox=${`0 0 ${WIDTH} ${height}`} role="img" aria-label=${text}>
         ${dots.filter(isLinked).map(link)}
-        ${tears.map(tear)} ${dots.map((place) => dot(place, marks(place)))}
-        <text class="big" x=${CENTRE} y=${middle + 4}>${number}</text>
-        <text class="soft" x=${CENTRE} y=${middle + 21}>${words}</text>
+        ${tears.map(tear)} ${dots.map((position) => dot(position, marks(position)))}
+        <text class="big" x=${CENTER} y=${middle + 4}>${number}</text>
+        <text class="soft" x=${CENTER} y=${middle + 21}>${caption}</text>
       </svg>
     `;
   }
 }
 
-/** A link, bent around the number in the middle. */
+/** Return the SVG path of a link, curved around the number in the center. */
 function curve(me, { x, y }, middle, radius) {
-  const side = x >= CENTRE ? 1 : -1;
-  const isAcross = Math.abs(x - CENTRE) < radius * 0.75 && y > middle;
-  const inwards = (a, b, centre) => ((a + b) / 2) * 0.7 + centre * 0.3;
+  const side = x >= CENTER ? 1 : -1;
+  const isAcross = Math.abs(x - CENTER) < radius * 0.75 && y > middle;
+  const inwards = (a, b, center) => ((a + b) / 2) * 0.7 + center * 0.3;
   const [bendX, bendY] = isAcross
-    ? [CENTRE + side * Math.max(90, radius * 0.95), middle]
-    : [inwards(me.x, x, CENTRE), inwards(me.y, y, middle)];
+    ? [CENTER + side * Math.max(90, radius * 0.95), middle]
+    : [inwards(me.x, x, CENTER), inwards(me.y, y, middle)];
   return `M${me.x} ${me.y}Q${bendX} ${bendY} ${x} ${y}`;
 }
 
-/** A member: how it is shows in shape and in colour. */
-function dot({ member, x, y, cos, sin, dot: size }, { isMe, hasIt, isPale, name }) {
-  const how = health(member);
+/** Draw a member. Both shape and color indicate its health. */
+function dot({ member, x, y, cos, sin, dot: size }, { isMe, isDelivered, isPale, name }) {
+  const memberHealth = health(member);
   const arm = size * 0.6;
   const [a, b] = [2 * arm, -2 * arm];
   const cross = `M${x - arm} ${y - arm}l${a} ${a}m0 ${b}l${b} ${a}`;
-  const radius = how === "well" ? size : size - 1;
+  const radius = memberHealth === "well" ? size : size - 1;
   const circle = html`<circle class="dot" cx=${x} cy=${y} r=${radius} />`;
   const away = size + (isMe ? 11 : 6);
   const anchor = Math.abs(cos) < 0.1 ? "middle" : cos > 0 ? "start" : "end";
-  // at the very top and bottom names stand further out, or they would touch
+  // Labels at the very top and bottom sit further out so that they do not overlap.
   const label = html`<text
     x=${x + away * cos}
     y=${y + (away + 3) * sin + 5 * sin ** 31 + 4}
     text-anchor=${anchor}
   >${name.length > 14 ? `${name.slice(0, 13)}…` : name}</text>`;
-  return html`<g class=${`${how} ${isPale ? "pale" : ""}`}>
+  return html`<g class=${`${memberHealth} ${isPale ? "pale" : ""}`}>
     <title>${nameOf(member.name)}: ${stateOf(member, isMe)}</title>
-    ${how === "ended" ? html`<path class="dot" d=${cross} />` : circle}
-    ${hasIt && size > 6 && html`<path class="tick" d=${`M${x - 3.4} ${y + 0.2}${TICK}`} />`}
+    ${memberHealth === "ended" ? html`<path class="dot" d=${cross} />` : circle}
+    ${isDelivered && size > 6 && html`<path class="tick" d=${`M${x - 3.4} ${y + 0.2}${TICK}`} />`}
     ${isMe && html`<circle class="halo" cx=${x} cy=${y} r=${size + 3.5} />`}
     ${name && label}
   </g>`;
 }
 
-/** `unreachable for 4 min`. */
+/** Describe a member's status, such as `unreachable for 4 min`. */
 function stateOf(member, isMe) {
-  const { status, since: time, rtt_ms: trip } = member;
+  const { status, since: time, rtt_ms: rttMs } = member;
   return {
     lost: `unreachable for ${duration(time, Date.now())}`,
     slow: "slow to respond",
     ended: `${status === "left" ? "left at" : "offline since"} ${clock(time)}`,
-    well: isMe ? "this node" : trip === null ? "online" : `${trip.toFixed(1)} ms`,
+    well: isMe ? "this node" : rttMs === null ? "online" : `${rttMs.toFixed(1)} ms`,
   }[health(member)];
 }
 
@@ -143,28 +143,31 @@ const Filter = ({ app }) =>
     onInput=${(event) => app.set({ filter: event.target.value.toLowerCase() })}
   />`;
 
-/** Everybody, the unwell first; many who were lost together are one row. */
+/**
+ * The member table, unhealthy members first. A large unreachable group collapses into
+ * one row.
+ */
 function Table({ app, cluster, receipt }) {
   const { filter, isUnfolded } = app;
   const { well, slow, ended } = cluster.by;
   const isMe = ({ name }) => name === cluster.me;
-  const fits = ({ name, address, tags }) =>
+  const matchesFilter = ({ name, address, tags }) =>
     !filter ||
     [name, address, ...Object.values(tags)].some((text) =>
       text.toLowerCase().includes(filter),
     );
   const unfold = () => app.set({ isUnfolded: true });
-  const has = new Set(receipt?.have);
+  const recipients = new Set(receipt?.have);
   const tick = html`<span role="img" aria-label="Delivered">✓</span>`;
-  const row = (how, name, state, more, hasIt) => html`
-    <tr key=${name} class=${how}>
-      <td aria-hidden="true">${SIGN[how]}</td>
+  const row = (memberHealth, name, state, more, isDelivered) => html`
+    <tr key=${name} class=${memberHealth}>
+      <td aria-hidden="true">${SIGN[memberHealth]}</td>
       <td>${more}</td>
       <td>${state}</td>
-      <td>${hasIt && tick}</td>
+      <td>${isDelivered && tick}</td>
     </tr>
   `;
-  const one = (member) => {
+  const memberRow = (member) => {
     const isOpen = app.member === member.name;
     const open = () => app.set({ member: isOpen ? null : member.name });
     const name = html`<button aria-expanded=${isOpen} onClick=${open}>
@@ -172,44 +175,44 @@ function Table({ app, cluster, receipt }) {
       </button>
       ${isOpen && html`<${Member} ...${{ app, member, isMe: isMe(member) }} />`}`;
     const state = stateOf(member, isMe(member));
-    return row(health(member), member.name, state, name, has.has(member.name));
+    return row(health(member), member.name, state, name, recipients.has(member.name));
   };
-  const many = ({ members }) => {
+  const groupRow = ({ members }) => {
     const names = button(count(members.length, "member"), unfold, "");
     return row("lost", members[0].name, stateOf(members[0]), names);
   };
   const group = (lost) =>
-    lost.members.length < 4 || filter || isUnfolded ? lost.members.filter(fits) : lost;
+    lost.members.length < 4 || filter || isUnfolded ? lost.members.filter(matchesFilter) : lost;
   const others = [
     ...slow,
     ...ended,
     ...well.filter(isMe),
     ...well.filter((each) => !isMe(each)),
   ];
-  const rows = [...cluster.groups.flatMap(group), ...others.filter(fits)];
-  const more = isUnfolded ? 0 : rows.length - MOST_ROWS;
-  const shown = more > 0 ? rows.slice(0, MOST_ROWS) : rows;
+  const rows = [...cluster.groups.flatMap(group), ...others.filter(matchesFilter)];
+  const more = isUnfolded ? 0 : rows.length - MAX_ROWS;
+  const shown = more > 0 ? rows.slice(0, MAX_ROWS) : rows;
   return html`
     <table aria-label="Members">
-      <tbody>${shown.map((each) => (each.members ? many : one)(each))}</tbody>
+      <tbody>${shown.map((each) => (each.members ? groupRow : memberRow)(each))}</tbody>
     </table>
     ${more > 0 && button(`Show ${more} more`, unfold)}
     ${!rows.length && html`<p class="foot">No matching members.</p>`}
   `;
 }
 
-/** What else is known of one member. */
+/** The expanded details of a member. */
 function Member({ app, member, isMe }) {
   const { name, id, address, tags, status } = member;
-  const told = Object.entries(tags).filter(([tag]) => tag !== "gc");
+  const visibleTags = Object.entries(tags).filter(([tag]) => tag !== "gc");
   const isGone = status === "dead";
-  const there = app.chat.people.find(({ user }) => user?.node === name);
+  const person = app.chat.people.find(({ user }) => user?.node === name);
   return html`
     <p class="soft">
       ${address}${app.cluster.status.linked.includes(name) && ", directly linked"}
-      ${told.map(([tag, value]) => html`<br />${nameOf(`${tag} = ${value}`)}`)}
+      ${visibleTags.map(([tag, value]) => html`<br />${nameOf(`${tag} = ${value}`)}`)}
     </p>
-    ${id && !isMe && button("Message", () => app.go(there?.name ?? `@${name}`), "act")}
+    ${id && !isMe && button("Message", () => app.go(person?.name ?? `@${name}`), "act")}
     ${isGone && html`<p class="soft">To remove this member permanently, run <code>gossipchat forget</code>.</p>`}
   `;
 }

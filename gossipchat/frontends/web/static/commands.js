@@ -1,108 +1,112 @@
 /**
- * What can be typed, and which keys there are: to add a command, add a row.
+ * Slash commands and the list of keyboard shortcuts. To add a command, add an entry to
+ * `COMMANDS`.
  */
 
 import { allow } from "./browser.js";
 import { Dialog } from "./parts.js";
 import { html } from "./preact.js";
 
-function talkWith(app, rest) {
+function openDirectMessage(app, rest) {
   const [, nick, text] = rest.match(/^@?(\S+)\s*([^]*)$/u);
   app.go(`@${nick}`);
-  if (text) app.speaker.say("say", text);
+  if (text) app.speaker.sendMessage("say", text);
 }
 
-/** `needs`: what must follow; `takes`: what may; `run` gets the `App` and what follows. */
+/**
+ * `needs` names required arguments and `takes` optional ones. `run` receives the `App`
+ * and the argument text.
+ */
 export const COMMANDS = {
   "/join": {
     needs: "ROOM",
-    what: "Join a room",
+    description: "Join a room",
     run: (app, room) => app.go(room),
   },
   "/private": {
     needs: "NAME",
-    what: "Create a private room that only its members can read",
-    run: async (app, room) => app.founded(await app.ask("room", { room, private: true })),
+    description: "Create a private room that only its members can read",
+    run: async (app, room) => app.privateRoomCreated(await app.request("room", { room, private: true })),
   },
-  "/msg": { needs: "NICK TEXT", what: "Send a direct message", run: talkWith },
-  "/query": { needs: "NICK [TEXT]", what: "Open a direct message conversation", run: talkWith },
+  "/msg": { needs: "NICK TEXT", description: "Send a direct message", run: openDirectMessage },
+  "/query": { needs: "NICK [TEXT]", description: "Open a direct message conversation", run: openDirectMessage },
   "/me": {
     needs: "TEXT",
-    what: "Send an action, such as /me waves",
-    run: (app, text) => app.speaker.say("me", text),
+    description: "Send an action, such as /me waves",
+    run: (app, text) => app.speaker.sendMessage("me", text),
   },
   "/nick": {
     needs: "NAME",
-    what: "Change your nick",
-    run: (app, nick) => app.ask("nick", { nick }),
+    description: "Change your nick",
+    run: (app, nick) => app.request("nick", { nick }),
   },
   "/topic": {
     needs: "TEXT",
-    what: 'Set the room topic, or clear it with ""',
-    run: (app, text) => app.speaker.say("topic", text === '""' ? "" : text),
+    description: 'Set the room topic, or clear it with ""',
+    run: (app, text) => app.speaker.sendMessage("topic", text === '""' ? "" : text),
   },
   "/edit": {
     needs: "TEXT",
-    what: "Edit your last message",
-    run: (app, text) => app.speaker.refer("edit", app.chat.lastOwn(app.room), { text }),
+    description: "Edit your last message",
+    run: (app, text) => app.speaker.refer("edit", app.chat.lastSentMessage(app.room), { text }),
   },
   "/redact": {
-    what: "Delete your last message",
-    run: (app) => app.speaker.refer("redact", app.chat.lastOwn(app.room)),
+    description: "Delete your last message",
+    run: (app) => app.speaker.refer("redact", app.chat.lastSentMessage(app.room)),
   },
   "/react": {
     needs: "EMOJI",
-    what: "React to the last message",
+    description: "React to the last message",
     run: (app, text) =>
-      app.speaker.refer("react", app.chat.room(app.room).lines.at(-1), { text }),
+      app.speaker.refer("react", app.chat.room(app.room).messages.at(-1), { text }),
   },
   "/away": {
     takes: "[REASON]",
-    what: "Set your away status, or clear it if no reason is given",
-    run: (app, why) => app.ask("away", { text: why || null }),
+    description: "Set your away status, or clear it if no reason is given",
+    run: (app, reason) => app.request("away", { text: reason || null }),
   },
   "/mode": {
     takes: "[MODES]",
-    what: "Show or change the room's IRC modes, such as +m or +o NICK",
+    description: "Show or change the room's IRC modes, such as +m or +o NICK",
     async run(app, text) {
-      const rules = await app.ask("mode", { room: app.room, text: text || null });
+      const rules = await app.request("mode", { room: app.room, text: text || null });
       if (!rules || text) return;
       const { room, modes, ...more } = rules;
-      const told = Object.entries(more).map(
+      const details = Object.entries(more).map(
         ([name, value]) => `${name}: ${[value].flat().join(", ")}`,
       );
-      app.tell([`${room} ${modes}`, ...told].join(" · "));
+      app.showNotice([`${room} ${modes}`, ...details].join(" · "));
     },
   },
   "/invite": {
     needs: "NICK",
-    what: "Invite someone to this room",
-    run: (app, who) => app.ask("invite_to", { room: app.room, user: who }),
+    description: "Invite someone to this room",
+    run: (app, nick) => app.request("invite_to", { room: app.room, user: nick }),
   },
   "/kick": {
     needs: "NICK [REASON]",
-    what: "Remove someone from this room",
+    description: "Remove someone from this room",
     run(app, rest) {
-      const [who, ...why] = rest.split(" ");
-      return app.ask("kick", { room: app.room, user: who, text: why.join(" ") });
+      const [nick, ...reason] = rest.split(" ");
+      return app.request("kick", { room: app.room, user: nick, text: reason.join(" ") });
     },
   },
   "/mute": {
     takes: "[ROOM|@NICK]",
-    what: "Mute a room or person",
-    run: (app, place) => app.mute(place || app.room),
+    description: "Mute a room or person",
+    run: (app, conversation) => app.mute(conversation || app.room),
   },
   "/unmute": {
     takes: "[ROOM|@NICK]",
-    what: "Unmute a room or person",
-    run: (app, place) => app.mute(place || app.room, false),
+    description: "Unmute a room or person",
+    run: (app, conversation) => app.mute(conversation || app.room, false),
   },
   "/search": {
     takes: "[WORDS]",
-    what: "Search messages",
-    run: (app, sought) => app.set({ dialog: "finder", sought }),
+    description: "Search messages",
+    run: (app, searchQuery) => app.set({ dialog: "finder", searchQuery }),
   },
-  "/help": { what: "Show this help", run: (app) => app.set({ dialog: "help" }) },
+  "/help": { description: "Show this help", run: (app) => app.set({ dialog: "help" }) },
 };
 
 const KEYS = {
@@ -117,18 +121,18 @@ const KEYS = {
   "Shift Tab, then ↑ ↓": "Select a message to react to, edit or delete",
 };
 
-/** Keys, commands, and what this browser may do. */
+/** The help dialog: notification settings, shortcuts and commands. */
 export function Help({ app }) {
-  const row = ([name, what]) =>
+  const row = ([name, description]) =>
     html`<dt>${name}</dt>
-      <dd>${what}</dd>`;
-  const typed = ([name, { needs, takes, what }]) =>
-    row([`${name} ${needs ?? takes ?? ""}`, what]);
+      <dd>${description}</dd>`;
+  const typed = ([name, { needs, takes, description }]) =>
+    row([`${name} ${needs ?? takes ?? ""}`, description]);
   const option = (name, text) =>
     html`<label>
       <input
         type="checkbox"
-        checked=${app.memory.recall(name)}
+        checked=${app.storage.load(name)}
         onChange=${(event) => allow(app, name, event.target)}
       />
       ${text}

@@ -1,5 +1,5 @@
 /**
- * The box that one writes in. What is in it is kept as a draft, for each room.
+ * The message box. Its content is stored as a draft for each conversation.
  */
 
 import { COMMANDS } from "./commands.js";
@@ -11,15 +11,15 @@ export class Composer extends Component {
   componentDidMount() {
     const { app } = this.props;
     this.draft = `draft ${app.room}`;
-    this.box.value = app.memory.recall(this.draft, "");
+    this.box.value = app.storage.load(this.draft, "");
     app.box = this.box;
     if (matchMedia("(pointer: fine)").matches) this.box.focus();
   }
 
   typed() {
     const { app } = this.props;
-    if (!app.speaker.editing) app.memory.keep(this.draft, this.box.value);
-    if (app.problem) app.tell(null);
+    if (!app.speaker.editing) app.storage.store(this.draft, this.box.value);
+    if (app.problem) app.showNotice(null);
   }
 
   send(event) {
@@ -38,9 +38,9 @@ export class Composer extends Component {
     if (isComposing || shiftKey || altKey) return;
     if (key === "Enter") this.send(event);
     else if (key === "Tab" && this.complete()) event.preventDefault();
-    else if (key === "ArrowUp" && isEmpty && app.chat.lastOwn(app.room)) {
-      event.preventDefault(); // it would move the caret
-      app.speaker.edit(app.chat.lastOwn(app.room));
+    else if (key === "ArrowUp" && isEmpty && app.chat.lastSentMessage(app.room)) {
+      event.preventDefault(); // The key would otherwise move the caret.
+      app.speaker.edit(app.chat.lastSentMessage(app.room));
     } else if (key === "PageUp" || key === "PageDown") {
       const log = document.querySelector(".log");
       log.scrollBy(0, (key === "PageUp" ? -0.85 : 0.85) * log.clientHeight);
@@ -48,22 +48,25 @@ export class Composer extends Component {
     }
   }
 
-  /** End the name that was begun; false: there is none, and Tab goes on. */
+  /**
+   * Autocomplete the word before the caret. Returns false if nothing matches, so that
+   * Tab moves the focus.
+   */
   complete() {
     const { box } = this;
     const { chat, room } = this.props.app;
     const before = box.value.slice(0, box.selectionStart);
-    const begun = before.match(/\S+$/u)?.[0].toLowerCase();
-    const spoke = chat.room(room).lines.map(({ display_nick, nick }) => display_nick ?? nick);
-    const nicks = [...spoke.reverse(), ...chat.people.map(({ nick }) => nick)];
+    const prefix = before.match(/\S+$/u)?.[0].toLowerCase();
+    const authors = chat.room(room).messages.map(({ display_nick, nick }) => display_nick ?? nick);
+    const nicks = [...authors.reverse(), ...chat.people.map(({ nick }) => nick)];
     const others = [...chat.listed.map(({ name }) => name), ...Object.keys(COMMANDS)];
-    const isIt = (name) =>
-      name.toLowerCase().startsWith(begun) && name !== chat.me.nick;
-    const found = begun && [...nicks, ...others].find(isIt);
+    const matches = (name) =>
+      name.toLowerCase().startsWith(prefix) && name !== chat.me.nick;
+    const found = prefix && [...nicks, ...others].find(matches);
     if (!found) return false;
-    const isCall = begun.length === before.length && nicks.includes(found);
-    const from = before.length - begun.length;
-    box.setRangeText(found + (isCall ? ": " : " "), from, before.length, "end");
+    const isMention = prefix.length === before.length && nicks.includes(found);
+    const from = before.length - prefix.length;
+    box.setRangeText(found + (isMention ? ": " : " "), from, before.length, "end");
     this.typed();
     return true;
   }
@@ -72,14 +75,14 @@ export class Composer extends Component {
     const { speaker, problem } = app;
     const { editing } = speaker;
     const label = editing ? "Edit message" : `Message ${nameOf(to)}`;
-    const correcting = html`<p class="soft">
+    const editingBanner = html`<p class="soft">
       Editing message ·${" "}
       ${button("Cancel", () => speaker.edit(null))}
     </p>`;
     return html`
       <form onSubmit=${(event) => this.send(event)}>
         ${problem && html`<p class="problem" role="alert">${plain(problem)}</p>`}
-        ${editing && correcting}
+        ${editing && editingBanner}
         <textarea
           rows="1"
           aria-label=${label}

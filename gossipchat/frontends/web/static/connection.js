@@ -1,16 +1,20 @@
 /**
- * The node's lines (docs/reference/api.md) over one WebSocket, which comes back by itself.
+ * The client API (docs/reference/api.md) over a WebSocket that reconnects
+ * automatically.
  */
 
+/** Delays between connection attempts. The last delay repeats. */
 const RETRY_MS = [100, 300, 1000, 2000];
-/** Pauses between attempts to connect; the last one is repeated. */
 
-const LOOK_MS = 1000;
+const POLL_MS = 1000;
+/**
+ * The node is polled every `POLL_MS` and is unresponsive after this long without a
+ * response.
+ */
 const SILENT_MS = 4000;
-/** Each second the node is asked something small. Without any answer for so long it hangs. */
 
-/** The node has declined: `kind` is one of docs/reference/api.md's, or "lost". */
-class Refusal extends Error {
+/** A failed request. `kind` is an error kind from docs/reference/api.md, or "lost". */
+class RequestError extends Error {
   constructor({ kind, text, retry_after: seconds }) {
     super(text);
     Object.assign(this, { kind, seconds });
@@ -19,19 +23,20 @@ class Refusal extends Error {
 
 export class Connection {
   /**
-   * `opened(hello)` is called with each new connection: all is to be asked for then.
-   * `changed(how, text)`: it is "open", "silent" (the node hangs), "lost", or "closed"
-   * to this page, with a sentence that says why. *key*: that of the link by which the
-   * page was opened, if it was.
+   * `opened(hello)` is called for each new connection and must request all state again.
+   *
+   * `changed(state, text)` reports "open", "silent" (the node is unresponsive), "lost"
+   * or "closed" (access was denied, and `text` says why). `key` is the access key from
+   * the URL, if any.
    */
   constructor(url, key, { opened, changed }) {
     Object.assign(this, { url, key, opened, changed });
-    this.how = null;
+    this.connectionState = null;
     this.number = 0;
     this.requests = new Map();
     this.failures = 0;
     this.connect();
-    setInterval(() => this.look(), LOOK_MS);
+    setInterval(() => this.checkResponsive(), POLL_MS);
   }
 
   connect() {
@@ -43,34 +48,36 @@ export class Connection {
 
   write = (message) => this.socket.send(JSON.stringify(message));
 
-  /** Ask once. A promise of the answer, or of all items of a stream that ends. */
-  ask(what, fields) {
+  /** Send a request. Resolves to the response, or to all items of a finite stream. */
+  request(command, fields) {
     const items = [];
     return new Promise((resolve, reject) => {
       const end = (ok) => resolve(ok ?? items);
-      this.send(what, fields, { item: (one) => items.push(one), end, reject });
+      this.send(command, fields, { item: (item) => items.push(item), end, reject });
     });
   }
 
-  /** Ask for an endless stream: *item* gets each, for as long as this connection lasts. */
-  follow(what, fields, item) {
-    this.send(what, fields, { item, end() {}, reject() {} });
+  /**
+   * Subscribe to a stream. `item` is called for each item until this connection closes.
+   */
+  follow(command, fields, item) {
+    this.send(command, fields, { item, end() {}, reject() {} });
   }
 
-  send(what, fields, request) {
+  send(command, fields, request) {
     if (this.socket.readyState !== WebSocket.OPEN)
-      return request.reject(new Refusal({ kind: "lost", text: "Not connected to the node." }));
+      return request.reject(new RequestError({ kind: "lost", text: "Not connected to the node." }));
     this.requests.set((this.number += 1), request);
-    this.write({ v: 1, id: this.number, do: what, ...fields });
+    this.write({ v: 1, id: this.number, do: command, ...fields });
   }
 
   receive(message) {
-    this.heard = Date.now();
+    this.receivedAt = Date.now();
     const request = this.requests.get(message.id);
-    if (message.key && this.key) return; // it was sent first
+    if (message.key && this.key) return; // We already sent the key on open.
     if (message.key || message.id === null)
-      return this.tell("closed", message.text ?? message.error.text);
-    this.tell("open");
+      return this.changeState("closed", message.text ?? message.error.text);
+    this.changeState("open");
     if (message.gossipchat) {
       this.failures = 0;
       this.opened(message);
@@ -78,33 +85,35 @@ export class Connection {
     if (!request) return;
     if ("item" in message) return request.item(message.item);
     this.requests.delete(message.id);
-    if (message.error) request.reject(new Refusal(message.error));
+    if (message.error) request.reject(new RequestError(message.error));
     else request.end(message.ok);
   }
 
-  /** Notice a node that hangs: ask when the last question was answered. */
-  look() {
-    if (this.how !== "open" && this.how !== "silent") return;
-    if (!(this.asked > this.heard)) {
-      this.asked = Date.now();
-      this.ask("version").catch(() => {});
-    } else if (Date.now() - this.asked > SILENT_MS) this.tell("silent");
+  /**
+   * Detect an unresponsive node. A new poll is sent only after the node has responded.
+   */
+  checkResponsive() {
+    if (this.connectionState !== "open" && this.connectionState !== "silent") return;
+    if (!(this.polledAt > this.receivedAt)) {
+      this.polledAt = Date.now();
+      this.request("version").catch(() => {});
+    } else if (Date.now() - this.polledAt > SILENT_MS) this.changeState("silent");
   }
 
   lost() {
     const requests = [...this.requests.values()];
     this.requests.clear();
-    if (this.how !== "closed") this.tell("lost");
+    if (this.connectionState !== "closed") this.changeState("lost");
     for (const { reject } of requests)
-      reject(new Refusal({ kind: "lost", text: "Not connected to the node." }));
+      reject(new RequestError({ kind: "lost", text: "Not connected to the node." }));
     const pause = RETRY_MS[Math.min(this.failures, RETRY_MS.length - 1)];
     this.failures += 1;
     setTimeout(() => this.connect(), pause);
   }
 
-  tell(how, text) {
-    if (how === this.how) return;
-    this.how = how;
-    this.changed(how, text);
+  changeState(connectionState, text) {
+    if (connectionState === this.connectionState) return;
+    this.connectionState = connectionState;
+    this.changed(connectionState, text);
   }
 }

@@ -1,67 +1,73 @@
 /**
- * The part of a room's history that the page holds: it comes page by page as the user
- * scrolls, and is read again when lines in it have changed.
+ * Loads a conversation's history page by page as the user scrolls, and reloads it when
+ * loaded messages change.
  */
 
-import { isPrivate } from "./state.js";
+import { isDirect } from "./state.js";
 
-const PAGE_LINES = 80;
+const PAGE_SIZE = 80;
+/** Minimum interval between reloads of a room whose messages are changing. */
 const REFRESH_MS = 500;
-/** Pause between two readings of a room in which lines are being changed. */
 
 export class History {
   constructor(app) {
     this.app = app;
+    /** The message to scroll to once it is rendered. */
     this.goal = null;
-    /** The line that is to be scrolled to, once it is drawn. */
-    this.isLeaping = false;
-    /** The next drawing goes to the end of the room. */
-    this.isPast = false;
-    /** What is drawn next is older than what stands there: nobody need read it out. */
+    /** Whether the next render scrolls to the end. */
+    this.isJumpingToEnd = false;
+    /** Whether the next render adds history, which screen readers should not announce. */
+    this.isBackfill = false;
   }
 
   page = (room, fields) =>
-    this.app.ask("history", { room: room.name, extra_rooms: room.former, display: true, ...fields });
+    this.app.request("history", { room: room.name, extra_rooms: room.former, display: true, ...fields });
 
-  /** Fetch what is "older" or "newer" than what is held, or "all" for a beginning. */
+  /**
+   * Fetch the page "older" or "newer" than the loaded messages, or "all" for the
+   * initial page.
+   */
   async fetch(room, side) {
-    const { lines } = room;
-    const isHere = { all: room.asked, older: room.atStart, newer: room.atEnd }[side];
-    const isReady = side === "all" ? this.app.chat.newest !== null : lines.length > 0;
-    if (isHere || !isReady || this.app.how === "lost" || room.fetching) return;
+    const { messages } = room;
+    const isLoaded = { all: room.isRequested, older: room.atStart, newer: room.atEnd }[side];
+    const isReady = side === "all" ? this.app.chat.newest !== null : messages.length > 0;
+    if (isLoaded || !isReady || this.app.connectionState === "lost" || room.fetching) return;
     const fetching = (room.fetching = Symbol());
-    room.asked = true;
+    room.isRequested = true;
     const { [side]: from } = {
-      older: { before: lines[0]?.id },
-      newer: { after: lines.at(-1)?.id },
+      older: { before: messages[0]?.id },
+      newer: { after: messages.at(-1)?.id },
     };
-    let page = await this.page(room, { limit: PAGE_LINES, ...from });
-    while (page?.length >= PAGE_LINES && !page.some(room.shows)) {
-      const on = side === "newer" ? { after: page.at(-1).id } : { before: page[0].id };
-      page = await this.page(room, { limit: PAGE_LINES, ...on }); // all of it is muted
+    let page = await this.page(room, { limit: PAGE_SIZE, ...from });
+    while (page?.length >= PAGE_SIZE && !page.some(room.shows)) {
+      const cursor = side === "newer" ? { after: page.at(-1).id } : { before: page[0].id };
+      // Skip a fully muted page.
+      page = await this.page(room, { limit: PAGE_SIZE, ...cursor });
     }
-    if (room.fetching !== fetching) return; // the user has leapt elsewhere meanwhile
+    // The user jumped elsewhere in the meantime.
+    if (room.fetching !== fetching) return;
     room.fetching = null;
-    if (page) room.addPage(page, side, page.length < PAGE_LINES);
-    else room.asked = side !== "all";
-    if (page && side === "all") this.app.askForLast();
-    this.isPast = true;
+    if (page) room.addPage(page, side, page.length < PAGE_SIZE);
+    else room.isRequested = side !== "all";
+    if (page && side === "all") this.app.refreshReceipt();
+    this.isBackfill = true;
     this.app.draw();
   }
 
-  /** Lines that are held have changed: read them again, but not all the time. */
+  /** Reload the loaded messages after a change, at most once per `REFRESH_MS`. */
   async refresh(room) {
     room.isStale = true;
-    if (room.isRefreshing || !room.asked) return;
+    if (room.isRefreshing || !room.isRequested) return;
     room.isRefreshing = true;
     while (room.isStale) {
       room.isStale = false;
-      const hasMuted = [...this.app.chat.muted].some(isPrivate); // between those held
-      const limit = hasMuted ? 1000 : Math.min(1000, room.lines.length) || 1;
-      const before = room.atEnd ? null : room.lines.at(-1)?.id;
+      // Muted messages count toward the limit.
+      const hasMuted = [...this.app.chat.muted].some(isDirect);
+      const limit = hasMuted ? 1000 : Math.min(1000, room.messages.length) || 1;
+      const before = room.atEnd ? null : room.messages.at(-1)?.id;
       const page = await this.page(room, { limit, before });
       if (page) room.replace(page);
-      const after = before && page?.at(-1)?.id; // the last one is not before itself
+      const after = before && page?.at(-1)?.id; // `before` excludes the last message.
       if (after) room.replace((await this.page(room, { limit: 1, after })) ?? []);
       this.app.draw();
       await new Promise((done) => setTimeout(done, REFRESH_MS));
@@ -69,19 +75,19 @@ export class History {
     room.isRefreshing = false;
   }
 
-  /** Go to a line that may be far above. */
-  async show(line) {
-    const room = this.app.go(this.app.chat.placeOf(line));
-    if (!room.lines.some(({ id }) => id === line.id)) {
-      const limit = PAGE_LINES / 2;
-      const older = await this.page(room, { limit, before: line.id });
-      const newer = await this.page(room, { limit, after: line.id });
+  /** Jump to a message, loading the history around it if necessary. */
+  async show(message) {
+    const room = this.app.go(this.app.chat.conversationOf(message));
+    if (!room.messages.some(({ id }) => id === message.id)) {
+      const limit = PAGE_SIZE / 2;
+      const older = await this.page(room, { limit, before: message.id });
+      const newer = await this.page(room, { limit, after: message.id });
       if (!older || !newer) return;
-      Object.assign(room, { asked: true, lines: [line], fetching: null });
+      Object.assign(room, { isRequested: true, messages: [message], fetching: null });
       room.addPage(older, "older", older.length < limit);
       room.addPage(newer, "newer", newer.length < limit);
     }
-    this.goal = room.lines.find(({ id }) => id === line.id)?.key ?? line.id;
+    this.goal = room.messages.find(({ id }) => id === message.id)?.key ?? message.id;
     this.app.draw();
   }
 
@@ -90,7 +96,7 @@ export class History {
       room.clear();
       this.fetch(room, "all");
     }
-    this.isLeaping = true;
+    this.isJumpingToEnd = true;
     this.app.draw();
   }
 }

@@ -1,62 +1,65 @@
 /**
- * The second machine: the line that lets it in, and a field for the line of others.
+ * The invite dialog: shows our invite code and accepts a code from someone else.
  */
 
 import { Dialog, button } from "./parts.js";
 import { Component, html } from "./preact.js";
 
-const LOOK_MS = 500;
-/** Pause between questions to a node that starts again. */
+/** Interval between requests while the node restarts. */
+const POLL_MS = 500;
 
 export class Invite extends Component {
-  state = { line: null, why: null };
+  state = { inviteCode: null, statusText: null };
 
   componentDidMount() {
-    this.ask("invite");
+    this.request("invite");
   }
 
-  /** What the node answers is shown; while it starts again, it is asked again. */
-  async ask(what, fields) {
+  /**
+   * Send a request and show the response. Polls for the invite code while the node
+   * restarts.
+   */
+  async request(command, fields) {
     const { connection } = this.props.app;
     try {
-      const { code: line, restarting: restarts } = await connection.ask(what, fields);
-      if (what === "accept") return this.props.app.set({ dialog: null });
-      this.setState({ line, isClosed: false, why: restarts && "Restarting the node…" });
-      if (restarts) setTimeout(() => this.ask("invite"), 2 * LOOK_MS);
-    } catch (refusal) {
-      if (refusal.kind === "lost") setTimeout(() => this.ask("invite"), LOOK_MS);
-      else if (what === "accept") this.setState({ refused: refusal.message });
-      else this.setState({ why: refusal.message, isClosed: true });
+      const { code: inviteCode, restarting: restarts } = await connection.request(command, fields);
+      if (command === "accept") return this.props.app.set({ dialog: null });
+      this.setState({ inviteCode, isClosed: false, statusText: restarts && "Restarting the node…" });
+      if (restarts) setTimeout(() => this.request("invite"), 2 * POLL_MS);
+    } catch (error) {
+      if (error.kind === "lost") setTimeout(() => this.request("invite"), POLL_MS);
+      else if (command === "accept") this.setState({ errorText: error.message });
+      else this.setState({ statusText: error.message, isClosed: true });
     }
   }
 
   join(event) {
     event.preventDefault();
-    this.ask("accept", { code: event.target.elements.line.value });
+    this.request("accept", { code: event.target.elements.line.value });
   }
 
-  render({ app }, { line, why, isClosed, isCopied, refused }) {
+  render({ app }, { inviteCode, statusText, isClosed, isCopied, errorText }) {
     const select = (event) => event.target.select();
     const copy = () =>
-      navigator.clipboard.writeText(line).then(() => this.setState({ isCopied: true }));
-    const given = html`
+      navigator.clipboard.writeText(inviteCode).then(() => this.setState({ isCopied: true }));
+    const codeSection = html`
       <p>
         On the other device, paste this code under “Invite or join”, or run${" "}
         <code>gossipchat accept</code>. Anyone with the code can join and read everything
         except direct messages and private rooms.
       </p>
-      <input readonly aria-label="Your invite code" value=${line} onFocus=${select} />
+      <input readonly aria-label="Your invite code" value=${inviteCode} onFocus=${select} />
       ${button(isCopied ? "Copied" : "Copy", copy, "send")}
     `;
-    const open = () => this.ask("invite", { open: true });
+    const open = () => this.request("invite", { open: true });
     const opening = button("Allow network connections and restart", open, "send");
     return html`
       <${Dialog} app=${app} name="invite" label="Invite or join">
         <form method="dialog"><button>Close</button></form>
         <h2>Invite someone</h2>
-        ${why && html`<p role="status">${why}</p>`} ${isClosed && !line && opening} ${line && given}
+        ${statusText && html`<p role="status">${statusText}</p>`} ${isClosed && !inviteCode && opening} ${inviteCode && codeSection}
         <h2>Or join with an invite code</h2>
-        ${refused && html`<p class="problem" role="alert">${refused}</p>`}
+        ${errorText && html`<p class="problem" role="alert">${errorText}</p>`}
         <form onSubmit=${(event) => this.join(event)}>
           <input
             name="line"

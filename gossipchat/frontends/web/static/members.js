@@ -1,16 +1,16 @@
 /**
- * The members as the node tells of them, and what there is to say about that. Pure.
+ * Cluster membership as reported by the node, and text that summarizes it. No I/O.
  */
 
 import { count, several, since } from "./words.js";
 
-const TOGETHER_MS = 5000;
-/** Who is lost, or back, within so long of each other is told of in one sentence. */
+/** Membership changes of one type within this interval are reported together. */
+const GROUPING_MS = 5000;
 
-const MOST_GROUPS = 3;
-const MOST_NEWS = 50;
+const MAX_GROUPS = 3;
+const MAX_UPDATES = 50;
 
-/** How a member is, as seen from here: "well", "slow", "lost" or "ended". */
+/** Classify a member's health as "well", "slow", "lost" or "ended". */
 export function health({ status, cause }) {
   if (status === "alive") return "well";
   if (status === "suspect") return "slow";
@@ -20,42 +20,44 @@ export function health({ status, cause }) {
 const byName = (a, b) => (a.name < b.name ? -1 : 1);
 const isGone = (member) => ["lost", "ended"].includes(health(member));
 
-/** The cluster as this node, *me*, sees it. */
+/** The cluster as seen by the local node, whose name is `me`. */
 export class Cluster {
-  constructor(me, news = []) {
+  constructor(me, updates = []) {
     this.me = me;
     this.members = new Map();
+    /** The latest `status` response (docs/reference/api.md). */
     this.status = { linked: [], behind: {}, warnings: [] };
-    /** What `status` of docs/reference/api.md says. */
-    this.news = news;
-    /** `{what, time, names}`: who was "lost", "ended", came "back" or is "new". */
+    /**
+     * Recent `{type, time, names}` records. `type` is "lost", "ended", "back" or "new".
+     */
+    this.updates = updates;
   }
 
-  /** Take in what the node says of *member*; the news that it is. */
+  /** Apply a member record from the node. Returns the type of the update, or null. */
   memberChanged(member) {
     const before = this.members.get(member.name);
     this.members.set(member.name, member);
     this.sorted = null;
-    let what = null;
-    if (isGone(member)) what = health(member);
-    else if (before && isGone(before)) what = "back";
-    else if (!before && member.time) what = "new"; // not one of the first listing
-    if (member.name === this.me || (before && health(before) === what)) return null;
-    if (what) this.tell(what, member.name, Date.parse(member.since));
-    return what;
+    let type = null;
+    if (isGone(member)) type = health(member);
+    else if (before && isGone(before)) type = "back";
+    else if (!before && member.time) type = "new"; // Not part of the initial listing.
+    if (member.name === this.me || (before && health(before) === type)) return null;
+    if (type) this.addUpdate(type, member.name, Date.parse(member.since));
+    return type;
   }
 
-  tell(what, name, time) {
-    const isSame = (one) =>
-      one.what === what && Math.abs(one.time - time) < TOGETHER_MS;
-    const same = this.news.find(isSame) ?? { what, time, names: [] };
-    const names = [...new Set([...same.names, name])];
-    this.news = [...this.news.filter((one) => one !== same), { ...same, names }]
+  addUpdate(type, name, time) {
+    const isSame = (update) =>
+      update.type === type && Math.abs(update.time - time) < GROUPING_MS;
+    const existing = this.updates.find(isSame) ?? { type, time, names: [] };
+    const names = [...new Set([...existing.names, name])];
+    this.updates = [...this.updates.filter((update) => update !== existing), { ...existing, names }]
       .sort((a, b) => a.time - b.time)
-      .slice(-MOST_NEWS);
+      .slice(-MAX_UPDATES);
   }
 
-  /** Everybody, by how they are and by name: the same object until somebody changes. */
+  /** Members grouped by health and sorted by name. Cached until a member changes. */
   get by() {
     if (this.sorted) return this.sorted;
     const by = { well: [], slow: [], lost: [], ended: [] };
@@ -64,14 +66,17 @@ export class Cluster {
     return (this.sorted = by);
   }
 
-  /** Those without contact, `{time, members}`: who was lost together. The latest first. */
+  /**
+   * Unreachable members as `{time, members}`, grouped by when contact was lost, newest
+   * first.
+   */
   get groups() {
     const groups = [];
     const moment = (member) => Date.parse(member.since);
     for (const member of [...this.by.lost].sort((a, b) => moment(b) - moment(a))) {
       const last = groups.at(-1);
-      const isTogether = last?.time - moment(member) < TOGETHER_MS;
-      if (isTogether || groups.length === MOST_GROUPS) last.members.push(member);
+      const isTogether = last?.time - moment(member) < GROUPING_MS;
+      if (isTogether || groups.length === MAX_GROUPS) last.members.push(member);
       else groups.push({ members: [member] });
       groups.at(-1).time = moment(member);
     }
@@ -79,31 +84,31 @@ export class Cluster {
     return groups;
   }
 
-  /** How things are, in a sentence; `isBad`: somebody can't be reached. */
+  /** Summarize the cluster's status. `isBad` is true if any member is unreachable. */
   summary(now) {
     const { well, slow, lost, ended } = this.by;
-    const here = well.length + slow.length;
+    const online = well.length + slow.length;
     const missing = Object.values(this.status.behind).reduce((a, b) => a + b, 0);
     const names = (members) => several(members.map(({ name }) => name));
-    const told = [];
-    told.push(here === 1 ? "No one else online" : `${here} online`);
+    const parts = [];
+    parts.push(online === 1 ? "No one else online" : `${online} online`);
     if (lost.length)
-      told.push(`${names(lost)} unreachable ${since(this.groups[0].time, now)}`);
+      parts.push(`${names(lost)} unreachable ${since(this.groups[0].time, now)}`);
     if (ended.length)
-      told.push(`${names(ended)} ${ended.length > 1 ? "are" : "is"} offline`);
-    if (missing) told.push(`syncing ${count(missing, "message")}`);
-    return { isBad: lost.length > 0, text: told.join(" · ") };
+      parts.push(`${names(ended)} ${ended.length > 1 ? "are" : "is"} offline`);
+    if (missing) parts.push(`syncing ${count(missing, "message")}`);
+    return { isBad: lost.length > 0, text: parts.join(" · ") };
   }
 }
 
-/** The sentence that a room shows for one of the news. */
-export function newsText({ what, names }) {
-  const who = several(names, 5);
+/** Return the timeline text for a membership update. */
+export function updateText({ type, names }) {
+  const nameList = several(names, 5);
   const isOne = names.length === 1;
   return {
-    lost: `${who} can't be reached. They'll catch up when they reconnect.`,
-    ended: `${who} went offline.`,
-    back: `${who} ${isOne ? "is" : "are"} back online.`,
-    new: `${who} joined the cluster.`,
-  }[what];
+    lost: `${nameList} can't be reached. They'll catch up when they reconnect.`,
+    ended: `${nameList} went offline.`,
+    back: `${nameList} ${isOne ? "is" : "are"} back online.`,
+    new: `${nameList} joined the cluster.`,
+  }[type];
 }

@@ -1,9 +1,11 @@
-/** Small parts that the others are made of. */
+/**
+ * Shared UI components.
+ */
 
 import { Component, html } from "./preact.js";
 import { plain, withLinks } from "./words.js";
 
-/** Drawn again only when one of its properties is another thing than before. */
+/** A component that renders again only when a prop or state value changes identity. */
 export class Pure extends Component {
   shouldComponentUpdate(next, state) {
     const differ = (a, b) => Object.keys(b).some((name) => a[name] !== b[name]);
@@ -14,21 +16,21 @@ export class Pure extends Component {
 export const button = (text, onClick, name = "link") =>
   html`<button type="button" class=${name} onClick=${onClick}>${text}</button>`;
 
-/** What somebody wrote. Nothing is ever fetched for a link before it is clicked. */
-export const written = (text) =>
+/** Render user text with clickable links. Links are never prefetched. */
+export const richText = (text) =>
   withLinks(plain(text)).map((part) =>
     part.href
       ? html`<a href=${part.href} target="_blank" rel="noreferrer">${part.href}</a>`
       : part,
   );
 
-/** A window above the page: Esc, or a click beside it, closes it. */
+/** A modal dialog that closes on Esc or on a click outside it. */
 export class Dialog extends Component {
   componentDidMount() {
     this.base.showModal();
   }
 
-  /** Closed before it goes, it gives the focus back to what had it. */
+  /** Close the dialog before removal so that the browser restores the previous focus. */
   componentWillUnmount() {
     this.isGone = true;
     this.base.close();

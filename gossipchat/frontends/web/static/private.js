@@ -1,7 +1,7 @@
 /**
- * Private rooms: making one, being invited to one, and who can read it.
+ * Private rooms: creation, invitations and membership.
  *
- * `room.readers` is what `private_rooms` of docs/reference/api.md has told of it last.
+ * `room.readers` is the room's latest `private_rooms` item (docs/reference/api.md).
  */
 
 import { Dialog, button } from "./parts.js";
@@ -10,10 +10,10 @@ import { count, nameOf } from "./words.js";
 
 const LOCK = "Only members, and the people who run their nodes, can read this room.";
 
-const called = ({ nick, node }) =>
+const displayName = ({ nick, node }) =>
   nick === node ? nameOf(nick) : `${nameOf(nick)} on ${nameOf(node)}`;
 
-/** In the head of a room. */
+/** The lock button in the room header. */
 export function Lock({ app, readers: { members, voided_invites, voided_removals } }) {
   if (!members.length) return null;
   const undone = voided_invites.length + voided_removals.length;
@@ -22,39 +22,39 @@ export function Lock({ app, readers: { members, voided_invites, voided_removals 
   </button>`;
 }
 
-/** Below the head: the user is invited, or a member no more. */
-export function Standing({ app, readers: { room, state, invited_by } }) {
+/** A banner for a user who is invited to the room or is no longer a member. */
+export function MembershipBanner({ app, readers: { room, state, invited_by } }) {
   if (state === "joined") return null;
   if (state !== "invited")
     return html`<p class="standing" role="status">
       You ${state === "left" ? "left" : "were removed from"} this room and won't receive new messages.
     </p>`;
   return html`<p class="standing" role="status">
-    <span><bdi>${called(invited_by)}</bdi> has invited you to this private room.</span>
-    ${button("Join", () => app.ask("room", { room, join: true }), "send")}
-    ${button("Decline", () => app.ask("room", { room, leave: true }), "act")}
+    <span><bdi>${displayName(invited_by)}</bdi> has invited you to this private room.</span>
+    ${button("Join", () => app.request("room", { room, join: true }), "send")}
+    ${button("Decline", () => app.request("room", { room, leave: true }), "act")}
   </p>`;
 }
 
-/** A dialog that asks the node, and shows why if that declines. */
-class Asking extends Component {
-  async ask(what, fields) {
-    this.setState({ refused: null });
-    const refused = ({ message }) => this.setState({ refused: message });
-    return this.props.app.connection.ask(what, fields).catch(refused);
+/** Base class for dialogs that send requests and display their errors. */
+class RequestDialog extends Component {
+  async request(command, fields) {
+    this.setState({ errorText: null });
+    const showError = ({ message }) => this.setState({ errorText: message });
+    return this.props.app.connection.request(command, fields).catch(showError);
   }
 
-  get refusal() {
-    const { refused } = this.state;
-    return refused && html`<p class="problem" role="alert">${refused}</p>`;
+  get errorNotice() {
+    const { errorText } = this.state;
+    return errorText && html`<p class="problem" role="alert">${errorText}</p>`;
   }
 }
 
-export class NewPrivateRoom extends Asking {
-  async make(event) {
+export class NewPrivateRoom extends RequestDialog {
+  async create(event) {
     event.preventDefault();
     const room = event.target.elements.room.value.trim();
-    this.props.app.founded(await this.ask("room", { room, private: true }));
+    this.props.app.privateRoomCreated(await this.request("room", { room, private: true }));
   }
 
   render({ app }) {
@@ -63,8 +63,8 @@ export class NewPrivateRoom extends Asking {
         <form method="dialog"><button>Close</button></form>
         <h2>🔒 New private room</h2>
         <p>${LOCK} Others can see which nodes are members and when they send messages.</p>
-        ${this.refusal}
-        <form onSubmit=${(event) => this.make(event)}>
+        ${this.errorNotice}
+        <form onSubmit=${(event) => this.create(event)}>
           <input name="room" required autofocus autocomplete="off" aria-label="Room name" placeholder="family" />
           <button class="send">Create</button>
         </form>
@@ -73,35 +73,35 @@ export class NewPrivateRoom extends Asking {
   }
 }
 
-/** Who can read the room, and all that changes it. */
-export class Readers extends Asking {
+/** The dialog that lists and manages a private room's members. */
+export class Readers extends RequestDialog {
   async invite(event, room) {
     event.preventDefault();
     const { who, past } = event.target.elements;
     const fields = { room, user: who.value.trim(), history: past.checked };
-    if (await this.ask("invite_to", fields)) who.value = "";
+    if (await this.request("invite_to", fields)) who.value = "";
   }
 
-  async again(event, room) {
+  async recreate(event, room) {
     event.preventDefault();
-    const again = new FormData(event.target).getAll("along");
-    this.props.app.founded(await this.ask("room", { room, recreate: again }));
+    const invitees = new FormData(event.target).getAll("along");
+    this.props.app.privateRoomCreated(await this.request("room", { room, recreate: invitees }));
   }
 
   async leave(room) {
-    if (await this.ask("room", { room, leave: true })) this.props.app.set({ dialog: null });
+    if (await this.request("room", { room, leave: true })) this.props.app.set({ dialog: null });
   }
 
-  member(room, me, one) {
-    const { user: who, rank, joined } = one;
-    const isBelow = me?.rank === "founder" ? one !== me : me?.rank === "operator" && rank === "member";
+  member(room, me, member) {
+    const { user: who, rank, joined } = member;
+    const isBelow = me?.rank === "founder" ? member !== me : me?.rank === "operator" && rank === "member";
     const [title, sign] = rank === "member" ? ["Make operator", "+"] : ["Revoke operator", "-"];
-    const promote = () => this.ask("mode", { room, text: `${sign}o ${who}` });
+    const promote = () => this.request("mode", { room, text: `${sign}o ${who}` });
     return html`<li key=${who}>
-      <bdi>${called(one)}</bdi>
+      <bdi>${displayName(member)}</bdi>
       <small>${[rank !== "member" && rank, !joined && "invited"].filter(Boolean).join(", ")}</small>
       ${isBelow && me.rank === "founder" && button(title, promote)}
-      ${isBelow && button("Remove", () => this.ask("kick", { room, user: who }), "link remove")}
+      ${isBelow && button("Remove", () => this.request("kick", { room, user: who }), "link remove")}
     </li>`;
   }
 
@@ -110,27 +110,27 @@ export class Readers extends Asking {
     if (!readers) return null;
     const { room, members, voided_invites, voided_removals } = readers;
     const me = members.find(app.chat.isMe);
-    const undone = (done, what) => (one) =>
+    const undone = (done, command) => (member) =>
       html`<li>
-        <bdi>${called(one)}</bdi>
+        <bdi>${displayName(member)}</bdi>
         <small>was ${done} by someone who no longer had permission</small>
-        ${button("Redo", () => this.ask(what, { room, user: one.user }))}
+        ${button("Redo", () => this.request(command, { room, user: member.user }))}
       </li>`;
-    const along = (one) =>
-      html`<label><input type="checkbox" name="along" value=${one.user} /> ${called(one)}</label>`;
-    const others = app.chat.people.filter(({ nick }) => !members.some((one) => one.nick === nick));
+    const inviteeCheckbox = (member) =>
+      html`<label><input type="checkbox" name="along" value=${member.user} /> ${displayName(member)}</label>`;
+    const others = app.chat.people.filter(({ nick }) => !members.some((other) => other.nick === nick));
     return html`
       <${Dialog} app=${app} name="private" label="Room members">
         <form method="dialog"><button>Close</button></form>
         <h2>🔒 Members of <bdi>${nameOf(room)}</bdi></h2>
         <p>${LOCK}</p>
-        <ul>${members.map((one) => this.member(room, me, one))}</ul>
+        <ul>${members.map((member) => this.member(room, me, member))}</ul>
         ${voided_invites.length + voided_removals.length > 0 && html`<h2>Undone changes</h2>`}
         <ul>
           ${voided_invites.map(undone("invited", "invite_to"))}
           ${voided_removals.map(undone("removed", "kick"))}
         </ul>
-        ${this.refusal}
+        ${this.errorNotice}
         <form onSubmit=${(event) => this.invite(event, room)}>
           <input name="who" required autofocus autocomplete="off" list="others" aria-label="Person to invite" placeholder="Nick" />
           <datalist id="others">${others.map(({ name }) => html`<option value=${name.slice(1)} />`)}</datalist>
@@ -140,8 +140,8 @@ export class Readers extends Asking {
         <details>
           <summary>Leave or recreate this room</summary>
           <p>You'll need a new invite to rejoin. You can also create a new room and invite these members:</p>
-          <form onSubmit=${(event) => this.again(event, room)}>
-            ${members.filter((one) => one !== me).map(along)}
+          <form onSubmit=${(event) => this.recreate(event, room)}>
+            ${members.filter((member) => member !== me).map(inviteeCheckbox)}
             <button class="act">Leave and create new room</button>
             ${button("Leave room", () => this.leave(room), "act")}
           </form>

@@ -1,32 +1,32 @@
 /**
- * The left side, rooms and people; and the finder (Ctrl K), which leads to a room, a
- * person, or a line that was said.
+ * The sidebar of rooms and people, and the search dialog (Ctrl K) for rooms, people and
+ * messages.
  */
 
 import { COMMANDS } from "./commands.js";
 import { Dialog, button } from "./parts.js";
 import { Component, html } from "./preact.js";
-import { isPrivate, isSealed, place } from "./state.js";
-import { clock, colour, count, day, nameOf, plain } from "./words.js";
+import { isDirect, isPrivateRoom, conversationName } from "./state.js";
+import { clock, color, count, day, nameOf, plain } from "./words.js";
 
-const MOST_LISTED = 60;
-const MOST_FOUND = 8;
+const MAX_LISTED = 60;
+const MAX_NAME_MATCHES = 8;
 
-/** Rooms and people, with what waits there. */
+/** The list of rooms and people, with unread counts. */
 export function Sidebar({ app }) {
   const { listed, joined, people } = app.chat;
   const entry = (name, room, text, note) => {
     const isMuted = app.chat.muted.has(name);
-    const waiting = !isMuted && note !== "invited" && (room?.joined ? room.unread : room?.hot);
-    const news = waiting && html`<b class=${room.hot ? "hot" : ""}>${waiting}</b>`;
+    const waiting = !isMuted && note !== "invited" && (room?.joined ? room.unread : room?.unreadMentions);
+    const badge = waiting && html`<b class=${room.unreadMentions ? "hot" : ""}>${waiting}</b>`;
     return html`<li key=${name}>
       <button
         aria-current=${app.room === name ? "page" : null}
-        class=${(room?.joined || isPrivate(name)) && !note ? "" : "off"}
+        class=${(room?.joined || isDirect(name)) && !note ? "" : "off"}
         onClick=${() => app.go(name)}
       >
         <bdi>${nameOf(text)}${room?.readers && " 🔒"}</bdi>
-        ${news || html`<small>${isMuted ? "muted" : note}</small>`}
+        ${badge || html`<small>${isMuted ? "muted" : note}</small>`}
       </button>
     </li>`;
   };
@@ -35,16 +35,16 @@ export function Sidebar({ app }) {
     entries.length > 0 &&
     html`<h2>${title}</h2>
       <ul>
-        ${entries.slice(0, MOST_LISTED).map(draw)}
+        ${entries.slice(0, MAX_LISTED).map(draw)}
       </ul>
-      ${entries.length > MOST_LISTED && find(`${entries.length - MOST_LISTED} more`)}`;
+      ${entries.length > MAX_LISTED && find(`${entries.length - MAX_LISTED} more`)}`;
   const standing = ({ readers }) => (readers?.state === "joined" ? "" : readers?.state);
-  const one = (room) => entry(room.name, room, room.name, standing(room));
+  const roomEntry = (room) => entry(room.name, room, room.name, standing(room));
   const person = ({ name, room, nick, user }) => entry(name, room, nick, state(user));
   return html`
     <nav class="rooms" aria-label="Rooms and people">
-      ${list("Rooms", joined, one)}
-      ${list("Other rooms", listed.filter((room) => !room.joined), one)}
+      ${list("Rooms", joined, roomEntry)}
+      ${list("Other rooms", listed.filter((room) => !room.joined), roomEntry)}
       ${list("People", people, person)}
       ${find("Find or create a room")}
       ${button("New private room", () => app.set({ dialog: "private" }), "link private")}
@@ -58,34 +58,37 @@ function state(user) {
   return user.away === null ? "" : "away";
 }
 
-/** Type a part of a name, or words that were said; up, down and Enter choose. */
+/**
+ * The search dialog. Matches names and message text; the arrow keys and Enter select a
+ * result.
+ */
 export class Finder extends Component {
   constructor() {
     super();
-    this.state = { words: "", lines: [], at: 0 };
+    this.state = { words: "", messages: [], at: 0 };
   }
 
   componentDidMount() {
     const { app } = this.props;
-    if (app.sought) this.typed((this.base.querySelector("input").value = app.sought));
-    app.sought = "";
+    if (app.searchQuery) this.typed((this.base.querySelector("input").value = app.searchQuery));
+    app.searchQuery = "";
   }
 
   typed(words) {
     const isSearching = words.trim().length > 1;
-    this.setState({ words, at: 0, lines: [], isSearching });
+    this.setState({ words, at: 0, messages: [], isSearching });
     clearTimeout(this.timer);
     if (!isSearching) return;
-    const look = async () => {
+    const search = async () => {
       const fields = { words, limit: 40, display: true };
-      const lines = await this.props.app.ask("search", fields, []);
+      const messages = await this.props.app.request("search", fields, []);
       if (this.state.words === words)
-        this.setState({ lines: lines.reverse(), isSearching: false });
+        this.setState({ messages: messages.reverse(), isSearching: false });
     };
-    this.timer = setTimeout(look, 150);
+    this.timer = setTimeout(search, 150);
   }
 
-  /** What there is to choose from: `{key, show, open}`. */
+  /** The search results, as `{key, show, open}` records. */
   get choices() {
     const { app } = this.props;
     const part = this.state.words.trim().toLowerCase();
@@ -95,28 +98,28 @@ export class Finder extends Component {
       show: html`<b>${nameOf(name)}</b> ${note}`,
       open: () => app.go(name),
     });
-    const found = this.state.lines.map((line) => ({
-      key: line.id,
+    const found = this.state.messages.map((message) => ({
+      key: message.id,
       show: html`
         <small>
-          ${`${nameOf(line.room)}, ${day(line.time, Date.now())}, ${clock(line.time)} `}
+          ${`${nameOf(message.room)}, ${day(message.time, Date.now())}, ${clock(message.time)} `}
         </small>
-        <b class=${colour(line.nick)}>${nameOf(line.display_nick ?? line.nick)}</b>
-        ${` ${plain(line.edited ?? line.text).slice(0, 200)}`}
+        <b class=${color(message.nick)}>${nameOf(message.display_nick ?? message.nick)}</b>
+        ${` ${plain(message.edited ?? message.text).slice(0, 200)}`}
       `,
-      open: () => app.history.show(line),
+      open: () => app.history.show(message),
     }));
-    const known = names.filter((name) => name.includes(part)).slice(0, MOST_FOUND);
-    const isName = /^#?[^\s,#@]+$/u.test(part) && !names.includes(place(part));
-    const make = () => COMMANDS["/private"].run(app, part);
-    const fresh = isSealed(part)
-      ? { ...room(place(part), "Create private room"), open: make }
-      : room(place(part), "Create room");
-    const made = isName ? [fresh] : [];
+    const known = names.filter((name) => name.includes(part)).slice(0, MAX_NAME_MATCHES);
+    const isName = /^#?[^\s,#@]+$/u.test(part) && !names.includes(conversationName(part));
+    const create = () => COMMANDS["/private"].run(app, part);
+    const fresh = isPrivateRoom(part)
+      ? { ...room(conversationName(part), "Create private room"), open: create }
+      : room(conversationName(part), "Create room");
+    const createChoices = isName ? [fresh] : [];
     const rooms = known.map((name) => room(name));
-    if (/^[#&]/.test(part)) return [...rooms, ...made, ...found];
-    // who presses Enter before anything is found does not mean to make a room
-    return this.state.isSearching ? rooms : [...rooms, ...found, ...made];
+    if (/^[#&]/.test(part)) return [...rooms, ...createChoices, ...found];
+    // Pressing Enter before the results arrive must not create a room.
+    return this.state.isSearching ? rooms : [...rooms, ...found, ...createChoices];
   }
 
   pressed(event, choices) {
@@ -143,15 +146,15 @@ export class Finder extends Component {
 
   render({ app }) {
     const { choices } = this;
-    const { at, lines, words, isSearching } = this.state;
-    const hasLooked = words.trim().length > 1 && !isSearching;
-    const option = ({ key, show }, place) =>
+    const { at, messages, words, isSearching } = this.state;
+    const hasSearched = words.trim().length > 1 && !isSearching;
+    const option = ({ key, show }, index) =>
       html`<li
         key=${key}
-        id=${`choice${place}`}
+        id=${`choice${index}`}
         role="option"
-        aria-selected=${place === at}
-        onClick=${() => this.choose(choices[place])}
+        aria-selected=${index === at}
+        onClick=${() => this.choose(choices[index])}
       >
         ${show}
       </li>`;
@@ -176,7 +179,7 @@ export class Finder extends Component {
         >
           ${choices.map(option)}
         </ul>
-        <p role="status">${hasLooked && `${count(lines.length, "message")} found`}</p>
+        <p role="status">${hasSearched && `${count(messages.length, "message")} found`}</p>
       <//>
     `;
   }

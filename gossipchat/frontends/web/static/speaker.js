@@ -1,130 +1,133 @@
 /**
- * What the user says: it is shown and kept at once, and said in its turn.
+ * Outgoing messages. Each is displayed and stored immediately, then sent in order.
  */
 
 import { COMMANDS } from "./commands.js";
 
 /**
- * With it the node says a thing once, however often it is asked to. No `randomUUID`:
- * pages lack it that come from another machine without TLS.
+ * Create an idempotency token, which lets the node deduplicate retries. `randomUUID` is
+ * unavailable on pages served from another host without TLS.
  */
 const newToken = () => crypto.getRandomValues(new Uint32Array(3)).join("-");
 
 export class Speaker {
   constructor(app) {
     this.app = app;
+    /** The message being edited in the message box. */
     this.editing = null;
-    /** The own line that is in the box, to be corrected. */
     this.isSending = false;
   }
 
-  /** The user has ended a text: it is said, unless it is a command. */
+  /** Handle submitted text as an edit, a slash command or a new message. */
   typed(text) {
     const { app, editing } = this;
-    if (editing) return this.correct(editing, text);
-    const mistake = (why) => {
-      this.putBack(app.room, text);
-      app.tell(why);
+    if (editing) return this.submitEdit(editing, text);
+    const reject = (reason) => {
+      this.restoreDraft(app.room, text);
+      app.showNotice(reason);
     };
     const [, word, rest] = text.match(/^(\/[^/\W]\S*)\s*([^]*)$/u) ?? [];
     const command = COMMANDS[word?.toLowerCase()];
-    if (!word) this.say("say", text.replace(/^\/\//, "/"));
-    else if (!command) mistake(`Unknown command ${word}. See /help, or type /${word} to send it as a message.`);
-    else if (command.needs && !rest) mistake(`Usage: ${word} ${command.needs}`);
+    if (!word) this.sendMessage("say", text.replace(/^\/\//, "/"));
+    else if (!command) reject(`Unknown command ${word}. See /help, or type /${word} to send it as a message.`);
+    else if (command.needs && !rest) reject(`Usage: ${word} ${command.needs}`);
     else command.run(app, rest);
   }
 
-  /** Put *text* in the place of *line*; what the node does not take is in the box again. */
-  async correct(line, text) {
+  /**
+   * Replace the text of `message`. If the edit fails, return the text to the message
+   * box.
+   */
+  async submitEdit(message, text) {
     const { app } = this;
     const { room } = app;
     this.edit(null);
-    if (await this.refer("edit", line, { text })) return;
-    if (app.room !== room) return this.putBack(room, text);
-    this.editing = line;
+    if (await this.refer("edit", message, { text })) return;
+    if (app.room !== room) return this.restoreDraft(room, text);
+    this.editing = message;
     this.begin(text);
   }
 
-  /** What was said, but not on the node's disk, when this page was closed. */
+  /** Restore messages that the node had not persisted when the web UI was closed. */
   restore() {
-    const { chat, memory } = this.app;
-    chat.outbox = memory.all("said ").sort((a, b) => a.time - b.time);
+    const { chat, storage } = this.app;
+    chat.outbox = storage.all("said ").sort((a, b) => a.time - b.time);
   }
 
-  say(kind, text) {
-    const { chat, memory, history } = this.app;
-    const { name: room } = this.app.go(chat.placeToSpeak(chat.room(this.app.room)));
+  sendMessage(kind, text) {
+    const { chat, storage, history } = this.app;
+    const { name: room } = this.app.go(chat.sendTarget(chat.room(this.app.room)));
     const { nick } = chat.me;
-    const one = { token: newToken(), kind, text, room, nick, time: Date.now() };
-    chat.outbox.push(one);
-    memory.keep(`said ${one.token}`, one);
+    const pending = { token: newToken(), kind, text, room, nick, time: Date.now() };
+    chat.outbox.push(pending);
+    storage.store(`said ${pending.token}`, pending);
     history.toEnd(chat.room(room));
     this.send();
   }
 
-  /** Say what waits, one after the other; what is not answered is said again later. */
+  /** Send the queued messages in order. Unacknowledged messages are retried later. */
   async send() {
-    const { chat, connection, memory } = this.app;
+    const { chat, connection, storage } = this.app;
     if (this.isSending) return;
     this.isSending = true;
-    for (let one; (one = chat.outbox.find(({ id }) => !id)); ) {
-      const { kind, room, text, token } = one;
+    for (let pending; (pending = chat.outbox.find(({ id }) => !id)); ) {
+      const { kind, room, text, token } = pending;
       try {
-        one.isAsked = true;
-        chat.written(one, (await connection.ask(kind, { room, text, token })).id);
-      } catch (refusal) {
-        if (refusal.kind === "lost") break;
-        if (refusal.kind === "rate_limited") {
-          await new Promise((done) => setTimeout(done, refusal.seconds * 1000));
+        pending.isSent = true;
+        chat.written(pending, (await connection.request(kind, { room, text, token })).id);
+      } catch (error) {
+        if (error.kind === "lost") break;
+        if (error.kind === "rate_limited") {
+          await new Promise((done) => setTimeout(done, error.seconds * 1000));
           continue;
         }
-        chat.outbox = chat.outbox.filter((other) => other !== one);
-        this.putBack(room, text);
-        this.app.tell(`Not sent: ${refusal.message}`);
+        chat.outbox = chat.outbox.filter((other) => other !== pending);
+        this.restoreDraft(room, text);
+        this.app.showNotice(`Not sent: ${error.message}`);
       }
-      memory.keep(`said ${token}`, null);
+      storage.store(`said ${token}`, null);
       this.app.draw();
     }
     this.isSending = false;
   }
 
-  /** The node does not take *text*: back into the box with it. */
-  putBack(room, text) {
-    const { box, memory } = this.app;
-    const draft = [text, memory.recall(`draft ${room}`)].filter(Boolean).join("\n");
-    memory.keep(`draft ${room}`, draft);
+  /** Return rejected text to the conversation's draft. */
+  restoreDraft(room, text) {
+    const { box, storage } = this.app;
+    const draft = [text, storage.load(`draft ${room}`)].filter(Boolean).join("\n");
+    storage.store(`draft ${room}`, draft);
     if (room === this.app.room) box.value = draft;
   }
 
-  /** "edit", "redact" or "react", to *line*. */
-  refer(what, line, more) {
-    if (!line) return this.app.tell("Message not found.");
-    if (this.app.how === "lost") return this.app.tell("Not connected. Try again when the node is back online.");
-    return this.app.ask(what, { target: line.id, token: newToken(), ...more });
+  /** Send an "edit", "redact" or "react" request that targets `message`. */
+  refer(command, message, more) {
+    if (!message) return this.app.showNotice("Message not found.");
+    if (this.app.connectionState === "lost") return this.app.showNotice("Not connected. Try again when the node is back online.");
+    return this.app.request(command, { target: message.id, token: newToken(), ...more });
   }
 
-  /** React, or take an own reaction back. */
-  async react(line, emoji, isThere) {
-    if (!isThere) return this.refer("react", line, { text: emoji });
+  /** Add a reaction, or remove ours if we have already reacted. */
+  async react(message, emoji, hasReacted) {
+    if (!hasReacted) return this.refer("react", message, { text: emoji });
     const { chat, history, room } = this.app;
     const all = await history.page(chat.room(room), { all: true, limit: 1000 });
-    const isIt = (one) =>
-      one.kind === "react" &&
-      one.target === line.id &&
-      one.text === emoji &&
-      chat.isMine(one);
-    this.refer("redact", all?.findLast(isIt));
+    const matches = (candidate) =>
+      candidate.kind === "react" &&
+      candidate.target === message.id &&
+      candidate.text === emoji &&
+      chat.isMine(candidate);
+    this.refer("redact", all?.findLast(matches));
   }
 
-  /** Have *line* in the box to be corrected; null: what was there before. */
-  edit(line) {
-    if (line === this.editing) return;
-    this.editing = line;
-    const { memory, room } = this.app;
-    this.begin(line ? (line.edited ?? line.text) : memory.recall(`draft ${room}`, ""));
+  /** Start editing `message`. Null stops editing and restores the draft. */
+  edit(message) {
+    if (message === this.editing) return;
+    this.editing = message;
+    const { storage, room } = this.app;
+    this.begin(message ? (message.edited ?? message.text) : storage.load(`draft ${room}`, ""));
   }
 
-  /** Put *text* into the box, for the user to go on. */
+  /** Fill the message box with `text` and focus it. */
   begin(text) {
     const { box } = this.app;
     box.value = text;

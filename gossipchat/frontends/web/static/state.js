@@ -1,313 +1,335 @@
 /**
- * Rooms, people and lines: what the node has told, and what is shown for it.
+ * Chat state: rooms, people and messages, and the rows displayed for them.
  *
- * Pure: no page, no clock, no network; the tests run it under node. Lines are the objects
- * of docs/reference/commands.md. They are replaced and never changed, so that the page sees at a
- * glance which ones to draw anew.
+ * This module uses no DOM, clock or network, so the tests run it under Node.js.
+ * Messages are the objects described in docs/reference/commands.md. They are replaced
+ * rather than mutated, so components can detect changes by identity.
  */
 
 import { mentions } from "./words.js";
 
-const MOST_LINES = 400;
-/** Of a room, held at once: more comes on one side, and goes on the other. */
+/** Messages loaded per room. Loading more at one end evicts messages at the other. */
+const MAX_MESSAGES = 400;
 
-const FOLLOWED_LINES = 140;
-/** The same while the user is at its end: each line held makes each drawing slower. */
+/** A lower limit while the user follows the end, since each message slows rendering. */
+const MAX_MESSAGES_AT_END = 140;
 
-const MOST_ROOMS = 10000;
-const MOST_RECEIPTS = 200;
-const MOST_FORMER = 8;
+const MAX_ROOMS = 10000;
+const MAX_RECEIPTS = 200;
+const MAX_FORMER_NAMES = 8;
 
+/**
+ * A late message that arrives this close to a member's reconnection is attributed to
+ * it.
+ */
 const LATE_MS = 60000;
-/** What comes late within so long of somebody's return is put down to that. */
 
-const TALK = ["say", "emote", "notice", "private"];
+const CHAT_KINDS = ["say", "emote", "notice", "private"];
 
-/** Whether *a* stands before *b* in the one order that all nodes show. */
+/** Whether `a` precedes `b` in the total order that all nodes display. */
 const isBefore = (a, b) =>
   a.order === b.order
     ? a.author < b.author || (a.author === b.author && a.seq < b.seq)
     : a.order < b.order;
 
-export const isPrivate = (room) => room.startsWith("@");
+export const isDirect = (room) => room.startsWith("@");
 
-/** A private room, which its members alone can read. */
-export const isSealed = (room) => room.startsWith("&");
+/** Whether the name is that of a private room, which only its members can read. */
+export const isPrivateRoom = (room) => room.startsWith("&");
 
-/** The name under which the node knows a room, or a private conversation. */
-export const place = (text) =>
-  folded(isPrivate(text) || isSealed(text) ? text : `#${text.replace(/^#/, "")}`);
+/** Return the node's canonical name for a room or direct message conversation. */
+export const conversationName = (text) =>
+  casefold(isDirect(text) || isPrivateRoom(text) ? text : `#${text.replace(/^#/, "")}`);
 
-/** Unicode's case folding, which browsers lack: `Straße` is `strasse`; `ı` stays. */
-const folded = (text) =>
+/**
+ * Apply Unicode case folding, which browsers lack: `Straße` becomes `strasse`, and `ı`
+ * is unchanged.
+ */
+const casefold = (text) =>
   text
     .toLowerCase()
-    .replace(/[^ -~ı]/gu, (one) => one.toUpperCase().toLowerCase())
+    .replace(/[^ -~ı]/gu, (character) => character.toUpperCase().toLowerCase())
     .normalize();
 
-/** Without the `~abcd` that is shown behind a nick which somebody else had first. */
+/** Strip the `~abcd` suffix that disambiguates a duplicate nick. */
 const unmarked = (nick) => nick.replace(/~\w+$/, "");
 
-/** A room or private conversation, with a part of its history that has no gaps. */
+/** A room or direct message conversation, with a contiguous range of its history. */
 class Room {
   topic = "";
   joined = false;
   unread = 0;
-  hot = 0;
-  /** Of the unread ones, those that speak to the user. */
+  /** The number of unread mentions or direct messages. */
+  unreadMentions = 0;
+  /** The number of messages that arrived while the user was scrolled up. */
   below = 0;
-  /** Lines that came while the user read further up. */
+  /** The arrival numbers of the last read message and of the newest message. */
   read = 0;
   newest = 0;
-  /** The numbers of the last line that was read, and of the last one. */
+  /** The unread divider precedes the first message with a greater arrival number. */
   newAfter = null;
-  /** The "new" line stands before the first one with a greater number. */
-  lines = [];
-  asked = false;
-  /** Whether lines were asked for; until then none are held. */
+  messages = [];
+  /** Whether history has been requested. No messages are loaded until then. */
+  isRequested = false;
+  /** Whether the loaded range includes the oldest and the newest message. */
   atStart = false;
   atEnd = true;
-  /** Whether nothing older, or newer, exists than what is held. */
-  place = null;
-  /** What the user reads (`Log` knows it); null: the end of the room. */
+  /** The scroll anchor, maintained by `Log`. Null means the end of the room. */
+  scrollPosition = null;
+  /**
+   * For direct messages: the peer's node ID and the conversation's names before nick
+   * changes.
+   */
   peer = null;
   former = [];
-  /** Of a conversation: the other node, and its names before that user took new nicks. */
 
   constructor(name) {
     this.name = name;
   }
 
-  /** What muted people say is not held; who looks into a muted room sees all of it. */
+  /**
+   * Messages from muted people are hidden, but a muted room shows its messages when
+   * opened.
+   */
   shows = ({ muted }) => !muted || muted === this.name;
 
-  /** Hold nothing: it is fetched anew. */
+  /** Drop the loaded messages so that they are fetched again. */
   clear() {
-    const empty = { lines: [], asked: false, fetching: null, place: null };
+    const empty = { messages: [], isRequested: false, fetching: null, scrollPosition: null };
     Object.assign(this, empty, { atEnd: true, atStart: false });
   }
 
-  /** Put in a line that has just come, if it belongs to what is held. */
-  add(line) {
-    const { lines } = this;
-    let at = lines.length;
-    while (at > 0 && isBefore(line, lines[at - 1])) at -= 1;
+  /** Insert a newly arrived message if it falls within the loaded range. */
+  add(message) {
+    const { messages } = this;
+    let at = messages.length;
+    while (at > 0 && isBefore(message, messages[at - 1])) at -= 1;
     const isOutside =
-      !this.asked ||
-      (at === lines.length && !this.atEnd) ||
-      (at === 0 && lines.length > 0 && !this.atStart);
-    if (isOutside || !this.shows(line)) return;
-    if (this.place && lines.length >= 2 * MOST_LINES)
-      this.atEnd = false; // what is being read stays; the rest is fetched again
-    else this.lines = [...lines.slice(0, at), line, ...lines.slice(at)];
-    if (!this.place && lines.length >= 1.25 * FOLLOWED_LINES)
-      this.shorten("atStart", FOLLOWED_LINES);
+      !this.isRequested ||
+      (at === messages.length && !this.atEnd) ||
+      (at === 0 && messages.length > 0 && !this.atStart);
+    if (isOutside || !this.shows(message)) return;
+    if (this.scrollPosition && messages.length >= 2 * MAX_MESSAGES)
+      this.atEnd = false; // Retain what the user is reading, and fetch the rest later.
+    else this.messages = [...messages.slice(0, at), message, ...messages.slice(at)];
+    if (!this.scrollPosition && messages.length >= 1.25 * MAX_MESSAGES_AT_END)
+      this.shorten("atStart", MAX_MESSAGES_AT_END);
   }
 
   /**
-   * Put in a page of history: what is "older" or "newer" than what is held, or "all" for
-   * a beginning. *isLast*: nothing lies beyond it.
+   * Merge a page of history. `side` is "older", "newer", or "all" for the initial page.
+   * `isLast` means that there are no more pages in that direction.
    */
   addPage(page, side, isLast) {
     this.peer ??= page.at(-1)?.peer;
     const ids = new Set(page.map(({ id }) => id));
-    const others = this.lines.filter(({ id }) => !ids.has(id));
-    this.lines = [...page.filter(this.shows), ...others];
-    this.lines.sort((a, b) => (isBefore(a, b) ? -1 : 1));
+    const others = this.messages.filter(({ id }) => !ids.has(id));
+    this.messages = [...page.filter(this.shows), ...others];
+    this.messages.sort((a, b) => (isBefore(a, b) ? -1 : 1));
     this[side === "newer" ? "atEnd" : "atStart"] = isLast;
     this.shorten(side === "newer" ? "atStart" : "atEnd");
   }
 
-  /** Let go of lines at one end. */
-  shorten(end, most = MOST_LINES) {
-    if (this.lines.length <= most) return;
-    const [from, to] = end === "atStart" ? [-most, undefined] : [0, most];
-    this.lines = this.lines.slice(from, to);
+  /** Evict messages from one end of the loaded range. */
+  shorten(end, limit = MAX_MESSAGES) {
+    if (this.messages.length <= limit) return;
+    const [from, to] = end === "atStart" ? [-limit, undefined] : [0, limit];
+    this.messages = this.messages.slice(from, to);
     this[end] = false;
   }
 
-  /** The same lines as they are now; those that are as before stay the same objects. */
+  /** Update the loaded messages from `page`. Unchanged messages retain their identity. */
   replace(page) {
-    const now = new Map(page.map((line) => [line.id, line]));
-    this.lines = this.lines.map((line) => {
-      const one = { ...now.get(line.id), key: line.key };
-      const isOther =
-        one.id && JSON.stringify(one) !== JSON.stringify({ ...line, key: line.key });
-      return isOther ? one : line;
+    const now = new Map(page.map((message) => [message.id, message]));
+    this.messages = this.messages.map((message) => {
+      const updated = { ...now.get(message.id), key: message.key };
+      const hasChanged =
+        updated.id && JSON.stringify(updated) !== JSON.stringify({ ...message, key: message.key });
+      return hasChanged ? updated : message;
     });
   }
 }
 
-/** All that concerns talking. */
+/** The state of all conversations and users. */
 export class Chat {
   me = { name: "", id: "", nick: "" };
+  /** The user's away message, or null. */
   away = null;
-  /** Why the user is, if they are. */
   rooms = new Map();
   users = new Map();
   muted = new Set();
   receipts = new Map();
+  /** Outgoing messages that have not yet appeared in their room. */
   outbox = [];
-  /** What the user has said, until it is seen in its room. */
+  /** The latest arrival number. A new connection resumes from it. */
   newest = null;
-  /** The number of the last arrival: a new connection goes on from there. */
 
   room(name) {
     if (!this.rooms.has(name)) {
-      const isIdle = (room) => !room.joined && !room.asked && !room.hot;
-      if (this.rooms.size >= MOST_ROOMS)
+      const isIdle = (room) => !room.joined && !room.isRequested && !room.unreadMentions;
+      if (this.rooms.size >= MAX_ROOMS)
         this.rooms.delete([...this.rooms.values()].find(isIdle)?.name);
       this.rooms.set(name, new Room(name));
     }
     return this.rooms.get(name);
   }
 
-  isMine = (line) => line.author === this.me.id && line.nick === this.me.nick;
-
-  /** The room that *line* stands in: two people of one nick have two conversations. */
-  placeOf = (line) => {
-    const name = line.conversation ?? line.room;
-    const renamed = line.peer && !this.rooms.has(name) && this.onceCalled(name);
-    return renamed && renamed.peer === line.peer ? renamed.name : name;
-  };
-
-  onceCalled = (name) => [...this.rooms.values()].find(({ former }) => former.includes(name));
+  isMine = (message) => message.author === this.me.id && message.nick === this.me.nick;
 
   /**
-   * The room that *text* means; a person may be `@NICK~abcd` or `@NICK@NODE`. Whom a bare
-   * nick means the node decides, which also knows those who are not here now.
+   * Return the conversation of `message`. Two people with the same nick have separate
+   * conversations.
+   */
+  conversationOf = (message) => {
+    const name = message.conversation ?? message.room;
+    const renamed = message.peer && !this.rooms.has(name) && this.findByFormerName(name);
+    return renamed && renamed.peer === message.peer ? renamed.name : name;
+  };
+
+  findByFormerName = (name) => [...this.rooms.values()].find(({ former }) => former.includes(name));
+
+  /**
+   * Resolve `text` to a conversation name. A person may be `@NICK~abcd` or
+   * `@NICK@NODE`. A bare nick is left for the node to resolve, since it also knows
+   * offline users.
    */
   named(text) {
-    // who has &family and leaves the sign out must not land where everybody reads
-    if (/^[^#&@]/.test(text) && this.rooms.get(place(`&${text}`))?.readers) text = `&${text}`;
-    const name = this.rooms.has(text) ? text : place(text);
+    // A member of &family who omits the prefix must not end up in the public #family.
+    if (/^[^#&@]/.test(text) && this.rooms.get(conversationName(`&${text}`))?.readers) text = `&${text}`;
+    const name = this.rooms.has(text) ? text : conversationName(text);
     if (!/^@.+[~@]/.test(name) || this.rooms.get(name)?.newest) return name;
     const spellings = ({ id, short, node }) =>
-      [`${short}~${id.slice(0, 4)}`, `${short}@${node}`].map(place);
-    const meant = this.people.filter(({ user }) => user && spellings(user).includes(name));
-    return meant.length === 1 ? meant[0].name : name;
+      [`${short}~${id.slice(0, 4)}`, `${short}@${node}`].map(conversationName);
+    const candidates = this.people.filter(({ user }) => user && spellings(user).includes(name));
+    return candidates.length === 1 ? candidates[0].name : name;
   }
 
-  /** Where to speak in *room*: if all of `@bob` is with one of several Bobs, to that one. */
-  placeToSpeak({ name, lines }) {
-    const [exact, other] = new Set(lines.map(this.placeOf));
+  /**
+   * Return the target for new messages. If every message in `@bob` belongs to one of
+   * several Bobs, that Bob is the target.
+   */
+  sendTarget({ name, messages }) {
+    const [exact, other] = new Set(messages.map(this.conversationOf));
     return !other && exact?.startsWith(`${name}@`) ? exact : name;
   }
 
-  /** Whether somebody else names the user in *line*. */
-  namesMe = (line) =>
-    !line.muted && !this.isMine(line) && mentions(line.edited ?? line.text, this.me.nick);
+  /** Whether `message` is from someone else and mentions the user. */
+  mentionsMe = (message) =>
+    !message.muted && !this.isMine(message) && mentions(message.edited ?? message.text, this.me.nick);
 
   /**
-   * *line* has arrived; *seen* is the room whose end the user has before their eyes. What
-   * follows: a room in which a line is another one than before (`anew`), or one in which
-   * the user is spoken to (`called`).
+   * Handle an incoming message. `seen` is the room whose end is visible, if any.
+   *
+   * The result may name a room that needs reloading (`stale`) or a room in which the
+   * user was mentioned or sent a direct message (`mentioned`).
    */
-  said(line, seen = null) {
-    this.newest = line.n;
-    const name = this.placeOf(line);
+  receiveMessage(message, seen = null) {
+    this.newest = message.n;
+    const name = this.conversationOf(message);
     if (!name) return {};
     const room = this.room(name);
-    room.peer = line.peer;
-    const isHeld = (id) => room.lines.some((one) => one.id === id);
-    if (line.kind === "void") {
-      // not by its id, which a fork may have changed
-      const isIt = (one) => ["author", "seq", "order"].every((by) => one[by] === line[by]);
-      room.lines = room.lines.filter((one) => !isIt(one));
-      return { anew: room };
+    room.peer = message.peer;
+    const isLoaded = (id) => room.messages.some((other) => other.id === id);
+    if (message.kind === "void") {
+      // Do not match by ID, which a fork may have changed.
+      const matches = (other) => ["author", "seq", "order"].every((by) => other[by] === message[by]);
+      room.messages = room.messages.filter((other) => !matches(other));
+      return { stale: room };
     }
-    if (line.target)
-      return { anew: isHeld(line.target) || line.kind === "redact" ? room : null };
-    if (line.kind === "tagmsg") return {}; // for IRC clients alone
-    if (this.isMine(line)) line = this.arrived(line, name);
-    const isCounted = line.n <= room.newest; // by the node, see `marked`
-    room.newest = Math.max(room.newest, line.n);
-    if (!isHeld(line.id)) room.add(line);
-    const isNews = !line.muted && !this.isMine(line) && TALK.includes(line.kind);
-    if (!isNews || isCounted || seen === room) return {};
-    const isCalled = isPrivate(name) || this.namesMe(line);
+    if (message.target)
+      return { stale: isLoaded(message.target) || message.kind === "redact" ? room : null };
+    if (message.kind === "tagmsg") return {}; // Only IRC clients use these.
+    if (this.isMine(message)) message = this.arrived(message, name);
+    const isCounted = message.n <= room.newest; // Counted by the node; see `marked`.
+    room.newest = Math.max(room.newest, message.n);
+    if (!isLoaded(message.id)) room.add(message);
+    const isUnread = !message.muted && !this.isMine(message) && CHAT_KINDS.includes(message.kind);
+    if (!isUnread || isCounted || seen === room) return {};
+    const isMention = isDirect(name) || this.mentionsMe(message);
     room.unread += 1;
-    room.hot += isCalled;
-    room.below += room.place !== null;
-    return { called: isCalled && !line.late ? room : null };
+    room.unreadMentions += isMention;
+    room.below += room.scrollPosition !== null;
+    return { mentioned: isMention && !message.late ? room : null };
   }
 
   /**
-   * An own line is here. It takes the place of what was being written, as the same row:
-   * so nothing jumps or is read out twice. The node's answer may come after it.
+   * Match one of our messages to its outbox entry and reuse that row's key, so that the
+   * row does not jump or get announced twice. The message may arrive before the node's
+   * response.
    */
-  arrived(line, room) {
-    const isIt = (one) =>
-      one.id === line.id ||
-      (one.isAsked &&
-        !one.id &&
-        !one.line &&
-        one.room === room &&
-        one.text === line.text);
-    const written = this.outbox.find(isIt);
-    if (!written) return line;
-    written.line = line.id;
-    if (written.id) this.outbox = this.outbox.filter((one) => one !== written);
-    return { ...line, key: written.token };
+  arrived(message, room) {
+    const matches = (pending) =>
+      pending.id === message.id ||
+      (pending.isSent &&
+        !pending.id &&
+        !pending.messageId &&
+        pending.room === room &&
+        pending.text === message.text);
+    const written = this.outbox.find(matches);
+    if (!written) return message;
+    written.messageId = message.id;
+    if (written.id) this.outbox = this.outbox.filter((pending) => pending !== written);
+    return { ...message, key: written.token };
   }
 
-  /** The node has *written* on its disk, as the line *id*. */
+  /** Record that the node persisted the outbox entry `written` as message `id`. */
   written(written, id) {
     const room = this.room(written.room);
-    const isHeld = room.lines.some((line) => line.id === id);
+    const isLoaded = room.messages.some((message) => message.id === id);
     written.id = id;
-    if (written.line !== id) written.line = null; // that was another one's
-    if (isHeld || !room.atEnd || !room.asked)
-      this.outbox = this.outbox.filter((one) => one !== written);
+    if (written.messageId !== id) written.messageId = null; // An earlier match by text was wrong.
+    if (isLoaded || !room.atEnd || !room.isRequested)
+      this.outbox = this.outbox.filter((pending) => pending !== written);
   }
 
-  /** The user sees *room* up to its end; whether that is news. */
+  /** Mark `room` as read. Returns whether the read mark advanced. */
   seen(room) {
-    Object.assign(room, { unread: 0, hot: 0, below: 0 });
-    const isNews = room.newest > room.read;
+    Object.assign(room, { unread: 0, unreadMentions: 0, below: 0 });
+    const hasAdvanced = room.newest > room.read;
     room.read = Math.max(room.read, room.newest);
-    return isNews;
+    return hasAdvanced;
   }
 
   /**
-   * How far the user has read a room, in whichever face. First of every room, with what is
-   * `unread` there, and the last lines that were *found* by the user's nick; then whenever
-   * a mark moves.
+   * Apply a read mark from any frontend. The initial marks include `unread` counts, and
+   * `found` holds recent messages that match the user's nick. Later calls report a mark
+   * that moved.
    */
   marked({ room: name, n, unread, newest }, found = []) {
-    if (isPrivate(name) && this.onceCalled(name)) return;
+    if (isDirect(name) && this.findByFormerName(name)) return;
     const room = this.room(name);
     room.read = n;
-    const isCall = (line) => line.room === name && line.n > n && this.namesMe(line);
-    const hot = isPrivate(name) ? unread : found.filter(isCall).length;
-    // the node counts each nick apart
+    const isMention = (message) => message.room === name && message.n > n && this.mentionsMe(message);
+    const unreadMentions = isDirect(name) ? unread : found.filter(isMention).length;
+    // The node counts each of a peer's nicks separately.
     if (unread === undefined || room.former.length) {
-      if (n >= room.newest) Object.assign(room, { unread: 0, hot: 0 });
+      if (n >= room.newest) Object.assign(room, { unread: 0, unreadMentions: 0 });
     } else if (room.newest > newest) {
-      room.unread = Math.max(room.unread, unread); // more came since the node counted
-      room.hot = Math.max(room.hot, hot);
-    } else Object.assign(room, { unread, newest, hot });
+      // More arrived since the node counted.
+      room.unread = Math.max(room.unread, unread);
+      room.unreadMentions = Math.max(room.unreadMentions, unreadMentions);
+    } else Object.assign(room, { unread, newest, unreadMentions });
   }
 
-  /** The node has told who can read a private room. */
+  /** Update the member list of a private room. */
   readersChanged(readers) {
     Object.assign(this.room(readers.room), { readers, joined: readers.members.length > 0 });
   }
 
-  /** Members have told who has a line. */
-  got(receipt) {
+  /** Store a delivery receipt, evicting the oldest if the cache is full. */
+  addReceipt(receipt) {
     this.receipts.delete(receipt.id);
     this.receipts.set(receipt.id, receipt);
-    if (this.receipts.size > MOST_RECEIPTS)
+    if (this.receipts.size > MAX_RECEIPTS)
       this.receipts.delete(this.receipts.keys().next().value);
   }
 
   /**
-   * Who has *line*, as far as that is known: who has a later line of the same feed has
-   * this one, too, and members are asked about the last of several only.
+   * Return the best known receipt for a message. Receipts are cumulative within a feed,
+   * and are requested only for the last of several messages.
    */
   receiptOf({ id, seq, room = "" }) {
-    const among = isSealed(room) ? room : undefined;
+    const among = isPrivateRoom(room) ? room : undefined;
     const feed = id.slice(0, id.lastIndexOf("/") + 1);
     let best = null;
     for (const [other, receipt] of this.receipts)
@@ -317,47 +339,48 @@ export class Chat {
     return best;
   }
 
-  /** Whether *user* is who looks at this page; `nick~abcd` is shown for a nick taken. */
+  /** Whether a user is the local user, ignoring any `~abcd` suffix on the nick. */
   isMe = ({ id, nick }) => id === this.me.id && unmarked(nick) === this.me.nick;
 
-  /** If a conversation has another name now, it says `from` and `to` which. */
+  /** Apply a user update. Returns `{from, to}` if it renames a conversation. */
   userChanged(user) {
     const key = `${user.id} ${user.account}`;
     const before = this.users.get(key);
     if (before && this.isMe(before))
-      this.me = { ...this.me, nick: unmarked(user.nick) }; // renamed anywhere
+      this.me = { ...this.me, nick: unmarked(user.nick) }; // Renamed in any frontend.
     if (this.isMe(user)) this.away = user.away;
-    const short = place(`@${unmarked(user.nick)}`);
+    const short = conversationName(`@${unmarked(user.nick)}`);
     if (user.conversation)
       for (const other of this.users.values())
-        if (other.short === short) other.conversation ??= place(`${short}@${other.node}`);
+        if (other.short === short) other.conversation ??= conversationName(`${short}@${other.node}`);
     if (user.online === false) this.users.delete(key);
     else this.users.set(key, { ...user, short });
     if (before?.short === short) return null;
     const to = user.conversation ?? short;
-    const had = this.onceCalled(short) ?? this.onceCalled(to); // it is this user's now
-    if (had) had.former = had.former.filter((name) => name !== short && name !== to);
+    // This user now owns the name.
+    const previousOwner = this.findByFormerName(short) ?? this.findByFormerName(to);
+    if (previousOwner) previousOwner.former = previousOwner.former.filter((name) => name !== short && name !== to);
     const room = before && this.rooms.get(before.conversation ?? before.short);
     return room?.peer === user.id ? this.rename(room, to) : null;
   }
 
-  /** The conversation *old* goes on as *to*, where a line may have come already. */
+  /** Rename the conversation `old` to `to`, which may already have received a message. */
   rename(old, to) {
     const room = this.room(to);
     this.rooms.delete(old.name);
     room.clear();
     room.peer = old.peer;
-    room.former = [...old.former, old.name].slice(-MOST_FORMER);
+    room.former = [...old.former, old.name].slice(-MAX_FORMER_NAMES);
     room.newest = Math.max(room.newest, old.newest);
     room.read = old.read;
-    room.hot = room.unread += old.unread;
-    for (const one of this.outbox) if (one.room === old.name) one.room = to;
+    room.unreadMentions = room.unread += old.unread;
+    for (const pending of this.outbox) if (pending.room === old.name) pending.room = to;
     return { from: old.name, to };
   }
 
-  /** The rooms, by name: all, and those that the user is in. */
+  /** All rooms, sorted by name, excluding direct messages. */
   get listed() {
-    const rooms = [...this.rooms.values()].filter(({ name }) => !isPrivate(name));
+    const rooms = [...this.rooms.values()].filter(({ name }) => !isDirect(name));
     return rooms.sort((a, b) => (a.name < b.name ? -1 : 1));
   }
 
@@ -365,11 +388,13 @@ export class Chat {
     return this.listed.filter((room) => room.joined);
   }
 
-  /** With whom there is a conversation, then everybody else who is here; by name. */
+  /**
+   * People with an existing conversation, then other online users, each sorted by name.
+   */
   get people() {
     const people = new Map();
     for (const [name, room] of this.rooms)
-      if (isPrivate(name) && (room.newest || room.lines.length))
+      if (isDirect(name) && (room.newest || room.messages.length))
         people.set(name, { name, nick: name.slice(1), room });
     for (const user of this.users.values()) {
       const name = user.conversation ?? user.short;
@@ -381,76 +406,82 @@ export class Chat {
     return [...people.values()].sort(compare);
   }
 
-  /** Where something waits that is not muted; who speaks to the user comes first. */
+  /**
+   * Unmuted conversations with unread messages. Direct messages and mentions come
+   * first.
+   */
   get waiting() {
     const isWaiting = (room) =>
-      !this.muted.has(room.name) && (room.hot || (room.joined && room.unread));
-    const weight = (room) => (room.hot ? 2 : 0) + isPrivate(room.name);
+      !this.muted.has(room.name) && (room.unreadMentions || (room.joined && room.unread));
+    const weight = (room) => (room.unreadMentions ? 2 : 0) + isDirect(room.name);
     return [...this.rooms.values()]
       .filter(isWaiting)
       .sort((a, b) => weight(b) - weight(a));
   }
 
-  /** How many lines wait that speak to the user. */
-  get calls() {
-    return this.waiting.reduce((calls, room) => calls + room.hot, 0);
+  /** The total number of unread mentions and direct messages. */
+  get mentionCount() {
+    return this.waiting.reduce((mentionCount, room) => mentionCount + room.unreadMentions, 0);
   }
 
-  /** The last line in *room* that the user may correct or take back. */
-  lastOwn(room) {
-    const isIt = (line) => this.isMine(line) && !line.redacted && line.kind !== "topic";
-    return this.room(room).lines.findLast(isIt);
+  /** Return the user's last message in `room` that can be edited or deleted. */
+  lastSentMessage(room) {
+    const matches = (message) => this.isMine(message) && !message.redacted && message.kind !== "topic";
+    return this.room(room).messages.findLast(matches);
   }
 
   /**
-   * What a room shows, from top to bottom: its lines, with the `news` of the cluster where
-   * they happened, days, the "new" line, and what is being written.
+   * Return a room's rows from top to bottom: messages interleaved with membership
+   * `updates`, day dividers and the unread divider, followed by pending messages.
    */
-  rows(room, news) {
+  rows(room, updates) {
     const rows = [];
-    const { lines } = room;
-    const from = room.atStart ? 0 : Date.parse(lines[0]?.time);
-    const isTold = ({ what }) => what !== "new" || !isPrivate(room.name);
-    const events = news.filter((one) => one.time >= from && isTold(one));
+    const { messages } = room;
+    const from = room.atStart ? 0 : Date.parse(messages[0]?.time);
+    const isShown = ({ type }) => type !== "new" || !isDirect(room.name);
+    const events = updates.filter((update) => update.time >= from && isShown(update));
     let [today, minute, isNew] = ["", 0, room.newAfter === null];
-    const put = (row, time, isFirstNew = false) => {
+    const addRow = (row, time, isFirstNew = false) => {
       const day = new Date(time).toDateString();
       if (day !== today) rows.push({ kind: "day", key: day, time });
       if (isFirstNew) rows.push({ kind: "new", key: "new" });
       rows.push({ ...row, isSame: minute === Math.floor(time / 60000) });
       [today, minute] = [day, Math.floor(time / 60000)];
     };
-    const tell = (one) =>
-      put(
-        { kind: "news", key: one.time, news: one, late: lateBy(one, news, lines) },
-        one.time,
+    const addUpdate = (update) =>
+      addRow(
+        { kind: "news", key: update.time, update, late: lateMessagesFor(update, updates, messages) },
+        update.time,
       );
-    for (const line of lines) {
-      const time = Date.parse(line.time);
-      while (events[0]?.time < time) tell(events.shift());
-      if (!room.shows(line)) continue;
-      const isAfter = line.n > room.newAfter && !line.late && !this.isMine(line);
-      put({ kind: "line", key: line.key ?? line.id, line }, time, !isNew && isAfter);
+    for (const message of messages) {
+      const time = Date.parse(message.time);
+      while (events[0]?.time < time) addUpdate(events.shift());
+      if (!room.shows(message)) continue;
+      const isAfter = message.n > room.newAfter && !message.late && !this.isMine(message);
+      addRow({ kind: "line", key: message.key ?? message.id, message }, time, !isNew && isAfter);
       isNew ||= isAfter;
     }
     if (!room.atEnd) return rows;
-    events.forEach(tell);
+    events.forEach(addUpdate);
     for (const one of this.outbox)
-      if (one.room === room.name && !one.line)
-        put({ kind: "written", key: one.token, one }, one.time);
+      if (one.room === room.name && !one.messageId)
+        addRow({ kind: "written", key: one.token, one }, one.time);
     return rows;
   }
 }
 
-/** The lines that came late at the return *told*, and nearer to no other of the *news*. */
-function lateBy(told, news, lines) {
-  const isReturn = ({ what }) => what === "back";
-  const isTheirs = ({ late, arrived }) => {
+/**
+ * Return the late messages whose arrival is closer to the reconnection `update` than to
+ * any other.
+ */
+function lateMessagesFor(update, updates, messages) {
+  const isReturn = ({ type }) => type === "back";
+  const isAttributed = ({ late, arrived }) => {
     if (!late) return false;
-    const came = Date.parse(arrived);
-    const gap = ({ time }) => Math.abs(came - time);
-    const isNearer = (other) => isReturn(other) && gap(other) < gap(told);
-    return gap(told) < LATE_MS && !news.some(isNearer);
+    const arrivedAt = Date.parse(arrived);
+    const gap = ({ time }) => Math.abs(arrivedAt - time);
+    const isNearer = (other) => isReturn(other) && gap(other) < gap(update);
+    return gap(update) < LATE_MS && !updates.some(isNearer);
   };
-  return isReturn(told) ? lines.filter(isTheirs) : [];
+  return isReturn(update) ? messages.filter(isAttributed) : [];
 }

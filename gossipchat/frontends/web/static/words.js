@@ -1,26 +1,26 @@
 /**
- * Text as people read it: names, times, links, counts. Pure.
+ * Pure text formatting for names, times, links and counts.
  *
- * Nothing here makes HTML. What others wrote becomes text nodes, and what could turn or
- * hide text is written out, as `\u202e`.
+ * Nothing here produces HTML. Untrusted text becomes text nodes, and characters that
+ * could reorder or hide text are escaped, as in `\u202e`.
  */
 
-const STEERING = /[^\P{Cc}\n\t]|[\p{Cs}\p{Zl}\p{Zp}\u202a-\u202e\u2066-\u2069]/gu;
-const UNSEEN = /(?! )[\p{Cc}\p{Cf}\p{Cs}\p{Z}\p{DI}\u2800\u{1d159}]/gu;
+const CONTROL_CHARACTERS = /[^\P{Cc}\n\t]|[\p{Cs}\p{Zl}\p{Zp}\u202a-\u202e\u2066-\u2069]/gu;
+const INVISIBLE_CHARACTERS = /(?! )[\p{Cc}\p{Cf}\p{Cs}\p{Z}\p{DI}\u2800\u{1d159}]/gu;
 const LINK = /https?:\/\/[^\s<>"'`\\\p{C}\p{DI}]+/giu;
 
 const escaped = (character) =>
   `\\u${character.codePointAt(0).toString(16).padStart(4, "0")}`;
 
-/** What somebody said, without characters that change the direction of others. */
-export const plain = (text) => text.replace(STEERING, escaped);
+/** Escape control characters and bidirectional overrides in message text. */
+export const plain = (text) => text.replace(CONTROL_CHARACTERS, escaped);
 
-/** A name with all that nobody sees written out: no two that differ look the same. */
-export const nameOf = (name) => name.replace(UNSEEN, escaped);
+/** Escape invisible characters in a name so that they cannot disguise it as another. */
+export const nameOf = (name) => name.replace(INVISIBLE_CHARACTERS, escaped);
 
 /**
- * Text and links in their order: strings, and `{href}` for http and https alone.
- * What closes a sentence or a bracket around the link is no part of it.
+ * Split text into strings and `{href}` objects. Only http and https URLs become links.
+ * Trailing punctuation and unmatched closing parentheses are excluded from a link.
  */
 export function withLinks(text) {
   const parts = [];
@@ -37,30 +37,34 @@ export function withLinks(text) {
   return parts;
 }
 
-/** `clara and emil`, or `34 members` where they are more than *most*. */
-export function several(names, most = 3) {
-  if (names.length > most) return `${names.length} members`;
+/**
+ * Format names as `clara and emil`, or as `34 members` if there are more than `limit`.
+ */
+export function several(names, limit = 3) {
+  if (names.length > limit) return `${names.length} members`;
   const shown = names.map(nameOf).sort();
   const last = shown.pop();
   return shown.length ? `${shown.join(", ")} and ${last}` : last;
 }
 
-export const count = (number, one, many = `${one}s`) =>
-  `${number < 1000 ? number : number.toLocaleString("en")} ${number === 1 ? one : many}`;
+export const count = (number, singular, plural = `${singular}s`) =>
+  `${number < 1000 ? number : number.toLocaleString("en")} ${number === 1 ? singular : plural}`;
 
-// By hand: the first use of `Intl` holds up the start of the page.
+// Dates are formatted by hand because the first use of `Intl` delays startup.
 const DAYS = "Sunday Monday Tuesday Wednesday Thursday Friday Saturday".split(" ");
 const MONTHS = `January February March April May June
   July August September October November December`.split(/\s+/);
 
-/** `14:05` of an ISO time or milliseconds. */
+/** Format an ISO time or a millisecond timestamp as `14:05`. */
 export function clock(time) {
   const date = new Date(time);
   const twoDigits = (number) => String(number).padStart(2, "0");
   return `${twoDigits(date.getHours())}:${twoDigits(date.getMinutes())}`;
 }
 
-/** `Friday 18 December`, with the year if it is another one than now. */
+/**
+ * Format a date as `Friday 18 December`, adding the year if it is not the current one.
+ */
 export function day(time, now) {
   const date = new Date(time);
   const same = date.getFullYear() === new Date(now).getFullYear();
@@ -68,13 +72,13 @@ export function day(time, now) {
   return `${DAYS[date.getDay()]} ${date.getDate()} ${MONTHS[date.getMonth()]}${year}`;
 }
 
-/** `since 14:02`, or `since Friday, 14:02` when that was on another day. */
+/** Format a time as `since 14:02`, adding the date if it is not today. */
 export function since(time, now) {
   const today = new Date(time).toDateString() === new Date(now).toDateString();
   return `since ${today ? "" : `${day(time, now)}, `}${clock(time)}`;
 }
 
-/** `4 min`: how long it is from *time* to *now*. */
+/** Format the interval from `time` to `now`, such as `4 min`. */
 export function duration(time, now) {
   const seconds = Math.max(0, (now - Date.parse(time)) / 1000);
   if (seconds < 60) return `${Math.floor(seconds)} s`;
@@ -83,17 +87,17 @@ export function duration(time, now) {
   return count(Math.floor(seconds / 86400), "day");
 }
 
-/** Whether *text* speaks to *nick*: the name as a word of its own. */
+/** Whether `text` contains `nick` as a whole word, ignoring case. */
 export function mentions(text, nick) {
-  const [where, who] = [text.toLowerCase(), nick.toLowerCase()];
+  const [haystack, needle] = [text.toLowerCase(), nick.toLowerCase()];
   const isWord = (character) => /[\p{L}\p{N}_-]/u.test(character ?? " ");
-  for (let at = where.indexOf(who); who && at >= 0; at = where.indexOf(who, at + 1))
-    if (!isWord(where[at - 1]) && !isWord(where[at + who.length])) return true;
+  for (let at = haystack.indexOf(needle); needle && at >= 0; at = haystack.indexOf(needle, at + 1))
+    if (!isWord(haystack[at - 1]) && !isWord(haystack[at + needle.length])) return true;
   return false;
 }
 
-/** One of eight colours for a nick, the same on every screen. */
-export function colour(nick) {
+/** Map a nick deterministically to one of eight color classes. */
+export function color(nick) {
   let sum = 0;
   for (const character of nick) sum = (sum * 31 + character.codePointAt(0)) % 65521;
   return `c${sum % 8}`;

@@ -7,7 +7,7 @@ import assert from "node:assert/strict";
 import test from "node:test";
 
 import { layout, ring } from "./layout.js";
-import { Cluster, newsText } from "./members.js";
+import { Cluster, updateText } from "./members.js";
 import { Chat } from "./state.js";
 import * as words from "./words.js";
 
@@ -21,12 +21,12 @@ function chatInLobby() {
   const chat = new Chat();
   chat.me = { name: "anna", id: ME, nick: "anna" };
   const lobby = chat.room("#lobby");
-  Object.assign(lobby, { joined: true, asked: true, atStart: true });
+  Object.assign(lobby, { joined: true, isRequested: true, atStart: true });
   return { chat, lobby };
 }
 
 /** Build the *n*th message to arrive. By default, it was sent *n* seconds after noon. */
-function line(n, more = {}) {
+function makeMessage(n, more = {}) {
   const { author = OTHER, second = n } = more;
   return {
     ...{ n, id: `${author}/1/${n}`, author, seq: n, room: "#lobby", kind: "say" },
@@ -36,75 +36,75 @@ function line(n, more = {}) {
   };
 }
 
-const texts = (room) => room.lines.map(({ text }) => text);
-const kinds = (chat, room, news = []) => chat.rows(room, news).map(({ kind }) => kind);
+const texts = (room) => room.messages.map(({ text }) => text);
+const kinds = (chat, room, updates = []) => chat.rows(room, updates).map(({ kind }) => kind);
 
 test("messages are shown in the agreed order, regardless of arrival order", () => {
   const { chat, lobby } = chatInLobby();
-  for (const message of [line(1), line(3), line(4, { second: 2, late: true }), line(3)])
-    chat.said(message);
+  for (const message of [makeMessage(1), makeMessage(3), makeMessage(4, { second: 2, late: true }), makeMessage(3)])
+    chat.receiveMessage(message);
   assert.deepEqual(texts(lobby), ["line 1", "line 4", "line 3"]);
 });
 
 test("history pages merge without gaps or duplicates, up to a size limit", () => {
   const { chat, lobby } = chatInLobby();
   lobby.atStart = false;
-  const all = Array.from({ length: 2000 }, (_, n) => line(n + 1));
+  const all = Array.from({ length: 2000 }, (_, n) => makeMessage(n + 1));
   lobby.addPage(all.slice(1900), "all", false);
   for (let first = 1900; first > 0; first -= 100)
     lobby.addPage(all.slice(first - 100, first), "older", first === 100);
-  assert.equal(lobby.lines[0].n, 1);
+  assert.equal(lobby.messages[0].n, 1);
   assert.ok(lobby.atStart && !lobby.atEnd);
-  chat.said(line(2001)); // This is past the loaded range, so a later page delivers it.
+  chat.receiveMessage(makeMessage(2001)); // This is past the loaded range, so a later page delivers it.
   while (!lobby.atEnd) {
-    const next = lobby.lines.at(-1).n;
-    lobby.addPage([...all, line(2001)].slice(next, next + 100), "newer", next >= 1901);
-    const numbers = lobby.lines.map(({ n }) => n);
+    const next = lobby.messages.at(-1).n;
+    lobby.addPage([...all, makeMessage(2001)].slice(next, next + 100), "newer", next >= 1901);
+    const numbers = lobby.messages.map(({ n }) => n);
     assert.deepEqual(numbers, numbers.map((_, i) => numbers[0] + i));
     assert.ok(numbers.length <= 400);
   }
-  assert.equal(lobby.lines.at(-1).n, 2001);
+  assert.equal(lobby.messages.at(-1).n, 2001);
 });
 
 test("old messages are evicted while the user follows a busy room", () => {
   const { chat, lobby } = chatInLobby();
-  for (let n = 1; n <= 5000; n += 1) chat.said(line(n), lobby);
-  assert.ok(lobby.lines.length <= 600);
+  for (let n = 1; n <= 5000; n += 1) chat.receiveMessage(makeMessage(n), lobby);
+  assert.ok(lobby.messages.length <= 600);
   assert.equal(lobby.unread, 0);
 });
 
 test("new messages do not evict the ones that the user has scrolled up to", () => {
   const { chat, lobby } = chatInLobby();
-  chat.said(line(1));
-  lobby.place = { key: "somewhere", offset: 0 };
-  for (let n = 2; n <= 5000; n += 1) chat.said(line(n));
-  assert.equal(lobby.lines[0].n, 1);
+  chat.receiveMessage(makeMessage(1));
+  lobby.scrollPosition = { key: "somewhere", offset: 0 };
+  for (let n = 2; n <= 5000; n += 1) chat.receiveMessage(makeMessage(n));
+  assert.equal(lobby.messages[0].n, 1);
   assert.equal(lobby.below, 4999);
-  assert.ok(lobby.lines.length <= 800 && !lobby.atEnd);
+  assert.ok(lobby.messages.length <= 800 && !lobby.atEnd);
 });
 
 test("a pending message keeps its row when the node confirms it", () => {
   const { chat, lobby } = chatInLobby();
-  const pending = { token: "t1", room: "#lobby", text: "hi", time: NOON, isAsked: true };
+  const pending = { token: "t1", room: "#lobby", text: "hi", time: NOON, isSent: true };
   chat.outbox.push(pending);
   const written = chat.rows(lobby, []).at(-1);
   assert.deepEqual([written.kind, written.key], ["written", "t1"]);
-  const own = line(1, { author: ME, text: "hi" });
-  chat.said(own);
+  const ours = makeMessage(1, { author: ME, text: "hi" });
+  chat.receiveMessage(ours);
   assert.deepEqual(kinds(chat, lobby), ["day", "line"]);
   assert.equal(chat.rows(lobby, []).at(-1).key, "t1");
-  chat.written(pending, own.id);
+  chat.written(pending, ours.id);
   assert.deepEqual(chat.outbox, []);
 });
 
 test("identical text sent from another window does not replace a pending message", () => {
   const { chat, lobby } = chatInLobby();
-  const pending = { token: "t1", room: "#lobby", text: "ok", time: NOON, isAsked: true };
+  const pending = { token: "t1", room: "#lobby", text: "ok", time: NOON, isSent: true };
   chat.outbox.push(pending);
-  chat.said(line(1, { author: ME, text: "ok" }));
+  chat.receiveMessage(makeMessage(1, { author: ME, text: "ok" }));
   chat.written(pending, `${ME}/1/2`);
   assert.deepEqual(kinds(chat, lobby), ["day", "line", "written"]);
-  chat.said(line(2, { author: ME, text: "ok" }));
+  chat.receiveMessage(makeMessage(2, { author: ME, text: "ok" }));
   assert.deepEqual(kinds(chat, lobby), ["day", "line", "line"]);
 });
 
@@ -112,48 +112,48 @@ test("read marks from another frontend clear the unread counts", () => {
   const { chat, lobby } = chatInLobby();
   chat.marked({ room: "#lobby", n: 3, unread: 2, newest: 5 });
   chat.marked({ room: "@bert", n: 0, unread: 1, newest: 4 });
-  chat.said(line(6));
-  assert.deepEqual([lobby.unread, chat.calls], [3, 1]);
+  chat.receiveMessage(makeMessage(6));
+  assert.deepEqual([lobby.unread, chat.mentionCount], [3, 1]);
   chat.marked({ room: "#lobby", n: 5 });
   assert.equal(lobby.unread, 3);
   chat.marked({ room: "#lobby", n: 6 });
   chat.marked({ room: "@bert", n: 4 });
-  assert.deepEqual([lobby.unread, chat.calls, chat.waiting], [0, 0, []]);
+  assert.deepEqual([lobby.unread, chat.mentionCount, chat.waiting], [0, 0, []]);
 });
 
 test("only mentions and direct messages from other, unmuted users notify", () => {
   const { chat } = chatInLobby();
-  const called = (text, more) =>
-    Boolean(chat.said(line(chat.newest + 1, { text, ...more })).called);
-  assert.ok(called("Anna, are you there?"));
-  assert.ok(called("hi", { room: "@bert", kind: "private" }));
-  assert.ok(!called("annabel is here"));
-  assert.ok(!called("anna!", { muted: "@bert" }));
-  assert.ok(!called("anna!", { author: ME }));
+  const notifies = (text, more) =>
+    Boolean(chat.receiveMessage(makeMessage(chat.newest + 1, { text, ...more })).mentioned);
+  assert.ok(notifies("Anna, are you there?"));
+  assert.ok(notifies("hi", { room: "@bert", kind: "private" }));
+  assert.ok(!notifies("annabel is here"));
+  assert.ok(!notifies("anna!", { muted: "@bert" }));
+  assert.ok(!notifies("anna!", { author: ME }));
 });
 
 test("the unread divider precedes the first unread message that is not late", () => {
   const { chat, lobby } = chatInLobby();
   lobby.newAfter = 2;
-  for (const message of [line(1), line(2), line(3, { second: 0, late: true }), line(4)])
-    chat.said(message);
+  for (const message of [makeMessage(1), makeMessage(2), makeMessage(3, { second: 0, late: true }), makeMessage(4)])
+    chat.receiveMessage(message);
   assert.deepEqual(kinds(chat, lobby), ["day", "line", "line", "line", "new", "line"]);
 });
 
 test("a late message is attributed to the reconnection closest to its arrival", () => {
   const { chat, lobby } = chatInLobby();
-  for (const message of [line(2), line(41, { second: 1, late: true })]) chat.said(message);
-  const news = [10, 40, 70].map((s) => ({ what: "back", time: NOON + s * 1000 }));
-  const notices = chat.rows(lobby, news).filter(({ kind }) => kind === "news");
+  for (const message of [makeMessage(2), makeMessage(41, { second: 1, late: true })]) chat.receiveMessage(message);
+  const updates = [10, 40, 70].map((s) => ({ type: "back", time: NOON + s * 1000 }));
+  const notices = chat.rows(lobby, updates).filter(({ kind }) => kind === "news");
   assert.deepEqual(notices.map(({ late }) => late.length), [0, 1, 0]);
 });
 
 test("a receipt also covers earlier messages from the same author", () => {
   const { chat } = chatInLobby();
-  chat.got({ id: `${ME}/1/5`, have: ["anna", "bert"], of: 3, members: 3 });
-  assert.equal(chat.receiptOf(line(4, { author: ME })).have.length, 2);
-  assert.equal(chat.receiptOf(line(6, { author: ME })), null);
-  assert.equal(chat.receiptOf(line(4)), null);
+  chat.addReceipt({ id: `${ME}/1/5`, have: ["anna", "bert"], of: 3, members: 3 });
+  assert.equal(chat.receiptOf(makeMessage(4, { author: ME })).have.length, 2);
+  assert.equal(chat.receiptOf(makeMessage(6, { author: ME })), null);
+  assert.equal(chat.receiptOf(makeMessage(4)), null);
 });
 
 const member = (name, status = "alive", more = {}) => ({
@@ -174,9 +174,9 @@ test("a partition produces one notice naming the members, and recovery another",
   view.memberChanged(member("clara", "dead", { since: at(62) }));
   assert.match(view.summary(NOON).text, /^2 online · bert and clara unreachable since \d\d:\d1$/);
   assert.equal(view.groups.length, 1);
-  assert.equal(newsText(view.news[0]).split(".")[0], "bert and clara can't be reached");
+  assert.equal(updateText(view.updates[0]).split(".")[0], "bert and clara can't be reached");
   assert.equal(view.memberChanged(member("bert", "alive", { since: at(99) })), "back");
-  assert.equal(newsText(view.news[1]), "bert is back online.");
+  assert.equal(updateText(view.updates[1]), "bert is back online.");
 });
 
 test("a crashed member is reported as offline rather than unreachable", () => {
@@ -243,9 +243,9 @@ test("two users with the same nick get separate conversations", () => {
 
 test("mentions that arrived while the web UI was closed are counted", () => {
   const { chat } = chatInLobby();
-  const found = ["anna: old", "anna: new", "annals"].map((text, n) => line(n + 1, { text }));
+  const found = ["anna: old", "anna: new", "annals"].map((text, n) => makeMessage(n + 1, { text }));
   chat.marked({ room: "#lobby", n: 1, unread: 2, newest: 3 }, found);
-  assert.equal(chat.calls, 1);
+  assert.equal(chat.mentionCount, 1);
 });
 
 test("a link ends at the first invisible character", () => {
@@ -257,11 +257,11 @@ test("a link ends at the first invisible character", () => {
 
 test("an unread message counts once, whether it arrives before or after the node's count", () => {
   const { chat, lobby } = chatInLobby();
-  chat.said(line(2));
+  chat.receiveMessage(makeMessage(2));
   chat.marked({ room: "#lobby", n: 1, unread: 0, newest: 1 });
   assert.equal(lobby.unread, 1);
   chat.marked({ room: "#lobby", n: 1, unread: 2, newest: 3 });
-  chat.said(line(3));
+  chat.receiveMessage(makeMessage(3));
   assert.equal(lobby.unread, 2);
 });
 
@@ -274,19 +274,19 @@ test("times are local, and dates include the year unless it is the current one",
 
 test("a direct message conversation is renamed only when its own peer changes nick", () => {
   const { chat } = chatInLobby();
-  const call = (id, nick, account = "bert") => chat.userChanged({ id, account, nick });
-  const say = (n, room) => chat.said(line(n, { room, peer: OTHER }));
+  const setNick = (id, nick, account = "bert") => chat.userChanged({ id, account, nick });
+  const say = (n, room) => chat.receiveMessage(makeMessage(n, { room, peer: OTHER }));
   const waiting = () => chat.waiting.map(({ name, unread }) => `${name} ${unread}`);
   say(1, "@bert");
-  for (const nick of ["bert", "eve"]) call("e".repeat(64), nick);
+  for (const nick of ["bert", "eve"]) setNick("e".repeat(64), nick);
   assert.deepEqual(waiting(), ["@bert 1"]);
-  call(OTHER, "bert");
+  setNick(OTHER, "bert");
   say(2, "@bertie"); // The message arrives before the nick change.
-  assert.deepEqual(call(OTHER, "Bertie"), { from: "@bert", to: "@bertie" });
+  assert.deepEqual(setNick(OTHER, "Bertie"), { from: "@bert", to: "@bertie" });
   say(3, "@bert");
   chat.marked({ room: "@bert", n: 0, unread: 2, newest: 3 });
   assert.deepEqual(waiting(), ["@bertie 3"]);
-  call(OTHER, "bert", "another");
+  setNick(OTHER, "bert", "another");
   say(4, "@bert");
   assert.deepEqual(waiting(), ["@bertie 3", "@bert 1"]);
 });
