@@ -846,7 +846,9 @@ def _check_target_kind(target: EntryId, message: ChatMessage, action: str) -> No
     allowed_kinds = {"react": HISTORY_KINDS, "edit": EDITABLE_KINDS}
     if message.kind not in allowed_kinds.get(action, REDACTABLE_KINDS):
         verb = "react to" if action == "react" else action
-        raise RefusedError(f"cannot {verb} {target}, which is of kind '{message.kind}'")
+        raise RefusedError(
+            f"cannot {verb} {target}: '{message.kind}' messages do not support that"
+        )
 
 
 def _gap_ends(gaps: Sequence[Gap]) -> dict[FeedId, int]:
