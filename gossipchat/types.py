@@ -10,6 +10,7 @@ import unicodedata
 from bisect import bisect_left
 from collections.abc import Hashable, Iterable, Iterator
 from functools import lru_cache
+from hashlib import sha256
 from itertools import islice
 from typing import NamedTuple, NewType, TypeVar
 
@@ -34,6 +35,14 @@ MAX_NEW_PRIVATE_ROOM_CHARACTERS = 48
 MAX_DIRECT_NAME_CHARACTERS = 200
 MAX_EPOCH = 2**64 - 1
 MAX_PORT = 65535
+
+RELAYED_PREFIX = "fd67:6f73:"
+"""The private IPv6 prefix of the addresses of relayed members."""
+
+RELAYED_PREFIX_BYTES = bytes.fromhex(RELAYED_PREFIX.replace(":", ""))
+
+RELAYED_PORT = 7946
+"""The port in the address of a relayed member. Nothing listens on it."""
 
 _INVISIBLE_CATEGORIES = ("Cc", "Cf", "Cs", "Zl", "Zp", "Zs")
 """Unicode categories of control, format, surrogate and separator characters."""
@@ -76,6 +85,11 @@ class Address(NamedTuple):
         """The IP address as 4 bytes for IPv4, or 16 for IPv6 (even if IPv4-mapped)."""
         return _pack_host(self.host)
 
+    @property
+    def is_relayed(self) -> bool:
+        """Whether the address stands for a member that cannot accept connections."""
+        return self.host.startswith(RELAYED_PREFIX)
+
     def __str__(self) -> str:
         """Format the address as ``host:port``, with brackets around an IPv6 host."""
         host = f"[{self.host}]" if ":" in self.host else self.host
@@ -85,6 +99,18 @@ class Address(NamedTuple):
 @lru_cache(maxsize=4096)
 def _pack_host(host: str) -> bytes:
     return ipaddress.ip_address(host).packed
+
+
+@lru_cache(maxsize=4096)
+def relayed_address(key: AuthorKey) -> Address:
+    """
+    Return the address that a member advertises while it cannot accept connections.
+
+    The address is derived from the member's key, so it is unique and survives a change
+    of network. It is only a name: packets for it are delivered by ``routing``.
+    """
+    packed = RELAYED_PREFIX_BYTES + sha256(key).digest()[:12]
+    return Address(str(ipaddress.IPv6Address(packed)), RELAYED_PORT)
 
 
 def split_host_port(text: str) -> tuple[str, int]:
