@@ -32,6 +32,7 @@ from gossipchat.membership import events as membership
 from gossipchat.membership.events import Member, PacketReceived, SendPacket, Status
 from gossipchat.membership.identity import KIND_TAG
 from gossipchat.membership.machine import Membership
+from gossipchat.memory import MemoryUsage
 from gossipchat.replication import events as replication
 from gossipchat.replication.events import FrameReceived, FramesReceived
 from gossipchat.replication.machine import Replication
@@ -109,6 +110,10 @@ class Peer:
             return self.membership.name
         member = self._member_with_key(key)
         return member.name if member is not None else None
+
+    def memory_usage(self) -> list[MemoryUsage]:
+        """Return the usage of every budget of the state machines."""
+        return self.replication.memory_usage()
 
     def handle(self, event: Event, moment: Moment) -> list[Effect]:
         """Handle an event, and return the resulting effects in execution order."""

@@ -25,6 +25,7 @@ from gossipchat.chat.messages import validate_nick
 from gossipchat.chat.rules import RoomRules
 from gossipchat.errors import GossipChatError, RefusedError, UsageError
 from gossipchat.membership.events import Member, QueryResult, Status
+from gossipchat.memory import MemoryUsage
 from gossipchat.node.api import (
     ChatNode,
     DirectConversation,
@@ -93,6 +94,7 @@ class FakeNode(ChatNode):
         self.wall_ms = 1_700_000_000_000
         self.has_chat = True
         self.frontends: dict[str, str] = {"irc": "none", "web": "none"}
+        self.memory_sources: list[Callable[[], MemoryUsage]] = []
         self.web_token = "secret-web-token"
         self.log = LogOutput(None)
 
@@ -596,6 +598,7 @@ class FakeNode(ChatNode):
             behind={},
             store_ok=True,
             store_bytes=4096,
+            memory=tuple(source() for source in self.memory_sources),
             warnings=(),
             uptime_s=1.5,
         )

@@ -221,6 +221,15 @@ def status_object(node: ChatNode, status: NodeStatus) -> JsonObject:
         "entries": status.entries,
         "behind": {key.hex(): missing for key, missing in status.behind.items()},
         "store": {"ok": status.store_ok, "bytes": status.store_bytes},
+        "memory": {
+            usage.name: {
+                "bytes": usage.used,
+                "limit": usage.limit,
+                "overflows": usage.overflows,
+                "largest": usage.largest,
+            }
+            for usage in status.memory
+        },
         "warnings": [
             {"member": warning.member, "text": warning.text}
             for warning in status.warnings

@@ -350,6 +350,7 @@ def format_status(status: JsonObject) -> list[str]:
         ("links", str(status["links"])),
         ("entries", f"{status['entries']} stored, {missing_count} missing"),
         ("disk", f"{disk_state}, {_format_size(status['store']['bytes'])}"),
+        ("buffers", _format_memory(status["memory"])),
         ("web UI", frontends["web"]),
         ("IRC", frontends["irc"]),
     ]
@@ -366,6 +367,12 @@ def format_status(status: JsonObject) -> list[str]:
     uptime = _format_duration(status["uptime_s"])
     heading = f"{escape_controls(status['name'])} has been up for {uptime}"
     return [heading, *(f"{label:<12} {escape_controls(text)}" for label, text in rows)]
+
+
+def _format_memory(budgets: JsonObject) -> str:
+    used = sum(budget["bytes"] for budget in budgets.values())
+    limit = sum(budget["limit"] for budget in budgets.values())
+    return f"{_format_size(used)} of at most {_format_size(limit)} in memory"
 
 
 def format_health_problems(status: JsonObject) -> str:

@@ -30,6 +30,9 @@ VERSION = 1
 MAX_BATCH_ENTRIES = 256
 MAX_BATCH_BYTES = 262144
 """Maximum size of an encoded batch, including its header."""
+DECODED_ENTRY_BYTES = 640
+"""Approximate size of the objects for a decoded entry and its message, without text."""
+
 SIGNATURE_BYTES = 64
 PREV_OFFSET = 51
 """Byte offset of the ``prev`` hash in an encoded batch."""
@@ -104,6 +107,15 @@ class Batch(Struct, frozen=True, eq=False, dict=True):
     def last(self) -> int:
         """The sequence number of the last entry."""
         return self.first + len(self.contents) - 1
+
+    @property
+    def footprint(self) -> int:
+        """
+        An estimate of the bytes that the batch takes in memory once it is decoded.
+
+        The text exists as the encoding, the contents, the entries and the messages.
+        """
+        return 5 * len(self.encoded) + DECODED_ENTRY_BYTES * (len(self.contents) + 1)
 
     @cached_property
     def tip(self) -> bytes:

@@ -39,6 +39,7 @@ from gossipchat.membership import events
 from gossipchat.membership.events import KeysResult, Member, QueryReply, Status
 from gossipchat.membership.serf.queries import MAX_RESPONSE_BYTES
 from gossipchat.membership.serf.serf import estimate_rtt
+from gossipchat.memory import MemoryUsage
 from gossipchat.net.addresses import (
     choose_advertise_address,
     resolve,
@@ -67,6 +68,8 @@ from gossipchat.node.status import (
     InboundMonitor,
     NodeStatus,
     StatusWatch,
+    memory_warnings,
+    name_contributor,
 )
 from gossipchat.peer import Event
 from gossipchat.replication.events import LinkOpened
@@ -191,6 +194,8 @@ class RunningMember:
         self._is_leaving = False
         self._event_log = EventLog(reactor.seconds)
         self._warnings = ActiveWarnings(reactor.seconds)
+        self.memory_sources: list[Callable[[], MemoryUsage]] = []
+        """The ``usage`` method of each budget outside the state machines."""
         self._inbound = InboundMonitor(
             reactor.seconds, settings.config_for("membership").probe_interval
         )
@@ -604,12 +609,15 @@ class RunningMember:
         status_counts = Counter(statuses.values())
         dead = [name for name, status in statuses.items() if status is Status.DEAD]
         linked = [self.peer.name_of(key) for key in replication.links()]
+        memory = self._memory_usage()
         return NodeStatus(
             members={status: status_counts[status] for status in Status},
             unreachable=tuple(sorted(dead)),
             linked=tuple(sorted(name for name in linked if name)),
             warnings=self._warnings.list(
-                *self._reachability_warnings(), *self._storage_warnings()
+                *self._reachability_warnings(),
+                *self._storage_warnings(),
+                *memory_warnings(memory),
             ),
             uptime_s=self._reactor.seconds() - self._opened_at,
             counts=dict(sorted(self.driver.counts.items())),
@@ -617,6 +625,7 @@ class RunningMember:
             behind=behind,
             store_ok=store_ok,
             store_bytes=store_bytes,
+            memory=memory,
             refused_name=membership.state.names.preferred_name,
             is_leaving=self._is_leaving,
             silent_seeds=tuple(sorted(self._seeds.unreached)),
@@ -679,6 +688,12 @@ class RunningMember:
             missing.update(replication.behind(feeds[start : start + FEEDS_PER_TURN]))
         return dict(missing)
 
+    def _memory_usage(self) -> tuple[MemoryUsage, ...]:
+        budgets = [*self.peer.memory_usage()]
+        for source in self.memory_sources:
+            budgets.append(source())
+        return tuple(name_contributor(usage, self.peer.name_of) for usage in budgets)
+
     def _storage_warnings(self) -> Iterator[str]:
         replication = self.peer.replication
         if self.has_chat and self.store.failure:
@@ -688,9 +703,9 @@ class RunningMember:
             )
         if replication.limit_reached:
             yield (
-                "the limit on authors or feeds has been reached, so messages from new"
-                " ones are dropped; raise max_authors, max_unknown_authors and"
-                " max_feeds under [replication] in the node's --config FILE"
+                "the limit on authors has been reached, so messages from new ones are"
+                " dropped; raise max_authors and max_unknown_authors under"
+                " [replication] in the node's --config FILE"
             )
         for author in replication.blocked_authors[:MAX_BLOCKED_AUTHOR_WARNINGS]:
             name = "this node" if author == self.key else self.peer.name_of(author)

@@ -57,6 +57,7 @@ class NodeMetrics(Struct, frozen=True, kw_only=True):
         )
         yield from self._membership_metrics()
         yield from self._network_metrics()
+        yield from self._memory_metrics()
         yield _single(
             "warnings",
             "Number of warnings shown by `gossipchat status`.",
@@ -136,6 +137,27 @@ class NodeMetrics(Struct, frozen=True, kw_only=True):
         )
         yield _single(
             "heals_total", "Heals started after a partition.", self._count("heals")
+        )
+
+    def _memory_metrics(self) -> Iterator[Metric]:
+        budgets = self.status.memory
+        yield _labeled(
+            "memory_used_bytes",
+            "Estimated size of each table that remote input can grow.",
+            "budget",
+            {usage.name: usage.used for usage in budgets},
+        )
+        yield _labeled(
+            "memory_limit_bytes",
+            "Limit on the size of each of those tables.",
+            "budget",
+            {usage.name: usage.limit for usage in budgets},
+        )
+        yield _labeled(
+            "memory_overflows_total",
+            "Items that were evicted or refused because of the limit.",
+            "budget",
+            {usage.name: usage.overflows for usage in budgets},
         )
 
     def _storage_metrics(self) -> Iterator[Metric]:

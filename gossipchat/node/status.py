@@ -15,11 +15,12 @@ from gossipchat.membership.events import (
     Status,
     StreamReceived,
 )
+from gossipchat.memory import MIB, MemoryUsage
 from gossipchat.net.connections import ClockOffsetMeasured
 from gossipchat.node.async_utils import CoalescedCall, Unsubscribe, Watchers, deferred
 from gossipchat.node.log_events import COPIED_KEY_WARNING
 from gossipchat.replication.events import ForkSeen, LinkOpened
-from gossipchat.types import AuthorKey, NodeName
+from gossipchat.types import AuthorKey, NodeName, escape_invisible
 from gossipchat.wire.memberlist import Ping
 
 MAX_WARNINGS = 100
@@ -86,6 +87,8 @@ class NodeStatus(Struct, frozen=True):
     """The number of entries that are known to exist but have not arrived, by author."""
     store_ok: bool = True
     store_bytes: int = 0
+    memory: tuple[MemoryUsage, ...] = ()
+    """The usage of each memory budget. Contributors are given by name."""
     refused_name: NodeName | None = None
     """The configured name, if it is taken and the node is using a fallback name."""
     is_leaving: bool = False
@@ -100,6 +103,27 @@ class NodeStatus(Struct, frozen=True):
         """Whether the node is in contact with all members and has every entry."""
         has_problem = self.unreachable or self.behind or self.silent_seeds
         return self.store_ok and self.is_reachable and not has_problem
+
+
+def name_contributor(
+    usage: MemoryUsage, name_of: Callable[[AuthorKey], NodeName | None]
+) -> MemoryUsage:
+    """Replace the key of a budget's largest contributor with a name for display."""
+    if not isinstance(usage.largest, bytes):
+        return usage
+    key = AuthorKey(usage.largest)
+    return usage._replace(largest=name_of(key) or f"node {key.hex()[:8]}")
+
+
+def memory_warnings(budgets: Iterable[MemoryUsage]) -> list[str]:
+    """Return a warning for each memory budget that is dropping data."""
+    return [
+        f"the memory limit for {usage.name.replace('_', ' ')}"
+        f" ({usage.limit / MIB:.0f} MiB) has been reached, so some data is dropped; the"
+        f" largest contributor is {escape_invisible(str(usage.largest))}"
+        for usage in budgets
+        if usage.is_exhausted
+    ]
 
 
 class _UndecodableSender(Struct, frozen=True):

@@ -3,10 +3,8 @@
 from dataclasses import dataclass, field
 from math import ceil, log2
 
-from gossipchat.errors import ConfigError
 from gossipchat.log.feed import NEWEST_FIRST_ENTRIES
-
-MIB = 1024 * 1024
+from gossipchat.memory import MIB
 
 FEEDS_PER_FRAME = 256
 """Number of feeds or authors that we list in one frame. Handling this many takes a few
@@ -44,7 +42,7 @@ class ReplicationConfig:
     """Bytes of batches written to a link at a time. A higher value makes new messages
     wait longer behind history."""
 
-    cache_bytes: int = field(default=16 * MIB, metadata={"least": 1})
+    cache_bytes: int = field(default=6 * MIB, metadata={"least": 1})
     """Size in bytes of the in-memory cache of recent log entries. Neighbors that are
     nearly up to date are served from this cache instead of from disk."""
 
@@ -68,9 +66,9 @@ class ReplicationConfig:
     max_graft_delay: float = 3.0
     """Maximum seconds to wait for an announced batch before requesting it."""
 
-    max_pending_bytes: int = 32 * MIB
-    """Limit on the bytes waiting to be written to disk. Above it, incoming batches are
-    dropped and fetched again later."""
+    max_pending_bytes: int = 24 * MIB
+    """Memory for batches that are waiting to be written to disk. Once half of it is in
+    use, batches from the largest contributors are dropped and fetched again later."""
 
     max_authors: int = field(default=4096, metadata={"least": 1})
     """Maximum number of authors (nodes) whose messages this node stores."""
@@ -79,21 +77,19 @@ class ReplicationConfig:
     """Number of stored authors at which this node stops accepting new authors that it
     has never seen as members. The rest of `max_authors` is reserved for members."""
 
-    max_epochs: int = 16384
-    """Maximum number of feeds per author."""
-
-    max_feeds: int = field(default=32768, metadata={"least": 1})
-    """Maximum number of feeds across all authors. A node begins a new feed each time it
-    starts, and each feed takes about 500 bytes of memory."""
+    max_feed_bytes: int = field(default=24 * MIB, metadata={"least": 1})
+    """Memory for the index of feeds. A node begins a new feed each time it starts, and
+    each feed takes about 800 bytes. Once half of this memory is in use, new feeds are
+    refused from authors that use more than 1/256 of it."""
 
     max_link_ranges: int = 32768
     """Maximum number of ranges that the node tracks for all neighbors together, at
     about 500 bytes each. The same limit applies to the feeds queued for sending. Each
     link gets an equal share."""
 
-    max_register_bytes: int = 2 * MIB
-    """Maximum total size of other nodes' registers. The default is enough for 8,192
-    users who are each in a few rooms."""
+    max_register_bytes: int = 16 * MIB
+    """Memory for other nodes' registers and the users that they list. The default is
+    enough for about 6,000 users who are each in a few rooms."""
 
     def links_for(self, members: int) -> int:
         """Return the target number of links for a cluster size, counting this node."""
@@ -104,9 +100,3 @@ class ReplicationConfig:
     def inbound_for(self, members: int) -> int:
         """Return the maximum number of inbound links for a cluster size."""
         return 2 * max(self.min_links, self.links_for(members)) + 4
-
-    def __post_init__(self) -> None:
-        """Check that the settings are consistent with each other."""
-        if self.max_authors > self.max_feeds:
-            requirement = f"must not exceed max_feeds ({self.max_feeds})"
-            raise ConfigError("replication.max_authors", self.max_authors, requirement)

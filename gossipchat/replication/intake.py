@@ -25,7 +25,6 @@ from gossipchat.effects import BatchesArrived, Count, Notify, RegisterChanged, R
 from gossipchat.errors import DecodeError
 from gossipchat.log.batch import Batch, verify_batch
 from gossipchat.log.feed import (
-    MAX_SEGMENTS,
     REGISTER_ENTRIES,
     REGISTER_ENTRY_BYTES,
     REGISTERS,
@@ -106,7 +105,7 @@ class Intake:
         if not _is_register(batch.feed):
             if not self._inventory.has_room_for(batch.feed):
                 return [Count("dropped.feed_limit")]
-            if cache.pending_bytes > self._state.config.max_pending_bytes:
+            if not cache.admits(batch):
                 # The disk is behind. Record who has the batch, to request it later.
                 self._record_arrival(EncodedBatch.of(batch))
                 return [Count("dropped.busy")]
@@ -233,7 +232,7 @@ class Intake:
     def _accept_if_room(self, batch: Batch, feed: Feed) -> list[Effect]:
         """Accept a batch unless it would give the feed too many separate segments."""
         touches_segment = feed.holds(batch.first - 1) or feed.holds(batch.last + 1)
-        if len(feed.segments) >= MAX_SEGMENTS and not touches_segment:
+        if not touches_segment and not self._inventory.has_room_for_segment(feed):
             return self._reject(batch, "dropped.scattered")
         return self._accept(batch.with_feed(feed.id))
 

@@ -13,15 +13,31 @@ from typing import NamedTuple
 from msgspec import Struct
 
 from gossipchat.log.batch import Batch
-from gossipchat.log.feed import MAX_BRANCHES, REGISTERS, Feed, Segment
+from gossipchat.log.feed import MAX_BRANCHES, MAX_SEGMENTS, REGISTERS, Feed, Segment
 from gossipchat.log.ranges import NO_RANGES, Ranges, span
+from gossipchat.memory import Budget, MemoryUsage
 from gossipchat.replication.config import ReplicationConfig
 from gossipchat.replication.digests import Buckets
 from gossipchat.types import AuthorKey, BoundedDict, FeedId
 from gossipchat.wire.frames import FeedRanges
 
-MIN_ENTRY_BYTES = 256
-"""Minimum size charged for a register entry, to account for its decoded form."""
+FEED_BYTES = 800
+"""Approximate memory for a feed with one segment, including its digest."""
+
+SEGMENT_BYTES = 400
+"""Approximate memory for each further segment of a feed."""
+
+CACHED_BATCH_BYTES = 640
+"""Approximate memory for a cached batch, in addition to its encoding."""
+
+REGISTER_ENTRY_OVERHEAD = 1024
+REGISTER_EXPANSION = 12
+"""A register entry is charged the overhead plus this multiple of its size. That covers
+chat's decoded copy, which consists of many short strings."""
+
+RANGES_PER_HINT = 16
+"""One unverified claim about a branch is remembered for this many of the ranges that
+``max_link_ranges`` allows. Forks are rare."""
 
 _SEGMENT_SUMMARY = struct.Struct(">QQ32s")
 """The part of a segment that digests cover: its first and last numbers and its tip."""
@@ -50,7 +66,7 @@ class Inventory:
         roots: For each author whose feed has forked, the root of each branch.
         hints: Feeds that neighbors describe as branches, mapped to the original feed.
             These claims are unverified and only influence what we request.
-        limit_reached: Whether the limit on authors or feeds has been hit since startup.
+        limit_reached: Whether the limit on authors has been hit since startup.
         lacks_registers: Whether a register has been rejected or evicted since startup.
     """
 
@@ -65,20 +81,22 @@ class Inventory:
         self._config = config
         self.feeds = dict(feeds)
         self.buckets = Buckets()
-        self.cache = BatchCache(config.cache_bytes)
+        self.cache = BatchCache(config.cache_bytes, config.max_pending_bytes)
         self.entries = sum(feed.ranges.size for feed in feeds.values())
         self.authors = Counter(feed.author for feed in feeds)
         self.members = BoundedDict[AuthorKey, None](config.max_authors)
         self.limit_reached = False
 
         self.roots: dict[AuthorKey, dict[FeedId, Root]] = {}
-        self.hints = BoundedDict[FeedId, FeedId](config.max_feeds)
+        max_hints = 1 + config.max_link_ranges // RANGES_PER_HINT
+        self.hints = BoundedDict[FeedId, FeedId](max_hints)
         self._forked: set[FeedId] = set()
 
-        # Our own registers do not count toward the limit, so their size is always 0.
-        self._free_register_bytes = config.max_register_bytes
-        self._register_sizes: dict[FeedId, int] = {}
-        self._register_bytes_by_author = {local_key: 0}
+        self._feed_budget = Budget[AuthorKey, FeedId]("feeds", config.max_feed_bytes)
+        # Our own registers are not charged.
+        self._register_budget = Budget[AuthorKey, FeedId](
+            "presence", config.max_register_bytes
+        )
         self.lacks_registers = False
         self._live_members = {local_key}
         # Authors that have registers but are not live members, longest absent first.
@@ -94,6 +112,11 @@ class Inventory:
     def __getitem__(self, feed_id: FeedId) -> Feed:
         """Return a feed for reading, or an empty placeholder if it is unknown."""
         return self.feeds.get(feed_id) or Feed(feed_id, signed=self.hints.get(feed_id))
+
+    def memory_usage(self) -> list[MemoryUsage]:
+        """Return the usage of the inventory's budgets."""
+        budgets = (self._feed_budget, self._register_budget)
+        return [*(budget.usage() for budget in budgets), *self.cache.memory_usage()]
 
     def describe(self, feed_id: FeedId, ranges: Ranges) -> FeedRanges:
         """Build the item of a ``Have`` frame that advertises some ranges of a feed."""
@@ -128,21 +151,32 @@ class Inventory:
         """
         Return whether a feed is already known or can be added within the limits.
 
-        A negative result is recorded in ``limit_reached`` or ``lacks_registers``.
+        A negative result is recorded in ``limit_reached``, ``lacks_registers`` or the
+        budget for feeds.
         """
         if feed_id in self.feeds:
             return True
         if feed_id.epoch in REGISTERS:
             # A live member may be able to evict other registers.
             is_live = feed_id.author in self._live_members
-            if is_live or self._free_register_bytes >= MIN_ENTRY_BYTES:
+            budget = self._register_budget
+            if is_live or budget.used + REGISTER_ENTRY_OVERHEAD < budget.limit:
                 return True
+            budget.record_overflow()
             self.lacks_registers = True
             return False
-        if self._can_add_feed(feed_id.author):
+        if not self._has_room_for_author(feed_id.author):
+            self.limit_reached = True
+            return False
+        return self._feed_budget.admits(feed_id.author, FEED_BYTES)
+
+    def has_room_for_segment(self, feed: Feed) -> bool:
+        """Return whether a feed may get a segment that touches none of its others."""
+        if not feed.segments:
             return True
-        self.limit_reached = True
-        return False
+        if len(feed.segments) >= MAX_SEGMENTS:
+            return False
+        return self._feed_budget.admits(feed.id.author, SEGMENT_BYTES)
 
     def member_up(self, member: AuthorKey) -> None:
         """Record that a member is alive, so it has priority when space runs low."""
@@ -153,7 +187,7 @@ class Inventory:
     def member_down(self, member: AuthorKey) -> None:
         """Record that a member is gone, which allows its registers to be evicted."""
         self._live_members.discard(member)
-        if member in self._register_bytes_by_author:
+        if self._register_budget.used_by(member):
             self._absent_authors[member] = None
 
     def add(self, batch: Batch) -> EncodedBatch:
@@ -188,12 +222,10 @@ class Inventory:
         self.cache.remove_range(feed_id, first, last)
         self._update_digest(feed)
 
-    def _can_add_feed(self, author: AuthorKey) -> bool:
+    def _has_room_for_author(self, author: AuthorKey) -> bool:
         config = self._config
-        if len(self.feeds) - len(self._register_sizes) >= config.max_feeds:
-            return False
-        if self.authors[author] > 0:
-            return self.authors[author] < config.max_epochs
+        if author in self.authors:
+            return True
         author_limit = config.max_authors
         if author not in self.members and author != self._local_key:
             author_limit = min(author_limit, config.max_unknown_authors)
@@ -203,10 +235,15 @@ class Inventory:
         if feed_id not in self.feeds:
             self.feeds[feed_id] = Feed(feed_id, signed=signed)
             self.authors[feed_id.author] += 1
+            self._feed_budget.charge(feed_id.author, feed_id, FEED_BYTES)
         return self.feeds[feed_id]
 
     def _update_digest(self, feed: Feed) -> None:
-        """Rehash a feed. The feeds of blocked authors are left out of digests."""
+        """Rehash and charge a feed. Blocked authors' feeds are left out of digests."""
+        if feed.id.epoch not in REGISTERS and feed.id in self.feeds:
+            size = FEED_BYTES + SEGMENT_BYTES * max(0, len(feed.segments) - 1)
+            self._feed_budget.charge(feed.id.author, feed.id, size)
+
         summary = b""
         if not self.is_blocked(feed.id.author):
             for segment in (*feed.segments, *feed.corrupt):
@@ -220,7 +257,7 @@ class Inventory:
 
     def registers_of(self, author: AuthorKey) -> list[EncodedBatch]:
         """Return the current value of each of an author's registers."""
-        if author not in self._register_bytes_by_author:
+        if author != self._local_key and not self._register_budget.used_by(author):
             return []
         values = (self.cache.find(FeedId(author, epoch), 1) for epoch in REGISTERS)
         return [value for value in values if value is not None]
@@ -233,28 +270,15 @@ class Inventory:
             The stored value, or None if it does not fit, and the evicted registers.
         """
         feed_id = batch.feed
-        author = feed_id.author
-        growth = 0
-        if author != self._local_key:
-            size = sum(max(len(content), MIN_ENTRY_BYTES) for content in batch.contents)
-            growth = size - self._register_sizes.get(feed_id, 0)
-
         evicted: list[FeedId] = []
-        if growth > self._free_register_bytes:
-            self.lacks_registers = True
-            evicted = self._evict_registers_for(author, growth)
-        if growth > self._free_register_bytes:
-            return None, evicted
+        if feed_id.author != self._local_key:
+            is_stored, evicted = self._charge_register(batch)
+            if not is_stored:
+                return None, evicted
 
         previous = self.cache.find(feed_id, 1)
         if previous is not None:
             self.cache.remove(previous.encoded)
-        self._register_sizes[feed_id] = self._register_sizes.get(feed_id, 0) + growth
-        usage = self._register_bytes_by_author
-        usage[author] = usage.get(author, 0) + growth
-        self._free_register_bytes -= growth
-        if author not in self._live_members:
-            self._absent_authors[author] = None
 
         # The latest value supersedes all earlier ones, so it covers their numbers too.
         segment = Segment(first=1, last=batch.last, prev=batch.prev, tip=batch.tip)
@@ -262,39 +286,49 @@ class Inventory:
         self._update_digest(self.feeds[feed_id])
         return self.cache.add(batch), evicted
 
-    def _evict_registers_for(self, author: AuthorKey, needed: int) -> list[FeedId]:
+    def _charge_register(self, batch: Batch) -> tuple[bool, list[FeedId]]:
         """
-        Evict other authors' registers to make room for the given author's.
+        Charge a register's new value, and evict registers until it fits.
 
-        Nothing is evicted unless the given author is a live member. Authors that are
-        not live members lose their registers first. Next is the member that uses the
-        most space, but only if it would still use more than the given author.
+        Nothing is evicted unless the author is a live member. Authors that are not live
+        members lose their registers first, and then the largest contributor does.
+
+        Returns:
+            Whether the value fits, and the registers that were evicted.
         """
-        usage = self._register_bytes_by_author
+        budget = self._register_budget
+        author = batch.feed.author
+        size = register_size(batch)
+        if author not in self._live_members:
+            growth = size - budget.items_of(author).get(batch.feed, 0)
+            if budget.used + growth > budget.limit:
+                budget.record_overflow()
+                self.lacks_registers = True
+                return False, []
+            self._absent_authors[author] = None
+
+        budget.charge(author, batch.feed, size)
+        victims = []
+        while budget.used > budget.limit and self._absent_authors:
+            absent = next(iter(self._absent_authors))
+            victims.append(next(iter(budget.items_of(absent))))
+            budget.record_overflow()
+            budget.release(absent, victims[-1])
+            if not budget.used_by(absent):
+                del self._absent_authors[absent]
+        victims += [feed_id for _, feed_id in budget.evict()]
+        self.lacks_registers |= bool(victims)
+
         evicted = []
-        while needed > self._free_register_bytes and author in self._live_members:
-            if self._absent_authors:
-                victim = next(iter(self._absent_authors))
-            else:
-                victim = max(usage, key=usage.__getitem__)
-                shortfall = needed - self._free_register_bytes
-                if usage[victim] - shortfall <= usage.get(author, 0) + needed:
-                    break
-            evicted.append(self._evict_last_register(victim))
-        return evicted
-
-    def _evict_last_register(self, author: AuthorKey) -> FeedId:
-        *remaining, value = self.registers_of(author)
-        self.cache.remove(value.encoded)
-        self.buckets.put(value.feed, b"")
-        del self.feeds[value.feed]
-        size = self._register_sizes.pop(value.feed)
-        self._free_register_bytes += size
-        self._register_bytes_by_author[author] -= size
-        if not remaining:
-            del self._register_bytes_by_author[author]
-            self._absent_authors.pop(author, None)
-        return value.feed
+        for feed_id in victims:
+            value = self.cache.find(feed_id, 1)
+            # The new value can be a victim itself, and may have no predecessor.
+            if value is not None:
+                self.cache.remove(value.encoded)
+                self.buckets.put(feed_id, b"")
+                del self.feeds[feed_id]
+                evicted.append(feed_id)
+        return batch.feed not in victims, evicted
 
     # --- Forks ------------------------------------------------------------------------
 
@@ -341,9 +375,10 @@ class Inventory:
         self._forked.add(signed)
         self.roots.setdefault(author, {}).setdefault(branch_id, root)
         if self.is_blocked(author):
-            for feed in self.feeds.values():
-                if feed.id.author == author:
-                    self._update_digest(feed)
+            feed_ids = list(self._feed_budget.items_of(author))
+            feed_ids += [value.feed for value in self.registers_of(author)]
+            for feed_id in feed_ids:
+                self._update_digest(self.feeds[feed_id])
 
     def move(self, source: Feed, target_id: FeedId, root: Root) -> None:
         """Move the entries from ``root`` up to the next gap into another feed."""
@@ -366,6 +401,12 @@ class Inventory:
                 continue
             if feed.tip_at(root.first - 1) == root.prev:
                 yield root.first - 1
+
+
+def register_size(batch: Batch) -> int:
+    """Return the memory that is charged for the value of a register."""
+    content_bytes = sum(map(len, batch.contents))
+    return REGISTER_ENTRY_OVERHEAD * batch.count + REGISTER_EXPANSION * content_bytes
 
 
 class EncodedBatch(Struct):
@@ -401,25 +442,41 @@ class BatchCache:
     """
     An in-memory cache of batches, used to serve neighbors that are up to date.
 
-    The size limit applies to batches that are also on disk, which are evicted in the
-    order they were persisted. Pending batches and register values have no other copy,
-    so they are never evicted here, and callers must limit their size.
+    Batches that are also on disk are evicted, starting with the largest author's oldest
+    batch. Pending batches and register values have no other copy, so they are never
+    evicted here. Call ``admits`` before adding a pending batch.
 
     Attributes:
         batches: All cached batches, by their encoding.
-        pending: The size of each batch that is not yet persisted, by its encoding.
-        pending_bytes: The total size of those batches.
+        pending: The encodings of the batches that are not yet persisted.
     """
 
-    def __init__(self, max_bytes: int) -> None:
-        """Create an empty cache for up to ``max_bytes`` of persisted batches."""
+    def __init__(self, max_bytes: int, max_pending_bytes: int) -> None:
+        """Create an empty cache with limits for persisted and pending batches."""
         self.batches: dict[bytes, EncodedBatch] = {}
-        self.pending: dict[bytes, int] = {}
-        self.pending_bytes = 0
-        self._persisted: dict[bytes, int] = {}
-        self._free_bytes = max_bytes
+        self.pending: set[bytes] = set()
+        self._pending = Budget[AuthorKey, bytes]("pending_batches", max_pending_bytes)
+        self._persisted = Budget[AuthorKey, bytes](
+            "batch_cache", max_bytes, is_cache=True
+        )
         # Each list is sorted by sequence number.
         self._by_feed: dict[FeedId, list[EncodedBatch]] = {}
+
+    @property
+    def is_disk_behind(self) -> bool:
+        """Whether so many batches are pending that no history should be requested."""
+        return self._pending.used > self._pending.limit // 4
+
+    def admits(self, batch: Batch) -> bool:
+        """Return whether there is room for another pending batch."""
+        # A batch that is larger than the limit must still get through eventually.
+        if not self.pending:
+            return True
+        return self._pending.admits(batch.feed.author, batch.footprint)
+
+    def memory_usage(self) -> list[MemoryUsage]:
+        """Return the usage of the cache's budgets."""
+        return [self._pending.usage(), self._persisted.usage()]
 
     def find(self, feed: FeedId, seq: int) -> EncodedBatch | None:
         """Return the cached batch that contains an entry, if there is one."""
@@ -444,28 +501,29 @@ class BatchCache:
         self.batches[batch.encoded] = cached
         insort(self._by_feed.setdefault(batch.feed, []), cached, key=_by_first)
         if batch.feed.epoch not in REGISTERS:
-            self.pending[batch.encoded] = len(batch.encoded)
-            self.pending_bytes += len(batch.encoded)
+            self.pending.add(batch.encoded)
+            self._pending.charge(batch.feed.author, batch.encoded, batch.footprint)
         return cached
 
     def mark_persisted(self, encoded: bytes) -> None:
         """Record that a batch is on disk, and evict batches if the cache is full."""
-        if encoded in self.pending:
-            size = self.pending.pop(encoded)
-            self.pending_bytes -= size
-            self._persisted[encoded] = size
-            self._free_bytes -= size
-        while self._free_bytes < 0:
-            oldest = next(iter(self._persisted))
-            self.remove(oldest)
+        if encoded not in self.pending:
+            return
+        self.pending.remove(encoded)
+        author = self.batches[encoded].feed.author
+        self._pending.release(author, encoded)
+        self._persisted.charge(author, encoded, len(encoded) + CACHED_BATCH_BYTES)
+        for _, evicted in self._persisted.evict():
+            self.remove(evicted)
 
     def remove(self, encoded: bytes) -> None:
         """Remove a batch if it is cached."""
         batch = self.batches.pop(encoded, None)
         if batch is None:
             return
-        self.pending_bytes -= self.pending.pop(encoded, 0)
-        self._free_bytes += self._persisted.pop(encoded, 0)
+        self.pending.discard(encoded)
+        self._pending.release(batch.feed.author, encoded)
+        self._persisted.release(batch.feed.author, encoded)
         batches = self._by_feed[batch.feed]
         del batches[bisect_right(batches, batch.first, key=_by_first) - 1]
         if not batches:
@@ -476,8 +534,9 @@ class BatchCache:
         batches = self._by_feed.get(feed, [])
         start = bisect_right(batches, first - 1, key=_by_first)
         end = bisect_right(batches, last, key=_by_first)
+        persisted = self._persisted.items_of(feed.author)
         for batch in batches[start:end]:
-            if batch.last <= last and batch.encoded in self._persisted:
+            if batch.last <= last and batch.encoded in persisted:
                 self.remove(batch.encoded)
 
     def rename(self, old: FeedId, new: FeedId, moved: range) -> None:

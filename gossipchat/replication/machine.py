@@ -25,6 +25,7 @@ from gossipchat.errors import DecodeError
 from gossipchat.log.batch import Batch
 from gossipchat.log.feed import REGISTERS, Author, Feed, Segment
 from gossipchat.log.ranges import NO_RANGES, Ranges, span
+from gossipchat.memory import MIB, Budget, MemoryUsage
 from gossipchat.replication import events, pull, push
 from gossipchat.replication.config import ReplicationConfig
 from gossipchat.replication.events import Effect, Event, Link, Load, SendFrames
@@ -45,6 +46,15 @@ milliseconds."""
 
 DIGEST_INTERVAL = 15.0
 """Average seconds between rounds of anti-entropy."""
+
+MIN_LINK_STATE_BYTES = 20 * MIB
+LINK_STATE_BYTES_PER_RANGE = 640
+"""The state of all links together may take this much for each of ``max_link_ranges``,
+or the minimum if that is more. Above the limit, the largest link is closed."""
+
+MAX_UNSENT_HAVES = 1024
+"""Number of feeds waiting to be advertised at which a neighbor's digests are ignored.
+Each digest can otherwise cause a scan of the whole inventory."""
 
 INVALID_BATCH_REASON = "bad run"
 """The reason in the ``Close`` frame that answers an invalid batch. The text is part of
@@ -88,6 +98,9 @@ class Replication:
         """
         self.local_key = local_key
         self._inventory = Inventory(local_key, config, feeds)
+        link_state_bytes = max(
+            MIN_LINK_STATE_BYTES, LINK_STATE_BYTES_PER_RANGE * config.max_link_ranges
+        )
         self.state = ReplicationState(
             local_key=local_key,
             config=config,
@@ -95,6 +108,7 @@ class Replication:
             author=author,
             has_log=has_log,
             inventory=self._inventory,
+            link_budget=Budget("link_state", link_state_bytes),
         )
         self._overlay = Overlay(self.state)
 
@@ -123,7 +137,7 @@ class Replication:
 
     @property
     def limit_reached(self) -> bool:
-        """Whether the limit on authors or feeds has been hit since startup."""
+        """Whether the limit on authors has been hit since startup."""
         return self._inventory.limit_reached
 
     @property
@@ -140,6 +154,10 @@ class Replication:
         """
         opening_times = (neighbor.opened_at for neighbor in self.state.neighbors)
         return max(opening_times, default=None)
+
+    def memory_usage(self) -> list[MemoryUsage]:
+        """Return the usage of each of replication's budgets."""
+        return [*self._inventory.memory_usage(), self.state.link_budget.usage()]
 
     def holds(self, entry: EntryId) -> bool:
         """
@@ -362,14 +380,12 @@ class Replication:
             case frames.Prune() as prune:
                 push.receive_prune(self.state, sender, prune)
             case frames.Digest() as digest:
-                for feed in sender.digests.compare(digest):
-                    sender.advertise(feed)
+                _receive_digest(sender, digest)
             case frames.UnknownFrame():
                 pass  # The sender runs a newer version.
             case _:
                 return [Count("dropped.frame")]
-        self._enforce_limit(sender)
-        return effects
+        return effects + self._enforce_limit(sender, now)
 
     def _receive_batches(
         self, sender: Neighbor, frame: frames.Batches, now: float
@@ -382,8 +398,7 @@ class Replication:
         except DecodeError:
             effects += [Count("dropped.invalid_batch"), Count("links.faulty")]
             return effects + self._overlay.close(sender, INVALID_BATCH_REASON, now)
-        self._enforce_limit(sender)
-        return effects
+        return effects + self._enforce_limit(sender, now)
 
     def _receive_have(
         self, sender: Neighbor, have: frames.Have, now: float
@@ -397,11 +412,20 @@ class Replication:
                 sender.offer(item.feed)
         return effects
 
-    def _enforce_limit(self, neighbor: Neighbor) -> None:
+    def _enforce_limit(self, neighbor: Neighbor, now: float) -> list[Effect]:
+        if neighbor.link not in self.state.links:
+            return []
         # All links share one budget, because an attacker can open many links by
         # inventing members.
         share = self.state.config.max_link_ranges // len(self.state.links)
         neighbor.enforce_limit(max(1, share), self._inventory)
+
+        budget = self.state.link_budget
+        budget.charge(neighbor.peer, neighbor.link, neighbor.footprint)
+        effects: list[Effect] = []
+        for _, link in budget.evict():
+            effects += self._overlay.close(self.state.links[link], "overloaded", now)
+        return effects
 
     # --- Events from the store --------------------------------------------------------
 
@@ -488,13 +512,15 @@ class Replication:
         return effects
 
     def _maintain_links(self, now: float) -> list[Effect]:
-        for neighbor in self.state.neighbors:
+        effects: list[Effect] = []
+        for neighbor in list(self.state.neighbors):
             neighbor.digests.tick()
             # Retry the direct link for the neighbor's own batches. If it was pruned for
             # being slow, it may have become the fastest path since.
             neighbor.graft(neighbor.peer)
-            self._enforce_limit(neighbor)
+            effects += self._enforce_limit(neighbor, now)
         return [
+            *effects,
             *self._overlay.close_stalled_links(now),
             *self._schedule(TimerKey.DIGEST),
             *self._overlay.close_spare_link(now),
@@ -577,6 +603,15 @@ class Replication:
         if batches:
             merged.append(BatchesArrived(batches=tuple(batches)))
         return merged
+
+
+def _receive_digest(sender: Neighbor, digest: frames.Digest) -> None:
+    if len(sender.haves) >= MAX_UNSENT_HAVES:
+        sender.digests.force_next = True
+        sender.digests.is_due |= digest.wants_reply
+        return
+    for feed in sender.digests.compare(digest):
+        sender.advertise(feed)
 
 
 def _pack_into_frames(batches: list[EncodedBatch]) -> list[frames.Batches]:

@@ -15,6 +15,10 @@ MAX_FEEDS_PER_ROUND = 64
 """Number of feeds at the front of a queue that are considered in each round. This is as
 many as a well-behaved neighbor requests at a time."""
 
+MAX_DETAILED_FEEDS = 256
+"""Length of a queue above which each further feed gets only one range, so that the
+number of feeds determines the queue's size in memory."""
+
 _Queue = dict[FeedId, Ranges]
 """The queued entries of each feed. Feeds take turns in the order of the dict."""
 
@@ -58,7 +62,8 @@ class Outbox:
         """
         queue = self.urgent if urgent else self.normal
         queued = queue.get(feed, NO_RANGES).union(ranges)
-        if len(queued) > MAX_RANGES_PER_FEED:
+        is_long_queue = len(queue) > MAX_DETAILED_FEEDS
+        if len(queued) > (1 if is_long_queue else MAX_RANGES_PER_FEED):
             queued = span(queued.lowest, queued.highest)
         if queued:
             queue[feed] = queued

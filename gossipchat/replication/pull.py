@@ -20,7 +20,7 @@ from gossipchat.replication.state import Neighbor, RangeRequest, ReplicationStat
 from gossipchat.types import AuthorKey, FeedId
 from gossipchat.wire.frames import FeedRanges, Have, Want
 
-MAX_REQUESTED_ENTRIES = 16384
+MAX_REQUESTED_ENTRIES = 4096
 """Maximum number of entries requested from one neighbor, however small they are."""
 
 MAX_LINKS_PER_FEED = MAX_SEGMENTS // 2
@@ -192,8 +192,7 @@ def _fill_window(state: ReplicationState, neighbor: Neighbor, now: float) -> Non
     Nothing is requested while disk writes are falling behind.
     """
     config = state.config
-    is_disk_behind = 2 * state.inventory.cache.pending_bytes > config.max_pending_bytes
-    if is_disk_behind or now < state.backfill_paused_until:
+    if state.inventory.cache.is_disk_behind or now < state.backfill_paused_until:
         return
 
     window = int(config.max_wanted_bytes / state.mean_entry_bytes)

@@ -22,6 +22,7 @@ from gossipchat.effects import StartTimer
 from gossipchat.log.batch import Batch
 from gossipchat.log.feed import REGISTERS, Author
 from gossipchat.log.ranges import NO_RANGES, Ranges
+from gossipchat.memory import Budget
 from gossipchat.replication.config import (
     LONG_AGO,
     MAX_RANGES_PER_FEED,
@@ -73,6 +74,8 @@ class ReplicationState(Struct):
     author: Author | None
     has_log: bool
     inventory: Inventory
+    link_budget: Budget[AuthorKey, Link]
+    """Charges each link's ``Neighbor.footprint`` to its peer."""
     links: dict[Link, Neighbor] = {}
     """All open links, oldest first. There is at most one for each peer."""
     neighbors: list[Neighbor] = []
@@ -198,6 +201,19 @@ class Neighbor(Struct, eq=False):
     """The lowest sequence number requested in each search for a fork point."""
     sent_fork_evidence: set[AuthorKey] = set()
     """Blocked authors whose branches we have already sent to the peer as evidence."""
+
+    @property
+    def footprint(self) -> int:
+        """An estimate of the bytes in the tables that the peer can make large."""
+        queued = len(self.outbox.urgent) + len(self.outbox.normal)
+        queued += len(self.unannounced) + len(self.deferred)
+        authors = len(self.lazy) + len(self.pruned) + len(self.tree_changes)
+        return (
+            450 * self.known_range_count
+            + 300 * queued
+            + 100 * authors
+            + 40 * len(self.haves)
+        )
 
     def may_have_output(self) -> bool:
         """Return whether there may be any frames to send to the peer."""

@@ -15,7 +15,7 @@ from pathlib import Path
 ROOT = Path(__file__).parents[2]
 
 LAYERS = (
-    ("types", "errors"),
+    ("types", "errors", "memory"),
     ("wire", "log"),
     ("effects",),
     ("membership", "replication", "chat"),
@@ -32,7 +32,12 @@ LAYERS = (
 
 LAYER_OF = {name: layer for layer, names in enumerate(LAYERS) for name in names}
 
-SHARED = ("gossipchat.types", "gossipchat.errors", "gossipchat.__version__")
+SHARED = (
+    "gossipchat.types",
+    "gossipchat.errors",
+    "gossipchat.memory",
+    "gossipchat.__version__",
+)
 """Modules that every component may import."""
 
 RESTRICTED_IMPORTS = {

@@ -192,7 +192,6 @@ INVALID_CONFIG_FILES = {
     "membership.verification_window = 0.8": r"0\.90",
     "membership.tcp_timeout = inf": "inf",
     "membership.tcp_pings = 1": "true or false",
-    "replication.max_authors = 70000": "not exceed max_feeds",
     "chat.max_text_bytes = 99999": "chat.max_text_bytes",
     "chat.say_rate = nan": "nan",
     "store.max_bytes = -1": "from 0",

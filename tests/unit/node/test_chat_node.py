@@ -62,6 +62,7 @@ class MockedNode(ChatNode):
         self._opened_at = 0
         self._clock_warnings = MagicMock()
         self._seeds = MagicMock()
+        self.memory_sources = []
         self.transport = MagicMock()
         self.peer = MagicMock()
         self.peer.replication = MagicMock(gaps=lambda: self.gaps, limit_reached=False)

@@ -7,6 +7,7 @@ from twisted.internet.task import Clock
 
 from gossipchat.effects import LinkLost
 from gossipchat.membership.events import PacketReceived, Status, StreamReceived
+from gossipchat.memory import MIB, Budget
 from gossipchat.net.connections import ClockOffsetMeasured
 from gossipchat.node.status import (
     FIRST_CONTACT_TIMEOUT,
@@ -15,6 +16,8 @@ from gossipchat.node.status import (
     ClockWarnings,
     InboundMonitor,
     NodeStatus,
+    memory_warnings,
+    name_contributor,
 )
 from gossipchat.replication.events import LinkOpened
 from gossipchat.types import Address, AuthorKey, NodeName
@@ -182,3 +185,23 @@ def test_clock_that_is_far_from_the_median_causes_one_warning(
     assert (medians[-1].ahead_ms if medians else None) == expected_median_ms
     for expected, warning in zip(expected_warnings, warnings, strict=True):
         assert expected in f"{warning.member}: {getattr(warning, 'message', 'cleared')}"
+
+
+def test_full_memory_budget_causes_a_warning_that_names_the_largest_contributor() -> (
+    None
+):
+    flooder = AuthorKey(b"f" * 32)
+    rules = Budget[AuthorKey, int]("room_rules", 2 * MIB)
+    cache = Budget[AuthorKey, int]("batch_cache", 2 * MIB, is_cache=True)
+    for budget in (rules, cache):
+        for item in range(3):
+            budget.charge(flooder, item, MIB)
+        assert list(budget.evict())
+
+    names = {flooder: NodeName("mallory")}
+    usages = [name_contributor(budget.usage(), names.get) for budget in (rules, cache)]
+
+    assert memory_warnings(usages) == [
+        "the memory limit for room rules (2 MiB) has been reached, so some data is"
+        " dropped; the largest contributor is mallory"
+    ]

@@ -52,12 +52,12 @@ FEEDS = [*(batch.feed for batch in CONFLICTING), feed_of(9), feed_of(9, 2**64 - 
 PEER_COUNT = 4
 
 SMALL_LIMITS: dict[str, Any] = {
-    "cache_bytes": 500,
+    "cache_bytes": 2500,
     "flush_bytes": 600,
     "max_wanted_feeds": 2,
-    "max_pending_bytes": 2000,
+    "max_pending_bytes": 40_000,
     "max_authors": 3,
-    "max_feeds": 4,
+    "max_feed_bytes": 6400,
 }
 MAX_FLUSH_BYTES = SMALL_LIMITS["flush_bytes"] + 500 + FEEDS_PER_FRAME * 60
 

@@ -81,8 +81,8 @@ class Fuzzer:
         self.counters: Counter[str] = Counter()
         config = ReplicationConfig(
             cache_bytes=rng.choice((1, 1 << 20)),
-            max_pending_bytes=rng.choice((600, 1 << 20, 1 << 20)),
-            max_register_bytes=rng.choice((300, 1 << 20)),
+            max_pending_bytes=rng.choice((16_000, 1 << 20, 1 << 20)),
+            max_register_bytes=rng.choice((2000, 1 << 20)),
             max_unknown_authors=rng.choice((1, 100)),
         )
         # Sometimes the forking feed is the node's own.
@@ -212,7 +212,9 @@ class Fuzzer:
             feed for feed in inventory.feeds.values() if feed.id.epoch not in REGISTERS
         ]
         assert inventory.entries == sum(feed.ranges.size for feed in logs)
-        assert inventory.cache.pending_bytes == sum(map(len, inventory.cache.pending))
+        pending_usage, _ = inventory.cache.memory_usage()
+        pending = map(Batch.parse, inventory.cache.pending)
+        assert pending_usage.used == sum(batch.footprint for batch in pending)
 
         stored: list[Batch] = []
         for feed in logs:

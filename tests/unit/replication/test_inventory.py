@@ -76,11 +76,8 @@ def test_digest_does_not_depend_on_how_the_stored_batches_arrived(
     ("batches", "settings", "reason"),
     [
         pytest.param(ONE_PER_AUTHOR, {"max_authors": 2}, "feed_limit", id="authors"),
-        pytest.param(ONE_PER_EPOCH, {"max_epochs": 2}, "feed_limit", id="epochs"),
-        pytest.param(
-            ONE_PER_EPOCH, {"max_authors": 2, "max_feeds": 2}, "feed_limit", id="feeds"
-        ),
-        pytest.param(BATCHES, {"max_pending_bytes": 300}, "busy", id="pending-bytes"),
+        pytest.param(ONE_PER_EPOCH, {"max_feed_bytes": 3200}, "feed_limit", id="feeds"),
+        pytest.param(BATCHES, {"max_pending_bytes": 10_000}, "busy", id="pending"),
         pytest.param(make_batches(1, 22)[::2], {}, "scattered", id="segments"),
     ],
 )
@@ -91,7 +88,7 @@ def test_batches_that_exceed_an_inventory_limit_are_dropped_and_counted(
 
     assert node.core.entries == len(batches) - 3
     assert Count(f"dropped.{reason}", 3) in node.effects
-    assert node.core.limit_reached == (reason == "feed_limit")
+    assert node.core.limit_reached == ("max_authors" in settings)
     # Only batches that were dropped because of a busy disk will be requested again.
     assert bool(node.core.behind()) == (reason == "busy")
 

@@ -23,10 +23,10 @@ from tests.unit.replication.builders import (
 SMALL_LIMITS: dict[str, Any] = {
     "max_authors": 4,
     "max_unknown_authors": 3,
-    "max_feeds": 8,
+    "max_feed_bytes": 6400,
     "max_link_ranges": 32,
-    "max_register_bytes": 2048,
-    "max_pending_bytes": 2000,
+    "max_register_bytes": 12_000,
+    "max_pending_bytes": 40_000,
 }
 FLOOD_SIZE = 400
 """Number of frames in a flood, which is enough to reach the limits above."""

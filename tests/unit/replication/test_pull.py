@@ -172,7 +172,7 @@ def test_requests_back_off_exponentially_while_disk_writes_fail() -> None:
 
 
 def test_requests_wait_until_pending_batches_are_persisted() -> None:
-    node = ReplicationHarness(1, max_pending_bytes=1000)
+    node = ReplicationHarness(1, max_pending_bytes=16_000)
     pending = make_batches(2, 2, size=200)
     node.receive_batches(1, *pending)
 

@@ -6,7 +6,7 @@ from hypothesis import strategies as st
 from gossipchat.effects import BatchesArrived, BatchesNotPersisted, RegisterChanged
 from gossipchat.log.batch import Batch
 from gossipchat.log.feed import REGISTERS
-from gossipchat.replication.inventory import MIN_ENTRY_BYTES
+from gossipchat.replication.inventory import register_size
 from gossipchat.types import FeedId
 from gossipchat.wire.frames import Digest, Want
 from tests.unit.replication.builders import (
@@ -27,6 +27,7 @@ def register_value(number: int, first: int, entries: int = 1, size: int = 20) ->
 OLD_VALUES = [register_value(1, first=2), register_value(1, first=3, entries=2)]
 TIED_VALUES = [register_value(1, first=90), register_value(1, first=89, entries=2)]
 FEED = OLD_VALUES[0].feed
+ENTRY_BYTES = register_size(OLD_VALUES[0]) + 100
 
 
 @given(st.permutations(OLD_VALUES + TIED_VALUES))
@@ -69,7 +70,7 @@ def test_register_is_requested_once_per_neighbor_even_while_the_disk_is_full() -
 def test_only_members_can_cause_registers_to_be_evicted() -> None:
     """A member's register can displace a non-member's, but not vice versa."""
     member, stranger, other_stranger = 1, 2, 3
-    node = ReplicationHarness(1, max_register_bytes=2 * MIN_ENTRY_BYTES)
+    node = ReplicationHarness(1, max_register_bytes=2 * ENTRY_BYTES)
     node.update_members(FEED.author)
 
     def is_accepted(value: Batch) -> bool:
@@ -88,7 +89,7 @@ def test_only_members_can_cause_registers_to_be_evicted() -> None:
 
 
 def test_registers_of_dead_members_are_evicted_before_those_of_live_members() -> None:
-    node = ReplicationHarness(1, max_register_bytes=5 * MIN_ENTRY_BYTES)
+    node = ReplicationHarness(1, max_register_bytes=5 * ENTRY_BYTES)
     small = register_value(1, first=2)
     large = register_value(2, first=2, entries=4)
 
@@ -127,7 +128,7 @@ updates = st.tuples(
 def test_change_notifications_match_the_stored_registers_and_respect_the_limit(
     steps: list[tuple[int, int, int, bool]],
 ) -> None:
-    node = ReplicationHarness(1, max_register_bytes=6 * MIN_ENTRY_BYTES)
+    node = ReplicationHarness(1, max_register_bytes=6 * ENTRY_BYTES)
 
     for seq, (author_number, epoch, entries, is_live) in enumerate(steps, start=2):
         value = next_batch(author(author_number).for_register(epoch, seq), entries)

@@ -1,0 +1,80 @@
+"""Tests for the budgets that limit a node's memory."""
+
+from collections import Counter
+
+from hypothesis import given
+from hypothesis import strategies as st
+
+from gossipchat.memory import ALLOWANCE_DIVISOR, Budget
+
+LIMIT = 256_000
+ALLOWANCE = LIMIT // ALLOWANCE_DIVISOR
+
+steps = st.tuples(st.integers(0, 5), st.integers(0, 5), st.integers(0, 60))
+
+
+@given(st.lists(steps, max_size=80))
+def test_eviction_always_takes_the_oldest_item_of_a_largest_contributor(
+    operations: list[tuple[int, int, int]],
+) -> None:
+    budget = Budget[int, int]("test", 200)
+    table: dict[tuple[int, int], int] = {}
+
+    for contributor, item, size in operations:
+        table.pop((contributor, item), None)
+        if size:
+            table[contributor, item] = size
+            budget.charge(contributor, item, size)
+        else:
+            budget.release(contributor, item)
+        for victim in budget.evict():
+            totals: Counter[int] = Counter()
+            for (owner, _), owned in table.items():
+                totals[owner] += owned
+            assert totals[victim[0]] == max(totals.values())
+            assert victim == next(key for key in table if key[0] == victim[0])
+            del table[victim]
+        assert budget.used == sum(table.values()) <= 200
+
+
+def test_established_contributor_keeps_its_allowance_among_many_smaller_ones() -> None:
+    budget = Budget[str, int]("test", LIMIT)
+    budget.charge("honest", 0, ALLOWANCE)
+
+    for number in range(5000):
+        budget.charge(f"invented-{number}", 0, 100)
+        assert ("honest", 0) not in list(budget.evict())
+
+    assert budget.usage().overflows > 0
+
+
+def test_large_contributors_are_refused_first_and_established_ones_last() -> None:
+    budget = Budget[str, int]("test", LIMIT)
+    budget.charge("honest", 0, 100)
+
+    def fill(contributors: list[str]) -> None:
+        for item, contributor in enumerate(contributors):
+            if budget.admits(contributor, 100):
+                budget.charge(contributor, item, 100)
+
+    fill(["flooder"] * 5000)
+    assert budget.used == LIMIT // 2
+    assert budget.admits("newcomer", 100)
+
+    fill([f"invented-{number}" for number in range(5000)])
+    assert not budget.admits("newcomer", 100)
+    assert budget.admits("honest", ALLOWANCE - 100)
+    assert budget.usage().largest == "flooder"
+
+
+def test_budget_is_reported_as_exhausted_only_while_usage_stays_high() -> None:
+    budget = Budget[str, int]("test", LIMIT)
+    budget.charge("flooder", 0, LIMIT)
+    assert not budget.usage().is_exhausted
+
+    budget.charge("flooder", 1, LIMIT)
+    assert list(budget.evict()) == [("flooder", 0)]
+    assert budget.usage().is_exhausted
+
+    budget.release("flooder", 1)
+    assert not budget.usage().is_exhausted
