@@ -146,6 +146,7 @@ def as_memberlist(config: MembershipConfig) -> MembershipConfig:
         max_ack_timeout=0.0,
         suspect_after=0.0,
         verifier_count=0,
+        pause_limit=0.0,
         urgent_gossip=False,
         reconnect_pings=0.0,
         heal=False,

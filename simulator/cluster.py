@@ -887,8 +887,13 @@ class SimulatedNode(Process):
     def _stream_finished(self, effect: membership.OpenStream, result: object) -> None:
         stream = effect.stream
         if isinstance(result, StreamError):
-            refused = result is StreamError.REFUSED
-            self.handle(membership.StreamFailed(stream, result.value, refused=refused))
+            failure = membership.StreamFailed(
+                stream,
+                result.value,
+                refused=result is StreamError.REFUSED,
+                silent=result is StreamError.SILENT,
+            )
+            self.handle(failure)
             return
         assert isinstance(result, bytes)
         try:

@@ -3,7 +3,8 @@ A simulated host and the parts of its kernel that matter for failure detection.
 
 A host runs at most one process, which can be killed or paused. While the process is
 paused, its timers are delayed and incoming data waits in the kernel's buffers. The UDP
-buffer is small, so a long pause loses datagrams.
+buffer is small, so a long pause loses datagrams. New connections wait in the accept
+queue, even if the client gives up on them.
 """
 
 from __future__ import annotations
@@ -22,6 +23,9 @@ MIN_DATAGRAM_COST = 832
 
 DATAGRAM_OVERHEAD = 640
 """Bytes of buffer space that a larger datagram uses in addition to its payload."""
+
+ACCEPT_BACKLOG = 1024
+"""Length of the accept queue, as in ``gossipchat.net.transport``."""
 
 Reply = Callable[[object, int], None]
 """A callback that takes the response to a stream request and its size in bytes."""
@@ -60,6 +64,8 @@ class Host:
         is_up: False if the host is powered off, so that it cannot even refuse a
             connection.
         paused: Whether the process is paused.
+        backlog: The maximum number of connections in the accept queue.
+        queued_connections: The connections that are waiting for the process to resume.
         on_exit: Called when the process exits, with True if the host lost power.
         downtimes: The start and end times of past periods in which the process was
             paused or dead. An ongoing period is not included.
@@ -75,6 +81,8 @@ class Host:
         self.generation = 0
         self.is_up = True
         self.paused = False
+        self.backlog = ACCEPT_BACKLOG
+        self.queued_connections = 0
         self.on_exit: Callable[[bool], None] = lambda powered_off: None
         self.downtimes: list[tuple[float, float]] = []
         self.packets_sent = 0
@@ -128,6 +136,13 @@ class Host:
             if generation == self.generation:
                 callback()
 
+    @property
+    def paused_for(self) -> float:
+        """The seconds for which the process has been paused, or 0 if it is not."""
+        if not self.paused or self._stopped_at is None:
+            return 0.0
+        return self.network.scheduler.now - self._stopped_at
+
     def was_stopped_since(self, since: float) -> bool:
         """Return whether the process has been paused or dead since the given time."""
         if self._stopped_at is not None:
@@ -164,6 +179,7 @@ class Host:
         self._buffered_input = []
         self._overdue_timers = []
         self._udp_buffer_used = 0
+        self.queued_connections = 0
 
     # --- Timers and I/O ---------------------------------------------------------------
 
@@ -180,6 +196,15 @@ class Host:
                 callback()
 
         self.network.scheduler.call_later(delay, fire)
+
+    def accept_connection(self) -> bool:
+        """Return whether the kernel accepts a connection for the current process."""
+        if not self.paused:
+            return True
+        if self.queued_connections >= self.backlog:
+            return False
+        self.queued_connections += 1
+        return True
 
     def call_when_running(self, callback: Callback) -> None:
         """Handle TCP input immediately, or buffer it if the process is paused."""

@@ -29,6 +29,13 @@ DETECTION_DEADLINE = 20.0
 ISOLATION_DEADLINE = 10.0
 """Seconds within which an isolated node must stop listing any other member as alive."""
 
+TOLERATED_PAUSE = 9.5
+"""Seconds for which a process can be paused without being declared dead. This is the
+default ``pause_limit``, less an allowance for a ping that was lost just before."""
+
+SETTLING_TIME = 15.0
+"""Seconds after a pause or restart by which every suspicion that it caused is over."""
+
 
 class Guarantee(IntEnum):
     """The checked guarantees, as numbered in docs/explanation/architecture.md."""
@@ -149,12 +156,32 @@ class InvariantChecker:
             )
 
     def notified(self, node: SimulatedNode, event: object) -> None:
-        """Check that receipts are accurate and that links are closed with a reason."""
+        """Check receipts, the reasons for closing links, and verdicts on pauses."""
         match event:
             case ReceiptChanged(entry_id, receipt):
                 self._check_receipt(node, entry_id, receipt)
             case LinkLost(peer, None):
                 self._check_unexplained_link_loss(node, peer)
+            case MemberChanged(member) if member.status is Status.DEAD:
+                self._check_death_during_pause(node, member.name)
+
+    def _check_death_during_pause(self, observer: SimulatedNode, name: str) -> None:
+        """Check that a short pause, with no other fault, did not cause a verdict."""
+        namesakes = self._nodes_named(name)
+        if len(namesakes) != 1:
+            return
+        (subject,) = namesakes
+        paused_for = subject.host.paused_for
+        if not 0 < paused_for < TOLERATED_PAUSE:
+            return
+        if self._links_may_drop(subject) or self._links_may_drop(observer):
+            return
+        settled_by = self._cluster.scheduler.now - paused_for - SETTLING_TIME
+        if all(ended_at < settled_by for _, ended_at in subject.host.downtimes):
+            self._report(
+                Guarantee.ACCURATE_MEMBERSHIP,
+                f"{observer.name} declared {name} dead {paused_for:.1f} s into a pause",
+            )
 
     def _check_receipt(
         self, node: SimulatedNode, entry_id: EntryId, receipt: Receipt
@@ -217,6 +244,23 @@ class InvariantChecker:
         """Check that no node has been slow to detect a failure or its own isolation."""
         for node in self._cluster.nodes.values():
             self._check_member_list(node)
+            self._check_long_pauses(node)
+
+    def _check_long_pauses(self, node: SimulatedNode) -> None:
+        """Check that a node does not wait forever for a paused member."""
+        long_ago = self._cluster.scheduler.now - DETECTION_DEADLINE
+        if not node.is_running or node.host.was_stopped_since(long_ago):
+            return
+        for other in self._cluster.running_nodes:
+            if other.host.paused_for <= DETECTION_DEADLINE:
+                continue
+            is_live = node.status_of(other.name) in (Status.ALIVE, Status.SUSPECT)
+            if is_live and self._nodes_named(other.name) == [other]:
+                self._report(
+                    Guarantee.ACCURATE_MEMBERSHIP,
+                    f"{node.name} has not declared {other.name} dead after a pause of"
+                    f" {other.host.paused_for:.0f} s",
+                )
 
     def _check_member_list(self, node: SimulatedNode) -> None:
         all_names = dict.fromkeys(other.name for other in self._cluster.nodes.values())

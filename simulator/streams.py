@@ -4,6 +4,7 @@ Simulated TCP streams that carry one request and one response, such as a push/pu
 Lost segments are retransmitted with exponential backoff. A host whose process is dead
 refuses the connection, and a host that is powered off does not respond. If the process
 is paused, the kernel accepts the connection and the process responds when it resumes.
+Once the accept queue of a paused process is full, its host stops responding too.
 """
 
 from collections.abc import Callable
@@ -24,6 +25,9 @@ class StreamError(Enum):
 
     REFUSED = "refused"
     TIMED_OUT = "timed out"
+    """The connection was never accepted."""
+    SILENT = "silent"
+    """The connection was accepted, but no response arrived in time."""
     CLOSED = "closed"
 
 
@@ -72,10 +76,11 @@ class _Stream:
         self._callback = callback
         self._network = client.network
         self._client_generation = client.generation
+        self._is_connected = False
         self._is_finished = False
 
     def open(self, timeout: float) -> None:
-        self._client.call_later(timeout, partial(self._finish, StreamError.TIMED_OUT))
+        self._client.call_later(timeout, self._time_out)
         network = self._network
         if network.rejects(self._client.name, self._server.name):
             round_trip = network.sample_delay() + network.sample_delay()
@@ -84,15 +89,21 @@ class _Stream:
         else:
             self._send(self._client, SYN_RETRY_DELAY, self._syn_arrived, is_syn=True)
 
+    def _time_out(self) -> None:
+        error = StreamError.SILENT if self._is_connected else StreamError.TIMED_OUT
+        self._finish(error)
+
     def _syn_arrived(self) -> None:
         if self._server.process is not None:
-            self._send(self._server, SYN_RETRY_DELAY, self._syn_ack_arrived)
+            if self._server.accept_connection():
+                self._send(self._server, SYN_RETRY_DELAY, self._syn_ack_arrived)
         elif self._server.is_up:
             refuse = partial(self._response_arrived, StreamError.REFUSED)
             self._send(self._server, SYN_RETRY_DELAY, refuse)
 
     def _syn_ack_arrived(self) -> None:
         if not self._is_finished:
+            self._is_connected = True
             self._client.stream_bytes += self._size
             self._send(self._client, RETRANSMIT_DELAY, self._request_arrived)
 

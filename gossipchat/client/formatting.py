@@ -29,6 +29,9 @@ MAX_MESSAGE_CHARACTERS = 4000
 MAX_LISTED_MEMBERS = 5
 """Maximum number of unreachable members that a one-line summary lists by name."""
 
+STATUS_LABELS = {"suspect": "not responding"}
+"""Labels for the member statuses whose names in the API are protocol jargon."""
+
 LOCK = "🔒"
 """The symbol that marks a private room."""
 
@@ -303,7 +306,7 @@ def members_table(members: list[JsonObject]) -> list[str]:
     rows = [
         (
             escape_invisible(member["name"]),
-            member["status"],
+            _status_label(member["status"]),
             member["address"],
             "-" if member["rtt_ms"] is None else f"{member['rtt_ms']:.1f} ms",
             format_tags(member["tags"]),
@@ -316,9 +319,14 @@ def members_table(members: list[JsonObject]) -> list[str]:
 def format_member_change(member: JsonObject) -> str:
     """Format one update from ``members --follow``."""
     name = escape_invisible(member["name"])
-    line = f"{_time_prefix(member)}{name} at {member['address']}: {member['status']}"
+    status = _status_label(member["status"])
+    line = f"{_time_prefix(member)}{name} at {member['address']}: {status}"
     tags = format_tags(member["tags"])
     return f"{line} ({escape_controls(tags)})" if tags else line
+
+
+def _status_label(status: str) -> str:
+    return STATUS_LABELS.get(status, status)
 
 
 def format_tags(tags: dict[str, str]) -> str:
@@ -339,7 +347,9 @@ def keys_table(result: JsonObject) -> list[str]:
 def format_status(status: JsonObject) -> list[str]:
     """Format the node's status as a heading and one line per property."""
     member_counts = [
-        f"{count} {state}" for state, count in status["members"].items() if count
+        f"{count} {_status_label(state)}"
+        for state, count in status["members"].items()
+        if count
     ]
     missing_count = sum(status["behind"].values())
     disk_state = "ok" if status["store"]["ok"] else "FAILING"

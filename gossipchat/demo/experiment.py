@@ -12,6 +12,7 @@ import time
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from enum import Enum, auto
+from functools import partial
 
 from msgspec import Struct
 
@@ -216,7 +217,17 @@ class Experiment:
     def freeze(self, node: DemoNode) -> None:
         """Pause a node's process."""
         node.freeze()
-        self._record_failure(f"Freezing {node.name}")
+        self._record_action(
+            f"Freezing {node.name}",
+            Expectation(
+                f"The other nodes see that {node.name} is not responding",
+                partial(self._is_missed_by_all, node),
+            ),
+            Expectation(
+                f"The other nodes have stopped waiting for {node.name}",
+                self.membership_has_converged,
+            ),
+        )
 
     def resume(self, node: DemoNode) -> None:
         """Resume a frozen node."""
@@ -298,6 +309,10 @@ class Experiment:
             for observer in self._running_nodes()
             for member in self.nodes
         )
+
+    def _is_missed_by_all(self, node: DemoNode) -> bool:
+        views = [self.views.get(observer.name) for observer in self._running_nodes()]
+        return all(view and view.members.get(node.name) != "alive" for view in views)
 
     def histories_match(self) -> bool:
         """

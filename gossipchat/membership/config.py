@@ -65,7 +65,12 @@ class MembershipConfig:
 
     verification_window: float = field(default=1.5, metadata={"least": 0.1})
     """Seconds that a suspect has to respond to its verifiers before they declare it
-    dead. Increase it if your nodes sometimes pause for longer than this."""
+    dead, unless it is paused."""
+
+    pause_limit: float = field(default=10.0, metadata={"least": 0})
+    """Seconds for which a process can be paused before it is declared dead, provided
+    that its host still accepts connections. The limit is at least twice the minimum
+    suspicion timeout. Set it to 0 to treat a paused process like a vanished host."""
 
     verification_interval: float = 0.2
     """Seconds between a verifier's pings to a suspect. At least three pings must fail

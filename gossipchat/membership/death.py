@@ -18,13 +18,15 @@ which is both faster and less prone to false positives. There are three kinds of
 Each of these is a ``Check``: a series of pings in which a single ack prevents the
 verdict. The pings of the first two kinds also carry the suspicion, so that a suspect
 that is still running refutes it.
+
+A suspect whose process is only paused gets more time (see ``pause``).
 """
 
 from itertools import pairwise
 
 from gossipchat.effects import Count, LinkLost, SendOverLinks
-from gossipchat.membership import probe
-from gossipchat.membership.events import Effect, Suspected
+from gossipchat.membership import pause, probe
+from gossipchat.membership.events import Effect, StreamFailed, Suspected
 from gossipchat.membership.members import MemberRecord, ring_position
 from gossipchat.membership.probe import MIN_TCP_TIMEOUT, TIMER_TOLERANCE, ping_suspect
 from gossipchat.membership.state import (
@@ -32,6 +34,7 @@ from gossipchat.membership.state import (
     CrashCheck,
     DeathCheck,
     MembershipState,
+    PauseCheck,
     Verification,
     after,
     on_ack,
@@ -113,7 +116,7 @@ def handle_suspected(
     effects: list[Effect] = []
     if event.moves_deadline:
         effects += _start_suspicion_timer(state, suspect, now)
-    if not _needs_verification(state, suspect):
+    if suspect.is_paused or not state.config.verifier_count:
         return effects
 
     accuser = event.suspicion.by
@@ -121,9 +124,12 @@ def handle_suspected(
     if check and _current_suspect(state, check) and not check.inconclusive:
         if len(check.accusers) < MAX_ACCUSERS:
             check.accusers[accuser] = None
-    elif accuser == state.local.name or state.local in _verifiers(state, suspect):
-        effects += _start_verification(state, suspect, now, overdue=False)
-    return effects
+        return effects
+    if accuser != state.local.name and state.local not in _verifiers(state, suspect):
+        return effects
+    if suspect.key is None:
+        return effects + pause.check_agent(state, suspect, now)
+    return effects + _start_verification(state, suspect, now, overdue=False)
 
 
 def restart_suspicions(state: MembershipState, now: float) -> None:
@@ -147,7 +153,7 @@ def restart_checks(state: MembershipState, now: float) -> list[Effect]:
     effects: list[Effect] = []
     for verification in list(state.verifications.values()):
         suspect = _current_suspect(state, verification)
-        if suspect is not None and not verification.inconclusive:
+        if suspect and not suspect.is_paused and not verification.inconclusive:
             overdue = verification.overdue
             effects += _start_verification(state, suspect, now, overdue=overdue)
     for check in list(state.death_checks.values()):
@@ -160,23 +166,33 @@ def restart_checks(state: MembershipState, now: float) -> list[Effect]:
 def handle_check_answered(state: MembershipState, check: Check) -> list[Effect]:
     """Record that a checked member sent an ack directly, indirectly or over TCP."""
     check.answered = True
+    if isinstance(check, PauseCheck):
+        state.pause_checks -= 1
     if isinstance(check, CrashCheck):
         return _abandon_crash_check(state, check)
     return []
 
 
 def handle_tcp_failure(
-    state: MembershipState, check: Check, *, refused: bool
+    state: MembershipState, check: Check, failure: StreamFailed, now: float
 ) -> list[Effect]:
-    """Record that a check's TCP ping failed, and whether the connection was refused."""
-    if isinstance(check, Verification):
-        check.tcp_failed = True
-    if not isinstance(check, CrashCheck):
+    """Record that a check's TCP ping failed, and act on the way in which it failed."""
+    match check:
+        case CrashCheck() if failure.refused:
+            check.refused = True
+            return _ask_witnesses(state, check)
+        case CrashCheck():
+            return _abandon_crash_check(state, check)
+        case Verification():
+            check.tcp_failed = True
+        case PauseCheck():
+            state.pause_checks -= 1
+        case _:
+            return []
+    suspect = _current_suspect(state, check)
+    if suspect is None or check.answered or not failure.silent:
         return []
-    check.refused = refused
-    if refused:
-        return _ask_witnesses(state, check)
-    return _abandon_crash_check(state, check)
+    return pause.mark_paused(state, suspect, now)
 
 
 def _start_suspicion_timer(
@@ -193,11 +209,11 @@ def _handle_suspicion_timeout(
     state: MembershipState, name: NodeName, due: float, now: float
 ) -> list[Effect]:
     """
-    Handle a suspect that did not refute before memberlist's timeout expired.
+    Handle a suspect that did not refute before its timeout expired.
 
-    A Serf agent is declared dead. A gossipchat node is declared dead only if it also
-    fails this node's verification. Its suspicion timeout is restarted in case it passes
-    the verification.
+    A member that has reached the pause limit gets a death check. Otherwise, a Serf
+    agent is declared dead, and a gossipchat node is verified by this node. The timeout
+    is restarted in case the member passes the check or the verification.
     """
     suspect = state.members.get(name)
     if suspect is None or suspect.suspicion is None:
@@ -209,11 +225,16 @@ def _handle_suspicion_timeout(
     if suspicion.deadline(state.config) > due:
         # ``restart_suspicions`` has postponed the deadline.
         return _start_suspicion_timer(state, suspect, now)
-    if not _needs_verification(state, suspect):
+    was_paused = suspect.is_paused
+    if not was_paused and not _needs_verification(state, suspect):
         return apply_dead(state, state.death_of(suspect), now)
 
+    suspicion.paused_until = None
     suspicion.started_at = now
     effects = _start_suspicion_timer(state, suspect, now)
+    if was_paused:
+        claim = state.death_of(suspect)
+        return effects + _start_death_check(state, suspect, claim, now)
     check = state.verifications.get(name)
     if check and check.overdue and not check.inconclusive:
         return effects
@@ -246,7 +267,7 @@ def ping_old_suspect(state: MembershipState, now: float) -> list[Effect]:
     for suspect in suspects.values():
         if suspect.changed_at > cutoff or suspect.name in state.verifications:
             continue
-        if _needs_verification(state, suspect):
+        if suspect.is_paused or _needs_verification(state, suspect):
             # Move the suspect to the end of the dict, so that the others come first.
             suspects[suspect.name] = suspects.pop(suspect.name)
             return [ping_suspect(state, suspect)]
@@ -302,7 +323,7 @@ def _continue_verification(
     if state.verifications.get(check.name) is not check:
         return []
     suspect = _current_suspect(state, check)
-    if suspect is None:
+    if suspect is None or suspect.is_paused:
         del state.verifications[check.name]
         return []
 
@@ -543,8 +564,11 @@ def _check_reported_death(
     Forward a report that a member is dead, and ping the member to check it.
 
     The report is applied without a check if the member is a Serf agent or if too many
-    checks are already running.
+    checks are already running. It is ignored if the member is paused, because the
+    accuser may be a Serf agent, which cannot tell a pause from a failure.
     """
+    if member.is_paused:
+        return [Count("dropped.paused_member")]
     running = state.death_checks.get(member.name)
     if running is not None and running.incarnation >= claim.incarnation:
         return []
@@ -611,7 +635,7 @@ def _continue_death_check(
     del state.death_checks[check.name]
     if check.answered:
         return [Count("death_checks.rejected")]
-    if suspect is None:
+    if suspect is None or suspect.is_paused:
         return []
     return [Count("death_checks.confirmed"), *apply_dead(state, check.claim, now)]
 

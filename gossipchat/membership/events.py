@@ -90,6 +90,9 @@ class StreamFailed(Struct, frozen=True):
     reason: str
     refused: bool = False
     """Whether the connection was refused, which suggests that nothing is listening."""
+    silent: bool = False
+    """Whether the host accepted the connection, and then neither sent anything nor
+    closed it before the timeout. This suggests that the process is paused."""
 
 
 class JoinClusterRequest(Struct, frozen=True):
@@ -452,7 +455,7 @@ class Suspected(Struct, frozen=True):
 
     suspicion: Suspect
     moves_deadline: bool = True
-    """Whether the suspicion starts or shortens the suspect's timeout."""
+    """Whether the suspicion starts or changes the suspect's timeout."""
 
 
 class MemberReturned(Struct, frozen=True):

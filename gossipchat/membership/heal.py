@@ -37,6 +37,7 @@ from gossipchat.membership.death import (
 )
 from gossipchat.membership.events import Effect, SendPacket, Status
 from gossipchat.membership.members import MemberRecord
+from gossipchat.membership.pause import handle_pause_report
 from gossipchat.membership.probe import ping_suspect
 from gossipchat.membership.push_pull import (
     Purpose,
@@ -575,7 +576,7 @@ def handle_claims(
     state: MembershipState, peer: AuthorKey, frame: Claims, now: float
 ) -> list[Effect]:
     """
-    Apply the alive messages and crash confirmations in a ``Claims`` frame.
+    Apply a ``Claims`` frame's alive messages, crash confirmations and pause reports.
 
     A malformed message is counted and skipped. The rest of the frame still applies.
     """
@@ -587,6 +588,8 @@ def handle_claims(
                     effects += apply_alive(state, alive, now)
                 case memberlist.Dead() as dead:
                     effects += handle_confirmed_crash(state, peer, dead, now)
+                case memberlist.Suspect() as suspicion:
+                    effects += handle_pause_report(state, peer, suspicion, now)
         except DecodeError:
             effects.append(Count("dropped.malformed_claim"))
     return effects

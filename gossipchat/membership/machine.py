@@ -289,7 +289,8 @@ class Membership:
             case Check() if isinstance(response, Ack):
                 return self._resume(stream, now)
             case Check():
-                return death.handle_tcp_failure(self.state, stream, refused=False)
+                failure = events.StreamFailed(stream, "unexpected response")
+                return death.handle_tcp_failure(self.state, stream, failure, now)
             case PushPullStream():
                 return self._handle_push_pull_response(stream, response, now)
         return []
@@ -317,7 +318,7 @@ class Membership:
             case Check(name) if event.refused and stream is state.probing.round:
                 return death.check_for_crash(state, state.members.get(name), now)
             case Check():
-                return death.handle_tcp_failure(state, stream, refused=event.refused)
+                return death.handle_tcp_failure(state, stream, event, now)
             case PushPullStream(Purpose.JOIN, address):
                 return [Notify(events.JoinFailed(address=address, reason=event.reason))]
         return []

@@ -166,6 +166,11 @@ class MemberRecord(Struct, eq=False):
         return self.state <= State.SUSPECT
 
     @property
+    def is_paused(self) -> bool:
+        """Whether the member is a suspect whose process is paused (see ``pause``)."""
+        return self.suspicion is not None and self.suspicion.paused_until is not None
+
+    @property
     def status(self) -> Status:
         """
         The status that users see.

@@ -128,6 +128,10 @@ class Verification(Check, kw_only=True):
     """The other members that acked a packet that also carried our suspicion."""
 
 
+class PauseCheck(Check):
+    """A TCP ping that tests whether a suspected Serf agent is paused."""
+
+
 class DeathCheck(Check, kw_only=True):
     """The last few pings to a suspect before this node accepts that it is dead."""
 
@@ -339,6 +343,8 @@ class MembershipState:
     verifications: dict[NodeName, Verification] = field(default_factory=dict)
     death_checks: dict[NodeName, DeathCheck] = field(default_factory=dict)
     crash_checks: dict[NodeName, CrashCheck] = field(default_factory=dict)
+    pause_checks: int = 0
+    """Number of ``PauseCheck`` pings in progress."""
     accused_ping_times: list[float] = field(default_factory=list)
     """When this node recently pinged members that other nodes reported as dead."""
     cooldowns: Cooldowns = field(default_factory=lambda: Cooldowns(MAX_COOLDOWNS))

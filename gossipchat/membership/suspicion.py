@@ -20,11 +20,18 @@ class Suspicion(Struct):
 
     cluster_size: int
     """The size of the SWIM table when the member was first suspected."""
+    raised_at: float
+    """When the member was first suspected, as far as this node knows."""
     started_at: float
+    """When the timeout was last started or restarted."""
     accusers: dict[NodeName, None]
     """The first accuser, followed by the members whose confirmations have counted."""
     timer_due: float = 0.0
     """When the current timer fires. The deadline may have been postponed since then."""
+    paused_until: float | None = None
+    """The deadline that replaces Lifeguard's while the member is paused."""
+    pause_checked: bool = False
+    """Whether this node has tested if the member, a Serf agent, is paused."""
 
     def confirm(self, config: MembershipConfig, accuser: NodeName) -> bool:
         """Record another accuser, and return whether that shortens the timeout."""
@@ -36,14 +43,20 @@ class Suspicion(Struct):
 
     def deadline(self, config: MembershipConfig) -> float:
         """Return when the timeout expires if no more confirmations arrive."""
-        scale = _round_down(max(1.0, log10(self.cluster_size)))
-        min_timeout = config.suspicion_mult * scale * config.probe_interval
+        if self.paused_until is not None:
+            return self.paused_until
+        min_timeout = self.min_timeout(config)
         max_timeout = min_timeout * config.suspicion_max_mult
 
         expected = self._max_confirmations(config)
         progress = log(len(self.accusers)) / log(expected + 1) if expected else 1
         timeout = _round_down(max_timeout - (max_timeout - min_timeout) * progress)
         return self.started_at + max(min_timeout, timeout)
+
+    def min_timeout(self, config: MembershipConfig) -> float:
+        """Return the timeout of a fully confirmed suspicion, in seconds."""
+        scale = _round_down(max(1.0, log10(self.cluster_size)))
+        return config.suspicion_mult * scale * config.probe_interval
 
     def _max_confirmations(self, config: MembershipConfig) -> int:
         """

@@ -298,7 +298,10 @@ def apply_suspect(state: MembershipState, claim: Suspect, now: float) -> list[Ef
     previous_status = member.status
     state.members.set_state(member, claim.incarnation, State.SUSPECT, now)
     member.suspicion = Suspicion(
-        cluster_size=len(state.members), started_at=now, accusers={claim.by: None}
+        cluster_size=len(state.members),
+        raised_at=now,
+        started_at=now,
+        accusers={claim.by: None},
     )
     if previous_status is Status.ALIVE:
         reason = f"suspected by {claim.by}"

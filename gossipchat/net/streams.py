@@ -48,6 +48,7 @@ class MessageStream(TcpConnection):
         self._bytes_received = 0
         self._is_complete = False
         self._has_responded = False
+        self._is_silent = False
 
     # --- Outgoing streams -------------------------------------------------------------
 
@@ -64,6 +65,7 @@ class MessageStream(TcpConnection):
         self.connect()
 
     def _request_timed_out(self, request: events.OpenStream) -> None:
+        self._is_silent = self.transport is not None and not self._bytes_received
         step = "accept the connection" if self.transport is None else "respond"
         message = f"{request.to} did not {step} within {request.timeout:g} s"
         self.abort(UnreachableError(message))
@@ -84,7 +86,12 @@ class MessageStream(TcpConnection):
         exc = failure.value
         refused = isinstance(exc, UnreachableError) and exc.refused
         self.net.emit(
-            events.StreamFailed(stream=request.stream, reason=str(exc), refused=refused)
+            events.StreamFailed(
+                stream=request.stream,
+                reason=str(exc),
+                refused=refused,
+                silent=self._is_silent,
+            )
         )
 
     # --- Incoming streams -------------------------------------------------------------

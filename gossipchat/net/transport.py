@@ -30,7 +30,10 @@ from gossipchat.wire.packets import PacketCodec
 TLS_HANDSHAKE = 0x16
 """The first byte of every TLS connection. No memberlist message type has this value."""
 
-BACKLOG = 128
+BACKLOG = 1024
+"""Length of the accept queue. While the process is paused, every connection stays in
+this queue, and other members mistake a host with a full queue for one that has
+vanished. The operating system may impose a lower limit (``somaxconn``)."""
 
 MAX_ACCEPTS_PER_TURN = 4
 """Maximum number of connections accepted per reactor turn. Each takes about 0.2 ms, and

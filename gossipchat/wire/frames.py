@@ -250,7 +250,11 @@ class Heal(ArrayMessage, frozen=True, tag=32):
 
 
 class Claims(ArrayMessage, frozen=True, tag=35):
-    """A frame of alive and dead messages, each encoded as in a memberlist packet."""
+    """
+    A frame of claims, each encoded as in a memberlist packet.
+
+    A dead message confirms a crash, and a suspect message reports a paused process.
+    """
 
     messages: Annotated[tuple[_Message, ...], Meta(max_length=MAX_CLAIMS)]
 

@@ -248,6 +248,32 @@ class StreamTests(TransportTestCase):
         self.assertFalse(timeout.refused)
         self.assertRegex(timeout.reason, "within 3 s$")
 
+    def test_only_an_accepted_connection_that_stays_open_counts_as_silent(self) -> None:
+        """A proxy whose backend has crashed accepts the connection and closes it."""
+        alice = self.start_transport()
+        listener, address = self.bind_socket(socket.SOCK_STREAM)
+        listener.listen()
+        listener.setblocking(False)
+
+        def receive_request() -> socket.socket:
+            open_stream(alice, address, PING, timeout=3)
+            self.reactor.run_until(lambda: select.select([listener], [], [], 0)[0])
+            server, _ = listener.accept()
+            self.addCleanup(server.close)
+            self.reactor.run_until(lambda: select.select([server], [], [], 0)[0])
+            return server
+
+        receive_request().close()
+        alice.wait_for(StreamFailed)
+        receive_request()
+        self.reactor.advance(3)
+        # The clock advances before the reactor can notice that this one has connected.
+        open_stream(alice, address, PING, timeout=3)
+        self.reactor.advance(3)
+
+        failures = alice.wait_for(StreamFailed, 3)
+        self.assertEqual([failure.silent for failure in failures], [False, True, False])
+
     def test_failed_stream_reports_the_reason(self) -> None:
         alice = self.start_transport()
         bob = self.start_transport()

@@ -21,8 +21,8 @@ from tests.e2e.harness.serf import (
 
 pytestmark = pytest.mark.processes
 
-VERIFICATION_WINDOW = 1.5
-"""Seconds for which a node verifies its suspicion of another node, by default."""
+PAUSED_SUSPECT_TIMEOUT = 9.5
+"""Seconds from a node's suspicion of a paused member until its verdict, by default."""
 
 MIN_SUSPICION_TIMEOUT = 4.0
 MAX_SUSPICION_TIMEOUT = 24.0
@@ -82,11 +82,9 @@ def test_paused_members_are_declared_dead_on_time_and_rejoin_when_resumed(
 ) -> None:
     """
     The cluster has two agents and two nodes, and two of the four are paused. The other
-    two confirm each other's suspicions, and declare the paused members dead after
-    Lifeguard's suspicion timeout.
-
-    A node that suspects another node can be faster. Once the agent has confirmed the
-    suspicion, the verdict can come as early as the end of the verification window.
+    two confirm each other's suspicions. Agents declare the paused members dead after
+    Lifeguard's suspicion timeout. A node waits for the pause limit, whatever the agents
+    report.
     """
     agent_one = SerfAgent(lab, "one")
     agent_two = SerfAgent(lab, "two")
@@ -133,14 +131,14 @@ def test_paused_members_are_declared_dead_on_time_and_rejoin_when_resumed(
         suspected_at = lab.wait_for(partial(first_reported_at, name, "suspect"))
         declared_dead_at = lab.wait_for(partial(first_reported_at, name, "dead"))
         elapsed = (declared_dead_at - suspected_at).total_seconds()
-        timeout = suspicion_timeout(observers, name)
+        timeout = PAUSED_SUSPECT_TIMEOUT
+        if anna in paused:
+            timeout = suspicion_timeout(observers, name)
         lab.record_timing(
             f"from suspicion to death of {name} (timeout {timeout:.1f})", elapsed
         )
 
-        is_verified_by_node = name == "ben" and anna in observers
-        earliest = VERIFICATION_WINDOW if is_verified_by_node else timeout
-        assert elapsed > 0.9 * earliest - rounding_error
+        assert elapsed > 0.9 * timeout - rounding_error
         assert elapsed < 1.1 * timeout + rounding_error + MAX_VERDICT_DELAY
 
     for member in paused:

@@ -53,7 +53,7 @@ def status(session: Session, check: bool) -> None:
 @click.option(
     "--status",
     metavar="REGEX",
-    help="Filter by status: alive, suspect, dead or left.",
+    help="Filter by status: alive, suspect (not responding), dead or left.",
 )
 @click.option(
     "--tag",

@@ -71,7 +71,7 @@ def test_web_ui_reports_crash_freeze_and_partition_and_histories_converge(
 
         ben.freeze()
         anna_ui.wait_for(
-            lambda: "ben unreachable" in anna_ui.status_text, "ben is unreachable"
+            lambda: "ben not responding" in anna_ui.status_text, "ben is suspected"
         )
         ben_ui.wait_for(
             lambda: "not responding" in ben_ui.status_text, "the freeze is noticed"

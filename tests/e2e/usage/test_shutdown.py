@@ -62,6 +62,12 @@ def test_leave_command_announces_the_departure_and_stops_the_node(lab: Lab) -> N
 def test_suspended_node_refutes_its_death_and_catches_up_when_resumed(lab: Lab) -> None:
     anna, ben, cleo = lab.cluster("anna", "ben", "cleo")
     cleo.signal(signal.SIGSTOP)
+    lab.wait_for(
+        lambda: "not responding" in anna.run_in_process("members").stdout,
+        "cleo is shown as not responding",
+    )
+    assert "1 not responding" in anna.run_in_process("status").stdout
+    assert anna.status_of("cleo") == "suspect"
     lab.wait_for(lambda: anna.status_of("cleo") == "dead", "cleo is declared dead", 60)
     anna.say("while cleo was away")
     cleo.signal(signal.SIGCONT)

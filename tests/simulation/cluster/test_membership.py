@@ -104,12 +104,11 @@ def test_one_way_partition_between_two_nodes_is_routed_around(seed: int) -> None
 
 @seeds(2)
 @pytest.mark.parametrize(
-    ("seconds", "is_declared_dead"), [(1, False), (3, None), (8, True), (30, True)]
+    ("seconds", "is_declared_dead"), [(1, False), (3, False), (8, False), (30, True)]
 )
 def test_paused_node_catches_up_and_does_not_suspect_healthy_members(
-    seed: int, seconds: int, is_declared_dead: bool | None
+    seed: int, seconds: int, is_declared_dead: bool
 ) -> None:
-    """A three-second pause is borderline: the node may or may not be declared dead."""
     cluster = start_cluster(seed)
     cluster.run(3)
     cluster.pause("n2")
@@ -123,8 +122,7 @@ def test_paused_node_catches_up_and_does_not_suspect_healthy_members(
     cluster.run(10)
     dead = members_reported_as(cluster, DEAD)
     assert members_reported_as(cluster, SUSPECT) | dead <= {"n2"}
-    if is_declared_dead is not None:
-        assert bool(dead) == is_declared_dead
+    assert bool(dead) == is_declared_dead
 
 
 @seeds(2)

@@ -22,7 +22,7 @@ def members_declared_dead(harness: Harness) -> set[str]:
 
 
 @seeds(2)
-@pytest.mark.parametrize("failure_mode", ["vanished", "frozen"])
+@pytest.mark.parametrize("failure_mode", ["vanished", "killed"])
 def test_unresponsive_member_is_declared_dead_within_five_seconds(
     seed: int, failure_mode: str
 ) -> None:
@@ -55,13 +55,15 @@ def test_three_simultaneous_host_failures_are_all_detected(seed: int) -> None:
 
 
 @seeds(2)
-def test_member_paused_for_just_under_two_seconds_is_not_declared_dead(
+def test_member_unreachable_for_just_under_two_seconds_is_not_declared_dead(
     seed: int,
 ) -> None:
     """The ``suspect_after`` and ``verification_window`` settings add up to 2 s."""
     harness = start_harness(seed)
 
     for name in ("n1", "n6", "n9"):
+        # Without room in its accept queue, a paused host does not respond at all.
+        harness.hosts[name].backlog = 0
         harness.pause([name], seconds=1.98)
         harness.run(2.0)
 

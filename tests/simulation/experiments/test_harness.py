@@ -86,7 +86,7 @@ def test_overdue_timers_fire_when_a_paused_process_resumes(
         ("kill", StreamError.REFUSED),
         ("reject", StreamError.REFUSED),
         ("power_off", StreamError.TIMED_OUT),
-        ("pause", StreamError.TIMED_OUT),
+        ("pause", StreamError.SILENT),
         ("partition", StreamError.TIMED_OUT),
     ],
 )

@@ -54,7 +54,9 @@ async def _describe_node(node: ChatNode) -> list[str]:
 
 
 def _describe_member(member: Member) -> str:
-    description = f"{member.name}: {member.status.value}"
+    is_suspect = member.status is Status.SUSPECT
+    status = "not responding" if is_suspect else member.status.value
+    description = f"{member.name}: {status}"
     if member.rtt is not None:
         description += f", RTT {member.rtt * 1000:.1f} ms"
     return description

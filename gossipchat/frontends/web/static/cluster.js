@@ -129,7 +129,7 @@ function stateOf(member, isMe) {
   const { status, since: time, rtt_ms: rttMs } = member;
   return {
     lost: `unreachable for ${duration(time, Date.now())}`,
-    slow: "slow to respond",
+    slow: "not responding",
     ended: `${status === "left" ? "left at" : "offline since"} ${clock(time)}`,
     well: isMe ? "this node" : rttMs === null ? "online" : `${rttMs.toFixed(1)} ms`,
   }[health(member)];

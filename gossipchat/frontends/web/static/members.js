@@ -92,6 +92,7 @@ export class Cluster {
     const names = (members) => several(members.map(({ name }) => name));
     const parts = [];
     parts.push(online === 1 ? "No one else online" : `${online} online`);
+    if (slow.length) parts.push(`${names(slow)} not responding`);
     if (lost.length)
       parts.push(`${names(lost)} unreachable ${since(this.groups[0].time, now)}`);
     if (ended.length)

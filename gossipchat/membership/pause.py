@@ -1,0 +1,117 @@
+"""
+Tell a paused process from a dead one. See ``death`` for the verdict itself.
+
+A process can stop for seconds because of swapping, a debugger or a slow disk. It then
+ignores pings, just like a host that has vanished. Its kernel keeps running, however, so
+the outcome of a TCP ping differs:
+
+    Process killed    The connection is refused, or a proxy accepts and closes it.
+    Host vanished     The connection is never accepted.
+    Process paused    The connection is accepted, and then nothing happens.
+
+A suspect whose host accepts a connection and stays silent is considered *paused*. It
+remains a suspect until ``pause_limit`` expires, whatever other members report. A proxy
+in front of a vanished host looks the same, which only delays the verdict.
+
+Each connection stays in the paused process's accept queue, and a host whose queue is
+full looks as if it had vanished. Only the verifiers therefore connect, once each, and
+they flood the result over the links.
+
+Source: Leners et al., "Detecting failures in distributed systems with the Falcon spy
+network" (SOSP 2011), which also asks the layer below the process.
+"""
+
+from gossipchat.effects import Count, SendOverLinks
+from gossipchat.membership import probe
+from gossipchat.membership.events import Effect, Suspected
+from gossipchat.membership.members import MemberRecord
+from gossipchat.membership.state import MembershipState, PauseCheck
+from gossipchat.membership.updates import apply_suspect
+from gossipchat.types import AuthorKey
+from gossipchat.wire.frames import Claims
+from gossipchat.wire.memberlist import Suspect, encode
+
+
+def check_agent(
+    state: MembershipState, suspect: MemberRecord, now: float
+) -> list[Effect]:
+    """
+    Ping a suspected Serf agent over TCP, once per suspicion, to see if it is paused.
+
+    A gossipchat node needs no such check, because its verification includes a TCP ping.
+    """
+    config = state.config
+    suspicion = suspect.suspicion
+    if suspicion is None or suspicion.pause_checked or not config.pause_limit:
+        return []
+    if not config.tcp_pings or suspect.max_protocol < probe.TCP_PING_PROTOCOL:
+        return []
+    if state.pause_checks >= config.max_verifications:
+        return [Count("verifications.skipped")]
+
+    state.pause_checks += 1
+    suspicion.pause_checked = True
+    check = PauseCheck(
+        name=suspect.name,
+        address=suspect.address,
+        incarnation=suspect.incarnation,
+        started_at=now,
+    )
+    return [probe.ping_over_tcp(state, check, config.verification_window)]
+
+
+def handle_pause_report(
+    state: MembershipState, peer: AuthorKey, claim: Suspect, now: float
+) -> list[Effect]:
+    """
+    Apply and forward a report that a suspect is paused, which arrived over a link.
+
+    The report is not checked. A false one can do no more than postpone the verdict on a
+    dead member until the pause limit, because a member that is running refutes it.
+    """
+    effects = apply_suspect(state, claim, now)
+    suspect = state.members.suspects.get(claim.node)
+    if suspect is None or suspect.incarnation != claim.incarnation:
+        return effects
+    return effects + mark_paused(state, suspect, now, source=peer)
+
+
+def mark_paused(
+    state: MembershipState,
+    suspect: MemberRecord,
+    now: float,
+    source: AuthorKey | None = None,
+) -> list[Effect]:
+    """
+    Postpone the verdict on a paused suspect, and tell the other nodes to do the same.
+
+    This happens at most once per suspicion, which also ends the flood.
+
+    Args:
+        state: The membership state.
+        suspect: The member whose host accepted a connection and stayed silent.
+        now: The current time in seconds.
+        source: The peer that reported the pause, or None if this node observed it.
+    """
+    config = state.config
+    suspicion = suspect.suspicion
+    if suspicion is None or suspect.is_paused or not config.pause_limit:
+        return []
+
+    # This node may have learned of the suspicion late, but a verifier has already spent
+    # a whole window on it. Before that, a probe had to fail.
+    window_started_at = now - config.verification_window
+    suspicion.raised_at = min(suspicion.raised_at, window_started_at)
+    silent_since = suspicion.raised_at - config.suspect_after
+    # Gossip takes longer in a large cluster, and memberlist's timeout allows for that.
+    limit = max(config.pause_limit, 2 * suspicion.min_timeout(config))
+    if now >= silent_since + limit:
+        return []
+
+    suspicion.paused_until = silent_since + limit
+    claim = state.suspicion_of(suspect)
+    return [
+        Count("pauses.detected"),
+        Suspected(claim),
+        SendOverLinks(Claims(messages=(encode(claim),)), exclude=source),
+    ]

@@ -1,0 +1,142 @@
+"""Tests for telling a paused process from a dead one."""
+
+from dataclasses import replace
+
+import pytest
+
+from gossipchat.effects import SendOverLinks
+from gossipchat.membership.config import MembershipConfig
+from gossipchat.membership.events import OpenStream, Status, StreamFailed
+from gossipchat.wire.frames import Claims
+from gossipchat.wire.memberlist import Dead, encode
+from tests.unit.membership import builders as b
+from tests.unit.membership.builders import BOB, EVE, ME, Harness, dead, suspect
+
+CONFIG = b.quiet_config(b.LAN_CONFIG, ring_probing=False)
+OTHERS = (EVE, "ann", "joe")
+EVES_KEY = b.key_of(EVE)
+
+SUSPICION_TO_VERDICT = 9.5
+"""The pause limit, less the half second that a probe takes to fail."""
+
+bob_as_node_or_agent = pytest.mark.parametrize(
+    "is_agent", [False, True], ids=["node", "agent"]
+)
+
+
+def pause_report(by: str = EVE, incarnation: int = 1) -> Claims:
+    return Claims(messages=(encode(suspect(BOB, incarnation, by=by)),))
+
+
+def node_that_suspects_bob(
+    *, is_agent: bool = False, config: MembershipConfig = CONFIG
+) -> Harness:
+    """Start a verifier, and advance to the moment at which its TCP ping times out."""
+    node = Harness(config, auto_ack=True).start().add_nodes(*OTHERS)
+    node.unresponsive.add(b.address_of(BOB))
+    node.receive(b.alive(BOB) if is_agent else b.signed_alive(BOB))
+    node.receive(*(suspect(BOB, by=name) for name in OTHERS))
+    node.advance(1.499)
+    return node
+
+
+def fail_tcp_pings(node: Harness, *, silent: bool) -> None:
+    for opened in node.effects.of(OpenStream):
+        node.handle(StreamFailed(opened.stream, "timed out", silent=silent))
+
+
+@bob_as_node_or_agent
+def test_silent_connection_postpones_the_verdict_and_is_reported_once(
+    is_agent: bool,
+) -> None:
+    node = node_that_suspects_bob(is_agent=is_agent)
+
+    fail_tcp_pings(node, silent=True)
+
+    assert node.effects.frames(Claims) == [pause_report(by=ME)]
+    assert node.status_after(SUSPICION_TO_VERDICT - 1.6, BOB) is Status.SUSPECT
+    assert node.status_after(0.5, BOB) is Status.DEAD
+
+
+@pytest.mark.parametrize(("is_agent", "seconds"), [(False, 0.2), (True, 2.6)])
+def test_connection_that_fails_in_another_way_does_not_postpone_the_verdict(
+    is_agent: bool, seconds: float
+) -> None:
+    node = node_that_suspects_bob(is_agent=is_agent)
+
+    fail_tcp_pings(node, silent=False)
+
+    assert node.status_after(seconds, BOB) is Status.DEAD
+
+
+def test_pause_limit_of_zero_treats_a_paused_member_as_vanished() -> None:
+    node = node_that_suspects_bob(config=replace(CONFIG, pause_limit=0.0))
+
+    fail_tcp_pings(node, silent=True)
+
+    assert node.status_after(0.2, BOB) is Status.DEAD
+
+
+@bob_as_node_or_agent
+def test_death_report_about_a_paused_member_is_ignored_but_a_leave_is_not(
+    is_agent: bool,
+) -> None:
+    node = node_that_suspects_bob(is_agent=is_agent)
+    node.receive_frame(EVES_KEY, pause_report())
+
+    assert not node.receive(dead(BOB, by="agent")).sent(Dead)
+    assert node.status_after(5, BOB) is Status.SUSPECT
+
+    node.receive(dead(BOB, by=BOB))
+    assert node.status(BOB) is Status.LEFT
+
+
+def test_pause_report_cancels_a_death_check_in_progress() -> None:
+    """This node's connection attempt was lost, but another verifier's got through."""
+    node = node_that_suspects_bob()
+    fail_tcp_pings(node, silent=False)
+    assert "death_checks.started" in node.advance(0.01).counters()
+
+    effects = node.receive_frame(EVES_KEY, pause_report())
+
+    assert SendOverLinks(pause_report(by=ME), exclude=EVES_KEY) in effects
+    assert node.status_after(5, BOB) is Status.SUSPECT
+
+
+def test_repeated_pause_reports_are_not_forwarded_and_do_not_extend_the_limit() -> None:
+    node = node_that_suspects_bob()
+
+    for _ in range(9):
+        node.receive_frame(EVES_KEY, pause_report())
+        node.advance(1)
+
+    assert node.status(BOB) is Status.DEAD
+    assert len(node.effects.frames(Claims)) == 1
+
+
+def test_pause_report_about_a_refuted_suspicion_is_ignored() -> None:
+    node = node_that_suspects_bob()
+    node.receive(b.signed_alive(BOB, incarnation=2))
+
+    assert node.receive_frame(EVES_KEY, pause_report()) == []
+
+
+def test_member_that_acks_at_the_pause_limit_is_not_declared_dead() -> None:
+    """Bob has resumed, but this node has missed his refutation."""
+    node = node_that_suspects_bob()
+    fail_tcp_pings(node, silent=True)
+
+    node.unresponsive.clear()
+
+    assert node.status_after(30, BOB) is Status.SUSPECT
+
+
+def test_number_of_concurrent_tcp_pings_to_suspected_agents_is_limited() -> None:
+    agents = b.numbered_names(3)
+    node = Harness(replace(CONFIG, max_verifications=2)).start(*agents)
+
+    effects = node.receive(*(suspect(name) for name in agents))
+    assert len(effects.of(OpenStream)) == 2
+
+    fail_tcp_pings(node, silent=False)
+    assert node.receive(suspect(agents[-1], by="joe")).of(OpenStream)
