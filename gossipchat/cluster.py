@@ -90,6 +90,7 @@ class Cluster:
 
     Args:
         listen: The HOST:PORT to listen on for UDP and TCP. Port 0 selects a free port.
+            In every address, the port is 7946 if it is omitted.
         seeds: The HOST:PORT of existing members to join through. They are retried
             indefinitely, and host names are resolved again for each attempt.
         name: The member's name, which must be unique in the cluster. The default is the
@@ -110,6 +111,8 @@ class Cluster:
         overrides: Individual settings, by table and name. See
             docs/reference/settings.md.
         open: Whether to allow listening on a non-loopback address without a key.
+        replay: Whether to also receive recent user events that were sent before this
+            member joined, or while it was down.
         reactor: The Twisted reactor to use. The default is the global reactor or, in an
             asyncio program, a reactor on the running event loop.
 
@@ -134,6 +137,7 @@ class Cluster:
         profile: str = "lan",
         overrides: Mapping[str, Mapping[str, object]] | None = None,
         open: bool = False,
+        replay: bool = False,
         reactor: Any = None,
     ) -> None:
         if data == "":  # This usually comes from an unset environment variable.
@@ -157,6 +161,7 @@ class Cluster:
             seeds=tuple(split_host_port(seed) for seed in seeds),
             keyring=keyring.absolute() if isinstance(keyring, Path) else None,
             open=open,
+            replay=replay,
             discover=discover,
             label=label,
             profile=profile,

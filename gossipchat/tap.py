@@ -49,7 +49,7 @@ MAX_SOCKET_PATH_BYTES = 107
 REPEATABLE_OPTIONS = {"seed": "seeds", "event-handler": "event_handlers"}
 """The options that can be given several times, and their ``NodeSettings`` fields."""
 
-FLAGS = ("open", "no-chat")
+FLAGS = ("open", "no-chat", "replay")
 
 ALL_TABLES = ("tag", *TABLES)
 """The names in the configuration file whose values must be tables."""
@@ -59,9 +59,9 @@ INVITE_OPTIONS = ("listen", "seed", "label", "name", "nick")
 
 HELP_SECTIONS = {
     "Joining a cluster": (
-        "seed HOST:PORT",
-        "listen HOST:PORT",
-        "advertise HOST:PORT",
+        "seed HOST[:PORT]",
+        "listen HOST[:PORT]",
+        "advertise HOST[:PORT]",
         "discover yes|no",
         "label TEXT",
         "profile lan|wan|local",
@@ -73,6 +73,7 @@ HELP_SECTIONS = {
         "no-chat",
         "tag KEY=VALUE",
         "event-handler [TYPE=]COMMAND",
+        "replay",
     ),
     "Logging and monitoring": (
         "log-level LEVEL",
@@ -84,7 +85,8 @@ HELP_SECTIONS = {
 """The layout of ``--help``: each option's name and argument, grouped by task."""
 
 HELP_EPILOG = (
-    "An ENDPOINT is a Twisted server endpoint such as tcp:8080, or 'none' to turn the"
+    "The default PORT is 7946."
+    " An ENDPOINT is a Twisted server endpoint such as tcp:8080, or 'none' to turn the"
     " server off. It accepts only local connections unless it names an interface, as in"
     " tcp:8080:interface=0.0.0.0."
 )
@@ -154,6 +156,8 @@ class Options(usage.Options):
          " can reach the port can then join and read public rooms."],
         ["no-chat", None, "Take part in membership, events and queries only. Do not"
          " store or forward chat messages."],
+        ["replay", None, "Also run event handlers for recent user events that were sent"
+         " before this node joined, or while it was down."],
     ]  # fmt: skip
 
     optParameters = [  # noqa: RUF012

@@ -44,6 +44,9 @@ RELAYED_PREFIX_BYTES = bytes.fromhex(RELAYED_PREFIX.replace(":", ""))
 RELAYED_PORT = 7946
 """The port in the address of a relayed member. Nothing listens on it."""
 
+DEFAULT_PORT = 7946
+"""The cluster port of an address that does not specify one, as in Serf."""
+
 _INVISIBLE_CATEGORIES = ("Cc", "Cf", "Cs", "Zl", "Zp", "Zs")
 """Unicode categories of control, format, surrogate and separator characters."""
 
@@ -113,34 +116,52 @@ def relayed_address(key: AuthorKey) -> Address:
     return Address(str(ipaddress.IPv6Address(packed)), RELAYED_PORT)
 
 
+_ADDRESS_PATTERN = re.compile(
+    r"(?:\[(?P<bracketed>[^\[\]\s]+)\]|(?P<plain>[^\[\]:/\s]+))(?::(?P<port>[0-9]+))?"
+)
+
+
 def split_host_port(text: str) -> tuple[str, int]:
     """
-    Split ``host:port`` or ``[ipv6]:port`` into a host and a port.
+    Split a cluster address into a host and a port, which defaults to ``DEFAULT_PORT``.
 
-    The host may be a DNS name. It is not resolved or validated.
+    The forms are ``host``, ``host:port``, ``ipv6``, ``[ipv6]`` and ``[ipv6]:port``. The
+    host may be a DNS name. It is not resolved.
 
     Raises:
-        UsageError: The text is not in either form, or the port is out of range.
+        UsageError: The text is not in any of these forms, or the port is out of range.
     """
-    host, colon, port = text.rpartition(":")
-    if host.startswith("[") and host.endswith("]"):
-        host = host[1:-1]
-    elif ":" in host:
+    # Text such as ::1:7946 is a valid IPv6 address, but is almost surely a mistake.
+    without_port = text.removesuffix(f":{DEFAULT_PORT}")
+    if without_port != text and _is_ipv6(without_port):
         raise UsageError(
-            f"invalid address {text!r}: put an IPv6 address in brackets,"
-            " as in [::1]:7946"
+            f"ambiguous address {text!r}: put the IPv6 address in brackets, as in"
+            f" [{without_port}]:{DEFAULT_PORT}"
         )
-    is_numeric_port = port.isascii() and port.isdigit()
-    if not colon or not host or not is_numeric_port:
+    if _is_ipv6(text):
+        return text, DEFAULT_PORT
+    match = _ADDRESS_PATTERN.fullmatch(text)
+    # The resolver would read a lone port number as an IPv4 address, such as 0.0.31.10.
+    if match is None or text.isdigit():
         raise UsageError(
-            f"invalid address {text!r}: expected HOST:PORT, as in 127.0.0.1:7946"
+            f"invalid address {text!r}: expected HOST or HOST:PORT, as in 10.0.0.1,"
+            " 10.0.0.1:7946 or [::1]:7946"
         )
+    port = match["port"] or str(DEFAULT_PORT)
     # Check the length first, because int() raises ValueError for very long numbers.
     if len(port) > 20 or int(port) > MAX_PORT:
         raise UsageError(
             f"invalid address {text!r}: the port must be at most {MAX_PORT}"
         )
-    return host, int(port)
+    return match["bracketed"] or match["plain"], int(port)
+
+
+def _is_ipv6(text: str) -> bool:
+    try:
+        ipaddress.IPv6Address(text)
+    except ValueError:
+        return False
+    return True
 
 
 # --- IDs ------------------------------------------------------------------------------

@@ -1043,6 +1043,8 @@ def _fill_member_lists(nodes: Sequence[SimulatedNode], now: float) -> None:
                 copy = replace(record, changed_at=now, persisted_at=now, in_table=False)
                 state.members.put_in_table(copy)
         state.broadcasts.claims.drop(state.local.name)
+        state.serf.events.sync(cutoff=0)
+        state.serf.queries.sync(cutoff=0)
     for state in states:
         digest = current_digest(state)
         for record in state.members:

@@ -141,7 +141,7 @@ def reconnect(state: MembershipState, now: float) -> list[Effect]:
     if state.rng.random() > probability:
         return [timer]
     target = state.rng.choice(dead_members)
-    return [start_push_pull(state, target.address, Purpose.RECONNECT), timer]
+    return [start_push_pull(state, target.address, Purpose.RECONNECT, now), timer]
 
 
 def handle_ping(
@@ -299,7 +299,7 @@ def _make_contact(
     if not healing.greeted.allows((name, address), RETRY_INTERVAL, now):
         return []
     if not state.config.heal:
-        return [start_push_pull(state, address, Purpose.RECONNECT)]
+        return [start_push_pull(state, address, Purpose.RECONNECT, now)]
 
     effects: list[Effect] = [Count("heals.contacts")]
     effects += _start_heal(state, now)
@@ -423,7 +423,7 @@ def _request_member_list(
     if _compared_recently(state, now):
         return []
     state.healing.compared_at = now
-    return [start_push_pull(state, address, purpose)]
+    return [start_push_pull(state, address, purpose, now)]
 
 
 def _find_disputed_members(

@@ -358,7 +358,7 @@ class Membership:
             case shared.Stalled():
                 return death.restart_checks(state, now)
             case events.JoinClusterRequest(address):
-                return [push_pull.start_push_pull(state, address, Purpose.JOIN)]
+                return [push_pull.start_push_pull(state, address, Purpose.JOIN, now)]
             case shared.LeaveRequest():
                 return intents.start_leave(state, now)
             case events.ForgetMemberRequest(name):
@@ -377,6 +377,7 @@ class Membership:
         config = state.config
         self._restore_members(now)
         state.local.changed_at = now
+        state.serf.started_at = now
         state.serf.set_wall_time(state.local_node.started_ms)
 
         # Use random offsets, so that nodes that start together do not act in lockstep.

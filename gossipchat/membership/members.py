@@ -80,6 +80,8 @@ class LocalNode(Struct, frozen=True):
     """The name to use while another member has ours, and the identity tag for it."""
     started_ms: int = 0
     """The wall-clock time at startup, in Unix milliseconds."""
+    replay_events: bool = False
+    """Whether to deliver user events that were sent before this node joined."""
 
     def with_default_port(self, address: Address) -> Address:
         """Replace port 0 in an address with this node's port, as memberlist does."""

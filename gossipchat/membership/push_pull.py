@@ -91,11 +91,12 @@ class PushPullStream(Struct, frozen=True, eq=False):
 
 
 def start_push_pull(
-    state: MembershipState, address: Address, purpose: Purpose
+    state: MembershipState, address: Address, purpose: Purpose, now: float
 ) -> Effect:
     """Return an effect that starts a push/pull with the node at an address."""
     request = _snapshot(
         state,
+        now,
         join=purpose in (Purpose.JOIN, Purpose.RECONNECT),
         # During a heal, our dead members are probably alive on the other side. A Serf
         # agent would start to suspect them if we listed them.
@@ -117,17 +118,19 @@ def handle_request(
 
     Responding first avoids echoing the sender's own state back to it.
     """
-    response = _snapshot(state, join=remote.join, alive_only=False)
+    response = _snapshot(state, now, join=remote.join, alive_only=False)
     return [events.RespondOnStream(stream, response), *merge(state, remote, now)]
 
 
-def _snapshot(state: MembershipState, *, join: bool, alive_only: bool) -> PushPull:
+def _snapshot(
+    state: MembershipState, now: float, *, join: bool, alive_only: bool
+) -> PushPull:
     nodes = tuple(
         member.as_node_state()
         for member in state.members
         if member.in_table and (member.state is State.ALIVE or not alive_only)
     )
-    return PushPull(join=join, nodes=nodes, user_state=local_state(state))
+    return PushPull(join=join, nodes=nodes, user_state=local_state(state, now))
 
 
 # --- Joining --------------------------------------------------------------------------
@@ -151,7 +154,8 @@ def handle_join_response(
         if rival is not None:
             state.names.claimed_at = now
         finish = partial(_finish_join, state, joined, rival)
-        return merge(state, response, now, then=finish)
+        is_known = any(node.name == state.local.name for node in response.nodes)
+        return merge(state, response, now, then=finish, is_new_cluster=not is_known)
     return [Notify(events.JoinFailed(address=seed, reason=reason))]
 
 
@@ -211,7 +215,7 @@ def _schedule_follow_up(
 def _start_follow_up(state: MembershipState, now: float) -> list[Effect]:
     state.push_pull.follow_up_scheduled = False
     return [
-        start_push_pull(state, partner.address, Purpose.FOLLOW_UP)
+        start_push_pull(state, partner.address, Purpose.FOLLOW_UP, now)
         for partner in state.members.choose_alive(1)
     ]
 
@@ -220,7 +224,12 @@ def _start_follow_up(state: MembershipState, now: float) -> list[Effect]:
 
 
 def merge(
-    state: MembershipState, remote: PushPull, now: float, then: Step | None = None
+    state: MembershipState,
+    remote: PushPull,
+    now: float,
+    then: Step | None = None,
+    *,
+    is_new_cluster: bool = False,
 ) -> list[Effect]:
     """
     Merge another node's state into ours, a few members at a time.
@@ -230,6 +239,7 @@ def merge(
         remote: The other node's state.
         now: The current time in seconds.
         then: A step to run after the merge. It does not run if the merge is rejected.
+        is_new_cluster: Whether this node is joining a cluster that does not know it.
     """
     conflict = find_version_conflict(state, remote)
     if conflict:
@@ -242,7 +252,8 @@ def merge(
     effects: list[Effect] = []
     if remote.rejected:
         effects.append(Count("dropped.node_state", amount=remote.rejected))
-    return effects + state.work.submit(_merge_steps(state, remote, then), size, now)
+    steps = _merge_steps(state, remote, then, is_new_cluster=is_new_cluster)
+    return effects + state.work.submit(steps, size, now)
 
 
 def find_version_conflict(state: MembershipState, remote: PushPull) -> str | None:
@@ -281,7 +292,7 @@ def _estimate_size(remote: PushPull) -> int:
 
 
 def _merge_steps(
-    state: MembershipState, remote: PushPull, then: Step | None
+    state: MembershipState, remote: PushPull, then: Step | None, *, is_new_cluster: bool
 ) -> Iterator[Step]:
     for node in remote.nodes:
         member = state.members.get(node.name)
@@ -292,7 +303,9 @@ def _merge_steps(
             or not member.is_up_to_date_with(node)
         ):
             yield partial(_merge_node, state, node)
-    yield from merge_remote_state(state, remote.user_state)
+    yield from merge_remote_state(
+        state, remote.user_state, is_new_cluster=is_new_cluster
+    )
     if then is not None:
         yield then
 
@@ -370,7 +383,8 @@ def run_periodic_push_pull(state: MembershipState, now: float) -> list[Effect]:
 
     state.push_pull.skipped = 0
     effects = [
-        start_push_pull(state, partner.address, Purpose.ROUTINE) for partner in partners
+        start_push_pull(state, partner.address, Purpose.ROUTINE, now)
+        for partner in partners
     ]
     return [*effects, timer]
 
@@ -381,7 +395,9 @@ def catch_up(state: MembershipState, now: float) -> list[Effect]:
 
     An update was probably missed if the last two members that acked our probes reported
     the same member list digest, while our own digest is different and has not changed
-    since before their acks. Call this once per probe period.
+    since before their acks. A node that has learned of members only through gossip
+    also needs a push/pull, before it can accept events and queries. Call this once per
+    probe period.
     """
     push_pull = state.push_pull
     digest = current_digest(state)
@@ -391,7 +407,10 @@ def catch_up(state: MembershipState, now: float) -> list[Effect]:
     if not state.config.catch_up:
         return []
 
-    partner = _find_member_ahead(state, digest)
+    if state.serf.events.is_synced:
+        partner = _find_member_ahead(state, digest)
+    else:
+        partner = next(iter(state.members.choose_alive(1)), None)
     if partner is None:
         return []
     interval = _push_pull_interval(state)
@@ -401,7 +420,7 @@ def catch_up(state: MembershipState, now: float) -> list[Effect]:
     push_pull.catch_up_times = (*recent, now)
     return [
         Count("push_pulls.catch_up"),
-        start_push_pull(state, partner.address, Purpose.ROUTINE),
+        start_push_pull(state, partner.address, Purpose.ROUTINE, now),
     ]
 
 

@@ -22,12 +22,11 @@ from gossipchat.net.addresses import canonical_ip, resolve_blocking
 from gossipchat.node.data_dir import read_json, write_json
 from gossipchat.node.settings import (
     ALL_INTERFACES,
-    DEFAULT_PORT,
     HostPort,
     NodeSettings,
     is_loopback,
 )
-from gossipchat.types import Address
+from gossipchat.types import DEFAULT_PORT, Address
 
 LISTEN_FILE = "listen.json"
 """The file in the data directory that stores an automatically chosen address."""

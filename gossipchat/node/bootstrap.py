@@ -98,6 +98,7 @@ def _make_local_node(
         counters=stored.counters,
         fallback=(fallback_name, identity_tag(fallback_name)),
         started_ms=wall_ms(),
+        replay_events=settings.replay,
     )
 
 

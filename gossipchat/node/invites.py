@@ -26,12 +26,11 @@ from gossipchat.net.addresses import resolve_local_addresses
 from gossipchat.node.data_dir import read_json, replace_file, write_json
 from gossipchat.node.settings import (
     ALL_INTERFACES,
-    DEFAULT_PORT,
     NETWORK_FILE,
     NodeSettings,
     is_loopback,
 )
-from gossipchat.types import split_host_port
+from gossipchat.types import DEFAULT_PORT, split_host_port
 from gossipchat.wire.keyring import KeyRing, format_keyring_file
 
 SCHEME = "gossipchat:"

@@ -305,7 +305,7 @@ class RunningMember:
             The number of addresses at which the join succeeded.
 
         Raises:
-            UsageError: A seed is not in the form ``HOST:PORT``.
+            UsageError: A seed is not a valid address.
             RefusedError: No join succeeded.
         """
         parsed_seeds = [split_host_port(seed) for seed in seeds]

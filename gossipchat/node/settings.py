@@ -17,9 +17,8 @@ from typing import Any, NamedTuple, Self
 from gossipchat.chat.messages import validate_nick
 from gossipchat.errors import ConfigError, RefusedError, UsageError
 from gossipchat.membership.identity import MAX_NAME_BYTES, RESERVED_TAGS
-from gossipchat.types import escape_invisible
+from gossipchat.types import DEFAULT_PORT, escape_invisible
 
-DEFAULT_PORT = 7946
 ALL_INTERFACES = "0.0.0.0"  # noqa: S104
 MAX_LABEL_BYTES = 255
 
@@ -124,6 +123,7 @@ class NodeSettings:
     metrics: str = "none"
     socket_group: str | None = None
     event_handlers: tuple[EventHandler, ...] = ()
+    replay: bool = False
     log_level: str = "info"
     log_format: str = "text"
     irc_config: Mapping[str, object] = field(default_factory=dict)

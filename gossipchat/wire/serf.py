@@ -15,6 +15,7 @@ from math import isfinite
 from typing import Annotated, Any, TypeVar, cast, get_args
 
 from msgspec import Struct, field
+from msgspec.structs import replace
 
 from gossipchat.errors import DecodeError, UsageError
 from gossipchat.types import Address, NodeName
@@ -91,11 +92,20 @@ class UserEventMessage(GoStruct, frozen=True, tag=3):
     """Whether receivers may deliver only the latest of several events of this name."""
 
 
+MAX_AGE_MS = 2**53
+"""The age of events that no member should deliver anymore."""
+
+_AGE = replace(go.uint(MAX_AGE_MS), omitempty=True)
+
+
 class EventsAt(GoStruct, frozen=True):
     """The user events that share one Lamport time, as ``(name, payload)`` pairs."""
 
     ltime: U64
     events: Annotated[tuple[tuple[str, Payload], ...], go.array(_EVENT)]
+    age_ms: Annotated[int, _AGE] = 0
+    """The time since the first of the events was sent, or 0 if it is unknown. This is
+    gossipchat's extension. Serf agents ignore it and never send it."""
 
 
 _SLOT = go.type_of(EventsAt)

@@ -155,6 +155,29 @@ class MessagingTests(IntegrationTestCase):
             await alice.event("deploy", bytes(5000))
         self.assertEqual(os.listdir(directory), [])
 
+    async def test_restarted_member_receives_missed_events_only_with_replay(
+        self,
+    ) -> None:
+        alice = await self.start_member("alice")
+        for replay, expected in [(False, ["after"]), (True, ["missed", "after"])]:
+            name = f"replay-{replay}"
+            data = self.make_directory()
+            member = await self.start_member(name, alice, data=data)
+            await member.leave()
+            await alice.event("missed", b"")
+
+            member = Cluster(name=name, data=data, replay=replay)
+            self.addCleanup(member.stop)
+            user_events = member.events()
+            await member.start()
+            await member.join(str(alice.address))
+            await alice.event("after", b"")
+
+            self.assertEqual(
+                [(await anext(user_events)).name for _ in expected], expected
+            )
+            await member.leave()
+
     async def test_query_collects_acks_and_responses(self) -> None:
         """Every member acks the query, even if its handler sends no response."""
         alice = await self.start_member("alice")

@@ -90,7 +90,7 @@ class TwistdPluginTests(NodeTestCase):
         child = self.spawn(*TWISTD, "gossipchat", "--help")
 
         self.assertEqual(await child.exit_status, 0)
-        self.assertIn("Joining a cluster:\n  -s, --seed HOST:PORT", child.output)
+        self.assertIn("Joining a cluster:\n  -s, --seed HOST[:PORT]", child.output)
 
     async def test_invalid_option_is_reported_without_a_traceback(self) -> None:
         child = self.spawn(*TWISTD, "--nodaemon", "gossipchat", "--profile=slow")

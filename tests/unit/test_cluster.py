@@ -25,7 +25,7 @@ from tests.unit.node.builders import logging_failures, outcome
 @pytest.mark.parametrize(
     ("arguments", "message"),
     [
-        ({"listen": "127.0.0.1"}, "HOST:PORT"),
+        ({"listen": "127.0.0.1:"}, "HOST:PORT"),
         ({"listen": "0.0.0.0:0"}, "no cluster key"),
         ({"listen": "a:" + "9" * 5000}, "65535"),
         ({"keyring": ["short"]}, "base64"),

@@ -151,7 +151,7 @@ INVALID_COMMAND_LINES = {
     "--nonsense": "nonsense",
     "--seed host:99999": "65535",
     "--seed ::1:7946": r"\[::1\]:7946",
-    "--listen localhost": "HOST:PORT",
+    "--listen 7946": "HOST:PORT",
     "--advertise :7": "HOST:PORT",
     "--tag nonsense": "KEY=VALUE",
     "--tag gc=x": "'gc' is reserved",

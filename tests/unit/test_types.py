@@ -1,10 +1,16 @@
-"""Tests for name validation and for ``BoundedDict``."""
+"""Tests for name validation, address parsing and ``BoundedDict``."""
 
 import pytest
 
 from gossipchat.chat.messages import clean_nick, validate_nick, validate_text
 from gossipchat.errors import UsageError
-from gossipchat.types import BoundedDict, conversation_name, escape_invisible, room_name
+from gossipchat.types import (
+    BoundedDict,
+    conversation_name,
+    escape_invisible,
+    room_name,
+    split_host_port,
+)
 
 FORMAT_CHARACTERS = ["\u200b", "\u2060", "\u00ad", "\ufeff", "\u202e"]
 INVISIBLE_MARKS = ["\ufe0f", "\u034f", "\u17b5", "\u180b", "\U000e0100"]
@@ -59,3 +65,44 @@ def test_full_bounded_dict_evicts_the_item_that_was_put_least_recently() -> None
         table.put(key, value)
 
     assert list(table.items()) == [("a", 2), ("c", 3)]
+
+
+@pytest.mark.parametrize(
+    ("text", "expected"),
+    [
+        ("10.0.0.1", ("10.0.0.1", 7946)),
+        ("10.0.0.1:0", ("10.0.0.1", 0)),
+        ("seed.example.com", ("seed.example.com", 7946)),
+        ("seed.example.com:80", ("seed.example.com", 80)),
+        ("::", ("::", 7946)),
+        ("fd00::1", ("fd00::1", 7946)),
+        ("fd00::7946", ("fd00::7946", 7946)),
+        ("[fd00::1]", ("fd00::1", 7946)),
+        ("[fd00::1]:80", ("fd00::1", 80)),
+    ],
+)
+def test_port_of_an_address_defaults_to_7946(
+    text: str, expected: tuple[str, int]
+) -> None:
+    assert split_host_port(text) == expected
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "",
+        "7946",
+        ":80",
+        "host:",
+        "a:b",
+        "[::1",
+        "[]",
+        "[::1]80",
+        "::1:7946",
+        "a b",
+        "http://a",
+    ],
+)
+def test_malformed_or_ambiguous_address_is_rejected(text: str) -> None:
+    with pytest.raises(UsageError, match="address"):
+        split_host_port(text)

@@ -12,14 +12,14 @@ from gossipchat.client.formatting import escape_controls, format_tags
 
 
 @click.command()
-@click.argument("seeds", metavar="HOST:PORT...", nargs=-1, required=True)
+@click.argument("seeds", metavar="HOST[:PORT]...", nargs=-1, required=True)
 @pass_session
 def join(session: Session, seeds: tuple[str, ...]) -> None:
     """
     Join a cluster through the node at HOST:PORT.
 
-    This makes one attempt per address, and succeeds if any of them responds. To retry
-    indefinitely, start the node with --seed instead.
+    The default port is 7946. This makes one attempt per address, and succeeds if any of
+    them responds. To retry indefinitely, start the node with --seed instead.
     """
     result = session.client.request("join_cluster", seeds=list(seeds))
     count = result["joined"]

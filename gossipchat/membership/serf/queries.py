@@ -205,8 +205,6 @@ def _start_query(
         after(timeout * quarter / 4, _resend_query, query_id) for quarter in (1, 2, 3)
     ]
     effects.append(after(timeout, _handle_query_timeout, query_id))
-    # A new node that has not had a push/pull yet must still accept its own query.
-    effects += state.serf.queries.initialize(cutoff=0)
     return effects + handle_query(state, query, body, now)
 
 
@@ -315,8 +313,11 @@ def handle_query(
     seen = state.serf.queries
     if query.ltime > clock.limit:
         return [Count("dropped.ltime")]
+    is_local = (query.ltime, query.id) in state.serf.running
+    if not seen.is_synced and not is_local:
+        return []
     is_broadcast = not query.flags & wire.NO_BROADCAST_FLAG
-    if not is_broadcast and query.ltime > (seen.newest or 0) + wire.EVENT_SLOTS:
+    if not is_broadcast and query.ltime > seen.newest + wire.EVENT_SLOTS:
         # This query would occupy a slot that later broadcast queries still need.
         return []
     if not seen.is_new(query.ltime, query.id) or not seen.add(query.ltime, query.id):
@@ -326,6 +327,8 @@ def handle_query(
     if is_broadcast:
         effects += clock.witness(query.ltime)
         effects += seen.advance(query.ltime)
+    # With no other live member, the query would stay queued long after its timeout.
+    if is_broadcast and state.members.live_count > 1:
         effects += state.broadcasts.put(state.broadcasts.queries, user_message(body))
     try:
         is_match = all(

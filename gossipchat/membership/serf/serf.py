@@ -2,10 +2,21 @@
 Dispatch Serf messages and requests, and handle user events and Serf's push/pull state.
 
 On the wire, Serf's messages travel inside memberlist's user messages.
+
+An event such as ``reboot`` must not run on a node that was down when it was sent, but
+every push/pull carries recent events. Three rules keep a node from delivering those:
+
+1. It ignores gossiped events until its first push/pull, and from then on ignores every
+   event that its partner in that push/pull had already seen.
+2. That partner may have just restarted too. A push/pull therefore states the age of
+   each event, and a node does not deliver events that are older than its own process.
+3. Serf agents state no ages, and the events of a cluster that does not know this node
+   were not meant for it. Both count as old when this node first receives them.
 """
 
 from collections.abc import Iterable, Iterator
 from functools import partial
+from math import inf
 
 from gossipchat.effects import Count, Notify, RequestCompleted, RequestRejected
 from gossipchat.errors import DecodeError, RefusedError, UsageError
@@ -31,7 +42,11 @@ MESSAGES_PER_STEP = 64
 """Number of intents or events from a push/pull that are merged in one step of the work
 queue. A step takes about 0.1 ms."""
 
-ImpliedMessage = LeaveIntent | JoinIntent | UserEventMessage
+MIN_AGE_MS = 1
+"""The lowest age that is stated for an event, because 0 means that it is unknown."""
+
+_AgedEvent = tuple[UserEventMessage, float]
+"""A user event from a push/pull, and the seconds since it was sent."""
 
 
 def handle_message(
@@ -50,7 +65,7 @@ def handle_message(
         case JoinIntent() | LeaveIntent():
             return handle_intent(state, message, body, now)
         case UserEventMessage():
-            return _handle_user_event(state, message, body)
+            return _handle_gossiped_event(state, message, body, now)
         case wire.Query():
             return queries.handle_query(state, message, body, now)
         case wire.QueryResponse():
@@ -89,7 +104,7 @@ def _dispatch_request(
 ) -> list[Effect]:
     match request:
         case events.UserEventRequest():
-            return _send_user_event(state, request)
+            return _send_user_event(state, request, now)
         case events.QueryRequest():
             return queries.start_user_query(state, request, now)
         case events.KeysRequest():
@@ -127,7 +142,7 @@ def _coordinate_of(state: MembershipState, name: str) -> wire.Coordinate:
 
 
 def _send_user_event(
-    state: MembershipState, request: events.UserEventRequest
+    state: MembershipState, request: events.UserEventRequest, now: float
 ) -> list[Effect]:
     if not request.name:
         raise UsageError("an event needs a name")
@@ -146,9 +161,7 @@ def _send_user_event(
             f" (at most {limit} bytes fit in a packet)"
         )
 
-    # A new node that has not had a push/pull yet must still accept its own event.
-    effects = state.serf.events.initialize(cutoff=0)
-    effects += _handle_user_event(state, event, body)
+    effects = _handle_user_event(state, event, body, sent_at=now)
     request_id = request.request_id
     was_delivered = any(isinstance(effect, Notify) for effect in effects)
     if was_delivered:
@@ -157,10 +170,27 @@ def _send_user_event(
     return [*effects, RequestRejected(request_id=request_id, reason=reason)]
 
 
-def _handle_user_event(
-    state: MembershipState, event: UserEventMessage, body: bytes | None
+def _handle_gossiped_event(
+    state: MembershipState, event: UserEventMessage, body: bytes, now: float
 ) -> list[Effect]:
-    """Buffer and deliver a new user event. Also gossip it, unless ``body`` is None."""
+    if not state.serf.events.is_synced:
+        # If the event is new, a later push/pull delivers it.
+        return []
+    return _handle_user_event(state, event, body, sent_at=now)
+
+
+def _handle_user_event(
+    state: MembershipState, event: UserEventMessage, body: bytes | None, sent_at: float
+) -> list[Effect]:
+    """
+    Buffer a new user event, and deliver it unless it predates this node's start.
+
+    Args:
+        state: The membership state.
+        event: The event.
+        body: The encoded event to gossip, or None if it came from a push/pull.
+        sent_at: The time at which the event was sent, as far as this node knows.
+    """
     clock = state.serf.event_clock
     seen = state.serf.events
     if event.ltime > clock.limit:
@@ -176,7 +206,12 @@ def _handle_user_event(
         return [*effects, Count("dropped.event_limit")]
 
     effects += seen.advance(event.ltime)
-    if body is not None:
+    _record_sent_at(state, event.ltime, sent_at)
+    if sent_at < state.serf.started_at and not state.local_node.replay_events:
+        return [*effects, Count("events.missed")]
+    # With no other live member, the event would stay queued until one returns, and
+    # would then look new to that member.
+    if body is not None and state.members.live_count > 1:
         effects += state.broadcasts.put(state.broadcasts.events, user_message(body))
     received = events.UserEventReceived(
         ltime=event.ltime, name=event.name, payload=payload, coalesce=event.coalesce
@@ -184,10 +219,18 @@ def _handle_user_event(
     return [*effects, Notify(received)]
 
 
+def _record_sent_at(state: MembershipState, ltime: int, sent_at: float) -> None:
+    slot = ltime % wire.EVENT_SLOTS
+    recorded_ltime, recorded_at = state.serf.event_sent_at.get(slot, (ltime, inf))
+    if recorded_ltime == ltime:
+        sent_at = min(sent_at, recorded_at)
+    state.serf.event_sent_at[slot] = (ltime, sent_at)
+
+
 # --- Push/pull: the equivalents of Serf's LocalState and MergeRemoteState -------------
 
 
-def local_state(state: MembershipState) -> bytes:
+def local_state(state: MembershipState, now: float) -> bytes:
     """
     Encode Serf's part of a push/pull: clocks, intents and recent events.
 
@@ -212,25 +255,58 @@ def local_state(state: MembershipState) -> bytes:
             member.name for member in members if member.status is Status.LEFT
         ),
         event_ltime=state.serf.event_clock.value,
-        events=tuple(_recent_events(state)),
+        events=_event_slots(state, now),
         query_ltime=state.serf.query_clock.value,
     )
     return wire.encode_serf(serf_state)
 
 
-def merge_remote_state(state: MembershipState, user_state: bytes) -> Iterator[Step]:
-    """Yield the steps that merge another node's clocks, intents and events."""
+def merge_remote_state(
+    state: MembershipState, user_state: bytes, *, is_new_cluster: bool
+) -> Iterator[Step]:
+    """
+    Yield the steps that merge another node's clocks, intents and events.
+
+    Args:
+        state: The membership state.
+        user_state: Serf's part of the other node's push/pull.
+        is_new_cluster: Whether this node is joining a cluster that does not know it.
+    """
     remote = wire.decode_as(wire.SerfState, user_state)
     if remote is None:
         if user_state:
             yield lambda now: [Count("dropped.user_state")]
         return
     yield partial(_merge_clocks, state, remote)
-    for messages in batched(_implied_messages(remote), MESSAGES_PER_STEP):
-        yield partial(_merge_messages, state, messages)
+    for intents in batched(_implied_intents(remote), MESSAGES_PER_STEP):
+        yield partial(_merge_intents, state, intents)
+
+    is_agent = not any(slot.age_ms for slot in remote.events)
+    is_first_agent = is_agent and not state.serf.has_synced_with_agent
+    if is_agent:
+        state.serf.has_synced_with_agent = True
+    aged_events = _aged_events(remote, all_are_old=is_new_cluster or is_first_agent)
+    for step_events in batched(aged_events, MESSAGES_PER_STEP):
+        yield partial(_merge_events, state, step_events)
 
 
-def _recent_events(state: MembershipState) -> Iterator[wire.EventsAt]:
+def _event_slots(state: MembershipState, now: float) -> tuple[wire.EventsAt, ...]:
+    """
+    Return the recent events. The newest slot always marks the latest time seen.
+
+    A node that joins through this one needs that time as its cutoff, even if we have
+    not buffered any event, so the slot may be empty.
+    """
+    slots = list(_recent_events(state, now))
+    newest = state.serf.events.newest
+    if slots and slots[0].ltime == newest:
+        return tuple(slots)
+    marker = wire.EventsAt(ltime=newest, events=(), age_ms=MIN_AGE_MS)
+    others = [slot for slot in slots if (newest - slot.ltime) % wire.EVENT_SLOTS]
+    return (marker, *others)
+
+
+def _recent_events(state: MembershipState, now: float) -> Iterator[wire.EventsAt]:
     """Yield buffered events, newest first, up to the number that receivers accept."""
     total = 0
     for ltime, contents in sorted(state.serf.events.slots.values(), reverse=True):
@@ -238,7 +314,9 @@ def _recent_events(state: MembershipState) -> Iterator[wire.EventsAt]:
         if total > wire.MAX_EVENTS:
             return
         if contents:
-            yield wire.EventsAt(ltime=ltime, events=tuple(contents))
+            _, sent_at = state.serf.event_sent_at[ltime % wire.EVENT_SLOTS]
+            age_ms = min(max(1000 * (now - sent_at), MIN_AGE_MS), wire.MAX_AGE_MS)
+            yield wire.EventsAt(ltime=ltime, events=tuple(contents), age_ms=int(age_ms))
 
 
 def _merge_clocks(
@@ -249,23 +327,27 @@ def _merge_clocks(
     effects = serf.clock.witness(remote.ltime - 1)
     effects += serf.event_clock.witness(remote.event_ltime - 1)
 
-    # A new node ignores events up to the remote node's newest one. The remote clock
-    # would be the wrong cutoff: it jumps ahead on a restart, and members that have not
-    # seen the jump still send new events with earlier times.
+    # A starting node ignores events up to the remote node's newest one. The remote
+    # clock would be the wrong cutoff: it jumps ahead on a restart, and members that
+    # have not seen the jump still send new events with earlier times.
     event_times = [slot.ltime for slot in remote.events]
     last_event_time = max(event_times, default=remote.event_ltime - 1)
+    if state.local_node.replay_events:
+        last_event_time = 0
     if last_event_time < serf.event_clock.limit:
-        effects += serf.events.initialize(cutoff=last_event_time)
+        # Our own next event must be above the cutoff.
+        effects += serf.event_clock.witness(last_event_time)
+        effects += serf.events.sync(cutoff=last_event_time)
 
     last_query_time = remote.query_ltime - 1
     if last_query_time > serf.query_clock.limit:
         return [*effects, Count("dropped.ltime")]
     effects += serf.query_clock.witness(last_query_time)
-    return effects + serf.queries.initialize(cutoff=last_query_time)
+    return effects + serf.queries.sync(cutoff=last_query_time)
 
 
-def _implied_messages(remote: wire.SerfState) -> Iterator[ImpliedMessage]:
-    """Reconstruct the intents and user events that led to another node's state."""
+def _implied_intents(remote: wire.SerfState) -> Iterator[wire.Intent]:
+    """Reconstruct the intents that led to another node's state."""
     left = dict.fromkeys(remote.left_members)
     for name in left:
         # As in Serf, assume that the member left just after its last recorded intent.
@@ -273,20 +355,32 @@ def _implied_messages(remote: wire.SerfState) -> Iterator[ImpliedMessage]:
     for name, ltime in remote.status_ltimes.items():
         if name not in left:
             yield JoinIntent(ltime=ltime, node=name)
+
+
+def _aged_events(remote: wire.SerfState, *, all_are_old: bool) -> Iterator[_AgedEvent]:
     for slot in sorted(remote.events, key=lambda slot: slot.ltime):
+        age = inf if all_are_old else slot.age_ms / 1000
         for event_name, payload in slot.events:
-            yield UserEventMessage(
+            event = UserEventMessage(
                 ltime=slot.ltime, name=event_name, payload=payload, coalesce=False
             )
+            yield event, age
 
 
-def _merge_messages(
-    state: MembershipState, messages: Iterable[ImpliedMessage], now: float
+def _merge_intents(
+    state: MembershipState, intents: Iterable[wire.Intent], now: float
 ) -> list[Effect]:
     effects: list[Effect] = []
-    for message in messages:
-        if isinstance(message, UserEventMessage):
-            effects += _handle_user_event(state, message, body=None)
-        elif message.node:
-            effects += handle_intent(state, message, body=None, now=now)
+    for intent in intents:
+        if intent.node:
+            effects += handle_intent(state, intent, body=None, now=now)
+    return effects
+
+
+def _merge_events(
+    state: MembershipState, aged_events: Iterable[_AgedEvent], now: float
+) -> list[Effect]:
+    effects: list[Effect] = []
+    for event, age in aged_events:
+        effects += _handle_user_event(state, event, body=None, sent_at=now - age)
     return effects

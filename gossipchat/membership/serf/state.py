@@ -88,10 +88,9 @@ class LamportRing(Generic[Item]):
     counter: str
     """The name under which ``newest`` is persisted, to prevent replays after a
     restart."""
-    newest: int | None
-    """The latest time of any broadcast item, or None if this node is new and has no
-    starting point yet. The window ends here and not at our clock, because an attacker
-    could advance the clock of this node alone."""
+    newest: int
+    """The latest time of any broadcast item. The window ends here and not at our clock,
+    because an attacker could advance the clock of this node alone."""
     slot_limit: int
     """The maximum total size of the items with the same Lamport time."""
     limit: float = inf
@@ -102,28 +101,32 @@ class LamportRing(Generic[Item]):
     cutoff: int = field(init=False)
     """Items at or before this time predate this node's join or restart, and are
     ignored."""
+    is_synced: bool = False
+    """Whether a push/pull has set the cutoff since this node started. Until then, the
+    node cannot tell a new item from one that was sent while it was down."""
 
     def __post_init__(self) -> None:
         """Set the cutoff so that items seen before the last restart are ignored."""
-        self.cutoff = self.newest or 0
+        self.cutoff = self.newest
 
-    def initialize(self, cutoff: int) -> list[Effect]:
-        """Start accepting items after ``cutoff``, unless already initialized."""
-        if self.newest is not None:
+    def sync(self, cutoff: int) -> list[Effect]:
+        """Start accepting remote items after ``cutoff``, unless already synced."""
+        if self.is_synced:
             return []
-        self.cutoff = max(0, cutoff)
+        self.is_synced = True
+        self.cutoff = max(self.cutoff, cutoff)
         return self.advance(self.cutoff)
 
     def advance(self, ltime: int) -> list[Effect]:
         """Move the end of the window forward to the given time, and persist it."""
-        if self.newest is not None and ltime <= self.newest:
+        if ltime <= self.newest:
             return []
         self.newest = ltime
         return [PersistCounter(what=self.counter, value=ltime)]
 
     def is_new(self, ltime: int, item: Item) -> bool:
         """Return whether an item is recent enough to track and is not a duplicate."""
-        if self.newest is None or ltime <= self.cutoff:
+        if ltime <= self.cutoff:
             return False
         if ltime < self.newest - EVENT_SLOTS:
             return False
@@ -212,13 +215,20 @@ class SerfLayer:
         )
         self.events = LamportRing[EventContent](
             counter="event-heard",
-            newest=counters.get("event-heard"),
+            newest=counters.get("event-heard", 0),
             slot_limit=MAX_SLOT_BYTES,
             limit=MAX_EVENT_BYTES,
         )
+        self.event_sent_at: dict[int, tuple[int, float]] = {}
+        """For each slot of ``events``, its Lamport time and the earliest time at which
+        one of its events was sent, on this node's monotonic clock."""
+        self.started_at = 0.0
+        """Events that were sent before this time are not delivered."""
+        self.has_synced_with_agent = False
+        """Whether this node has merged a Serf agent's events since it started."""
 
-        newest_query = counters.get("query-heard")
-        self.query_clock = LamportClock(counter="", value=(newest_query or 0) + 1)
+        newest_query = counters.get("query-heard", 0)
+        self.query_clock = LamportClock(counter="", value=newest_query + 1)
         self.queries = LamportRing[int](
             counter="query-heard", newest=newest_query, slot_limit=MAX_SLOT_QUERIES
         )

@@ -2,6 +2,8 @@
 
 from statistics import mean
 
+import pytest
+
 from gossipchat.effects import (
     MemberForgotten,
     RequestCompleted,
@@ -25,6 +27,10 @@ from tests.simulation.builders import (
 
 OLD_KEY = bytes(32)
 NEW_KEY = b"n" * 32
+
+TWO_PUSH_PULLS = 2 * MembershipConfig().push_pull_interval + 5
+"""Seconds in which a member that gossip has missed is sure to catch up. Only every
+second push/pull targets a member that is known to be behind."""
 
 
 def user_events_at(cluster: SimulatedCluster, name: str) -> list[str]:
@@ -100,33 +106,78 @@ def test_query_reaches_every_node_despite_packet_loss(seed: int) -> None:
     assert all(reply.payload == reply.sender.encode() for reply in replies)
 
 
+def send_event(cluster: SimulatedCluster, sender: str, name: str) -> None:
+    cluster.nodes[sender].handle(events.UserEventRequest(name, name=name, payload=b""))
+
+
 @seeds(3)
-def test_restarted_node_receives_missed_user_events_but_a_new_node_does_not(
+@pytest.mark.parametrize("size", [2, 5])
+@pytest.mark.parametrize("path", ["seed", "remembered", "contacted"])
+def test_restarted_node_gets_no_event_or_query_that_it_missed_or_had_handled(
+    seed: int, size: int, path: str
+) -> None:
+    """With two nodes, the sender is alone, so it has nobody to gossip to."""
+    cluster = start_cluster(seed, size=size)
+    send_event(cluster, "n0", "before")
+    cluster.run(TWO_PUSH_PULLS)
+    cluster.crash("n1")
+    cluster.run(60)
+    send_event(cluster, "n0", "reboot")
+    cluster.nodes["n0"].handle(events.QueryRequest("q", name="load", payload=b""))
+    cluster.run(10)
+
+    if path == "contacted":
+        cluster.nodes["n1"].disk.members.clear()
+    cluster.start("n1", seeds=["n0"] if path == "seed" else [])
+    assert cluster.run_until(cluster.membership_converged, timeout=120)
+    cluster.run(5)
+    send_event(cluster, "n0", "after")
+    cluster.run(TWO_PUSH_PULLS)
+
+    assert user_events_at(cluster, "n1") == ["before", "after"]
+    assert "n1" not in nodes_notified_of(cluster, events.QueryReceived)
+
+
+@seeds(3)
+def test_nodes_that_start_together_and_meet_each_other_first_get_no_missed_event(
     seed: int,
 ) -> None:
-    """
-    Gossip misses a node in about one run in thirty. The test waits for two push/pull
-    intervals, because only every second push/pull targets a member that is known to be
-    behind.
-    """
-    cluster = start_cluster(seed, size=5)
-    two_push_pulls = 2 * MembershipConfig().push_pull_interval + 5
-    sender = cluster.nodes["n0"]
-
-    sender.handle(events.UserEventRequest(1, name="before", payload=b""))
-    cluster.run(5)
-    cluster.crash("n4")
-    cluster.run(20)
-    sender.handle(events.UserEventRequest(2, name="meanwhile", payload=b""))
-    cluster.run(two_push_pulls)
-    cluster.start("n4", seeds=["n1"])
-    cluster.start("new", seeds=["n2"])
+    cluster = start_cluster(seed, size=4)
+    cluster.crash("n2")
+    cluster.crash("n3")
+    cluster.run(30)
+    send_event(cluster, "n0", "reboot")
     cluster.run(10)
-    sender.handle(events.UserEventRequest(3, name="after", payload=b""))
-    cluster.run(two_push_pulls)
 
-    assert user_events_at(cluster, "n4") == ["before", "meanwhile", "after"]
-    assert user_events_at(cluster, "new") == ["after"]
+    cluster.start("new", seeds=[])
+    for name in ("n2", "n3"):
+        cluster.nodes[name].disk.members.clear()
+        cluster.start(name, seeds=["new"])
+    assert cluster.run_until(cluster.membership_converged, timeout=120)
+    cluster.run(5)
+    send_event(cluster, "n0", "after")
+    cluster.run(TWO_PUSH_PULLS)
+
+    for name in ("n2", "n3", "new"):
+        assert user_events_at(cluster, name) == ["after"]
+
+
+@seeds(3)
+def test_running_node_that_joins_another_cluster_gets_none_of_its_past_events(
+    seed: int,
+) -> None:
+    cluster = start_cluster(seed, size=2)
+    cluster.start("left", seeds=[])
+    cluster.start("right", seeds=["left"])
+    cluster.run(5)
+    send_event(cluster, "n0", "reboot")
+    cluster.run(10)
+
+    cluster.nodes["left"].handle(events.JoinClusterRequest(cluster.nodes["n0"].address))
+    cluster.run(TWO_PUSH_PULLS)
+
+    assert cluster.membership_converged()
+    assert user_events_at(cluster, "left") == []
 
 
 @seeds(3)

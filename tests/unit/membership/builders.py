@@ -274,9 +274,21 @@ class Harness:
         self._timers: list[tuple[float, int, object]] = []
         self._timer_ids = count()
 
-    def start(self, *agents: str) -> Self:
-        """Start the node, introduce some Serf agents and clear the recorded effects."""
+    def start(self, *agents: str, synced: bool = True) -> Self:
+        """
+        Start the node, introduce some Serf agents and clear the recorded effects.
+
+        Args:
+            *agents: The names of the agents.
+            synced: Whether the node acts as if it has had its first push/pull, with an
+                agent that had seen no events or queries.
+        """
         self.handle(Started())
+        if synced:
+            serf_layer = self.membership.state.serf
+            serf_layer.events.sync(cutoff=0)
+            serf_layer.queries.sync(cutoff=0)
+            serf_layer.has_synced_with_agent = True
         self.receive(*(alive(name) for name in agents))
         self.effects.clear()
         return self

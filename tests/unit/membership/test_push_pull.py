@@ -73,10 +73,11 @@ def response_in(effects: b.Effects) -> PushPull:
 
 
 def serf_state_of(node: Harness) -> SerfState:
-    """Fetch the node's Serf state with an empty push/pull."""
+    """Fetch the node's Serf state with an empty push/pull, as an agent reads it."""
     state = wire.decode_serf(response_in(node.receive_push_pull()).user_state)
     assert isinstance(state, SerfState)
-    return state
+    slots = tuple(replace(slot, age_ms=0) for slot in state.events if slot.events)
+    return replace(state, events=slots)
 
 
 def test_join_is_followed_by_push_pulls_until_no_new_members_appear() -> None:

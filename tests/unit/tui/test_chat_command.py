@@ -150,7 +150,7 @@ async def test_node_options_are_refused_if_a_node_is_already_running(
 @pytest.mark.parametrize(
     ("options", "expected_error", "status"),
     [
-        (["--listen", "nonsense"], "HOST:PORT", 2),
+        (["--listen", "non:sense"], "HOST:PORT", 2),
         (["--nonsense"], "nonsense", 2),
         (["--listen", "0.0.0.0:0"], "keygen", 1),
     ],

@@ -101,7 +101,11 @@ def as_ring(slots: tuple[serf.EventsAt, ...]) -> tuple[serf.EventsAt, ...]:
 
 
 filters = st.builds(serf.NodeFilter, tuples_of(names)) | instances_of(serf.TagFilter)
-event_slots = instances_of(serf.EventsAt, events=tuples_of(st.tuples(texts, payloads)))
+event_slots = instances_of(
+    serf.EventsAt,
+    events=tuples_of(st.tuples(texts, payloads)),
+    age_ms=st.integers(0, serf.MAX_AGE_MS),
+)
 serf_messages = instances_of(
     *get_args(serf.SerfMessage),
     status_ltimes=st.dictionaries(names, u64, max_size=5),

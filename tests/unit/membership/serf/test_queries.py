@@ -216,10 +216,12 @@ def test_query_seen_before_a_restart_cannot_be_replayed() -> None:
     assert replies_to(node, make_query(ltime=8))
 
 
-def test_new_node_accepts_only_queries_that_are_newer_than_its_first_push_pull() -> (
-    None
-):
-    node = Harness(b.quiet_config(), local=b.local_node(last_seen_ltime=None)).start()
+@pytest.mark.parametrize("last_seen_ltime", [None, 3], ids=["new", "restarted"])
+def test_node_accepts_only_queries_that_are_newer_than_its_first_push_pull(
+    last_seen_ltime: int | None,
+) -> None:
+    node = Harness(b.quiet_config(), local=b.local_node(last_seen_ltime))
+    node.start(synced=False)
     assert not replies_to(node, make_query(ltime=7))
 
     push_query_clock(node, 8)

@@ -34,7 +34,7 @@ def delivered(node: Harness, *messages: UserEventMessage) -> list[int]:
 
 
 def serf_state_of(node: Harness) -> SerfState:
-    state = decode_as(SerfState, local_state(node.membership.state))
+    state = decode_as(SerfState, local_state(node.membership.state, node.now))
     assert state is not None
     return state
 
@@ -135,7 +135,9 @@ def test_serf_state_omits_the_oldest_events_after_a_flood_of_events() -> None:
 @pytest.mark.parametrize(
     ("last_seen_ltime", "remote_events", "first_delivered"),
     [
-        pytest.param(5, (), 6, id="restarted"),
+        pytest.param(5, (), 100, id="restarted-and-seed-has-no-events"),
+        pytest.param(5, (EventsAt(9, ()),), 10, id="restarted-and-seed-is-ahead"),
+        pytest.param(5, (EventsAt(2, ()),), 6, id="restarted-and-seed-is-behind"),
         pytest.param(None, (), 100, id="new-and-seed-has-no-events"),
         pytest.param(
             None, (EventsAt(2, (("e", b"x"),)),), 3, id="new-and-seed-has-events"
@@ -151,8 +153,9 @@ def test_events_from_before_the_node_joined_or_restarted_are_not_delivered(
     The cutoff is the seed's newest event rather than the seed's clock, because the
     clock jumps ahead when the seed restarts.
     """
-    node = Harness(b.quiet_config(), local=b.local_node(last_seen_ltime)).start()
-    assert not delivered(node, event(1))
+    node = Harness(b.quiet_config(), local=b.local_node(last_seen_ltime))
+    node.start(synced=False)
+    assert not delivered(node, event(7))
 
     for clock in (100, 200):
         push_serf_state(
@@ -161,6 +164,45 @@ def test_events_from_before_the_node_joined_or_restarted_are_not_delivered(
 
     times = delivered(node, event(first_delivered - 1), event(first_delivered))
     assert times == [first_delivered]
+
+
+def test_only_events_sent_since_the_node_started_are_delivered_by_a_push_pull() -> None:
+    node = b.idle_node(BOB)
+    slots = (
+        EventsAt(5, (("missed", None),), age_ms=13_000),
+        EventsAt(6, (("lost", None),), age_ms=11_000),
+    )
+
+    push_serf_state(node, SerfState(ltime=1, events=slots))
+
+    received = node.effects.notified(UserEventReceived)
+    assert [event.name for event in received] == ["lost"]
+    assert not delivered(node, event(5, None, "missed"))
+    node.advance(2)
+    ages = [slot.age_ms for slot in serf_state_of(node).events]
+    assert ages == pytest.approx([15_000, 13_000], abs=1)
+
+
+def test_events_of_the_first_serf_agent_are_not_delivered_but_later_ones_are() -> None:
+    """The node's first push/pull is with a node that has just restarted too."""
+    node = Harness(b.quiet_config()).start(synced=False)
+    push_serf_state(node, SerfState(ltime=1, events=(EventsAt(0, (), age_ms=1),)))
+
+    for ltime, name in [(5, "missed"), (6, "lost")]:
+        slot = EventsAt(ltime, ((name, None),))
+        push_serf_state(node, SerfState(ltime=1, events=(slot,)))
+
+    received = node.effects.notified(UserEventReceived)
+    assert [event.name for event in received] == ["lost"]
+
+
+def test_node_that_knows_members_only_from_gossip_starts_a_push_pull() -> None:
+    config = b.quiet_config(catch_up=True)
+    node = Harness(config, auto_ack=True).start(BOB, synced=False)
+
+    effects = node.advance(config.probe_interval)
+
+    assert "push_pulls.catch_up" in effects.counters()
 
 
 def test_limit_on_lamport_times_advances_with_the_wall_clock() -> None:
