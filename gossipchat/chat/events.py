@@ -252,6 +252,16 @@ class StoredBatch(Struct, frozen=True):
     records: tuple[RoomRecord, ...] = ()
 
 
+class StoredRoom(NamedTuple):
+    """A private room that has a stored change that mentions this node."""
+
+    id: bytes
+    inviter: AuthorKey
+    """The node that published the first such change."""
+    is_joined: bool
+    """Whether this node has published a record in the room."""
+
+
 class StoredChat(Struct, frozen=True, kw_only=True):
     """The state that chat loads from disk at startup."""
 
@@ -273,11 +283,13 @@ class StoredChat(Struct, frozen=True, kw_only=True):
     """The time at which the next future-dated entry is due, or None if there is
     none."""
     rules: tuple[ChatMessage, ...] = ()
-    """Every entry that affects a room's rules, in message order."""
+    """The entries that affect rooms' rules, in message order, up to a total size."""
+    private_rooms: tuple[StoredRoom, ...] = ()
     records: tuple[RoomRecord, ...] = ()
+    """All records of some of those rooms. The other rooms need a ``LoadRoom``."""
     room_names: tuple[RememberRoom, ...] = ()
     needs_reread: bool = False
-    """This field, ``records`` and ``room_names`` initialize ``PrivateRooms``."""
+    """This field and the three above it initialize ``PrivateRooms``."""
 
 
 # --- Events ---------------------------------------------------------------------------
@@ -393,9 +405,18 @@ class RereadDone(Struct, frozen=True):
     failed: bool = False
 
 
+class RoomLoaded(Struct, frozen=True):
+    """The response to ``LoadRoom``."""
+
+    records: tuple[RoomRecord, ...] = ()
+    resume_after: int | None = None
+    """The position from which to continue, or None if there are no more records."""
+    failed: bool = False
+
+
 _FromUsers = SayRequest | SessionsChanged | ReceiptRequest | OwnerRenamed
 _FromNode = effects.Started | effects.LeaveRequest | effects.TimerFired
-_FromStore = Persisted | PersistFailed | Revealed | RereadDone
+_FromStore = Persisted | PersistFailed | Revealed | RereadDone | RoomLoaded
 _FromPeers = effects.MemberIdentified | effects.MemberForgotten | ClocksCompared
 _FromLogs = effects.BatchesArrived | effects.RegisterChanged | effects.Rename
 Event = _FromUsers | _FromNode | _FromStore | _FromPeers | _FromLogs | DatagramMessage
@@ -439,6 +460,18 @@ class Reread(Struct, frozen=True):
     """The store fills in ``last`` and ``chains`` during the first step."""
 
 
+class LoadRoom(Struct, frozen=True):
+    """
+    Read the next few stored records of a private room, in order of arrival.
+
+    The store responds with ``RoomLoaded`` after it has completed all earlier writes.
+    """
+
+    room: bytes
+    after: int
+    """0 at the start, and then the ``resume_after`` of the previous response."""
+
+
 class RereadsFinished(Struct, frozen=True):
     """Tell the store that no more messages need to be decoded again."""
 
@@ -470,7 +503,7 @@ class Reveal(Struct, frozen=True):
 
 _ToUsers = effects.RequestCompleted | effects.RequestRejected | Deliver
 _ToNode = effects.StartTimer | effects.Notify
-_ToStore = Persist | Reveal | Reread | RereadsFinished | RememberRoom
+_ToStore = Persist | Reveal | Reread | RereadsFinished | RememberRoom | LoadRoom
 _ToPeers = effects.Publish | SendDatagram
 _ToLogs = (
     effects.BatchesPersisted | effects.BatchesNotPersisted | effects.BackfillRequest

@@ -35,7 +35,7 @@ from gossipchat.chat.messages import (
     MessageBody,
     try_decode,
 )
-from gossipchat.chat.private_rooms import PrivateRooms
+from gossipchat.chat.private_rooms import PrivateRooms, records_in
 from gossipchat.chat.state import ChatState, LogView
 from gossipchat.errors import UsageError
 from gossipchat.log.batch import Batch
@@ -220,7 +220,7 @@ def receive_batch(state: ChatState, rooms: PrivateRooms, batch: Batch) -> Incomi
         batch.entries()[-1].hlc
     )
     is_recent = behind_ms < LATE_MS or _arrived_out_of_order(state.log, batch)
-    return IncomingBatch(batch, is_recent, rooms.add_records(batch))
+    return IncomingBatch(batch, is_recent, rooms.add_records(records_in(batch)))
 
 
 def _arrived_out_of_order(log: LogView, batch: Batch) -> bool:

@@ -30,7 +30,7 @@ from gossipchat.chat.events import (
 from gossipchat.chat.moderation import Moderation
 from gossipchat.chat.outgoing import LocalFeed
 from gossipchat.chat.presence import Presence
-from gossipchat.chat.private_rooms import PrivateRooms
+from gossipchat.chat.private_rooms import PrivateRooms, records_in
 from gossipchat.chat.receipts import MAX_TALLIES, Receipts
 from gossipchat.chat.room_actions import RoomActions
 from gossipchat.chat.rules import RULE_KINDS, parse_target
@@ -39,6 +39,7 @@ from gossipchat.effects import Moment, Notify, RequestRejected
 from gossipchat.errors import RateLimitError, UsageError
 from gossipchat.log.batch import Batch
 from gossipchat.log.feed import Author
+from gossipchat.memory import MemoryUsage
 from gossipchat.types import FeedId, NodeName
 from gossipchat.wire.datagrams import DatagramMessage
 
@@ -118,6 +119,8 @@ class Chat:
                 return [self._redeliver(chat_messages), *self._reveal_later()]
             case events.RereadDone():
                 return self._handle_reread_done(event)
+            case events.RoomLoaded():
+                return self._handle_room_loaded(event)
             case events.OwnerRenamed(nick):
                 self.room_actions.owner_nick = nick
             case events.ClocksCompared(ahead_ms):
@@ -159,6 +162,10 @@ class Chat:
                 return self.presence.log_all_out()
         return []
 
+    def memory_usage(self) -> list[MemoryUsage]:
+        """Return the usage of each of chat's budgets."""
+        return self.private_rooms.memory_usage()
+
     def _warn_of_key_change(self, name: NodeName) -> list[Effect]:
         """Warn if a node that local users have written to now has a different key."""
         lost_count = self.directory.pop_undeliverable_count(name)
@@ -198,7 +205,7 @@ class Chat:
     def _after_local_write(self, stored: StoredBatch) -> Iterator[Effect]:
         """Sign the next batch, and start tracking receipts for this one."""
         if stored.records:
-            self.private_rooms.add_records(stored.batch)
+            self.private_rooms.add_records(records_in(stored.batch), is_local=True)
             yield from self._apply_room_changes()
         yield from self._sign()
         # Each private room is tracked separately, because only its members count.
@@ -268,17 +275,34 @@ class Chat:
         return room_effects
 
     def _reread(self) -> list[Effect]:
-        """Start the next reread, or tell the store that none is left."""
+        """Start the next load and reread, or tell the store that none is left."""
         if ChatTimer(self._reread) in self._state.timers:
             return []
-        if step := self.private_rooms.next_reread(self._state.wall_ms):
-            return [step]
+        load = self.private_rooms.next_load()
+        reread = self.private_rooms.next_reread(self._state.wall_ms)
+        if load or reread:
+            return [step for step in (load, reread) if step]
         if not (self._needs_reread and self.private_rooms.is_up_to_date):
             return []
         self._needs_reread = any(
             write.needs_reread for write in self._pending_writes.values()
         )
         return [] if self._needs_reread else [events.RereadsFinished()]
+
+    def _handle_room_loaded(self, loaded: events.RoomLoaded) -> list[Effect]:
+        self.private_rooms.handle_room_loaded(loaded)
+        if loaded.failed:
+            return self._state.call_later(REREAD_RETRY_DELAY, self._reread)
+        return [*self._apply_room_changes(), *self._sign(), *self._reread()]
+
+    def _add_persisted_records(self, write: Persist) -> list[Effect]:
+        """Add records that a ``LoadRoom`` missed because they were not on disk yet."""
+        records = [record for stored in write.batches for record in stored.records]
+        if not records:
+            return []
+        self.private_rooms.add_stored(records)
+        room_effects = self._apply_room_changes()
+        return room_effects + self._sign() if room_effects else []
 
     def _handle_reread_done(self, done: events.RereadDone) -> list[Effect]:
         self.private_rooms.handle_reread_done(done.remaining)
@@ -334,7 +358,8 @@ class Chat:
         persisted = effects.BatchesPersisted(
             tuple(stored.batch for stored in write.batches)
         )
-        return [persisted, *shown, *self._reveal_later(), *reports]
+        room_effects = self._add_persisted_records(write)
+        return [persisted, *shown, *room_effects, *self._reveal_later(), *reports]
 
     def _index_and_deliver(
         self, write: Persist, done: events.Persisted

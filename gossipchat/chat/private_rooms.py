@@ -5,11 +5,16 @@ Membership changes and keys can arrive in any order (``PrivateRooms.add_records`
 message is decoded with whatever is known when it arrives. If its key or its author's
 removal arrives later, the store decodes that part of the feed again (``Reread``).
 
+Every node stores the records of every room, but keeps in memory only those that can
+matter to it: the records of rooms that it was invited to, signed by the founder or by
+someone who was invited. If an invitation makes stored records relevant, they are read
+back from disk (``LoadRoom``). A room that exceeds its memory budget is unloaded as a
+whole, because a room that lacked one removal would encrypt for the removed member.
+
 The membership rules are in ``room_members``, the ciphers in ``encryption``, and the
 actions of local users in ``room_actions``.
 """
 
-from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
@@ -21,7 +26,13 @@ from msgspec import Meta, Struct, field, msgpack
 from msgspec.structs import replace
 
 from gossipchat.chat import events, messages, room_members
-from gossipchat.chat.encryption import MessageCipher, NodeCipher, RoomKey, key_seq
+from gossipchat.chat.encryption import (
+    MessageCipher,
+    NodeCipher,
+    RoomId,
+    RoomKey,
+    key_seq,
+)
 from gossipchat.chat.events import ChatMessage, RememberRoom, Reread, RoomRecord
 from gossipchat.chat.messages import (
     ROOM_CHANGE,
@@ -33,21 +44,49 @@ from gossipchat.chat.messages import (
 from gossipchat.chat.room_members import Chains, MemberList, RoomChange, Seat
 from gossipchat.effects import BackfillRequest, Gap, Notify
 from gossipchat.errors import UsageError
-from gossipchat.log.batch import Batch
-from gossipchat.types import AuthorKey, EntryId, FeedId, RoomName, new_private_room_name
+from gossipchat.log.batch import SIGNATURE_BYTES, Batch
+from gossipchat.memory import MIB, Budget, MemoryUsage
+from gossipchat.types import (
+    AuthorKey,
+    BoundedDict,
+    EntryId,
+    FeedId,
+    RoomName,
+    new_private_room_name,
+)
 
-MAX_RECORD_BYTES = 8 << 20
-"""Memory limit per author and kind of record. Above it, the author's oldest keys and
-welcomes are evicted, and its further changes are ignored."""
+MAX_JOINED_BYTES = 8 * MIB
+"""Memory for the changes and welcomes of all rooms that a local user has joined."""
 
-RECORD_OVERHEAD_BYTES = 800
+MAX_INVITED_BYTES = 4 * MIB
+"""Memory for the changes and welcomes of all other rooms that invite this node. It is
+separate because anyone can send an invitation."""
+
+MAX_KEY_BYTES = 10 * MIB
+"""Memory for the keys and encrypted welcomes of all rooms."""
+
+MAX_MEMBER_BYTES = 3 * MIB
+"""The budget, within one room, for the members other than the founder. It stops them
+from making the room so large that it is unloaded."""
+
+ROOM_BYTES = 4096
+"""Approximate memory for a room without any records."""
+
+RECORD_OVERHEAD_BYTES = 1200
 """Approximate memory that a record uses in addition to its body."""
 
-OPENED = "opened"
-"""The kind under which decrypted welcomes are accounted. Their contents stay in memory
-after the records are evicted."""
+SPAN_BYTES = 200
+HASH_BYTES = 80
+"""Approximate memory for each decoded span or hash in a change."""
 
-MAX_CACHED_KEYS = 4096
+WELCOME_EXPANSION = 8
+"""Approximate memory for each byte of a decrypted welcome."""
+
+MAX_ROOM_NAMES = 4096
+"""Maximum number of names that are remembered as taken. Further rooms get a suffix that
+is long enough to be unique."""
+
+MAX_CACHED_KEYS = 1024
 """Maximum number of decrypted keys in the cache."""
 
 MAX_KEYS_WANTED = 3
@@ -80,14 +119,38 @@ class RoomWelcome(Struct, frozen=True, omit_defaults=True):
     keys: tuple[messages.Bytes32, ...] = ()
 
 
+class _RoomField(Struct):
+    """The one field that changes, keys and welcomes have in common."""
+
+    room: RoomId
+
+
 class KnownRoom(Struct, eq=False):
     """Everything that this node knows about one private room."""
 
     id: bytes
     name: RoomName | None = None
     """The room's permanent name on this node, or None if no local user was invited."""
-    has_local_invitation: bool = False
-    """Whether an invitation names this node. If not, the members are not computed."""
+    inviter: AuthorKey = AuthorKey(b"")
+    """The node that published our invitation. Until we join, it pays for the room."""
+    is_joined: bool = False
+    """Whether this node has published a record in the room."""
+    is_loading: bool = False
+    """Whether stored changes may be missing. If so, the members are not computed."""
+    invitees: set[bytes] = set()
+    """The nodes that the founder or another invitee has invited."""
+    promoted: set[bytes] = set()
+    """The seats that the founder has ever made operators."""
+    has_skipped: bool = False
+    """Whether a record was left on disk because of who signed it."""
+    needs_load: bool = False
+    """Whether such a record may have become relevant since the latest load began."""
+    usage: Budget[bytes, object] = field(
+        default_factory=lambda: Budget("room", MAX_MEMBER_BYTES)
+    )
+    """The size of the changes and opened welcomes of each member but the founder."""
+    founder_items: set[object] = set()
+    founder_bytes: int = 0
     changes: dict[bytes, RoomChange] = {}
     records: dict[bytes, RoomRecord] = {}
     """The latest entry that carried each change."""
@@ -95,6 +158,8 @@ class KnownRoom(Struct, eq=False):
     """The published keys, by invitation ID and author."""
     welcomes: dict[RoomRecord, RoomKey] = {}
     """Welcomes for this node that have not been decrypted yet."""
+    key_records: dict[RoomRecord, None] = {}
+    """Every key and welcome of the room that is in memory, as an ordered set."""
     members: MemberList = field(default_factory=lambda: MemberList({}))
     secrets: dict[bytes, bytes] = {}
     """Older keys that arrived in welcomes, by their SHA-256."""
@@ -104,6 +169,41 @@ class KnownRoom(Struct, eq=False):
     """The identities that arrived in welcomes."""
     opened_welcomes: dict[bytes, dict[EntryId, RoomWelcome]] = {}
     """The welcomes that contained a topic or rules, by invitation ID."""
+
+    @property
+    def founder(self) -> AuthorKey:
+        """The key of the node that created the room."""
+        return AuthorKey(self.id[:32])
+
+    @property
+    def size(self) -> int:
+        """An estimate of the room's bytes in memory, without its keys."""
+        return ROOM_BYTES + self.founder_bytes + self.usage.used
+
+    def admits(self, signer: bytes, size: int, *, seat: bytes = b"") -> bool:
+        """
+        Return whether to keep a member's record in memory, and remember if not.
+
+        Only the founder and the operators can remove members, so a flood by anyone else
+        never causes their changes to be refused.
+        """
+        if signer == self.founder:
+            return True
+        invitation = self.changes.get(seat)
+        if seat in self.promoted and invitation and invitation.to == signer:
+            fits = self.usage.used_by(signer) + size <= MAX_MEMBER_BYTES // 2
+        else:
+            fits = signer in self.invitees and self.usage.admits(signer, size)
+        self.has_skipped |= not fits
+        return fits
+
+    def charge(self, signer: bytes, item: object, size: int) -> None:
+        """Count a change or an opened welcome toward the room's size."""
+        if signer != self.founder:
+            self.usage.charge(signer, item, size)
+        elif item not in self.founder_items:
+            self.founder_items.add(item)
+            self.founder_bytes += size
 
     def keys_of(self, seat: Seat) -> dict[RoomRecord, RoomKey]:
         """Return the keys that a member has published."""
@@ -135,20 +235,30 @@ class PrivateRooms:
 
     def __init__(self, cipher: NodeCipher, stored: events.StoredChat) -> None:
         self.cipher, self._local_key = cipher, cipher.local_key
-        self.by_name = {
-            room.name: KnownRoom(room.id, room.name) for room in stored.room_names
-        }
-        """The rooms to which a local user has ever been invited."""
-        self._rooms = {room.id: room for room in self.by_name.values()}
+        self.by_name: dict[RoomName, KnownRoom] = {}
+        """The rooms in memory to which a local user has ever been invited."""
+        self._rooms: dict[bytes, KnownRoom] = {}
+        self._names = {room.id: room.name for room in stored.room_names}
+        """The names that have been given out, including those of unloaded rooms."""
+        self._taken_names = set(self._names.values())
+        self._joined = Budget[AuthorKey, bytes]("private_rooms", MAX_JOINED_BYTES)
+        self._invited = Budget[AuthorKey, bytes]("room_invitations", MAX_INVITED_BYTES)
+        self._key_budget = Budget[AuthorKey, RoomRecord]("room_keys", MAX_KEY_BYTES)
+        self._key_records: dict[RoomRecord, RoomKey] = {}
+        """The decoded form of each record that is charged to ``_key_budget``."""
+        self._loads: dict[KnownRoom, int] = {}
+        """The rooms that are being read from disk, each with its position there."""
+        self._loading_room: KnownRoom | None = None
+        """The room for which a read is in progress."""
+        self._unloaded_names: list[RoomName] = []
+        self.local_change_bytes = 0
+        """The size of the changes that this node has published."""
         self._keys: dict[EntryId, list[RoomKey]] = {}
         """Keys by the ID they were signed with. A forked feed can have several per
         ID."""
         self._key_cache: dict[EntryId, list[ReadableKey]] = {}
         """The recently used keys, decrypted."""
-        self._requested_keys: dict[FeedId, list[int]] = {}
-        self._records_by_age: dict[tuple[bytes, str], dict[RoomRecord, RoomKey]] = {}
-        self.stored_bytes: Counter[tuple[bytes, str]] = Counter()
-        """Memory in use, by author and kind of record."""
+        self._requested_keys = BoundedDict[FeedId, list[int]]()
         self._removed: dict[FeedId, tuple[int, set[int]]] = {}
         """For each feed named in a removal, the last entry named and the affected
         keys."""
@@ -158,8 +268,7 @@ class PrivateRooms:
         self._stale: dict[FeedId, tuple[set[int], Reread | None]] = {}
         """By feed, the keys whose messages need a reread, and the step to resume at."""
         self._rereading: tuple[FeedId, set[int]] | None = None
-        for record in stored.records:
-            self._add(record, is_verified=True)
+        self._restore(stored)
         self.unpersisted_names = [
             effect
             for effect in self.apply_changes()
@@ -169,114 +278,270 @@ class PrivateRooms:
         if not stored.needs_reread and not self.unpersisted_names:
             self._stale.clear()
 
+    def memory_usage(self) -> list[MemoryUsage]:
+        """Return the usage of the budgets for private rooms."""
+        return [self._joined.usage(), self._invited.usage(), self._key_budget.usage()]
+
+    def _restore(self, stored: events.StoredChat) -> None:
+        by_room: dict[bytes | None, list[RoomRecord]] = {}
+        for record in stored.records:
+            by_room.setdefault(room_of(record), []).append(record)
+        for summary in stored.private_rooms:
+            room = self._track(summary.id, summary.inviter)
+            room.is_joined = summary.is_joined
+            self._charge_room(room)
+            records = by_room.get(room.id, [])
+            # Records are rarely far out of order. If they are, a load finds the rest.
+            for _ in range(2):
+                room.has_skipped = room.needs_load = False
+                self.add_stored(records)
+                if not room.needs_load:
+                    break
+            room.is_loading = room.needs_load or not records
+            if room.is_loading and room.id in self._rooms:
+                self._loads[room] = 0
+            else:
+                self._loads.pop(room, None)
+
     # --- Changes and keys -------------------------------------------------------------
 
-    def add_records(self, batch: Batch) -> tuple[RoomRecord, ...]:
+    def add_records(
+        self, records: Iterable[RoomRecord], *, is_local: bool = False
+    ) -> tuple[RoomRecord, ...]:
         """
-        Add a batch's records and return those to store. Call ``apply_changes`` next.
+        Add new records and return those to store. Call ``apply_changes`` next.
+
+        Args:
+            records: Records from ``records_in``.
+            is_local: Whether this process wrote the records.
         """
-        records = map(self._add, records_in(batch))
-        return tuple(record for record in records if record is not None)
+        added = (self._add(record, is_local=is_local) for record in records)
+        return tuple(record for record in added if record is not None)
 
-    def _add(self, record: RoomRecord, is_verified: bool = False) -> RoomRecord | None:
-        if record.kind == ROOM_CHANGE:
-            return self._add_change(record, is_verified)
-        room_key = try_decode(record.body, RoomKey)
-        if room_key is None:
-            return None
-        room_key = replace(
-            room_key, envelope=room_key.envelope.for_reader(self._local_key)
-        )
-        if record.kind == ROOM_WELCOME and not room_key.envelope.keys:
-            return None
-        record = record._replace(body=msgpack.encode(room_key))
-        quota = record.id.author, record.kind
-        by_age = self._records_by_age.setdefault(quota, {})
-        if record in by_age:
-            return record
-        by_age[record] = room_key
-        room = self._mark_dirty(room_key.room)
-        if record.kind == ROOM_WELCOME:
-            room.welcomes[record] = room_key
-        else:
-            room.keys.setdefault((room_key.by, record.id.author), {})[record] = room_key
-            self._keys.setdefault(record.id, []).append(room_key)
-            room.notes.pop(room_key.by, None)
-            self._schedule_reread(room, record.id, room_key)
-        self.stored_bytes[quota] += len(record.body) + RECORD_OVERHEAD_BYTES
-        while self.stored_bytes[quota] > MAX_RECORD_BYTES:
-            oldest = next(iter(by_age))
-            self.stored_bytes[quota] -= len(oldest.body) + RECORD_OVERHEAD_BYTES
-            self._forget(oldest, by_age.pop(oldest))
-        return record
+    def add_stored(self, records: Iterable[RoomRecord]) -> None:
+        """Add records that ``add_records`` once returned, if they matter now."""
+        for record in records:
+            if room_of(record) in self._rooms:
+                self._add(record, is_verified=True)
 
-    def _add_change(self, record: RoomRecord, is_verified: bool) -> RoomRecord | None:
+    def _add(
+        self, record: RoomRecord, *, is_verified: bool = False, is_local: bool = False
+    ) -> RoomRecord | None:
+        if record.kind != ROOM_CHANGE:
+            return self._add_key(record)
         change = room_members.decode_change(record.body, is_verified)
-        id = room_members.change_id(record.body)
         if change is None:
             return None
         room = self._rooms.get(change.room)
-        known, publisher = room.records.get(id) if room else None, record.id.author
-        if room and known and publisher not in (change.author, *room.members.nodes):
+        if room is None and change.to == self._local_key:
+            room = self._track(change.room, record.id.author)
+            # A room that this process has just created has no earlier records.
+            if not (is_local and change.act == "found"):
+                room.is_loading = True
+                self._loads[room] = 0
+        if room is None:
+            return record
+        stored = self._add_change(room, record, change)
+        self._charge_room(room, record.id.author)
+        return stored
+
+    def _add_key(self, record: RoomRecord) -> RoomRecord | None:
+        """Add a key or a welcome."""
+        room_key = try_decode(record.body, RoomKey)
+        if room_key is None:
+            return None
+        envelope = room_key.envelope.for_reader(self._local_key)
+        room_key = replace(room_key, envelope=envelope)
+        if record.kind == ROOM_WELCOME and not envelope.keys:
+            return None
+        record = record._replace(body=msgpack.encode(room_key))
+        author = record.id.author
+        room = self._rooms.get(room_key.room)
+        if room is None or record in self._key_records:
+            return record
+        if author != room.founder and author not in room.invitees:
+            room.has_skipped = True
+            return record
+
+        self._key_records[record] = room_key
+        room.key_records[record] = None
+        self._dirty_rooms.setdefault(room, False)
+        if record.kind == ROOM_WELCOME:
+            room.welcomes[record] = room_key
+        else:
+            room.keys.setdefault((room_key.by, author), {})[record] = room_key
+            self._keys.setdefault(record.id, []).append(room_key)
+            room.notes.pop(room_key.by, None)
+            self._schedule_reread(room, record.id, room_key)
+        size = RECORD_OVERHEAD_BYTES + 2 * len(record.body)
+        self._key_budget.charge(author, record, size)
+        for _, evicted in self._key_budget.evict():
+            self._forget_key(evicted)
+        self._charge_room(room, author)
+        return record
+
+    def _add_change(
+        self, room: KnownRoom, record: RoomRecord, change: RoomChange
+    ) -> RoomRecord:
+        id = room_members.change_id(record.body)
+        known = room.records.get(id)
+        publisher = record.id.author
+        if known and publisher not in (change.author, *room.members.nodes):
             return known  # New members must not depend on a copy in an outsider's feed.
-        if not known or known.id.author != publisher:
-            # Charge the feed's author, not the signer of the change. Signing keys are
-            # free to create, whereas the number of authors is limited.
-            size = len(record.body) + RECORD_OVERHEAD_BYTES
-            if (
-                self.stored_bytes[publisher, ROOM_CHANGE] > MAX_RECORD_BYTES
-                and not is_verified
-            ):
-                return known
-            self.stored_bytes[publisher, ROOM_CHANGE] += size
-            if known:
-                self.stored_bytes[known.id.author, ROOM_CHANGE] -= size
-        if room is None or not known:
-            room = self._mark_dirty(change.room)
-            note = change.note and change.note.for_reader(self._local_key)
-            room.changes[id] = replace(change, note=note)
-            room.has_local_invitation |= change.to == self._local_key
-            # A change signed by an outsider has no effect, so it must not trigger a
-            # rebuild of the member list.
-            seat = room.members.seats.get(change.by)
-            insiders = (room.id[:32], seat and seat.node)
-            self._dirty_rooms[room] |= (
-                change.author in insiders or not room.members.seats
-            )
+        if not known and not self._admit_change(room, id, change, len(record.body)):
+            return record
+        if publisher == self._local_key and not (
+            known and known.id.author == publisher
+        ):
+            self.local_change_bytes += len(record.body) + RECORD_OVERHEAD_BYTES
         room.records[id] = record
         return record
 
-    def _mark_dirty(self, id: bytes) -> KnownRoom:
-        room = self._rooms.get(id) or self._rooms.setdefault(id, KnownRoom(id))
-        self._dirty_rooms.setdefault(room, False)
+    def _admit_change(
+        self, room: KnownRoom, id: bytes, change: RoomChange, body_bytes: int
+    ) -> bool:
+        """Add a new change to its room, unless it has to stay on disk."""
+        note = change.note and change.note.for_reader(self._local_key)
+        change = replace(change, note=note)
+        size = body_bytes + _decoded_size(change)
+        is_ours = change.author == self._local_key and change.author in room.invitees
+        if not is_ours and not room.admits(change.author, size, seat=change.by):
+            return False
+        room.changes[id] = change
+        room.charge(change.author, id, size)
+
+        widens_access = False
+        if change.act == "invite":
+            widens_access = change.to not in room.invitees or id in room.promoted
+            room.invitees.add(change.to)
+        elif change.act == "op" and change.author == room.founder:
+            widens_access = change.to not in room.promoted
+            room.promoted.add(change.to)
+        if widens_access and room.has_skipped:
+            room.needs_load = True
+            self._loads.setdefault(room, 0)
+
+        # A change that is not signed by its seat's node has no effect, so it must not
+        # trigger a rebuild of the member list.
+        seat = room.members.seats.get(change.by)
+        is_effective = change.author in (room.founder, seat and seat.node)
+        if is_effective or not room.members.seats:
+            self._dirty_rooms[room] = True
+        return True
+
+    def _forget_key(self, record: RoomRecord) -> None:
+        """Evict a key or welcome. Messages that it already decrypted stay readable."""
+        room_key = self._key_records.pop(record)
+        self._key_budget.release(record.id.author, record)
+        room = self._rooms[room_key.room]
+        del room.key_records[record]
+        room.welcomes.pop(record, None)
+        if record.kind != ROOM_KEY:
+            return
+        id = record.id
+        owner = room_key.by, id.author
+        del room.keys[owner][record]
+        if not room.keys[owner]:
+            del room.keys[owner]
+        self._key_cache.pop(id, None)
+        self._keys[id].remove(room_key)
+        if self._keys[id]:
+            return
+        del self._keys[id]
+        if id.feed in self._removed:
+            _, seqs = self._removed[id.feed]
+            seqs.discard(id.seq)
+            if not seqs:
+                del self._removed[id.feed]
+        if id.feed in self._stale:
+            seqs, _ = self._stale[id.feed]
+            seqs.discard(id.seq)
+            if not seqs:
+                del self._stale[id.feed]
+
+    # --- Loading and unloading rooms --------------------------------------------------
+
+    def _track(self, id: bytes, inviter: AuthorKey) -> KnownRoom:
+        """Start keeping a room's records in memory."""
+        room = KnownRoom(id, name=self._names.get(id), inviter=inviter)
+        self._rooms[id] = room
+        if room.name is not None:
+            self.by_name[room.name] = room
         return room
 
-    def _forget(self, record: RoomRecord, room_key: RoomKey) -> None:
-        """Evict a key or welcome. Messages that it already decrypted stay readable."""
-        room = self._mark_dirty(room_key.room)
-        room.welcomes.pop(record, None)
-        if record.kind == ROOM_KEY:
-            owner = room_key.by, record.id.author
-            del room.keys[owner][record]
-            self._keys[record.id].remove(room_key)
-            if not self._keys[record.id]:
-                del self._keys[record.id]
-            self._key_cache.pop(record.id, None)
-            if not room.keys[owner]:
-                del room.keys[owner]
-        if not (room.changes or room.keys or room.welcomes or room.name):
-            del self._rooms[room.id]
+    def _charge_room(self, room: KnownRoom, publisher: AuthorKey | None = None) -> None:
+        """Update a room's size after a new record, and unload rooms that do not fit."""
+        if publisher == self._local_key:
+            room.is_joined = True
+        if room.is_joined:
+            self._invited.release(room.inviter, room.id)
+            self._joined.charge(room.founder, room.id, room.size)
+        else:
+            self._invited.charge(room.inviter, room.id, room.size)
+        for _, id in chain(self._joined.evict(), self._invited.evict()):
+            self._unload(self._rooms[id])
+
+    def _unload(self, room: KnownRoom) -> None:
+        """Drop a room from memory until the next invitation to it or restart."""
+        for record in list(room.key_records):
+            self._forget_key(record)
+        del self._rooms[room.id]
+        self._loads.pop(room, None)
+        self._dirty_rooms.pop(room, None)
+        if room.name is not None:
+            del self.by_name[room.name]
+            self._unloaded_names.append(room.name)
+
+    def next_load(self) -> events.LoadRoom | None:
+        """Return the next read of stored records, unless one is in progress."""
+        if self._loading_room is not None or not self._loads:
+            return None
+        # Strangers' invitations must not delay the rooms that are in use.
+        joined = (room for room in self._loads if room.is_joined and room.is_loading)
+        room = next(joined, None) or next(iter(self._loads))
+        position = self._loads[room]
+        if position == 0:
+            room.has_skipped = room.needs_load = False
+        self._loading_room = room
+        return events.LoadRoom(room=room.id, after=position)
+
+    def handle_room_loaded(self, loaded: events.RoomLoaded) -> None:
+        """Add a page of stored records. Call ``apply_changes`` next."""
+        room = self._loading_room
+        self._loading_room = None
+        if room is None or room not in self._loads:
+            return  # The room was unloaded during the read.
+        if loaded.failed:
+            return
+        self.add_stored(loaded.records)
+        if room not in self._loads:
+            return
+        del self._loads[room]  # If there is more to read, other rooms go first.
+        if loaded.resume_after is not None:
+            self._loads[room] = loaded.resume_after
+        elif room.needs_load:
+            self._loads[room] = 0
+        elif room.is_loading:
+            room.is_loading = False
+            self._dirty_rooms[room] = True
 
     def apply_changes(self) -> list[events.Effect]:
         """Update members and open welcomes in the rooms that have new records."""
         effects: list[events.Effect] = []
         dirty, self._dirty_rooms = self._dirty_rooms, {}
         for room, has_changes in dirty.items():
-            if room.has_local_invitation and has_changes:
+            if room.is_loading or room.id not in self._rooms:
+                continue
+            if has_changes:
                 effects += self._update_members(room)
             if room.name is not None:
                 self._open_welcomes(room)
                 effects.append(Notify(events.PrivateRoomChanged(room.name)))
+                self._charge_room(room)
+        effects += [
+            Notify(events.PrivateRoomChanged(name)) for name in self._unloaded_names
+        ]
+        self._unloaded_names.clear()
         return effects
 
     def _update_members(self, room: KnownRoom) -> list[events.Effect]:
@@ -284,6 +549,9 @@ class PrivateRooms:
         before, room.members = room.members.seats, MemberList(room.changes)
         if room.name is None and (name := self._choose_name(room)):
             room.name, self.by_name[name], before = name, room, {}
+            if len(self._names) < MAX_ROOM_NAMES:
+                self._names[room.id] = name
+                self._taken_names.add(name)
             effects.append(RememberRoom(room.id, name))
         for seat in room.members.seats.values():
             if seat != before.get(seat.id):
@@ -305,13 +573,13 @@ class PrivateRooms:
             ):
                 with suppress(UsageError):
                     name = new_private_room_name(note.name)
-                    for candidate in (
-                        name,
-                        f"{name}~{suffix[:4]}",
-                        f"{name}~{suffix[:15]}",
-                    ):
-                        if candidate not in self.by_name:
-                            return RoomName(candidate)
+                    candidates = [name, f"{name}~{suffix[:4]}", f"{name}~{suffix[:15]}"]
+                    if len(self._names) >= MAX_ROOM_NAMES:
+                        del candidates[:-1]
+                    for candidate in map(RoomName, candidates):
+                        is_taken = candidate in self._taken_names
+                        if not is_taken and candidate not in self.by_name:
+                            return candidate
         return None
 
     def _open_welcomes(self, room: KnownRoom) -> None:
@@ -329,11 +597,12 @@ class PrivateRooms:
                 continue
             _, plaintext = self.cipher.open_envelope(room.id, author, room_key.envelope)
             welcome = try_decode(plaintext, RoomWelcome)
-            self.stored_bytes[author, OPENED] += (
-                len(record.body) + RECORD_OVERHEAD_BYTES
-            )
-            if welcome is None or self.stored_bytes[author, OPENED] > MAX_RECORD_BYTES:
+            size = RECORD_OVERHEAD_BYTES + WELCOME_EXPANSION * len(plaintext)
+            if welcome is None or not room.admits(
+                author, size, seat=seat.invitation.by
+            ):
                 continue
+            room.charge(author, (record.id, room_key.envelope.sum), size)
             if welcome.topic or welcome.rules:
                 room.opened_welcomes.setdefault(seat.id, {})[record.id] = welcome
             for id, note in welcome.people.items():
@@ -420,7 +689,8 @@ class PrivateRooms:
                 0 < seq < batch.first and EntryId(*batch.signed, seq) not in self._keys
             )
             if is_missing and seq not in wanted and len(wanted) < MAX_KEYS_WANTED:
-                wanted = self._requested_keys[batch.feed] = [*wanted, seq]
+                wanted = [*wanted, seq]
+                self._requested_keys.put(batch.feed, wanted)
         return [
             BackfillRequest((Gap(batch.feed, seq, seq),)) for seq in wanted[before:]
         ]
@@ -461,7 +731,7 @@ class PrivateRooms:
     @property
     def is_up_to_date(self) -> bool:
         """Whether no stored message is waiting to be decoded again."""
-        return not self._stale and self._rereading is None
+        return not self._stale and self._rereading is None and not self._loads
 
     def next_reread(self, wall_ms: int) -> Reread | None:
         """Return the next reread step, unless one is in progress. Feeds take turns."""
@@ -497,6 +767,26 @@ def records_in(batch: Batch) -> tuple[RoomRecord, ...]:
         RoomRecord(EntryId(*batch.signed, seq), entry.kind, entry.body)
         for seq, entry in enumerate(batch.entries(), batch.first)
         if entry.kind in (ROOM_CHANGE, ROOM_KEY, ROOM_WELCOME)
+    )
+
+
+def room_of(record: RoomRecord) -> bytes | None:
+    """Return the ID of a record's room, or None if the record is malformed."""
+    body = record.body[SIGNATURE_BYTES:] if record.kind == ROOM_CHANGE else record.body
+    decoded = try_decode(body, _RoomField)
+    return decoded.room if decoded else None
+
+
+def _decoded_size(change: RoomChange) -> int:
+    """Estimate the memory for a change, in addition to its encoded body."""
+    note_bytes = 3 * len(change.note.box) if change.note else 0
+    return (
+        RECORD_OVERHEAD_BYTES
+        + len(change.by)
+        + len(change.rank)
+        + note_bytes
+        + sum(SPAN_BYTES + len(span.tip) for span in change.spans)
+        + HASH_BYTES * (len(change.kept) + len(change.welcomes))
     )
 
 

@@ -21,7 +21,7 @@ from gossipchat.chat.encryption import NONCE_BYTES, MessageCipher, RoomKey
 from gossipchat.chat.events import PrivateRoom, RoomMember, SayRequest
 from gossipchat.chat.messages import ROOM_CHANGE, casefold_name, clean_nick
 from gossipchat.chat.presence import Presence
-from gossipchat.chat.private_rooms import MAX_RECORD_BYTES, KnownRoom, RoomWelcome
+from gossipchat.chat.private_rooms import KnownRoom, RoomWelcome
 from gossipchat.chat.room_members import MAX_MEMBERS, Act, HeldSpan, RoomChange, Seat
 from gossipchat.chat.rules import RoomRules, parse_mode_entry, parse_target
 from gossipchat.chat.state import ChatState
@@ -35,6 +35,9 @@ ACTIONS = ("found", "join", "leave", "invite", "kick", "mode")
 WITH_HISTORY = "history"
 """The word after the nick in an ``invite`` that shares the older keys with the
 invitee."""
+
+MAX_LOCAL_CHANGE_BYTES = 8 << 20
+"""Limit on the changes that this node publishes, which every node has to store."""
 
 MAX_RETAINED_CHANGES = 400
 MAX_REMOVAL_BYTES = 30_000
@@ -75,7 +78,7 @@ class RoomActions:
         self._in_flight: set[EntryId | bytes] = set()
         """Changes that we have republished, and seats that we have queued a removal
         for."""
-        self._automatic_change_bytes = rooms.stored_bytes[self._local_key, ROOM_CHANGE]
+        self._automatic_change_bytes = rooms.local_change_bytes
 
     # --- Members ----------------------------------------------------------------------
 
@@ -122,6 +125,8 @@ class RoomActions:
         room = self._room(name)
         if seats := self._seats(room, UserId(self._local_key, account)):
             return room, seats[0]
+        if room.is_loading:
+            raise RefusedError(f"{name} is still being read from disk; try again")
         namesake = self._room_with_same_name(name, account)
         hint = f"did you mean {namesake}?" if namesake else "ask a member to invite you"
         raise NotAdmittedError(f"you are not a member of {name}; {hint}", "i")
@@ -397,7 +402,7 @@ class RoomActions:
         """
         Yield the changes that new members need but that retention has deleted here.
         """
-        room = self._rooms.by_name[RoomName(name)]
+        room = self._room(name)
         for id in room.members.required_changes():
             record = room.records[id]
             is_due = record.id not in self._in_flight and self._is_trimmed(record.id)
@@ -413,7 +418,7 @@ class RoomActions:
         its own removals.
         """
         self._automatic_change_bytes += len(body) + private_rooms.RECORD_OVERHEAD_BYTES
-        return self._automatic_change_bytes <= MAX_RECORD_BYTES // 3
+        return self._automatic_change_bytes <= MAX_LOCAL_CHANGE_BYTES // 3
 
     def _is_trimmed(self, id: EntryId) -> bool:
         feeds = self._state.log.feeds_of(id.feed)
@@ -428,8 +433,10 @@ class RoomActions:
     def plan(self, request: SayRequest) -> Steps:
         """Expand a request of one of the ``ACTIONS`` kinds into the steps to sign."""
         self._state.tick()
-        used = self._rooms.stored_bytes[self._local_key, ROOM_CHANGE]
-        quota = MAX_RECORD_BYTES * (0.9 if request.kind in ("kick", "leave") else 0.5)
+        used = self._rooms.local_change_bytes
+        quota = MAX_LOCAL_CHANGE_BYTES * (
+            0.9 if request.kind in ("kick", "leave") else 0.5
+        )
         if used > quota and request.kind != "join":
             raise RefusedError(
                 "this node has reached its limit on membership changes in private rooms"
@@ -590,7 +597,7 @@ class RoomActions:
         member could go on sending and inviting. The leave itself cannot fix that,
         because members could then undo their own actions by leaving.
         """
-        room = self._rooms.by_name[name]
+        room = self._room(name)
         # Act only in rooms that we joined, so that a stranger cannot use up the quota
         # for automatic changes by inviting us.
         by = self._local_seat(room, joined=True)

@@ -283,6 +283,7 @@ class Driver:
             chat.Persist: self._persist,
             chat.Reveal: self._reveal,
             chat.Reread: self._reread,
+            chat.LoadRoom: self._load_room,
             chat.RememberRoom: self._remember,
             chat.RereadsFinished: self._remember,
             effects.Rename: self._rename_feed,
@@ -427,6 +428,10 @@ class Driver:
     def _reread(self, request: chat.Reread) -> None:
         failed = chat.RereadDone(messages=(), remaining=request, failed=True)
         self._store.reread(request, partial(self._feed_result, on_error=failed))
+
+    def _load_room(self, request: chat.LoadRoom) -> None:
+        failed = chat.RoomLoaded(failed=True)
+        self._store.load_room(request, partial(self._feed_result, on_error=failed))
 
     def _feed_result(self, result: Event | GossipChatError, *, on_error: Event) -> None:
         self.feed_from_thread(

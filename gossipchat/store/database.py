@@ -22,7 +22,7 @@ from gossipchat.types import EntryId, Reference
 APPLICATION_ID = 0x67636874
 """The value of ``PRAGMA application_id``, which is "gcht" in ASCII."""
 
-SCHEMA_VERSION = 15
+SCHEMA_VERSION = 16
 """The value of ``PRAGMA user_version``. Increment it whenever the schema changes. There
 are no migrations: a database with an older version is rebuilt from its batches (see
 ``repair``)."""
@@ -151,8 +151,10 @@ SCHEMA = f"""
         epoch INTEGER NOT NULL,  -- the signed epoch, even in a branch
         seq INTEGER NOT NULL,
         kind TEXT NOT NULL,
-        body BLOB NOT NULL
+        body BLOB NOT NULL,
+        room BLOB  -- the room's ID
     ) STRICT;
+    CREATE INDEX records_by_room ON room_records (room);
 
     -- Members, counters and the names of private rooms, as JSON. For a member, alive is
     -- the time at which it was last seen alive.

@@ -16,12 +16,15 @@ from math import inf
 from typing import NamedTuple
 
 from gossipchat.chat.messages import ROOM_CHANGE
-from gossipchat.chat.private_rooms import MAX_RECORD_BYTES, RECORD_OVERHEAD_BYTES
+from gossipchat.chat.private_rooms import RECORD_OVERHEAD_BYTES
 from gossipchat.log.clock import milliseconds
 from gossipchat.replication.events import FloorRaised
 from gossipchat.store.config import StoreConfig
 from gossipchat.store.database import fetch_value, to_unsigned
 from gossipchat.types import AuthorKey, BoundedDict, FeedId
+
+MAX_RECORD_BYTES = 8 << 20
+"""Limit on the keys, and on the welcomes, that are stored for each author."""
 
 MAX_BATCHES_PER_TRIM = 256
 """Maximum number of batches that are deleted in one transaction."""

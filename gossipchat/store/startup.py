@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import sqlite3
 from collections.abc import Iterator
+from itertools import islice
 from pathlib import Path
 from typing import NamedTuple
 
@@ -15,6 +16,7 @@ from gossipchat.chat.events import (
     StoredChat,
 )
 from gossipchat.chat.messages import decode_introduction
+from gossipchat.chat.private_rooms import MAX_ROOM_NAMES
 from gossipchat.log.clock import COUNTER_BITS, MAX_FUTURE_MS, SKEW_MARGIN_MS
 from gossipchat.log.entry import MAX_HLC
 from gossipchat.log.feed import Feed, Segment
@@ -28,6 +30,7 @@ from gossipchat.store.database import (
     to_unsigned,
 )
 from gossipchat.store.reader import MAX_ROOMS, NEWEST_FIRST
+from gossipchat.store.room_records import read_private_rooms
 from gossipchat.types import AuthorKey, FeedId, RoomName
 
 ARRIVAL_NUMBER_JUMP = 1_000_000
@@ -94,6 +97,7 @@ def read_state(
         (local_author,),
     ).fetchall()
     counters = tables.read_facts(database, PersistCounter)
+    private_rooms, records = read_private_rooms(database, local_author)
     return StoredState(
         feeds={feed.id: feed for feed in _read_feeds(database)},
         rooms=_read_recent_order_keys(database),
@@ -107,8 +111,11 @@ def read_state(
         direct_message_peers=[peer for (peer,) in direct_message_peers],
         next_due_ms=tables.next_due_ms(database),
         rules=tuple(tables.read_rule_changes(database)),
-        records=tuple(tables.read_room_records(database)),
-        room_names=tuple(tables.read_facts(database, RememberRoom)),
+        private_rooms=private_rooms,
+        records=records,
+        room_names=tuple(
+            islice(tables.read_facts(database, RememberRoom), MAX_ROOM_NAMES)
+        ),
         needs_reread=bool(get_mark(database, "unsettled")),
     )
 

@@ -48,6 +48,7 @@ from gossipchat.store.database import (
     to_store_error,
 )
 from gossipchat.store.reader import Reader
+from gossipchat.store.room_records import load_room
 from gossipchat.store.search import INDEX_STEP, update_index
 from gossipchat.store.startup import StoredState
 from gossipchat.store.tables import (
@@ -320,6 +321,12 @@ class Store:
         See ``LogTables.reread``.
         """
         self._queue_write(lambda: self._tables.reread(request), done)
+
+    def load_room(
+        self, request: events.LoadRoom, done: Callback[events.RoomLoaded]
+    ) -> None:
+        """Read a page of a private room's records, after all earlier writes."""
+        self._queue_write(lambda: load_room(self._connection, request), done)
 
     def rename(self, change: Rename) -> None:
         """Move batches to another feed ID before any later write is applied."""

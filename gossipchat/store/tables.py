@@ -30,6 +30,7 @@ from gossipchat.chat.events import (
     StoredBatch,
 )
 from gossipchat.chat.messages import HISTORY_KINDS, ROOM_CHANGE, try_decode
+from gossipchat.chat.private_rooms import room_of
 from gossipchat.chat.room_members import HashChain, HeldSpan, chain_of, change_id
 from gossipchat.chat.rules import RULE_KINDS
 from gossipchat.effects import Rename
@@ -39,6 +40,7 @@ from gossipchat.log.clock import milliseconds
 from gossipchat.log.entry import MAX_SEQ
 from gossipchat.log.ranges import Ranges, span
 from gossipchat.membership.events import ForgetMember, PersistCounter, PersistMember
+from gossipchat.memory import MIB, Budget
 from gossipchat.store.database import (
     PREV_HASH,
     fetch_value,
@@ -57,6 +59,12 @@ WAL_BYTES_PER_ROW = 1_500
 
 MAX_ENTRIES_PER_STEP = 256
 """Approximate number of entries that are revealed or reread in one transaction."""
+
+MAX_LOADED_RULE_BYTES = 8 * MIB
+"""Memory for the rule changes that are read from disk at one time."""
+
+LOADED_RULE_BYTES = 700
+"""Approximate memory for such a change, without its text."""
 
 FEED_CACHE_SIZE = 8192
 ROOM_CACHE_SIZE = 65536
@@ -567,7 +575,22 @@ def next_due_ms(database: sqlite3.Connection) -> int | None:
 
 
 def read_rule_changes(database: sqlite3.Connection) -> Iterator[ChatMessage]:
-    """Yield all mode changes, invitations and kicks in display order."""
+    """
+    Yield the mode changes, invitations and kicks in display order.
+
+    If they exceed ``MAX_LOADED_RULE_BYTES``, the largest authors' oldest are omitted.
+    """
+    budget = Budget[AuthorKey, int]("stored_rules", MAX_LOADED_RULE_BYTES)
+    changes: dict[int, ChatMessage] = {}
+    for index, change in enumerate(_read_all_rule_changes(database)):
+        changes[index] = change
+        budget.charge(change.id.author, index, LOADED_RULE_BYTES + 4 * len(change.text))
+        for _, evicted in budget.evict():
+            del changes[evicted]
+    yield from changes.values()
+
+
+def _read_all_rule_changes(database: sqlite3.Connection) -> Iterator[ChatMessage]:
     current = SELECT_RULE_CHANGES.format(index="rules")
     rows = database.execute(f"{current} UNION SELECT * FROM old_rules {OLDEST_FIRST}")
     for author, epoch, seq, hlc, wall_ms, room, nick, kind, text in rows:
@@ -618,10 +641,18 @@ def _write_room_record(database: sqlite3.Connection, record: RoomRecord) -> None
         digest = sha256(f"{record.id} {record.kind} ".encode() + record.body).digest()
     author, epoch, seq = record.id
     database.execute(
-        "INSERT INTO room_records VALUES (?, ?, ?, ?, ?, ?) ON CONFLICT"
+        "INSERT INTO room_records VALUES (?, ?, ?, ?, ?, ?, ?) ON CONFLICT"
         " DO UPDATE SET (author, epoch, seq)"
         " = (excluded.author, excluded.epoch, excluded.seq)",
-        (digest, author, to_signed(epoch), seq, record.kind, record.body),
+        (
+            digest,
+            author,
+            to_signed(epoch),
+            seq,
+            record.kind,
+            record.body,
+            room_of(record),
+        ),
     )
 
 
@@ -652,7 +683,9 @@ def read_facts(database: sqlite3.Connection, fact_type: type[FactT]) -> Iterator
 
 def read_room_records(database: sqlite3.Connection) -> Iterator[RoomRecord]:
     """Yield the membership changes and keys of private rooms in order of arrival."""
-    rows = database.execute("SELECT * FROM room_records ORDER BY rowid")
-    for _, author, epoch, seq, kind, body in rows:
+    rows = database.execute(
+        "SELECT author, epoch, seq, kind, body FROM room_records ORDER BY rowid"
+    )
+    for author, epoch, seq, kind, body in rows:
         entry_id = EntryId(author=author, epoch=to_unsigned(epoch), seq=seq)
         yield RoomRecord(id=entry_id, kind=kind, body=body)

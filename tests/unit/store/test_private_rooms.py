@@ -28,10 +28,12 @@ from gossipchat.chat.encryption import NodeCipher, RoomKey
 from gossipchat.chat.machine import Chat
 from gossipchat.chat.messages import AuthorIntroduction, MessageBody
 from gossipchat.chat.private_rooms import (
-    MAX_RECORD_BYTES,
+    MAX_MEMBER_BYTES,
     PrivateRooms,
     RoomWelcome,
     SeatNote,
+    records_in,
+    room_of,
 )
 from gossipchat.chat.room_actions import MAX_RETAINED_CHANGES, Body
 from gossipchat.chat.room_members import Act, HeldSpan, RoomChange, encode_change
@@ -48,6 +50,7 @@ from gossipchat.store.config import StoreConfig
 from gossipchat.store.database import SCHEMA
 from gossipchat.store.reader import Reader
 from gossipchat.store.repair import move_aside, verify_batches
+from gossipchat.store.room_records import load_room
 from gossipchat.store.search import search, update_index
 from gossipchat.store.tables import LogTables, write_fact
 from gossipchat.types import EntryId, RoomName
@@ -106,6 +109,8 @@ class Node:
                 return [self.tables.put(item)]
             case events.Reread() if self.runs_rereads:
                 return [self.tables.reread(item)]
+            case events.LoadRoom():
+                return [load_room(self.database, item)]
             case events.RememberRoom() | events.RereadsFinished():
                 write_fact(self.database, item)
             case effects.Rename():
@@ -432,8 +437,12 @@ def test_members_and_messages_are_independent_of_arrival_order(orders: int) -> N
         rng.shuffle(batches)
         rooms = PrivateRooms(cipher, events.StoredChat())
         rows: dict[tuple[bytes, int], events.ChatMessage | None] = {}
+        on_disk: list[events.RoomRecord] = []
         for held_count, (batch, tip) in enumerate(batches, 1):
-            rooms.add_records(batch)
+            on_disk += rooms.add_records(records_in(batch))
+            while load := rooms.next_load():
+                page = [record for record in on_disk if room_of(record) == load.room]
+                rooms.handle_room_loaded(events.RoomLoaded(tuple(page)))
             rooms.apply_changes()
             for seq, entry in enumerate(batch.entries(), batch.first):
                 if entry.kind == "sealed":
@@ -646,7 +655,7 @@ def test_removed_member_cannot_hide_the_removal_from_new_members() -> None:
     *_, removal = ann.chat.private_rooms.by_name[ROOM].records.values()
     ann.trim()
     # Bob uses up his quota, so that no more of his changes are accepted.
-    for _ in range(MAX_RECORD_BYTES // 240_000 + 1):
+    for _ in range(MAX_MEMBER_BYTES // 240_000 + 1):
         junk = [bob.change("op", os.urandom(32), rank=bytes(30_000)) for _ in range(8)]
         ann.receive([bob.forge(*junk)])
     ann.receive([bob.forge((removal.kind, removal.body))])
@@ -658,9 +667,9 @@ def test_node_republishes_changes_only_for_rooms_that_it_has_joined() -> None:
     """Strangers must not be able to use up a node's quota of membership changes."""
     ann, bob, cat, *_ = family("ann mode +o bob; cat leave")
     bob.receive([*ann.batches(), *cat.batches()])
-    assert not bob.chat.private_rooms.stored_bytes[bob.key, "room-change"]
+    assert not bob.chat.private_rooms.local_change_bytes
     bob.perform("join")
-    assert bob.chat.private_rooms.stored_bytes[bob.key, "room-change"]
+    assert bob.chat.private_rooms.local_change_bytes
 
 
 def test_messages_are_not_sent_to_a_strangers_room_with_the_same_name() -> None:
@@ -680,8 +689,8 @@ def test_member_list_survives_a_database_rebuild(
     ann.trim()
     if is_corrupt:
         ann.database.execute(
-            "INSERT INTO room_records SELECT randomblob(9), author, epoch, seq, kind, ?"
-            " FROM room_records LIMIT 1",
+            "INSERT INTO room_records SELECT randomblob(9), author, epoch, seq, kind,"
+            " ?, room FROM room_records LIMIT 1",
             (bytes(64) + ann.change("invite", bytes(32))[1][64:],),
         )
     with closing(sqlite3.connect(tmp_path / "db")) as file:
@@ -756,3 +765,87 @@ def test_large_removal_is_not_scanned_once_per_key() -> None:
     removal = ann.change("remove", room_members.change_id(seat[1]), spans=spans)
     bob.receive([ann.forge(seat, removal, *[key] * 100)])
     assert count_executed_lines(bob.start) < 100 * len(spans)
+
+
+# --- Memory ---------------------------------------------------------------------------
+
+
+def bytes_in_memory(node: Node) -> int:
+    return sum(usage.used for usage in node.chat.private_rooms.memory_usage())
+
+
+def bulky_change(signer: Node, room: bytes, act: Act, to: bytes) -> Body:
+    """Sign a change that takes about a megabyte once it is decoded."""
+    spans = (HeldSpan(1, 1, 1, b""),) * 5000
+    hlc = next(TICKS)
+    change = RoomChange(room, signer.key, act, hlc, to, spans=spans)
+    return "room-change", encode_change(signer.author, change)
+
+
+def test_records_of_strangers_rooms_stay_on_disk_even_after_a_restart() -> None:
+    ann, *_, eve = family()
+    before = bytes_in_memory(ann)
+    room = eve.key + bytes(16)
+
+    ann.receive([eve.forge(bulky_change(eve, room, "remove", bytes(32)))])
+    assert bytes_in_memory(ann) == before
+
+    ann.start()
+    assert bytes_in_memory(ann) == before
+
+
+def test_invitation_loads_removals_that_were_left_on_disk() -> None:
+    ann, *_, dan, _ = nodes = family("ann kick bob; sync")
+    assert bytes_in_memory(dan) == 0
+
+    play("ann invite dan; sync", *nodes)
+
+    assert dan.members() == ann.members() == "ann cat dan"
+
+
+@pytest.mark.parametrize("attacker", ["bob", "eve"])
+def test_flood_in_a_room_does_not_stop_the_founder_from_removing_members(
+    attacker: str,
+) -> None:
+    """Bob is a member of the room, and Eve is not. Both flood it with changes."""
+    ann, bob, cat, _, eve = family("cat join; sync")
+    flooder = bob if attacker == "bob" else eve
+    room = ann.view().id
+    for _ in range(12):
+        flood = flooder.forge(bulky_change(flooder, room, "remove", bytes(32)))
+        ann.receive([flood])
+        cat.receive([flood])
+
+    play("ann kick bob; ann say hello; sync", ann, cat)
+    cat.start()
+
+    assert cat.members() == "ann cat"
+    assert cat.texts() == ["hello"]
+    assert bytes_in_memory(cat) < MAX_MEMBER_BYTES
+
+
+def test_flood_of_invitations_displaces_only_the_flooders_rooms() -> None:
+    ann, bob, *_, eve = family()
+    for number in range(12):
+        room = eve.key + number.to_bytes(16)
+        bob.receive([eve.forge(bulky_change(eve, room, "invite", bob.key))])
+
+    for _ in range(2):
+        _, invitations, _ = bob.chat.private_rooms.memory_usage()
+        assert invitations.is_exhausted
+        assert invitations.largest == eve.key
+        assert bob.members() == ann.members()
+        bob.start()
+
+
+def test_room_that_its_founder_makes_too_large_is_unloaded_but_keeps_its_name() -> None:
+    """A partly loaded room could lack a removal, so nothing may be sent to it."""
+    ann, bob, *_, eve = family("bob join; sync")
+    room = ann.view().id
+    for _ in range(9):
+        bob.receive([ann.forge(bulky_change(ann, room, "remove", bytes(32)))])
+
+    play("eve found; eve invite bob; sync", bob, eve)
+
+    with pytest.raises(RefusedError, match="not a member of &family; did you mean"):
+        bob.perform("say", "a secret")

@@ -1,0 +1,90 @@
+"""Read the records of private rooms, in amounts that fit in memory."""
+
+import sqlite3
+from collections.abc import Iterator
+from contextlib import closing
+
+from gossipchat.chat.events import LoadRoom, RoomLoaded, RoomRecord, StoredRoom
+from gossipchat.chat.messages import ROOM_CHANGE
+from gossipchat.chat.private_rooms import RECORD_OVERHEAD_BYTES
+from gossipchat.memory import KIB, MIB
+from gossipchat.store.database import to_unsigned
+from gossipchat.types import AuthorKey, EntryId
+
+PAGE_BYTES = 64 * KIB
+"""Approximate size of the records that one ``LoadRoom`` returns. Chat handles a page in
+one reactor turn."""
+
+MAX_STARTUP_BYTES = 8 * MIB
+"""Maximum size of the records that are read at startup. Chat loads any other rooms page
+by page once the node is running."""
+
+MAX_STARTUP_ROOMS = 4096
+"""Maximum number of rooms that are considered at startup. This is more than chat's
+budgets hold."""
+
+# Searching the body for our key also finds a few changes that are not invitations. That
+# only makes chat look at the room. Joined rooms come first, and then the inviters take
+# turns, so that one inviter cannot crowd out the others.
+_SELECT_ROOMS = """
+    WITH mentions AS (
+        SELECT room, author, min(rowid) AS position FROM room_records
+        WHERE kind = :change AND room IS NOT NULL AND instr(body, :local) GROUP BY room
+    )
+    SELECT room, author,
+        (SELECT max(author = :local) FROM room_records WHERE room = mentions.room)
+            AS is_joined,
+        (SELECT sum(length(body) + :overhead) FROM room_records
+            WHERE room = mentions.room)
+    FROM mentions
+    ORDER BY is_joined DESC,
+        row_number() OVER (PARTITION BY author ORDER BY position), position
+    LIMIT :limit
+"""
+
+
+def read_private_rooms(
+    database: sqlite3.Connection, local_author: AuthorKey | None
+) -> tuple[tuple[StoredRoom, ...], tuple[RoomRecord, ...]]:
+    """Return the rooms that invite this node, and all records of as many as fit."""
+    parameters = {
+        "change": ROOM_CHANGE,
+        "local": local_author,
+        "overhead": RECORD_OVERHEAD_BYTES,
+        "limit": MAX_STARTUP_ROOMS,
+    }
+    rooms = []
+    records: list[RoomRecord] = []
+    free_bytes = MAX_STARTUP_BYTES
+    for id, inviter, is_joined, size in database.execute(_SELECT_ROOMS, parameters):
+        rooms.append(StoredRoom(id=id, inviter=inviter, is_joined=bool(is_joined)))
+        if size <= free_bytes:
+            free_bytes -= size
+            records += (record for _, record in _read_records(database, id, after=0))
+    return tuple(rooms), tuple(records)
+
+
+def load_room(database: sqlite3.Connection, request: LoadRoom) -> RoomLoaded:
+    """Return the next page of a room's records."""
+    records = []
+    free_bytes = PAGE_BYTES
+    for position, record in _read_records(database, request.room, request.after):
+        records.append(record)
+        free_bytes -= len(record.body) + RECORD_OVERHEAD_BYTES
+        if free_bytes <= 0:
+            return RoomLoaded(records=tuple(records), resume_after=position)
+    return RoomLoaded(records=tuple(records))
+
+
+def _read_records(
+    database: sqlite3.Connection, room: bytes, after: int
+) -> Iterator[tuple[int, RoomRecord]]:
+    rows = database.execute(
+        "SELECT rowid, author, epoch, seq, kind, body FROM room_records"
+        " WHERE room = ? AND rowid > ? ORDER BY rowid",
+        (room, after),
+    )
+    with closing(rows):
+        for position, author, epoch, seq, kind, body in rows:
+            entry_id = EntryId(author=author, epoch=to_unsigned(epoch), seq=seq)
+            yield position, RoomRecord(id=entry_id, kind=kind, body=body)
