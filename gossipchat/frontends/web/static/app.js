@@ -133,14 +133,13 @@ class App {
   userChanged(user) {
     const { from, to } = this.chat.userChanged(user) ?? {};
     if (!to) return;
-    const draft = this.storage.load(`draft ${from}`);
-    if (draft) this.speaker.restoreDraft(to, draft);
-    this.storage.store(`draft ${from}`, null);
+    this.speaker.rename(from, to);
     if (this.room !== from && this.room !== to) return;
     const isTyping = document.activeElement === this.box;
-    this.speaker.edit(null);
     this.room = to;
+    this.speaker.resumeEdit();
     this.drawNow();
+    this.speaker.showDraft();
     if (isTyping) this.box.focus();
     this.storage.store("room", to);
     this.history.fetch(this.chat.room(to), "all");
@@ -213,10 +212,13 @@ class App {
     const room = this.chat.room(name);
     this.set({ view: "chat" });
     if (name === this.room) return room;
-    if (this.speaker.editing) this.speaker.edit(null);
     if (this.room) this.chat.room(this.room).newAfter = null;
     room.newAfter = (room.unread && room.read) || null;
     this.set({ room: name, menu: null, chosen: null, problem: null });
+    this.speaker.mayBeInWrongRoom = false;
+    this.speaker.resumeEdit();
+    // Replace the message box now, or the next key would act on the previous draft.
+    if (this.box) this.drawNow();
     this.storage.store("room", name);
     if (!isDirect(name) && !room.joined) this.join(room);
     this.history.fetch(room, "all");
@@ -232,11 +234,18 @@ class App {
     } catch ({ kind, message }) {
       if (kind === "usage") {
         this.storeJoined(room, false);
-        if (this.room === room.name) this.go(LOBBY);
-        this.chat.rooms.delete(room.name);
+        if (!this.speaker.hasUnsentText(room.name)) this.forgetInvalidRoom(room.name);
       }
       if (kind !== "lost") this.showNotice(message);
     }
+  }
+
+  forgetInvalidRoom(name) {
+    if (this.room === name) {
+      this.go(LOBBY);
+      this.speaker.mayBeInWrongRoom = true;
+    }
+    this.chat.rooms.delete(name);
   }
 
   leave(name) {

@@ -102,6 +102,10 @@ export function listen(app) {
   addEventListener("keydown", (event) => pressed(app, event));
   // A new link was opened in this tab.
   addEventListener("hashchange", () => location.reload());
+  // All tabs share one draft per conversation, so they must not overwrite each other.
+  addEventListener("storage", ({ key }) => {
+    if (app.box && key === app.storage.prefix + app.speaker.draftKey) app.speaker.showDraft();
+  });
   addEventListener("focus", () => app.draw());
   addEventListener("blur", () => app.lookAway());
   for (const kind of ["dragover", "drop", "paste"])

@@ -164,7 +164,7 @@ class Log extends Component {
       const text = kind === "day" ? day(time, Date.now()) : "New";
       return html`<li key=${key} data-key=${key} class=${kind}>${text}</li>`;
     }
-    if (kind === "written") return html`<${PendingMessage} key=${key} one=${one} />`;
+    if (kind === "written") return html`<${PendingMessage} key=${key} app=${app} one=${one} />`;
     if (kind === "news") return html`<${ClusterUpdate} key=${key} ...${{ app, update, late }} />`;
     const isMine = app.chat.isMine(message);
     const isChosen = app.chosen?.id === message.id;
@@ -186,6 +186,12 @@ const RULES = { mode: "set mode ", invite: "invited ", kick: "removed " };
 
 /** Matches the user IDs that follow nicks in moderation messages. */
 const USER_IDS = /=[0-9a-f]{64}\/\S*/gu;
+
+/** Remove the user IDs from a moderation message, and turn `+o:bert` into `+o bert`. */
+function readableRule(kind, text) {
+  const readable = text.replace(USER_IDS, "");
+  return kind === "mode" ? readable.replace(/((?:^| )[+-]\w):/gu, "$1 ") : readable;
+}
 
 /** A single chat message. */
 class Message extends Pure {
@@ -226,7 +232,7 @@ class Message extends Pure {
   text({ kind, redacted, text: originalText, edited }, nick) {
     if (redacted) return "This message was deleted.";
     const text = edited ?? originalText;
-    if (RULES[kind]) return [RULES[kind], richText(originalText.replace(USER_IDS, ""))];
+    if (RULES[kind]) return [RULES[kind], richText(readableRule(kind, originalText))];
     if (kind === "topic")
       return text ? ["set the topic: ", richText(text)] : "cleared the topic";
     const rows = text.slice(0, MAX_CHARACTERS).split("\n", MAX_ROWS + 1);
@@ -297,14 +303,21 @@ function Menu({ app, message, isMine, nick }) {
   `;
 }
 
-/** An outgoing message that the node has not confirmed yet. */
-function PendingMessage({ one }) {
+/** An outgoing message that the node has refused or has not confirmed yet. */
+function PendingMessage({ app, one }) {
+  const { speaker } = app;
+  const actions = html`<small class="refusal">
+    ${one.target ? "Edit not saved" : "Not sent"}: ${plain(one.refusal ?? "")} ·${" "}
+    ${button("Retry", () => speaker.retry(one))} ·${" "}
+    ${!one.target && [button("Edit", () => speaker.revise(one)), " · "]}
+    ${button("Delete", () => speaker.discard(one))}
+  </small>`;
   return html`
-    <li data-key=${one.token} class="line written">
+    <li data-key=${one.token} class=${`line ${one.refusal ? "refused" : "written"}`}>
       <time>${clock(one.time)}</time>
       <bdi class="nick me">${nameOf(one.nick)}</bdi>
-      <div class="said"><p dir="auto">${plain(one.text)}</p></div>
-      <span class="got" aria-label="Sending">…</span>
+      <div class="said"><p dir="auto">${plain(one.text)}</p>${one.refusal && actions}</div>
+      ${!one.refusal && html`<span class="got" aria-label="Sending">…</span>`}
     </li>
   `;
 }

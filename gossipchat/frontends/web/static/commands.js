@@ -15,7 +15,7 @@ function openDirectMessage(app, rest) {
 
 /**
  * `needs` names required arguments and `takes` optional ones. `run` receives the `App`
- * and the argument text.
+ * and the argument text, which can contain line breaks only if `isMultiline` is set.
  */
 export const COMMANDS = {
   "/join": {
@@ -26,12 +26,24 @@ export const COMMANDS = {
   "/private": {
     needs: "NAME",
     description: "Create a private room that only its members can read",
-    run: async (app, room) => app.privateRoomCreated(await app.request("room", { room, private: true })),
+    async run(app, room) {
+      app.speaker.isCreatingRoom = true;
+      const readers = await app.request("room", { room, private: true });
+      Object.assign(app.speaker, { isCreatingRoom: false, mayBeInWrongRoom: !readers });
+      app.privateRoomCreated(readers);
+    },
   },
-  "/msg": { needs: "NICK TEXT", description: "Send a direct message", run: openDirectMessage },
-  "/query": { needs: "NICK [TEXT]", description: "Open a direct message conversation", run: openDirectMessage },
+  "/msg": { needs: "NICK TEXT", description: "Send a direct message", isMultiline: true, run: openDirectMessage },
+  "/query": { needs: "NICK [TEXT]", description: "Open a direct message conversation", isMultiline: true, run: openDirectMessage },
+  "/say": {
+    needs: "TEXT",
+    isMultiline: true,
+    description: "Send text that looks like a command",
+    run: (app, text) => app.speaker.sendMessage("say", text),
+  },
   "/me": {
     needs: "TEXT",
+    isMultiline: true,
     description: "Send an action, such as /me waves",
     run: (app, text) => app.speaker.sendMessage("me", text),
   },
@@ -47,8 +59,9 @@ export const COMMANDS = {
   },
   "/edit": {
     needs: "TEXT",
+    isMultiline: true,
     description: "Edit your last message",
-    run: (app, text) => app.speaker.refer("edit", app.chat.lastSentMessage(app.room), { text }),
+    run: (app, text) => app.speaker.sendEdit(app.chat.lastSentMessage(app.room), text),
   },
   "/redact": {
     description: "Delete your last message",

@@ -10,25 +10,20 @@ import { nameOf, plain } from "./words.js";
 export class Composer extends Component {
   componentDidMount() {
     const { app } = this.props;
-    this.draft = `draft ${app.room}`;
-    this.box.value = app.storage.load(this.draft, "");
     app.box = this.box;
+    app.speaker.showDraft();
     if (matchMedia("(pointer: fine)").matches) this.box.focus();
   }
 
   typed() {
     const { app } = this.props;
-    if (!app.speaker.editing) app.storage.store(this.draft, this.box.value);
+    app.speaker.saveDraft();
     if (app.problem) app.showNotice(null);
   }
 
   send(event) {
     event.preventDefault();
-    const text = this.box.value.trimEnd();
-    if (!text.trim()) return;
-    this.box.value = "";
-    this.typed();
-    this.props.app.speaker.typed(text);
+    this.props.app.speaker.submit();
   }
 
   pressed(event) {
@@ -77,7 +72,7 @@ export class Composer extends Component {
     const label = editing ? "Edit message" : `Message ${nameOf(to)}`;
     const editingBanner = html`<p class="soft">
       Editing message ·${" "}
-      ${button("Cancel", () => speaker.edit(null))}
+      ${button("Cancel", () => speaker.cancelEdit())}
     </p>`;
     return html`
       <form onSubmit=${(event) => this.send(event)}>

@@ -1,8 +1,23 @@
 /**
- * Outgoing messages. Each is displayed and stored immediately, then sent in order.
+ * Drafts and outgoing messages. Each message is displayed and stored immediately, then
+ * sent in order.
+ *
+ * Text stays with the conversation that it was written for. A refused message remains in
+ * its timeline instead of returning to the message box, where it could merge with
+ * whatever the user is typing.
  */
 
 import { COMMANDS } from "./commands.js";
+
+const LEADING_INVISIBLE = /^[\s\p{C}\p{Default_Ignorable_Code_Point}\u2800]+/u;
+
+// These patterns are explained in client/slash.py, which the terminal UI uses.
+const COMMAND = /^\/[\p{L}\p{N}_][\p{L}\p{N}_-]*(?=\s|$)/u;
+const MISTYPED_COMMAND = /^[^/]?[/\\\uff0f]\s*(\w[\w-]{2,})(?=\s|$)/u;
+const EMBEDDED_DIRECT_MESSAGE = /[^/]\/(msg|query)\s+\S+\s+\S/u;
+const MISSING_SLASH = /^msg\s+@?(\S+)\s+\S/u;
+
+const VERBATIM_HINT = "To send the text as it is, start it with /say.";
 
 /**
  * Create an idempotency token, which lets the node deduplicate retries. `randomUUID` is
@@ -16,52 +31,176 @@ export class Speaker {
     /** The message being edited in the message box. */
     this.editing = null;
     this.isSending = false;
+    /** Whether a private room is being created, and will be opened when it is ready. */
+    this.isCreatingRoom = false;
+    /** Whether an attempt to switch rooms has failed since the last message. */
+    this.mayBeInWrongRoom = false;
   }
 
-  /** Handle submitted text as an edit, a slash command or a new message. */
-  typed(text) {
+  /** Handle the text in the message box as an edit, a slash command or a new message. */
+  submit() {
     const { app, editing } = this;
-    if (editing) return this.submitEdit(editing, text);
-    const reject = (reason) => {
-      this.restoreDraft(app.room, text);
-      app.showNotice(reason);
-    };
-    const [, word, rest] = text.match(/^(\/[^/\W]\S*)\s*([^]*)$/u) ?? [];
-    const command = COMMANDS[word?.toLowerCase()];
-    if (!word) this.sendMessage("say", text.replace(/^\/\//, "/"));
-    else if (!command) reject(`Unknown command ${word}. See /help, or type /${word} to send it as a message.`);
-    else if (command.needs && !rest) reject(`Usage: ${word} ${command.needs}`);
-    else command.run(app, rest);
+    const text = app.box.value.trimEnd();
+    if (!text.trim()) return;
+    const [, word, rest] = text.replace(LEADING_INVISIBLE, "").match(/^(\/[\p{L}\p{N}_]\S*)\s*([^]*)$/u) ?? [];
+    const problem = editing ? this.checkEdit(text) : this.check(text, word, rest);
+    if (problem) return app.showNotice(problem);
+
+    app.box.value = "";
+    this.saveDraft();
+    app.showNotice(null);
+    if (editing) {
+      this.cancelEdit();
+      this.sendEdit(editing, text);
+    } else if (word) COMMANDS[word.toLowerCase()].run(app, rest);
+    else this.sendMessage("say", text.replace(/^\/\//, "/"));
   }
 
-  /**
-   * Replace the text of `message`. If the edit fails, return the text to the message
-   * box.
-   */
-  async submitEdit(message, text) {
-    const { app } = this;
-    const { room } = app;
-    this.edit(null);
-    if (await this.refer("edit", message, { text })) return;
-    if (app.room !== room) return this.restoreDraft(room, text);
-    this.editing = message;
-    this.begin(text);
+  /** Explain why `text`, which may start with the command `word`, must not be sent. */
+  check(text, word, rest) {
+    const { app, mayBeInWrongRoom } = this;
+    this.mayBeInWrongRoom = false;
+    const name = word?.toLowerCase();
+    const command = COMMANDS[name];
+    if (this.isCreatingRoom) return "Not sent: the new room is still being created.";
+    if (word && !command) return `Unknown command ${word}. See /help. ${VERBATIM_HINT}`;
+    if (command?.needs && !rest) return `Usage: ${word} ${command.needs}`;
+    if (name === "/say") return null;
+    if (name === "/edit" && !app.chat.lastSentMessage(app.room)) return "There is no message to edit.";
+
+    const [first, ...others] = text.replace(LEADING_INVISIBLE, "").split("\n");
+    if (command && others.length && !command.isMultiline)
+      return `Not sent: ${word} does not accept several lines. ${VERBATIM_HINT}`;
+    const isFirstStray = command ? EMBEDDED_DIRECT_MESSAGE.test(first.toLowerCase()) : this.isStrayCommand(first);
+    if (isFirstStray || others.some(this.isStrayCommand))
+      return `Not sent: this looks like a command. ${VERBATIM_HINT}`;
+    if (mayBeInWrongRoom && !command)
+      return `Not sent: you are still in ${app.room}. Send the message again to post it here.`;
+    return null;
   }
+
+  checkEdit(text) {
+    const { edited, text: original } = this.editing;
+    // A message that already looked like a command must remain editable.
+    const countStray = (lines) => lines.split("\n").filter(this.isStrayCommand).length;
+    if (countStray(text) <= countStray(edited ?? original)) return null;
+    return "Not saved: this looks like a command, but you are editing a message.";
+  }
+
+  /** Whether a line that would be posted was probably meant as a command. */
+  isStrayCommand = (line) => {
+    const text = line.replace(LEADING_INVISIBLE, "").toLowerCase();
+    const recipient = text.match(MISSING_SLASH)?.[1];
+    return (
+      COMMAND.test(text) ||
+      EMBEDDED_DIRECT_MESSAGE.test(text) ||
+      `/${text.match(MISTYPED_COMMAND)?.[1]}` in COMMANDS ||
+      (recipient && this.app.chat.people.some(({ nick }) => nick.toLowerCase() === recipient))
+    );
+  };
+
+  // --- drafts ----------------------------------------------------------------------
+
+  /** The storage key of the text in the message box. An edit has a draft of its own. */
+  get draftKey() {
+    return this.editing ? `edit ${this.editing.id}` : `draft ${this.app.room}`;
+  }
+
+  saveDraft() {
+    this.app.storage.store(this.draftKey, this.app.box.value);
+  }
+
+  /** Fill the message box with the stored draft. */
+  showDraft() {
+    const { box, storage } = this.app;
+    box.value = storage.load(this.draftKey, this.editing?.edited ?? this.editing?.text ?? "");
+  }
+
+  /** Resume the edit, if any, that was in progress in the conversation being opened. */
+  resumeEdit() {
+    this.editing = this.app.storage.load(`editing ${this.app.room}`);
+  }
+
+  /** Move drafts and queued messages because a conversation has been renamed. */
+  rename(from, to) {
+    const { chat, storage } = this.app;
+    const drafts = [storage.load(`draft ${from}`), storage.load(`draft ${to}`)];
+    storage.store(`draft ${to}`, drafts.filter(Boolean).join("\n"));
+    storage.store(`draft ${from}`, null);
+    storage.store(`editing ${to}`, storage.load(`editing ${to}`) ?? storage.load(`editing ${from}`));
+    storage.store(`editing ${from}`, null);
+    for (const pending of chat.outbox)
+      if (pending.room === to && !pending.id) storage.store(`said ${pending.token}`, pending);
+  }
+
+  /** Whether `room` has a draft or a message that has not been sent. */
+  hasUnsentText(room) {
+    const { chat, storage } = this.app;
+    return Boolean(storage.load(`draft ${room}`)) || chat.outbox.some((pending) => pending.room === room);
+  }
+
+  /** Start editing `message`, or stop if it is null. No text is discarded. */
+  edit(message) {
+    const { app, editing } = this;
+    if (editing && editing.id !== message?.id && app.storage.load(this.draftKey))
+      app.showNotice("Your edit was not saved. Edit that message again to continue.");
+    this.editing = message;
+    app.storage.store(`editing ${app.room}`, message);
+    this.showDraft();
+    this.focusBox();
+  }
+
+  /** Stop editing, and discard the changes. */
+  cancelEdit() {
+    this.app.storage.store(this.draftKey, null);
+    this.edit(null);
+  }
+
+  /** Put `text` in the message box. Returns false if the box is in use. */
+  begin(text) {
+    const { app } = this;
+    const isFree = !app.box.value && !this.editing;
+    if (isFree) {
+      app.box.value = text;
+      this.saveDraft();
+    }
+    app.showNotice(isFree ? null : "Send or clear the text in the message box first.");
+    this.focusBox();
+    return isFree;
+  }
+
+  focusBox() {
+    const { box } = this.app;
+    box.focus();
+    box.setSelectionRange(box.value.length, box.value.length);
+    this.app.draw();
+  }
+
+  // --- sending ---------------------------------------------------------------------
 
   /** Restore messages that the node had not persisted when the web UI was closed. */
   restore() {
     const { chat, storage } = this.app;
     chat.outbox = storage.all("said ").sort((a, b) => a.time - b.time);
+    for (const { room } of chat.outbox) chat.room(room); // List it in the sidebar.
   }
 
   sendMessage(kind, text) {
-    const { chat, storage, history } = this.app;
-    const { name: room } = this.app.go(chat.sendTarget(chat.room(this.app.room)));
-    const { nick } = chat.me;
-    const pending = { token: newToken(), kind, text, room, nick, time: Date.now() };
+    const { chat, history } = this.app;
+    const room = this.app.go(chat.sendTarget(chat.room(this.app.room)));
+    this.enqueue({ kind, text });
+    history.toEnd(room);
+  }
+
+  sendEdit(message, text) {
+    this.enqueue({ kind: "edit", text, target: message.id });
+  }
+
+  enqueue(fields) {
+    const { chat, room, storage } = this.app;
+    const pending = { ...fields, token: newToken(), room, nick: chat.me.nick, time: Date.now() };
     chat.outbox.push(pending);
     storage.store(`said ${pending.token}`, pending);
-    history.toEnd(chat.room(room));
     this.send();
   }
 
@@ -70,36 +209,56 @@ export class Speaker {
     const { chat, connection, storage } = this.app;
     if (this.isSending) return;
     this.isSending = true;
-    for (let pending; (pending = chat.outbox.find(({ id }) => !id)); ) {
-      const { kind, room, text, token } = pending;
+    for (let pending; (pending = chat.outbox.find(({ id, refusal }) => !id && !refusal)); ) {
+      const { kind, room, target, text, token } = pending;
       try {
         pending.isSent = true;
-        chat.written(pending, (await connection.request(kind, { room, text, token })).id);
+        const { id } = await connection.request(kind, { ...(target ? { target } : { room }), text, token });
+        if (target) this.discard(pending);
+        else chat.written(pending, id);
+        storage.store(`said ${token}`, null);
       } catch (error) {
         if (error.kind === "lost") break;
         if (error.kind === "rate_limited") {
           await new Promise((done) => setTimeout(done, error.seconds * 1000));
           continue;
         }
-        chat.outbox = chat.outbox.filter((other) => other !== pending);
-        this.restoreDraft(room, text);
-        this.app.showNotice(`Not sent: ${error.message}`);
+        this.setRefusal(pending, error.message);
+        this.app.showNotice(`Not sent to ${pending.room}: ${error.message}`);
       }
-      storage.store(`said ${token}`, null);
       this.app.draw();
     }
     this.isSending = false;
   }
 
-  /** Return rejected text to the conversation's draft. */
-  restoreDraft(room, text) {
-    const { box, storage } = this.app;
-    const draft = [text, storage.load(`draft ${room}`)].filter(Boolean).join("\n");
-    storage.store(`draft ${room}`, draft);
-    if (room === this.app.room) box.value = draft;
+  setRefusal(pending, refusal) {
+    Object.assign(pending, { refusal, isSent: false, messageId: null });
+    this.app.storage.store(`said ${pending.token}`, pending);
   }
 
-  /** Send an "edit", "redact" or "react" request that targets `message`. */
+  /** Send a refused message again, to the same conversation. */
+  retry(pending) {
+    this.setRefusal(pending, null);
+    this.app.showNotice(null);
+    this.send();
+  }
+
+  /** Move a refused message of the open conversation to the message box. */
+  revise(pending) {
+    const { kind, text } = pending;
+    const needsCommand = kind !== "say" || text.startsWith("/");
+    if (this.begin(needsCommand ? `/${kind} ${text}` : text)) this.discard(pending);
+  }
+
+  /** Remove a message from the outbox. */
+  discard(pending) {
+    const { chat, storage } = this.app;
+    chat.outbox = chat.outbox.filter((other) => other !== pending);
+    storage.store(`said ${pending.token}`, null);
+    this.app.draw();
+  }
+
+  /** Send a "redact" or "react" request that targets `message`. */
   refer(command, message, more) {
     if (!message) return this.app.showNotice("Message not found.");
     if (this.app.connectionState === "lost") return this.app.showNotice("Not connected. Try again when the node is back online.");
@@ -117,22 +276,5 @@ export class Speaker {
       candidate.text === emoji &&
       chat.isMine(candidate);
     this.refer("redact", all?.findLast(matches));
-  }
-
-  /** Start editing `message`. Null stops editing and restores the draft. */
-  edit(message) {
-    if (message === this.editing) return;
-    this.editing = message;
-    const { storage, room } = this.app;
-    this.begin(message ? (message.edited ?? message.text) : storage.load(`draft ${room}`, ""));
-  }
-
-  /** Fill the message box with `text` and focus it. */
-  begin(text) {
-    const { box } = this.app;
-    box.value = text;
-    box.focus();
-    box.setSelectionRange(text.length, text.length);
-    this.app.draw();
   }
 }

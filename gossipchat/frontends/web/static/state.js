@@ -262,6 +262,7 @@ export class Chat {
       pending.id === message.id ||
       (pending.isSent &&
         !pending.id &&
+        !pending.target &&
         !pending.messageId &&
         pending.room === room &&
         pending.text === message.text);
@@ -393,8 +394,9 @@ export class Chat {
    */
   get people() {
     const people = new Map();
+    const hasUnsent = (name) => this.outbox.some(({ room }) => room === name);
     for (const [name, room] of this.rooms)
-      if (isDirect(name) && (room.newest || room.messages.length))
+      if (isDirect(name) && (room.newest || room.messages.length || hasUnsent(name)))
         people.set(name, { name, nick: name.slice(1), room });
     for (const user of this.users.values()) {
       const name = user.conversation ?? user.short;
@@ -464,7 +466,7 @@ export class Chat {
     if (!room.atEnd) return rows;
     events.forEach(addUpdate);
     for (const one of this.outbox)
-      if (one.room === room.name && !one.messageId)
+      if (one.room === room.name && !one.messageId && (!one.target || one.refusal))
         addRow({ kind: "written", key: one.token, one }, one.time);
     return rows;
   }

@@ -1,0 +1,176 @@
+"""Check in a real browser that private text stays private and no draft is lost."""
+
+from collections.abc import Iterator
+
+import pytest
+from selenium.webdriver.common.by import By
+from selenium.webdriver.common.keys import Keys
+
+from tests.e2e.harness import Lab
+from tests.e2e.harness.browser import WEB_UI_OPTIONS, Browser, open_browsers
+
+pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("browser")]
+
+
+@pytest.fixture
+def ui(lab: Lab) -> Iterator[Browser]:
+    """Open Anna's web UI."""
+    with open_browsers(lab.start("anna", "--nick", "anna", *WEB_UI_OPTIONS)) as (ui,):
+        yield ui
+
+
+def draft(ui: Browser) -> str:
+    return str(ui.composer.get_property("value"))
+
+
+def fill(ui: Browser, text: str) -> None:
+    """Replace the draft, as pasting over a selection does."""
+    script = """
+        const box = document.querySelector("textarea");
+        box.value = arguments[0];
+        box.dispatchEvent(new Event("input"));
+    """
+    ui.driver.execute_script(script, text)
+
+
+def click_button(ui: Browser, label: str) -> None:
+    ui.driver.find_element(By.XPATH, f"//main//button[text()='{label}']").click()
+
+
+def wait_for_problem(ui: Browser, words: str) -> None:
+    ui.wait_for(lambda: words in ui.texts(".problem")[0], f"the notice has {words!r}")
+
+
+def wait_for_conversation(ui: Browser, name: str) -> None:
+    ui.wait_for(lambda: name in ui.driver.title, f"{name} is open")
+
+
+def test_text_meant_for_another_conversation_is_never_posted(ui: Browser) -> None:
+    with ui.node.connect() as ben:
+        ben.request("login", nick="ben")
+        ui.wait_for(lambda: "ben" in ui.texts(".rooms")[0], "Ben is listed")
+        for text in (
+            " /mgs ben psst",
+            "\\msg ben psst",
+            "/ msg ben psst",
+            "msg ben psst",
+            "half a thought/msg ben psst",
+            "hello\n/msg ben psst",
+            "/join ops\npsst",
+        ):
+            fill(ui, text)
+            ui.composer.send_keys(Keys.ENTER)
+            assert draft(ui) == text
+
+        fill(ui, "\n\ufeff /msg ben one")
+        ui.composer.send_keys(Keys.ENTER)
+        ui.wait_for(lambda: ui.node.texts("@ben") == ["one"], "the direct message")
+
+        # Enter follows the shortcut before the browser has had time to render.
+        fill(ui, "psst")
+        ui.driver.execute_script("""
+            const previousRoom = { key: "ArrowUp", code: "ArrowUp", altKey: true };
+            for (const key of [previousRoom, { key: "Enter" }])
+              document.querySelector("textarea")
+                .dispatchEvent(new KeyboardEvent("keydown", { ...key, bubbles: true }));
+        """)
+        wait_for_conversation(ui, "#lobby")
+
+        ui.say("/join a,b")
+        wait_for_problem(ui, "invalid room name")
+        ui.say("psst")
+        wait_for_problem(ui, "still in #lobby")
+
+        fill(ui, "/say /etc is full")
+        ui.composer.send_keys(Keys.ENTER)
+        ui.wait_for(lambda: ui.node.texts(), "the public message")
+        assert ui.node.texts() == ["/etc is full"]
+
+
+def test_refused_message_stays_in_its_conversation_until_it_is_retried(
+    ui: Browser,
+) -> None:
+    ui.say("/msg ben psst")
+    ui.wait_for(lambda: ui.texts(".refused"), "the refusal")
+    assert draft(ui) == ""
+    ui.say("/join lobby")
+    ui.open()
+    ui.wait_for(lambda: "ben" in ui.texts(".rooms")[0], "the conversation is listed")
+
+    with ui.node.connect() as ben:
+        ben.request("login", nick="ben")
+        ui.say("/query ben")
+        ui.wait_for(lambda: ui.texts(".refused"), "the refusal survives the reload")
+        click_button(ui, "Retry")
+        ui.wait_for(lambda: ui.node.texts("@ben") == ["psst"], "the direct message")
+
+    # The same applies to a private room that the user is no longer a member of.
+    ui.node.run_json("room", "&club", "--private")
+    ui.say("/join &club")
+    wait_for_conversation(ui, "&club")
+    ui.composer.send_keys("for the club")
+    ui.node.run_json("room", "&club", "--leave")
+    ui.composer.send_keys(Keys.ENTER)
+    ui.wait_for(lambda: ui.texts(".refused"), "the second refusal")
+    click_button(ui, "Edit")
+    assert draft(ui) == "for the club"
+    assert "&club" in ui.driver.title
+    assert ui.node.texts() == []
+    assert not ui.console_errors()
+
+
+def test_drafts_and_edits_survive_every_way_of_leaving_them(ui: Browser) -> None:
+    ui.say("helo")
+    ui.wait_for(lambda: ui.texts(".more"), "the message is sent")
+
+    ui.composer.send_keys(Keys.UP, " wor", Keys.ESCAPE)
+    wait_for_problem(ui, "not saved")
+    ui.composer.send_keys(Keys.UP, "ld")
+    ui.click(".find")
+    ui.type(".finder input", "#ops")
+    ui.wait_for(lambda: "#ops" in ui.texts(".finder li")[0], "the room is offered")
+    ui.press(Keys.ENTER)
+    wait_for_conversation(ui, "#ops")
+    ui.say("/join lobby")
+    ui.open()
+    assert draft(ui) == "helo world"
+
+    ui.composer.send_keys(" /msg ben psst", Keys.ENTER)
+    wait_for_problem(ui, "you are editing a message")
+    fill(ui, "hello world")
+    ui.composer.send_keys(Keys.ENTER)
+    ui.wait_for(lambda: ui.messages == ["hello world"], "the edit")
+
+    ui.composer.send_keys("half a")
+    click_button(ui, "Topic")
+    assert draft(ui) == "half a"
+
+    first_tab = ui.driver.current_window_handle
+    ui.driver.switch_to.new_window("tab")
+    ui.open()
+    ui.composer.send_keys(" thought")
+    ui.driver.switch_to.window(first_tab)
+    ui.wait_for(lambda: draft(ui) == "half a thought", "the tabs share the draft")
+    assert not ui.console_errors()
+
+
+def test_unfinished_edit_follows_the_recipients_nick_change(
+    lab: Lab, ui: Browser
+) -> None:
+    ben = lab.start("desk", "--nick", "ben", seeds=[ui.node])
+    with ben.connect() as client:
+        client.request("login")
+        ui.wait_for(lambda: "ben" in ui.texts(".rooms")[0], "Ben is listed")
+        ben.say("good morning")
+        ui.wait_for(lambda: ui.messages == ["good morning"], "Ben's node is known")
+        ui.say("/msg ben helo")
+        ui.wait_for(
+            lambda: ui.messages == ["helo"] and ui.texts(".more"), "the message"
+        )
+        ui.composer.send_keys(Keys.UP, " wor")
+
+        client.request("nick", nick="benno")
+        wait_for_conversation(ui, "benno")
+        ui.composer.send_keys("ld", Keys.ENTER)
+
+        ui.wait_for(lambda: ui.messages == ["helo world"], "the edit")
