@@ -300,6 +300,8 @@ def _open_batch(call: Call, batch_id: str) -> None:
     if call.param(1) != "draft/multiline" or len(call.params) < 3:
         call.fail("MULTILINE_INVALID", "Expected a draft/multiline batch with a target")
         return
+    if call.client.multiline is not None:
+        _abort_batch(call, "MULTILINE_INVALID", "The previous batch was not closed")
     call.response.hold()
     call.client.multiline = MultilineBatch(
         batch_id=batch_id,
@@ -312,8 +314,7 @@ def _open_batch(call: Call, batch_id: str) -> None:
 def _close_batch(call: Call, batch_id: str) -> None:
     multiline = call.client.multiline
     if multiline is None or multiline.batch_id != batch_id:
-        call.client.multiline = None
-        call.fail("MULTILINE_INVALID", "No such batch is open")
+        _abort_batch(call, "MULTILINE_INVALID", "No such batch is open")
         return
     if not multiline.text.strip():
         _abort_batch(call, "MULTILINE_INVALID", "The batch contains no text")
