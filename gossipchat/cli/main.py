@@ -116,5 +116,6 @@ def _discard_stdout() -> None:
 
 def _print_error(message: str) -> None:
     from gossipchat.client.formatting import escape_controls
+    from gossipchat.client.terminal import write_line
 
-    print(escape_controls(message), file=sys.stderr)
+    write_line(sys.stderr, escape_controls(message))

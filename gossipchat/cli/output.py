@@ -2,13 +2,14 @@
 
 import json
 import re
-import shutil
 import sys
 
 from gossipchat.client.connection import JsonObject
-from gossipchat.client.formatting import wrap_text
+from gossipchat.client.terminal import write_line
 
-UNSAFE_JSON_CHARACTERS = re.compile("[\x7f-\x9f\ud800-\udfff\u2028\u2029]")
+UNSAFE_JSON_CHARACTERS = re.compile(
+    "[\x7f-\x9f\ud800-\udfff\u061c\u200e\u200f\u2028-\u202e\u2066-\u206f]"
+)
 """Characters that ``json.dumps`` leaves unescaped, but that can confuse a terminal or a
 program that reads lines."""
 
@@ -21,9 +22,7 @@ def print_line(text: str) -> None:
 
 def print_wrapped(text: str) -> None:
     """Print human-readable text, wrapping it if standard output is a terminal."""
-    if sys.stdout.isatty():
-        text = wrap_text(text, shutil.get_terminal_size().columns)
-    print_line(text)
+    write_line(sys.stdout, text)
 
 
 def print_json(item: JsonObject) -> None:

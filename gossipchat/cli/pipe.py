@@ -7,7 +7,7 @@ import os
 import select
 import time
 from collections import deque
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import NamedTuple
 
 from gossipchat.client.connection import Client, JsonObject, error_from_response
@@ -29,7 +29,11 @@ class _InputLine(NamedTuple):
 
 
 def send_lines(
-    client: Client, input_fd: int, room: str, nick: str | None
+    client: Client,
+    input_fd: int,
+    room: str,
+    nick: str | None,
+    check: Callable[[str], str | None],
 ) -> Iterator[JsonObject]:
     """
     Send each line of input as a message, and yield the message IDs in order.
@@ -38,9 +42,16 @@ def send_lines(
     line, it rejects the rest of the chain too. No line can therefore overtake one that
     was rate limited and has to be sent again.
 
+    Args:
+        client: The connection to the node.
+        input_fd: The file descriptor to read.
+        room: The conversation to send to.
+        nick: The nick to send as, or None for the default.
+        check: Returns the reason why a line must not be sent, or None if it may be.
+
     Raises:
-        GossipChatError: The node rejected a line for any reason other than the rate
-            limit, or the node stopped.
+        GossipChatError: A line failed the check, the node rejected a line for any
+            reason other than the rate limit, or the node stopped.
     """
     chunks = _read_lines(client, input_fd)
     unsent: deque[_InputLine] = deque()
@@ -50,9 +61,15 @@ def send_lines(
             unsent.extend(next(chunks, ()))
         if not unsent:
             return
+        problem = check(unsent[0].text)
+        if problem is not None:
+            raise RefusedError(f"line {unsent[0].number} was not sent: {problem}")
+        lines = itertools.takewhile(
+            lambda line: check(line.text) is None, itertools.islice(unsent, window)
+        )
         request_ids = [
             client.send("say", room=room, text=line.text, nick=nick, chain=chain)
-            for line in itertools.islice(unsent, window)
+            for line in lines
         ]
         window = min(2 * window, MAX_IN_FLIGHT)
 

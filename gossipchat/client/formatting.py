@@ -12,8 +12,11 @@ import re
 import shlex
 import unicodedata
 from base64 import b64decode
+from bisect import bisect_right
 from collections.abc import Iterable, Mapping, Sequence
 from datetime import datetime
+from functools import lru_cache
+from itertools import accumulate
 
 from gossipchat.api.protocol import JsonObject
 from gossipchat.types import escape_invisible
@@ -25,6 +28,13 @@ INDENT = " " * 8
 
 MAX_MESSAGE_LINES = 20
 MAX_MESSAGE_CHARACTERS = 4000
+"""Maximum number of characters that are displayed, counted after escaping."""
+
+MAX_REACTION_CHARACTERS = 32
+
+MAX_STACKED_MARKS = 4
+"""Maximum number of consecutive combining marks. Terminals draw a taller stack over the
+neighboring rows, or spill it into further columns."""
 
 MAX_LISTED_MEMBERS = 5
 """Maximum number of unreachable members that a one-line summary lists by name."""
@@ -41,17 +51,28 @@ IDENTITY_TAG = "gc"
 USER_ID_SUFFIX = re.compile("=[0-9a-f]{64}/[^ ]*")
 """The user ID that follows a nick in the text of a mode change, invite or kick."""
 
+_MODE_SEPARATOR = re.compile(r"(?<=(?<!\S)[+-]\w):")
+"""The colon between a mode and its value in a log entry, as in ``+o:bert``."""
+
 _CONTROL_CATEGORIES = {"Cc", "Cs", "Zl", "Zp"}
 """Unicode categories: controls, surrogates, and line and paragraph separators."""
 
-_BIDI_CONTROLS = {
-    chr(code_point) for code_point in (*range(0x202A, 0x202F), *range(0x2066, 0x206A))
-}
+_BIDI_CONTROLS = frozenset(
+    map(chr, (0x061C, 0x200E, 0x200F, *range(0x202A, 0x202F), *range(0x2066, 0x2070)))
+)
 """Characters that change the text direction, which can disguise what a line says."""
 
-_PADDING = re.compile(r"(?<=\S)[\s\u115f\u1160\u2800\u3164\uffa0]{9,}|^\s{41,}")
+_BLANK = (
+    r"[\s\u00ad\u034f\u115f\u1160\u180e\u200b-\u200d\u2060-\u2064\u2800\u3164"
+    r"\ufe00-\ufe0f\ufeff\uffa0]"
+)
+
+_PADDING = re.compile(rf"(?<=\S){_BLANK}{{9,}}|^{_BLANK}{{41,}}")
 """A run of blank characters that is long enough to be suspicious. It could push text to
 the start of the next line on a terminal whose width we do not know."""
+
+_EMOJI_PRESENTATION = "\ufe0f"
+"""The variation selector that turns a narrow symbol into a wide emoji."""
 
 _ZERO_WIDTH_JOINER = "\u200d"
 
@@ -60,6 +81,9 @@ _MODIFIER = re.compile("[\u0300-\u036f\u200d\u20e3\ufe00-\ufe0f\U0001f3fb-\U0001
 
 _MAX_GRAPHEME_LENGTH = 12
 """Number of code points above which a grapheme is treated as abuse and may be split."""
+
+_MIN_WRAP_COLUMNS = 4
+"""The width that an indented wide character needs."""
 
 _TEXT_TEMPLATES = {
     "say": "<{nick}> {text}",
@@ -132,7 +156,8 @@ def _describe_room_change(kind: str, text: str) -> str:
     if kind == "topic":
         return f"set the topic: {text}" if text else "removed the topic"
     if kind == "mode":
-        return f"set mode {USER_ID_SUFFIX.sub('', text)}"
+        changes = _MODE_SEPARATOR.sub(" ", USER_ID_SUFFIX.sub("", text))
+        return f"set mode {changes}"
     if kind == "invite":
         return f"invited {USER_ID_SUFFIX.sub('', text)}"
     user, _, reason = text.partition(" ")
@@ -142,16 +167,29 @@ def _describe_room_change(kind: str, text: str) -> str:
 
 def _format_text(text: str) -> str:
     """Escape, indent and truncate the text of a message."""
-    lines = text[:MAX_MESSAGE_CHARACTERS].splitlines()
-    visible_lines = [
-        escape_controls(_PADDING.sub(INDENT, line.expandtabs(TAB_WIDTH)))
-        for line in lines[:MAX_MESSAGE_LINES]
-    ]
-    omitted = max(0, len(text) - MAX_MESSAGE_CHARACTERS)
-    omitted += sum(len(line) + 1 for line in lines[MAX_MESSAGE_LINES:])
+    visible_lines = []
+    remaining = MAX_MESSAGE_CHARACTERS
+    omitted = len(text)
+    lines = text[:MAX_MESSAGE_CHARACTERS].splitlines(keepends=True)
+    for line_with_end in lines[:MAX_MESSAGE_LINES]:
+        (line,) = line_with_end.splitlines()
+        visible = _format_line(line)
+        if len(visible) > remaining:
+            # Escapes and tabs have made the line longer, so shorten it in proportion.
+            line = line[: len(line) * remaining // len(visible)]
+            visible_lines.append(_format_line(line)[:remaining])
+            omitted -= len(line)
+            break
+        visible_lines.append(visible)
+        remaining -= len(visible)
+        omitted -= len(line_with_end)
     if omitted:
         visible_lines.append(f"({omitted} more characters; use --json to see them)")
     return f"\n{INDENT}".join(visible_lines)
+
+
+def _format_line(line: str) -> str:
+    return escape_controls(_PADDING.sub(INDENT, line.expandtabs(TAB_WIDTH)))
 
 
 def _format_annotations(message: JsonObject) -> str:
@@ -165,7 +203,8 @@ def _format_annotations(message: JsonObject) -> str:
     labels = [label for label, value in applies.items() if value]
     annotations = f" ({', '.join(labels)})" if labels else ""
     for emoji, nicks in (message.get("reactions") or {}).items():
-        annotations += f" [{escape_controls(emoji)} {len(nicks)}]"
+        label = escape_controls(emoji[:MAX_REACTION_CHARACTERS])
+        annotations += f" [{label} {len(nicks)}]"
     return annotations
 
 
@@ -493,49 +532,100 @@ def format_table(header: Sequence[str], rows: Iterable[Sequence[str]]) -> list[s
     return lines
 
 
-def wrap_text(text: str, columns: int) -> str:
+def wrap_text(text: str, columns: int, *, assume_wide: bool = False) -> str:
     """
     Wrap text to the width of the terminal, indenting the continuation lines.
 
     If the terminal wrapped the text itself, a continuation line would start in the
     first column, where it could pass for a new message.
+
+    Args:
+        text: The text, whose control characters other than newlines have been escaped.
+        columns: The width of the terminal.
+        assume_wide: Whether to allow two columns for every non-ASCII character.
     """
-    min_line_length = 2 * len(INDENT)
-    if columns <= min_line_length:
-        return text
-    wrapped_lines = []
+    columns = max(columns, _MIN_WRAP_COLUMNS)
+    indent = INDENT[: columns // 4]
+    measure = _widest_possible if assume_wide else _character_width
+    rows = []
     for line in text.split("\n"):
-        while (end := _count_fitting(line, columns)) < len(line):
-            space = line.rfind(" ", min_line_length, end + 1)
-            end = space if space > 0 else _grapheme_boundary(line, end)
-            wrapped_lines.append(line[:end])
-            line = INDENT + line[end:].lstrip(" ")
-        wrapped_lines.append(line)
-    return "\n".join(wrapped_lines)
+        offsets: Sequence[int] = range(len(line) + 1)
+        if not line.isascii():
+            offsets = [0, *accumulate(map(measure, line))]
+        prefix = ""
+        start = 0
+        while offsets[-1] - offsets[start] > columns - len(prefix):
+            end = bisect_right(offsets, offsets[start] + columns - len(prefix)) - 1
+            space = line.rfind(" ", start + 2 * len(indent) - len(prefix), end + 1)
+            end = space if space > start else _grapheme_boundary(line, start, end)
+            rows.append(prefix + line[start:end])
+            prefix = indent
+            start = end
+            while line.startswith(" ", start):
+                start += 1
+        rows.append(prefix + line[start:])
+    return "\n".join(rows)
 
 
 def display_width(text: str) -> int:
-    """Return the number of terminal columns that the text occupies."""
-    width = 0
-    for character in text:
-        if not unicodedata.combining(character):
-            is_wide = unicodedata.east_asian_width(character) in "WF"
-            width += 2 if is_wide else 1
-    return width
+    """
+    Estimate the number of terminal columns that the text occupies.
+
+    Where terminals commonly differ, this returns the larger width.
+    """
+    return len(text) if text.isascii() else sum(map(_character_width, text))
 
 
 def escape_controls(text: str) -> str:
-    """Replace newlines and other control characters with backslash escapes."""
+    """
+    Replace newlines and other control characters with backslash escapes.
+
+    Combining marks beyond ``MAX_STACKED_MARKS`` in a row are escaped too.
+    """
     if text.isascii() and text.isprintable():
         return text
-    return "".join(map(_escape_character, text))
+    unsafe = {character for character in set(text) if _is_control(character)}
+    if unsafe:
+        text = text.translate({ord(control): _escape(control) for control in unsafe})
+    marks = {character for character in set(text) if _is_mark(character)}
+    if not marks:
+        return text
+
+    pieces = []
+    stack_height = 0
+    for character in text:
+        stack_height = stack_height + 1 if character in marks else 0
+        is_too_high = stack_height > MAX_STACKED_MARKS
+        pieces.append(_escape(character) if is_too_high else character)
+    return "".join(pieces)
 
 
-def _escape_character(character: str) -> str:
-    is_control = unicodedata.category(character) in _CONTROL_CATEGORIES
-    if is_control or character in _BIDI_CONTROLS:
-        return character.encode("unicode_escape").decode()
-    return character
+def _is_control(character: str) -> bool:
+    category = unicodedata.category(character)
+    return category in _CONTROL_CATEGORIES or character in _BIDI_CONTROLS
+
+
+def _is_mark(character: str) -> bool:
+    return unicodedata.category(character).startswith("M")
+
+
+@lru_cache(maxsize=4096)
+def _escape(character: str) -> str:
+    return character.encode("unicode_escape").decode()
+
+
+@lru_cache(maxsize=4096)
+def _character_width(character: str) -> int:
+    category = unicodedata.category(character)
+    if category in ("Mn", "Me"):  # Spacing marks (Mc) have a width like any letter.
+        return 1 if character == _EMOJI_PRESENTATION else 0
+    # A character that Python does not know yet is most likely a new emoji.
+    is_wide = category == "Cn" or unicodedata.east_asian_width(character) in "WF"
+    return 2 if is_wide else 1
+
+
+def _widest_possible(character: str) -> int:
+    return 1 if character.isascii() else 2
 
 
 def _time_prefix(item: JsonObject) -> str:
@@ -543,19 +633,9 @@ def _time_prefix(item: JsonObject) -> str:
     return format_time(item["time"]) + " " if "time" in item else ""
 
 
-def _count_fitting(text: str, columns: int) -> int:
-    """Return how many leading characters of the text fit in the given width."""
-    width = 0
-    for count, character in enumerate(text):
-        width += display_width(character)
-        if width > columns:
-            return count
-    return len(text)
-
-
-def _grapheme_boundary(text: str, end: int) -> int:
-    """Return the last index up to ``end`` that does not split a grapheme cluster."""
-    for index in range(end, max(0, end - _MAX_GRAPHEME_LENGTH), -1):
+def _grapheme_boundary(text: str, start: int, end: int) -> int:
+    """Return the last index in a range that does not split a grapheme cluster."""
+    for index in range(end, max(start, end - _MAX_GRAPHEME_LENGTH), -1):
         is_joined = text[index - 1] == _ZERO_WIDTH_JOINER
         if not is_joined and not _MODIFIER.match(text[index]):
             return index

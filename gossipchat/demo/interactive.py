@@ -16,6 +16,7 @@ from typing import Any
 import urwid
 from twisted.internet.error import ReactorNotRunning
 
+from gossipchat.client.terminal import DISABLE_AUTOWRAP, ENABLE_AUTOWRAP
 from gossipchat.demo.experiment import Experiment, TimelineEntry, TimelineKind
 from gossipchat.demo.layout import BLANK, STYLES, Row, render_screen
 from gossipchat.demo.nodes import DemoCluster, DemoNode, ProcessState
@@ -321,7 +322,13 @@ class _TerminalLoop:
         self._reactor.callWhenRunning(self._install_signal_handlers)
         self._loop.watch_file(self._demo.fileno(), self._tick)
         self._loop.set_alarm_in(0, self._tick_periodically)
-        self._loop.run()
+        # A row that is wider than urwid expects must be clipped, not wrapped.
+        print(DISABLE_AUTOWRAP, end="", flush=True)
+        try:
+            self._loop.run()
+        finally:
+            with suppress(OSError):  # The terminal may have been closed.
+                print(ENABLE_AUTOWRAP, end="", flush=True)
         if self._exit_exception is not None:
             raise self._exit_exception
 

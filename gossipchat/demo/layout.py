@@ -7,12 +7,14 @@ separates neighboring columns whose nodes are on different sides of a partition.
 
 from __future__ import annotations
 
+import unicodedata
 from collections.abc import Sequence
 from itertools import groupby, pairwise
 from typing import NamedTuple
 
 import urwid
 
+from gossipchat.client.connection import JsonObject
 from gossipchat.client.formatting import escape_controls
 from gossipchat.demo.experiment import (
     Experiment,
@@ -58,14 +60,18 @@ PARTITION_MARK = "┃"
 MIN_MESSAGE_WIDTH = 13
 """If the columns are narrower than this, all nodes on a side share a message column."""
 
+MAX_MESSAGE_CHARACTERS = 200
+"""Longer messages are truncated, because every column is laid out on every redraw."""
+
 MIN_TIMELINE_HEIGHT = 4
 
 HEADING_ROWS = 4
 """The rows for the title, the node names and the two horizontal rules."""
 
-EMOJI_MODIFIERS = dict.fromkeys([0xFE0F, *range(0x1F3FB, 0x1F400)])
-"""A translation table that removes the emoji variation selector and skin tones.
-Terminals disagree about their width, which would misalign the columns."""
+UNCERTAIN_WIDTH_CATEGORIES = ("Mn", "Mc", "Me", "Cf", "Cn", "Sk")
+"""Unicode categories that are removed from messages: marks, joiners, unassigned
+characters and skin tones. Terminals disagree about their width, so they could push text
+into another node's column."""
 
 
 class _Column(NamedTuple):
@@ -160,9 +166,13 @@ def _message_cells(
             return [
                 ("new" if view.is_new(message) else "", line)
                 for message in view.messages
-                for line in _wrap(f"{message['nick']}: {message['text']}", width)
+                for line in _wrap(_summarize(message), width)
             ]
     return []
+
+
+def _summarize(message: JsonObject) -> str:
+    return f"{message['nick']}: {message['text'][:MAX_MESSAGE_CHARACTERS]}"
 
 
 def _join_columns(columns: Sequence[_Column], width: int, height: int) -> list[Row]:
@@ -201,7 +211,7 @@ def _timeline_rows(
     rows: list[Row] = []
     for entry in timeline[-height:]:
         style = "action" if entry.kind is TimelineKind.ACTION else ""
-        rows.append([(style, _fit(format_entry(entry), width))])
+        rows.append([(style, _fit(escape_controls(format_entry(entry)), width))])
     padding = [[BLANK] for _ in range(height - len(rows))]
     return rows + padding
 
@@ -218,7 +228,12 @@ def _wrap(text: str, width: int) -> list[str]:
     Continuation lines are indented so that they cannot be mistaken for a message from
     another sender.
     """
-    text = escape_controls(text).translate(EMOJI_MODIFIERS)
+    text = "".join(
+        character
+        for character in escape_controls(unicodedata.normalize("NFC", text))
+        if character.isascii()
+        or unicodedata.category(character) not in UNCERTAIN_WIDTH_CATEGORIES
+    )
     lines = urwid.Text(text).render((width,)).decoded_text
     if len(lines) == 1:
         return list(lines)

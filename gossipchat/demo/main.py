@@ -8,6 +8,8 @@ from itertools import chain
 from pathlib import Path
 from types import FrameType
 
+from gossipchat.client.formatting import escape_controls
+from gossipchat.client.terminal import write_line
 from gossipchat.demo.experiment import Experiment, format_entry
 from gossipchat.demo.nodes import DemoCluster
 from gossipchat.demo.tour import TourRunner, tour_steps
@@ -77,5 +79,4 @@ def _exit_on_signal(signal_number: int, frame: FrameType | None) -> None:
 
 
 def _print_line(line: str) -> None:
-    sys.stdout.write(line + "\n")
-    sys.stdout.flush()
+    write_line(sys.stdout, escape_controls(line))

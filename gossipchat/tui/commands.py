@@ -9,23 +9,30 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable
-from functools import partial
 from typing import Any
 
 from msgspec import Struct
 
 from gossipchat.client.connection import JsonObject
 from gossipchat.client.formatting import (
+    TAB_WIDTH,
     escape_controls,
     format_message,
     format_room_modes,
 )
+from gossipchat.client.slash import (
+    has_embedded_direct_message,
+    looks_like_command,
+    strip_invisible,
+)
 from gossipchat.errors import UsageError
-from gossipchat.tui.notices import notice
+from gossipchat.tui.drafts import Draft, Drafts
+from gossipchat.tui.notices import ErrorNotice, notice
 from gossipchat.tui.requests import (
     PendingRequest,
     PendingRequests,
     ResponseHandler,
+    ignore,
     new_token,
 )
 from gossipchat.tui.views import (
@@ -37,7 +44,7 @@ from gossipchat.tui.views import (
     Sender,
     UsersView,
 )
-from gossipchat.types import any_room_name
+from gossipchat.types import any_room_name, is_blank
 
 LOBBY = "#lobby"
 
@@ -81,6 +88,18 @@ COMMAND_PATTERN = re.compile(r"/\w")
 """The start of a command. Other text that starts with a slash, such as a comment in
 pasted code, is sent as a message."""
 
+MULTILINE_COMMANDS = ("/say", "/msg", "/query")
+"""The commands that accept several lines, and send each of them as a message."""
+
+SWITCHING_COMMANDS = ("/join", "/go", "/query", "/private", "/recreate")
+"""The commands that decide which conversation the next message goes to."""
+
+MAX_INPUT_LINES = 1000
+"""Maximum number of messages that one press of Enter sends."""
+
+NEWLINE_SYMBOL = "↵"
+"""How a pasted line break is displayed in the input box, which has only one row."""
+
 EMPTY_ARGUMENT = '""'
 """What the user types to pass an empty string to a command, as in a shell."""
 
@@ -91,23 +110,34 @@ class ChatSession:
     """
     One user's session with a node, independent of how it is displayed.
 
-    The caller passes in each line that the user enters and each response from the node.
-    In both cases, the session returns the lines to display. Each ``do_*`` method
-    implements a slash command: it takes the text after the command's name and returns
-    the lines to display.
+    The caller edits ``draft`` and calls ``submit_draft``, or passes complete lines to
+    ``handle_input``. It also passes in each response from the node. In every case, the
+    session returns the lines to display. Each ``do_*`` method implements a slash
+    command: it takes the text after the command's name and returns the lines to
+    display.
 
     Args:
         send: A function that sends a request and returns its ID (``Client.send``).
         greeting: The node's greeting, which identifies the node and its default user.
         since: The position of the node's latest message, in order of arrival. The
             session subscribes to all later messages.
+
+    Attributes:
+        has_input_history: Whether the user can press Up to recall a refused message.
+        may_be_in_wrong_room: Whether the last input may have been an attempt to switch
+            rooms that has not succeeded. The next message is then held back, because
+            the user may have written it for the other room.
     """
 
     def __init__(
         self, send: Callable[..., int], greeting: JsonObject, since: int = 0
     ) -> None:
         self.quit_requested = False
+        self.has_input_history = False
+        self.may_be_in_wrong_room = False
         self.commands = COMMANDS
+        self._drafts = Drafts()
+        self._rooms_being_created = 0
         self._requests = PendingRequests(send)
         self._receipts = ReceiptsView()
         self._members = MembersView(greeting["name"])
@@ -134,9 +164,12 @@ class ChatSession:
 
         For example, ``#lobby 7/9> `` means that 7 of 9 members have the message.
         """
-        room = escape_controls(self._view.current_name)
-        count = self._receipts.last_sent_count
-        return f"{room} {count}> " if count else f"{room}> "
+        return self._format_prompt(self._receipts.last_sent_count)
+
+    @property
+    def draft(self) -> Draft:
+        """The input box and input history of the current conversation."""
+        return self._drafts.of(self._view.current_name)
 
     @property
     def pending_count(self) -> int:
@@ -163,38 +196,176 @@ class ChatSession:
         """Handle a response from the node and return the lines to display."""
         return self._requests.handle_response(response)
 
-    def handle_input(self, line: str) -> list[str]:
+    def wait_for_startup(self) -> None:
+        """Keep ``pending_count`` above zero until the private rooms are known."""
+        self._requests.call("version", "Could not reach the node")
+
+    def submit_draft(self) -> list[str]:
+        """Handle Enter in the input box and return the lines to display."""
+        return self.handle_input(self.draft.submit())
+
+    def describe_unsent(self) -> list[str]:
+        """List the text that would otherwise be lost when the session ends."""
+        labeled = [(f"Unsent in {name}", text) for name, text in self._drafts.unsent]
+        labeled += [
+            (f"Possibly unsent in {outgoing.conversation}", outgoing.text)
+            for outgoing in self._drafts.unconfirmed
+        ]
+        return [
+            notice(f"{label}: {line.expandtabs(TAB_WIDTH)}")
+            for label, text in labeled
+            for line in split_messages(text)
+        ]
+
+    def handle_input(self, text: str) -> list[str]:
         """
-        Handle a line that the user has entered and return the lines to display.
+        Handle text that the user has entered and return the lines to display.
+
+        The text has several lines if it was pasted. They all go to one recipient, which
+        is the current conversation unless the first line names another.
 
         A command can depend on the result of the previous one. When the input is
         scripted, wait until ``pending_count`` is zero before passing in the next line.
         """
-        text = line.strip()
-        if not text:
+        lines = split_messages(text)
+        if not lines:
             return []
-        if text in VI_QUIT_COMMANDS:
+        first_line = strip_invisible(lines[0])
+        if len(lines) == 1 and first_line in VI_QUIT_COMMANDS:
             return self.do_quit()
-        if COMMAND_PATTERN.match(text):
-            return self._run_command(text)
-        if COMMAND_PATTERN.match(text[1:]):
+
+        problem = self._find_problem(lines)
+        if problem is not None:
+            self.may_be_in_wrong_room = True
+            return self._hold_back(text, problem)
+        if COMMAND_PATTERN.match(first_line):
+            return self._run_command(strip_invisible(text).rstrip())
+        if self.may_be_in_wrong_room:
+            self.may_be_in_wrong_room = False
+            name = self._view.current_name
+            return self._hold_back(
+                text, f"a command failed, and you are still in {name}."
+            )
+        if first_line.startswith("/") and COMMAND_PATTERN.match(first_line[1:]):
             # The command is escaped: "//me" sends the text "/me".
-            return self._send_text("say", text[1:])
-        return self._send_text("say", line.rstrip())
+            lines[0] = first_line[1:]
+        return self._send_messages(lines)
+
+    def _hold_back(self, text: str, reason: str) -> list[str]:
+        self.draft.remember(text, is_unsent=True)
+        hint = self._recall_hint(self._view.current_name)
+        return [ErrorNotice(notice(f"Not sent: {reason}")), *hint]
+
+    def _find_problem(self, lines: list[str]) -> str | None:
+        """Explain why input might reach the wrong people, or return None."""
+        command = _command_name(lines[0])
+        if self._rooms_being_created and command != "/quit":
+            return "the new room is still being created."
+        if len(lines) > MAX_INPUT_LINES:
+            return (
+                f"you pasted {len(lines)} lines, and the limit is {MAX_INPUT_LINES}. To"
+                " send a whole file, run `gossipchat say ROOM - < FILE`."
+            )
+        if command == "/say":
+            return None
+        verbatim_hint = "To send the text as it is, start it with /say."
+        if command and len(lines) > 1 and command not in MULTILINE_COMMANDS:
+            return f"{command} does not accept several lines. {verbatim_hint}"
+        for number, line in enumerate(lines, start=1):
+            is_command_line = bool(command) and number == 1
+            check = (
+                has_embedded_direct_message
+                if is_command_line
+                else self._is_stray_command
+            )
+            if check(line):
+                subject = f"line {number}" if len(lines) > 1 else "this"
+                return f"{subject} looks like a command. {verbatim_hint}"
+        return None
+
+    def _is_stray_command(self, line: str) -> bool:
+        """Return whether a line that would be sent was probably meant as a command."""
+        match line.casefold().split(maxsplit=2):
+            case ["msg", nick, _] if self._users.is_online(nick.removeprefix("@")):
+                return True  # The slash is missing.
+        names = {*self.commands, *ALIASES, *ALIASES.values()}
+        return looks_like_command(line, names) or has_embedded_direct_message(line)
 
     def _run_command(self, text: str) -> list[str]:
-        typed_name, _, arguments = text.partition(" ")
-        arguments = arguments.strip()
-        name = typed_name.lower()
-        command = self.commands.get(ALIASES.get(name, name))
+        typed_name, *rest = text.split(maxsplit=1)
+        arguments = "".join(rest)
+        name = _command_name(text)
+        command = self.commands.get(name)
+        # A successful switch resets this. An unknown command may be a mistyped /join.
+        may_switch = command is None or name in SWITCHING_COMMANDS
+        self.may_be_in_wrong_room = may_switch and bool(arguments)
         if command is None:
+            if arguments and self.has_input_history:
+                self.draft.remember(text, is_unsent=True)
             return [notice(f"Unknown command {typed_name}. Type /help for a list.")]
         if command.requires_arguments and not arguments:
             return [notice(f"Usage: {typed_name} {command.usage}")]
-        if name in ("/ignore", "/unignore") and arguments[:1].isalnum():
+        if typed_name.lower() in ("/ignore", "/unignore") and arguments[:1].isalnum():
             # A bare name is a nick to irssi's /ignore, but a room to /mute.
             arguments = f"@{arguments}"
         return command.run(self, arguments)
+
+    def _format_prompt(self, status: str = "") -> str:
+        line_count = len(split_messages(self.draft.text))
+        if line_count > 1:
+            status = f"({line_count} lines)"
+        name = escape_controls(self._view.current_name)
+        return f"{name} {status}> " if status else f"{name}> "
+
+    # --- Sending ----------------------------------------------------------------------
+
+    def _send_messages(
+        self, lines: list[str], conversation: str | None = None
+    ) -> list[str]:
+        """Send messages to a direct conversation, or by default to the current one."""
+        output = []
+        for line in lines:
+            output += self._send_text("say", line, conversation)
+        return output
+
+    def _send_request(
+        self,
+        request_name: str,
+        failure_text: str,
+        on_end: ResponseHandler,
+        **fields: str,
+    ) -> None:
+        """Send a request with text in it, and keep the text if the node refuses it."""
+        retry_input = self._retry_input(
+            request_name, fields["text"], fields.get("room")
+        )
+        outgoing = self._drafts.start_sending(self._view.current_name, retry_input)
+
+        def finish(response: JsonObject) -> list[str]:
+            is_refused = "error" in response
+            self._drafts.finish_sending(outgoing, is_refused=is_refused)
+            hint = self._recall_hint(outgoing.conversation) if is_refused else []
+            return [*on_end(response), *hint]
+
+        self._requests.stream(
+            request_name, failure_text, ignore, finish, token=new_token(), **fields
+        )
+
+    def _retry_input(self, request_name: str, text: str, room: str | None) -> str:
+        """Return the input that repeats a request from the current conversation."""
+        if room is not None and room != self._view.current_name:
+            return f"/msg {room.removeprefix('@')} {text}"
+        if request_name != "say":
+            return f"/{request_name} {text or EMPTY_ARGUMENT}"
+        is_special = strip_invisible(text).startswith(("/", ":"))
+        return f"/say {text}" if is_special or self._is_stray_command(text) else text
+
+    def _recall_hint(self, conversation: str) -> list[str]:
+        if not self.has_input_history:
+            return []
+        is_current = conversation == self._view.current_name
+        where = "" if is_current else f" in {conversation}"
+        return [notice(f"Press Up{where} to get your text back.")]
 
     # --- Hooks that the full-screen mode overrides ------------------------------------
 
@@ -223,16 +394,17 @@ class ChatSession:
         self, request_name: str, text: str, conversation: str | None = None
     ) -> list[str]:
         """Send text to a direct conversation, or by default to the current room."""
-        on_result: ResponseHandler = self._receipts.handle_sent
-        if conversation is not None:
-            on_result = partial(self._handle_direct_message_sent, conversation)
-        self._requests.call(
-            request_name,
-            not_sent_text(text),
-            on_result,
-            room=conversation or self._view.current_name,
-            text=text,
-            token=new_token(),
+
+        def on_end(response: JsonObject) -> list[str]:
+            if "error" in response:
+                return []
+            if conversation is not None:
+                return self._handle_direct_message_sent(conversation, response["ok"])
+            return self._receipts.handle_sent(response["ok"])
+
+        name = conversation or self._view.current_name
+        self._send_request(
+            request_name, not_sent_text(name, text), on_end, room=name, text=text
         )
         return []
 
@@ -259,6 +431,10 @@ class ChatSession:
 
     # --- Messages ---------------------------------------------------------------------
 
+    def do_say(self, text: str) -> list[str]:
+        """Send text as it is, even if it looks like a command."""
+        return self._send_messages(split_messages(text))
+
     def do_me(self, text: str) -> list[str]:
         """Send an IRC-style action, which is displayed as ``* anna waves``."""
         return self._send_text("me", text)
@@ -268,12 +444,10 @@ class ChatSession:
         nick, text = self._members.split_recipient(arguments)
         if not text:
             return [notice("Usage: /msg NICK TEXT")]
-        if nick.startswith("&"):
-            # If the node refused the message, the full-screen mode would put it back in
-            # the input box, and the user might then send it to the current room.
+        if nick.startswith(("#", "&")):
             return [notice(f"/msg is for direct messages. Use /join {nick} instead.")]
         conversation = self._users.direct_conversation(nick.removeprefix("@"))
-        return self._send_text("say", text.strip(), conversation)
+        return self._send_messages(split_messages(text.strip()), conversation)
 
     def _handle_direct_message_sent(
         self, conversation: str, result: JsonObject
@@ -287,7 +461,16 @@ class ChatSession:
     def do_edit(self, text: str) -> list[str]:
         """Replace the text of the user's last message."""
         message = self._view.last_editable_message(self._users.local_user)
-        return self._amend("edit", message, verb="edit", text=text)
+        if message is None:
+            return [notice("There is no message to edit.")]
+        self._send_request(
+            "edit",
+            "Could not edit the message",
+            lambda response: self._receipts.handle_sent(response.get("ok", {})),
+            target=message["id"],
+            text=text,
+        )
+        return []
 
     def do_delete(self, arguments: str) -> list[str]:
         """Delete the user's last message."""
@@ -303,7 +486,7 @@ class ChatSession:
     def _amend(
         self, request_name: str, target: JsonObject | None, verb: str, **fields: str
     ) -> list[str]:
-        """Send an edit, deletion or reaction. ``verb`` is used in error messages."""
+        """Send a deletion or reaction. ``verb`` is used in error messages."""
         if target is None:
             return [notice(f"There is no message to {verb}.")]
         self._requests.call(
@@ -346,6 +529,7 @@ class ChatSession:
         if name.startswith("#"):
             self._join_room(name)
         self._view.open(name)
+        self.may_be_in_wrong_room = False
         lines = [notice(f"You are now in {name}.")]
         if name.startswith("&"):
             lines += self._enter_private_room(name)
@@ -426,21 +610,13 @@ class ChatSession:
 
     def do_private(self, name: str) -> list[str]:
         """Create a private room and switch to it."""
-        self._requests.call(
-            "room",
-            "Could not create the room",
-            self._handle_room_created,
-            room=name,
-            private=True,
-        )
+        self._create_room("Could not create the room", room=name, private=True)
         return []
 
     def do_recreate(self, nicks: str) -> list[str]:
         """Replace the current private room with a new one for the given users."""
-        self._requests.call(
-            "room",
+        self._create_room(
             "Could not recreate the room",
-            self._handle_room_created,
             room=self._view.current_name,
             recreate=nicks.split(),
         )
@@ -451,9 +627,24 @@ class ChatSession:
         self._requests.call("room", f"Could not leave {room}", room=room, leave=True)
         return []
 
-    def _handle_room_created(self, room: JsonObject) -> list[str]:
-        self._handle_private_room_update(room)
-        return [*self.do_join(room["room"]), notice("Add people with /invite NICK.")]
+    def _create_room(self, failure_text: str, **fields: object) -> None:
+        """Create a private room. Until it is open, no input is accepted."""
+        origin = self.draft
+
+        def on_end(response: JsonObject) -> list[str]:
+            self._rooms_being_created -= 1
+            if "error" in response:
+                return []
+            room = response["ok"]
+            self._handle_private_room_update(room)
+            if self.draft is not origin:
+                # Switching now would redirect the rest of what the user is typing.
+                return [notice(f"Created {room['room']}.")]
+            hint = notice("Add people with /invite NICK.")
+            return [*self.do_join(room["room"]), hint]
+
+        self._rooms_being_created += 1
+        self._requests.stream("room", failure_text, ignore, on_end, **fields)
 
     def _enter_private_room(self, name: str) -> list[str]:
         """Accept the invite to a private room, if any, and list the room's members."""
@@ -558,6 +749,9 @@ class SlashCommand(Struct, frozen=True):
 COMMANDS = {
     "/join": SlashCommand(ChatSession.do_join, "ROOM", "Join a room"),
     "/msg": SlashCommand(ChatSession.do_msg, "NICK TEXT", "Send a direct message"),
+    "/say": SlashCommand(
+        ChatSession.do_say, "TEXT", "Send text that looks like a command"
+    ),
     "/me": SlashCommand(ChatSession.do_me, "TEXT", "Send an action, as in /me waves"),
     "/topic": SlashCommand(
         ChatSession.do_topic, "[TEXT]", 'Show or set the topic ("" clears it)'
@@ -610,16 +804,30 @@ COMMANDS = {
 """The commands that are available in both modes, in the order that /help lists them."""
 
 
-def not_sent_text(text: str) -> str:
+def split_messages(text: str) -> list[str]:
+    """Split input into its non-blank lines, keeping their indentation."""
+    return [line.rstrip() for line in text.split("\n") if not is_blank(line)]
+
+
+def not_sent_text(conversation: str, text: str) -> str:
     """
     Format the error for a message that could not be sent.
 
     The error includes the message's text so that the user can copy it.
     """
-    return f'Not sent: "{text}"'
+    return f'Not sent to {conversation}: "{text}"'
 
 
 def ambiguous_room_notice(room: str) -> str:
     """Ask the user to choose between the private and public rooms with this name."""
     name = room.casefold()
     return notice(f"Type &{name} for the private room or #{name} for the public one.")
+
+
+def _command_name(text: str) -> str:
+    """Return the canonical name of the command that starts the text, or ``""``."""
+    text = strip_invisible(text)
+    if not COMMAND_PATTERN.match(text):
+        return ""
+    name = text.split(maxsplit=1)[0].lower()
+    return ALIASES.get(name, name)

@@ -23,6 +23,7 @@ from typing import NamedTuple
 from msgspec import Struct, field
 
 from gossipchat.client.connection import JsonObject
+from gossipchat.tui.drafts import Drafts
 from gossipchat.tui.notices import JOINED, PresenceNotice, notice, pluralize
 from gossipchat.tui.requests import PendingRequest, PendingRequests
 from gossipchat.tui.views import (
@@ -134,8 +135,6 @@ class OpenConversation(Struct, eq=False, kw_only=True):
     former_names: tuple[str, ...] = ()
     """The names that a direct conversation had before the other user changed nicks. The
     node stores each message under the name that applied when it was sent."""
-    draft: str = ""
-    """The text that was in the input box when the user switched away."""
 
     unread_count: int = 0
     mention_count: int = 0
@@ -208,6 +207,7 @@ class OpenConversation(Struct, eq=False, kw_only=True):
                 return
         key = previous.key._replace(notice_number=previous.key.notice_number + 1)
         self.insert(TimelineItem(key=key, notice=text, is_error=is_error))
+        _trim(self, keep_newest=self.scroll_anchor is None)
 
 
 class ConversationList:
@@ -217,6 +217,7 @@ class ConversationList:
     Args:
         requests: Used to load messages and topics, and to update read marks.
         users: Identifies the local user, whose own messages never count as unread.
+        drafts: Updated when a conversation is renamed.
 
     Attributes:
         by_name: The open conversations, in order of their numbers.
@@ -227,7 +228,10 @@ class ConversationList:
         last_sent: The user's most recent message.
     """
 
-    def __init__(self, requests: PendingRequests, users: UsersView) -> None:
+    def __init__(
+        self, requests: PendingRequests, users: UsersView, drafts: Drafts
+    ) -> None:
+        self._drafts = drafts
         self._requests = requests
         self._users = users
         self.by_name: dict[str, OpenConversation] = {}
@@ -376,6 +380,8 @@ class ConversationList:
             )
 
     def _rename(self, conversation: OpenConversation, name: str) -> None:
+        self._drafts.rename(conversation.name, name, self.current_name)
+
         # A message under the new nick can arrive before the nick change does, in which
         # case it has already opened a second conversation. Merge the two.
         duplicate = self.by_name.pop(name, None)
@@ -674,6 +680,7 @@ class ConversationList:
         if len(names) == 1:
             (exact_name,) = names
             if exact_name.startswith(f"{conversation.name}@"):
+                self._drafts.rename(conversation.name, exact_name, self.current_name)
                 self.open(exact_name)
                 self.close(conversation.name)
         return self.current_name

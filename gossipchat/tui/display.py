@@ -22,8 +22,11 @@ from urwid.display.raw import Screen
 
 from gossipchat.client.connection import RECONNECT_INTERVAL, RECONNECT_TIMEOUT, Client
 from gossipchat.client.formatting import escape_controls
+from gossipchat.client.terminal import DISABLE_AUTOWRAP, ENABLE_AUTOWRAP, write_line
 from gossipchat.errors import NodeNotRunningError, NodeStoppedError
-from gossipchat.tui.conversations import OpenConversation, Row
+from gossipchat.tui.commands import NEWLINE_SYMBOL
+from gossipchat.tui.conversations import Row
+from gossipchat.tui.drafts import Draft
 from gossipchat.tui.full_screen import KEY_ACTIONS, FullScreenSession, Panel
 from gossipchat.tui.notices import RECONNECTED, RECONNECTING, pluralize
 from gossipchat.tui.render import (
@@ -56,10 +59,10 @@ PALETTE: list[Any] = [
 ]
 """The styles use the terminal's own colors, so they suit dark and light themes."""
 
-DISABLE_AUTOWRAP = "\x1b[?7l"
-ENABLE_AUTOWRAP = "\x1b[?7h"
 ENTER_ALTERNATE_SCREEN = "\x1b[?1049h"
 LEAVE_ALTERNATE_SCREEN = "\x1b[?1049l"
+REVERSE_VIDEO = "\x1b[7m"
+RESET_STYLE = "\x1b[m"
 CLEAR_SCREEN = "\x1b[H\x1b[2J"
 
 FIRST_UNREAD_KEY = "meta u"
@@ -68,14 +71,6 @@ MIN_WHEEL_KEYS = 3
 """Number of identical arrow keys in one read that is treated as a mouse wheel event."""
 
 WHEEL_SCROLL_ROWS = 3
-
-PASTE_CONFIRMATION_LINES = 5
-"""Number of pasted lines at which the user has to confirm before they are sent."""
-
-MAX_PASTED_LINES = 1000
-
-MAX_INPUT_HISTORY = 200
-"""Maximum number of earlier input lines that the Up key can recall."""
 
 MAX_NOTIFICATION_LENGTH = 100
 
@@ -130,13 +125,10 @@ class FullScreenApp:
         )
         self._conversations = self.session.conversations
 
-        self._input_history: list[str] = []
-        self._history_index = 0
         self._is_pasting = False
         self._paste_buffer: list[str] = []
-        self._unconfirmed_paste: list[str] = []
-        self._input_owner: OpenConversation | Panel = self._conversations.current
-        """The conversation or panel that the text in the input box belongs to."""
+        self._input_owner: Draft | Panel = self.session.draft
+        """The draft or panel that the text in the input box belongs to."""
         self._escape_pressed_at = 0.0
 
         # The first redraw replaces these with values for the real size of the screen.
@@ -164,7 +156,12 @@ class FullScreenApp:
             " type /quit to quit."
         )
         self.read_responses(is_readable=False)
-        self.loop.run()
+        try:
+            self.loop.run()
+        finally:
+            with suppress(OSError):  # The terminal may have been closed.
+                for line in self.session.describe_unsent():
+                    write_line(sys.stdout, line)
 
     def _create_input_box(self) -> urwid.Edit:
         # Enable readline's editing keys, except for the two that switch conversations.
@@ -172,7 +169,7 @@ class FullScreenApp:
         for key in ("ctrl n", "ctrl p"):
             del urwid.command_map[key]
         urwid.command_map.bind_readline()
-        input_box = urwid.Edit(
+        input_box = InputBox(
             wrap="clip", text_completer=self._complete, undo_limit=100, kill_buffer=[]
         )
         urwid.connect_signal(input_box, "postchange", self._handle_input_changed)
@@ -324,45 +321,32 @@ class FullScreenApp:
         if alerts and self.session.notifications_enabled and isinstance(screen, Screen):
             message = alerts[-1]
             text = f"{message['nick']}: {message['text']}"[:MAX_NOTIFICATION_LENGTH]
-            screen.write(f"\a\x1b]9;{escape_controls(text)}\x1b\\")
+            # Several terminals run OSC 9 as a command if its text starts with a number
+            # and a semicolon, so the text must not start with the sender's nick.
+            screen.write(f"\a\x1b]9;From {escape_controls(text)}\x1b\\")
             screen.flush()
 
     def _update_input_box(self) -> None:
-        """
-        Update the input box's prompt and text.
-
-        Each conversation has its own draft, which is saved when the user switches away
-        and restored when they return.
-        """
-        owner = self.session.panel or self._conversations.current
-        if owner is not self._input_owner:
-            if isinstance(self._input_owner, OpenConversation):
-                self._input_owner.draft = self._input.edit_text
-            self._set_input(owner.draft if isinstance(owner, OpenConversation) else "")
+        """Display the panel's filter, or else the current conversation's draft."""
+        owner = self.session.panel or self.session.draft
+        text = owner.filter_text if isinstance(owner, Panel) else owner.text
+        if owner is not self._input_owner or text != self._input.edit_text:
             self._input_owner = owner
-        if self.session.prefill and not self._input.edit_text:
-            self._set_input(self.session.prefill)
-        self.session.prefill = ""
-        self._input.set_caption(self._prompt())
-
-    def _prompt(self) -> str:
-        if self._unconfirmed_paste:
-            messages = pluralize(len(self._unconfirmed_paste), "message")
-            return f"Send {messages}? Enter to send, Esc to cancel "
-        if self.session.panel is not None:
-            return self.session.panel.prompt
-        return f"{escape_controls(self._conversations.current_name)}> "
-
-    def _set_input(self, text: str) -> None:
-        self._input.set_edit_text(text, edit_pos=len(text))
+            # This also clears the undo history, which belongs to the previous text.
+            self._input.set_edit_text(text, edit_pos=len(text))
+        self._input.set_caption(self.session.prompt)
 
     def _show_bare_view(self) -> None:
         """
         Show recent messages without bars or indentation until a key is pressed.
 
-        The terminal wraps the lines itself, so a long URL can be copied in one piece.
+        The terminal wraps the lines itself, so a long URL can be copied in one piece. A
+        wrapped row can then imitate a message, so real ones get a highlighted time.
         """
-        lines = self._viewport.unwrapped_lines(2 * self._body_height)
+        lines = [
+            line if line.startswith(" ") else _highlight_first_word(line)
+            for line in self._viewport.unwrapped_lines(2 * self._body_height)
+        ]
         with self.loop.paused():
             print(ENTER_ALTERNATE_SCREEN + CLEAR_SCREEN + "\n".join(lines), flush=True)
             print("\n-- Press any key to return.", end="", flush=True)
@@ -402,7 +386,7 @@ class FullScreenApp:
 
     def _draw_panel(self, panel: Panel, height: int) -> list[Row]:
         """Draw a panel, scrolled to keep the selected row near the middle."""
-        rows = [entry.row for entry in panel.get_rows(self._input.edit_text)]
+        rows = [entry.row for entry in panel.get_rows(panel.filter_text)]
         selected = _clamp_index(panel.selected_index, len(rows))
         panel.selected_index = selected
         rows[selected : selected + 1] = highlight(rows[selected : selected + 1])
@@ -418,7 +402,8 @@ class FullScreenApp:
     def _handle_key(self, key: str) -> bool:
         """Handle a key press. Return False to pass the key on to the input box."""
         is_handled = self._dispatch_key(key)
-        self._after_event()
+        if not self._is_pasting:
+            self._after_event()
         return is_handled
 
     def _dispatch_key(self, key: str) -> bool:
@@ -449,17 +434,23 @@ class FullScreenApp:
         text = self._input.edit_text
         match key:
             case "enter":
-                self._submit(text)
+                self._submit()
             case "ctrl d" if text:
                 return False  # The input box deletes a character, as readline does.
             case "ctrl c" | "ctrl d":
-                self._interrupt(text)
+                self.session.handle_ctrl_c()
             case "up":
                 self._move_vertically(-1)
             case "down":
                 self._move_vertically(1)
             case "tab" if not text.strip():
                 self._input.insert_text("\t")
+            case "meta /":
+                # Esc and a slash in quick succession. Dropping the slash would turn a
+                # command into a message.
+                self._cancel()
+                self._update_input_box()
+                self._input.insert_text("/")
             case _:
                 return False
         return True
@@ -494,45 +485,23 @@ class FullScreenApp:
         return True
 
     def _cancel(self) -> None:
-        """Cancel a pending paste, close the panel or jump to the latest message."""
-        if self._unconfirmed_paste:
-            self._unconfirmed_paste = []
-        elif self.session.panel is not None:
+        """Close the panel or jump to the latest message."""
+        if self.session.panel is not None:
             self.session.panel = None
         elif self._conversations.current.scroll_anchor is not None:
             self._conversations.jump_to_latest()
         else:
             self._escape_pressed_at = time.monotonic()
 
-    def _interrupt(self, text: str) -> None:
-        """
-        Handle Ctrl-C by clearing the input, canceling a paste or closing a panel.
-
-        If there is nothing to cancel, the key press is treated as a request to quit.
-        """
-        if text or self.session.panel or self._unconfirmed_paste:
-            self._cancel()
-            self._input.set_edit_text("")
+    def _submit(self) -> None:
+        if self.session.panel is not None:
+            self._select_panel_row(self.session.panel)
         else:
-            self.session.handle_ctrl_c()
-
-    def _submit(self, text: str) -> None:
-        if self._unconfirmed_paste:
-            lines = self._unconfirmed_paste
-            self._unconfirmed_paste = []
-            self.session.send_pasted(lines)
-        elif self.session.panel is not None:
-            self._select_panel_row(self.session.panel, text)
-        else:
-            self._input.set_edit_text("")
-            if text.strip():
-                self._input_history = [*self._input_history, text][-MAX_INPUT_HISTORY:]
-            self._history_index = len(self._input_history)
             self._conversations.jump_to_latest()
-            self.session.handle_input(text)
+            self.session.submit_draft()
 
-    def _select_panel_row(self, panel: Panel, filter_text: str) -> None:
-        rows = panel.get_rows(filter_text)
+    def _select_panel_row(self, panel: Panel) -> None:
+        rows = panel.get_rows(panel.filter_text)
         self.session.panel = None
         if rows:
             on_select = rows[_clamp_index(panel.selected_index, len(rows))].on_select
@@ -543,12 +512,8 @@ class FullScreenApp:
         """Move the selection in a panel, or else move through the input history."""
         if self.session.panel is not None:
             self.session.panel.selected_index += step
-            return
-        entries = [*self._input_history, ""]
-        index = self._history_index + step
-        if 0 <= index < len(entries):
-            self._history_index = index
-            self._set_input(entries[index])
+        else:
+            self.session.draft.recall(step)
 
     def _scroll_up(self, row_count: int) -> None:
         """Scroll the panel or the timeline. A negative count scrolls down."""
@@ -566,13 +531,19 @@ class FullScreenApp:
         return [] if self.session.panel else self.session.completions(text, cursor)
 
     def _handle_input_changed(self, *signal_args: object) -> None:
-        if self.session.panel is not None:
-            self.session.panel.on_filter_changed(self._input.edit_text)
+        owner = self._input_owner
+        text = self._input.edit_text
+        if isinstance(owner, Draft):
+            owner.text = text
+            self._input.set_caption(self.session.prompt)
+        elif text != owner.filter_text:
+            owner.filter_text = text
+            owner.on_filter_changed(text)
 
     # --- Pasting ----------------------------------------------------------------------
 
     def _handle_paste_key(self, key: str) -> None:
-        """Collect the keys of a bracketed paste, and handle the text when it ends."""
+        """Collect the keys of a bracketed paste, and insert the text when it ends."""
         if key == "begin paste":
             self._is_pasting = True
         elif key == "end paste":
@@ -588,26 +559,19 @@ class FullScreenApp:
             self._paste_buffer.append(key)
 
     def _handle_paste(self, text: str) -> None:
-        if "\n" not in text or self.session.panel is not None:
-            self._input.insert_text(text.replace("\n", " "))
-            return
-        *complete_lines, partial_line = text.split("\n")
-        complete_lines[0] = self._input.edit_text + complete_lines[0]
-        if len(complete_lines) < PASTE_CONFIRMATION_LINES:
-            self._set_input(partial_line)
-            self.session.send_pasted(complete_lines)
-            return
+        """Insert pasted text. Nothing is sent until the user presses Enter."""
+        if self.session.panel is not None:
+            text = text.replace("\n", " ")
+        self._input.insert_text(text)
 
-        self._input.set_edit_text("")
-        lines = [line for line in [*complete_lines, partial_line] if line.strip()]
-        if len(lines) > MAX_PASTED_LINES:
-            self.session.show_notice(
-                f"Not sent: you pasted {len(lines)} lines, and the limit is"
-                f" {MAX_PASTED_LINES}. To send a whole file, run"
-                " `gossipchat say ROOM - < FILE`."
-            )
-        else:
-            self._unconfirmed_paste = lines
+
+class InputBox(urwid.Edit):
+    """A text field that has one row, even if line breaks are pasted into it."""
+
+    def get_text(self) -> tuple[Any, Any]:
+        """Return the text to display, and its attributes."""
+        text, attributes = super().get_text()
+        return str(text).replace("\n", NEWLINE_SYMBOL), attributes
 
 
 class NonWrappingScreen(Screen):
@@ -699,6 +663,11 @@ def _detect_mouse_wheel(keys: list[Any], raw: list[int]) -> list[Any]:
     ):
         return [f"wheel {keys[0]}"]
     return keys
+
+
+def _highlight_first_word(line: str) -> str:
+    word, space, rest = line.partition(" ")
+    return f"{REVERSE_VIDEO}{word}{RESET_STYLE}{space}{rest}"
 
 
 def _clamp_index(index: int, length: int) -> int:

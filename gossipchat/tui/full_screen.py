@@ -27,17 +27,19 @@ from gossipchat.tui.commands import (
     SlashCommand,
     ambiguous_room_notice,
     not_sent_text,
+    split_messages,
 )
 from gossipchat.tui.conversations import SHORTCUT_COUNT, ConversationList, Row
 from gossipchat.tui.notices import NOTICE_PREFIX, ErrorNotice, notice
 from gossipchat.tui.render import (
+    MAX_ROW_CHARACTERS,
     ClusterSummary,
     clock_time,
     count_missing_entries,
     member_table,
     member_table_title,
 )
-from gossipchat.tui.requests import ResponseHandler, ignore, new_token
+from gossipchat.tui.requests import ResponseHandler, ignore
 from gossipchat.tui.views import ConversationView, conversation_of
 from gossipchat.types import conversation_name, escape_invisible
 
@@ -65,6 +67,7 @@ class Panel(Struct, eq=False, kw_only=True):
     get_rows: Callable[[str], list[PanelRow]]
     """Returns the rows that match the filter text."""
     on_filter_changed: Callable[[str], None] = lambda text: None
+    filter_text: str = ""
     selected_index: int = 0
 
 
@@ -79,8 +82,6 @@ class FullScreenSession(ChatSession):
     Attributes:
         conversations: The open conversations.
         panel: The panel that is open, if any.
-        prefill: Text to put in the input box if the box is empty, such as a message
-            that could not be sent.
         bare_view_requested: Whether the user has asked for unformatted text to copy.
         notifications_enabled: Whether to notify the user of mentions and direct
             messages.
@@ -92,7 +93,6 @@ class FullScreenSession(ChatSession):
         self, send: Callable[..., int], greeting: JsonObject, since: int = 0
     ) -> None:
         self.panel: Panel | None = None
-        self.prefill = ""
         self.bare_view_requested = False
         self.notifications_enabled = True
         self._ctrl_c_pressed = False
@@ -103,10 +103,16 @@ class FullScreenSession(ChatSession):
 
         # This logs in, which uses the attributes above.
         super().__init__(send, greeting, since)
+        self.has_input_history = True
         self.commands = {**COMMANDS, **FULL_SCREEN_COMMANDS}
         self._load_rooms()
         self._load_unread_counts(greeting["nick"])
         self._requests.subscribe("status", self._handle_status, follow=True)
+
+    @property
+    def prompt(self) -> str:
+        """The prompt of the open panel, or else of the current conversation."""
+        return self.panel.prompt if self.panel is not None else self._format_prompt()
 
     @property
     def cluster_summary(self) -> ClusterSummary:
@@ -127,24 +133,32 @@ class FullScreenSession(ChatSession):
         self._add_to_timeline(super().handle_response(response))
         return []
 
-    def handle_input(self, line: str) -> list[str]:
-        """Handle a line from the input box, adding any output to the timeline."""
+    def handle_input(self, text: str) -> list[str]:
+        """Handle text from the input box, adding any output to the timeline."""
         self._ctrl_c_pressed = False
-        self._add_to_timeline(super().handle_input(line))
+        self._add_to_timeline(super().handle_input(text))
         return []
 
     def handle_ctrl_c(self) -> None:
-        """Explain how to quit on the first Ctrl-C, and quit on the second."""
-        if self._ctrl_c_pressed:
-            self.quit_requested = True
-        self._ctrl_c_pressed = True
-        self.show_notice("Press Ctrl-C again or type /quit to quit.")
+        """
+        Close the panel or clear the input box.
 
-    def send_pasted(self, lines: Iterable[str]) -> None:
-        """Send each non-blank line as a message, even if it looks like a command."""
-        for line in lines:
-            if line.strip():
-                self._add_to_timeline(self._send_text("say", line.rstrip()))
+        If there is nothing to cancel, explain how to quit, and quit on the next Ctrl-C.
+        """
+        if self.panel is not None:
+            self.panel = None
+        elif self.draft.text:
+            self._ctrl_c_pressed = False
+            self._set_draft_aside()
+        else:
+            self.quit_requested = self._ctrl_c_pressed
+            self._ctrl_c_pressed = True
+            self.show_notice("Press Ctrl-C again or type /quit to quit.")
+
+    def _set_draft_aside(self) -> None:
+        if self.draft.text.strip():
+            self._add_to_timeline(self._recall_hint(self.conversations.current_name))
+        self.draft.set_aside()
 
     def show_notice(self, text: str) -> None:
         """Add a notice to the current conversation."""
@@ -176,7 +190,7 @@ class FullScreenSession(ChatSession):
     # --- Overridden hooks -------------------------------------------------------------
 
     def _create_view(self) -> ConversationView:
-        self.conversations = ConversationList(self._requests, self._users)
+        self.conversations = ConversationList(self._requests, self._users, self._drafts)
         return self.conversations
 
     def _joined_rooms(self) -> list[str]:
@@ -215,20 +229,14 @@ class FullScreenSession(ChatSession):
         def on_end(response: JsonObject) -> list[str]:
             if "error" in response:
                 self.conversations.remove_item(placeholder)
-                self.prefill = self.prefill or text
                 return []
             self.conversations.confirm_placeholder(placeholder, response["ok"])
             if name.startswith("@"):
                 return self._handle_direct_message_sent(name, response["ok"])
             return []
 
-        self._requests.stream(
-            request_name,
-            not_sent_text(text),
-            on_end=on_end,
-            room=name,
-            text=text,
-            token=new_token(),
+        self._send_request(
+            request_name, not_sent_text(name, text), on_end, room=name, text=text
         )
         return []
 
@@ -345,7 +353,7 @@ class FullScreenSession(ChatSession):
         errors = self.do_go("@" + nick.removeprefix("@"))
         if errors or not text.strip():
             return errors
-        return self._send_text("say", text.strip())
+        return self._send_messages(split_messages(text.strip()))
 
     def do_part(self, room: str) -> list[str]:
         """Close a conversation. If it is a public room, also leave it."""
@@ -359,6 +367,7 @@ class FullScreenSession(ChatSession):
                 notice("You can't close your last conversation. Use /quit to quit.")
             ]
         self.conversations.close(name)
+        self.may_be_in_wrong_room = False
         if name in self._joined:
             self._joined.remove(name)
             self._requests.call("part", f"Could not leave {name}", room=name)
@@ -395,6 +404,7 @@ class FullScreenSession(ChatSession):
 
     def _switch_to(self, name: str) -> None:
         self.conversations.open(name)
+        self.may_be_in_wrong_room = False
         if name.startswith("#") and name not in self._joined:
             self._joined.append(name)
             self._join_room(name)
@@ -492,8 +502,9 @@ class FullScreenSession(ChatSession):
             prompt="Search> ",
             get_rows=get_rows,
             on_filter_changed=start_search,
+            filter_text=words,
         )
-        self.prefill = words
+        start_search(words)
         return []
 
     def _jump_to(self, message: JsonObject) -> None:
@@ -566,11 +577,17 @@ class FullScreenSession(ChatSession):
         name, _, arguments = filter_text.partition(" ")
         if not rows and name in self.commands and arguments.strip():
             row = _help_row(name, "Press Enter to run this command")
-            return [PanelRow(row, partial(self.handle_input, filter_text))]
+            return [PanelRow(row, partial(self._run_from_help, filter_text))]
         return rows
 
     def _prefill_command(self, name: str) -> None:
-        self.prefill = f"{name} "
+        while self.draft.text:
+            self._set_draft_aside()
+        self.draft.text = f"{name} "
+
+    def _run_from_help(self, text: str) -> None:
+        self.draft.remember(text, is_unsent=False)
+        self.handle_input(text)
 
     # --- Other commands ---------------------------------------------------------------
 
@@ -606,7 +623,7 @@ class KeyBinding(NamedTuple):
 
 KEY_BINDINGS = (
     KeyBinding("Tab", "Complete a nick, room or command"),
-    KeyBinding("Up, Down", "Recall earlier input"),
+    KeyBinding("Up, Down", "Recall earlier input in this conversation"),
     KeyBinding("Page Up, Page Down", "Scroll (or use the mouse wheel)"),
     KeyBinding("End", "Jump to latest"),
     KeyBinding("Alt-U", "Jump to first unread"),
@@ -697,7 +714,10 @@ FULL_SCREEN_COMMANDS = {
 
 
 def _search_result_row(message: JsonObject) -> Row:
-    text = format_message(message, show_room=True) or ""
+    # Only the start is visible, and the rows are rebuilt on every redraw.
+    start = (message.get("edited") or message["text"])[:MAX_ROW_CHARACTERS]
+    shortened = {**message, "text": start, "edited": message.get("edited") and start}
+    text = format_message(shortened, show_room=True) or ""
     first_line = text.partition("\n")[0]
     return [("", f" {first_line}")]
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import signal
 import sys
 from collections.abc import Callable, Sequence
@@ -10,6 +9,7 @@ from pathlib import Path
 from types import FrameType
 
 from gossipchat.client.connection import Client, connect
+from gossipchat.client.terminal import is_dumb_terminal
 from gossipchat.errors import NodeNotRunningError, RefusedError
 from gossipchat.tui.background_node import BackgroundNode, was_started_with
 
@@ -78,4 +78,4 @@ def _connect_or_start_node(
 
 def _supports_full_screen() -> bool:
     is_interactive = sys.stdin.isatty() and sys.stdout.isatty()
-    return is_interactive and os.environ.get("TERM", "dumb") != "dumb"
+    return is_interactive and not is_dumb_terminal()

@@ -18,6 +18,8 @@ RECONNECTED = "Reconnected."
 
 JOINED = "joined"
 
+MAX_MERGED_NAMES = 100
+
 PLURAL_ACTIONS = {
     JOINED: JOINED,
     "is back": "are back",
@@ -90,6 +92,7 @@ class PresenceNotice(str):
             and self.is_about_user == previous.is_about_user
             and format_time(self.update["time"]) == format_time(previous.update["time"])
             and self.names[0] not in previous.names
+            and len(previous.names) < MAX_MERGED_NAMES
         )
         if not can_merge:
             return None

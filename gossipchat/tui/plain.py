@@ -11,33 +11,43 @@ from __future__ import annotations
 import codecs
 import os
 import select
-import shutil
 import sys
 import termios
 import time
 import tty
 from collections import deque
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 from types import TracebackType
 from typing import Any, Self
 
 from gossipchat.client.connection import RECONNECT_INTERVAL, RECONNECT_TIMEOUT, Client
-from gossipchat.client.formatting import (
-    TAB_WIDTH,
-    display_width,
-    escape_controls,
-    wrap_text,
+from gossipchat.client.formatting import TAB_WIDTH, display_width, escape_controls
+from gossipchat.client.terminal import (
+    fit_to_terminal,
+    is_dumb_terminal,
+    terminal_columns,
+    without_autowrap,
 )
-from gossipchat.errors import NodeNotRunningError, NodeStoppedError
-from gossipchat.tui.commands import VI_QUIT_COMMANDS, ChatSession
+from gossipchat.errors import NodeNotRunningError, NodeStoppedError, RefusedError
+from gossipchat.tui.commands import NEWLINE_SYMBOL, VI_QUIT_COMMANDS, ChatSession
 from gossipchat.tui.notices import RECONNECTED, RECONNECTING, notice
 
 ERASE_LINE = "\r\x1b[K"
+ENABLE_BRACKETED_PASTE = "\x1b[?2004h"
+DISABLE_BRACKETED_PASTE = "\x1b[?2004l"
+BEGIN_PASTE = "\x1b[200~"
+END_PASTE = "\x1b[201~"
 ESCAPE = "\x1b"
 DELETE = "\x7f"
 CTRL_D = "\x04"
 CTRL_U = "\x15"
 CTRL_W = "\x17"
+
+HISTORY_STEPS = {"\x1b[A": -1, "\x1bOA": -1, "\x1b[B": 1, "\x1bOB": 1}
+"""The escape sequences of Up and Down, with their directions in the input history."""
+
+QUIT_COMMANDS = (*VI_QUIT_COMMANDS, "/quit")
 
 READ_SIZE = 4096
 
@@ -65,29 +75,54 @@ def run_plain(client: Client, restart_node: Callable[[], None]) -> None:
     with PlainTerminal() as terminal:
         app = PlainApp(client, terminal)
         terminal.print_lines([notice(welcome)])
-        while True:
-            try:
-                app.run()
-                return
-            except NodeStoppedError:
-                terminal.print_lines([notice(RECONNECTING)])
-            if not app.reconnect(restart_node):
-                return
-            terminal.print_lines([notice(RECONNECTED)])
+        try:
+            _run_with_reconnects(app, terminal, restart_node)
+        finally:
+            with suppress(OSError):  # The terminal may have been closed.
+                terminal.print_lines(app.describe_unsent())
+
+
+def _run_with_reconnects(
+    app: PlainApp, terminal: PlainTerminal, restart_node: Callable[[], None]
+) -> None:
+    while True:
+        try:
+            app.run()
+            return
+        except NodeStoppedError:
+            terminal.print_lines([notice(RECONNECTING)])
+        if not app.reconnect(restart_node):
+            return
+        terminal.print_lines([notice(RECONNECTED)])
 
 
 class PlainApp:
-    """The plain mode's event loop, which connects a terminal to a ``ChatSession``."""
+    """
+    The plain mode's event loop, which connects a terminal to a ``ChatSession``.
+
+    On a capable terminal, keys go to a ``LineEditor``. Otherwise the input arrives as
+    complete lines, which are queued so that each command finishes before the next line
+    is handled.
+    """
 
     def __init__(self, client: Client, terminal: PlainTerminal) -> None:
         self._client = client
         self._terminal = terminal
+        self._is_disconnected = False
         self._session = ChatSession(
-            client.send, client.hello, since=client.latest_message_number()
+            self._send, client.hello, since=client.latest_message_number()
         )
+        self._session.wait_for_startup()
+        self._editor = LineEditor(self._session) if terminal.can_edit else None
         self._input_queue: deque[str] = deque()
+        self._partial_line = b""
+        self._at_eof = False
         self._retry_at: float | None = None
-        terminal.prompt = self._session.prompt
+        self._print([])
+
+    def describe_unsent(self) -> list[str]:
+        """List the text that would otherwise be lost when the UI exits."""
+        return self._session.describe_unsent() + self._discard_queue()
 
     def run(self) -> None:
         """
@@ -96,9 +131,10 @@ class PlainApp:
         Raises:
             NodeStoppedError: The connection was lost. Call ``reconnect``, and then call
                 this method again.
+            RefusedError: A script failed to switch rooms, and has more lines to send.
         """
         while not self._session.quit_requested:
-            if self._terminal.at_eof and not self._input_queue:
+            if self._at_eof and not self._input_queue:
                 break
             self._run_once(timeout=None)
 
@@ -120,7 +156,8 @@ class PlainApp:
             NodeNotRunningError: The node did not restart within ``RECONNECT_TIMEOUT``.
         """
         deadline = time.monotonic() + RECONNECT_TIMEOUT
-        while not self._is_quit_queued():
+        self._is_disconnected = True
+        while not (self._session.quit_requested or self._is_quit_queued()):
             try:
                 self._client.reconnect()
             except (NodeNotRunningError, NodeStoppedError):
@@ -129,9 +166,15 @@ class PlainApp:
                 restart_node()
                 self._read_input(self._poll(RECONNECT_INTERVAL, include_node=False))
             else:
+                self._is_disconnected = False
                 self._session.resume()
                 return True
         return False
+
+    def _send(self, request_name: str, **fields: object) -> int:
+        if self._is_disconnected:
+            raise NodeStoppedError("the node has stopped")
+        return self._client.send(request_name, **fields)
 
     def _run_once(self, timeout: float | None) -> None:
         """Wait for input, a response or a retry that is due, and handle it."""
@@ -143,14 +186,47 @@ class PlainApp:
             self._read_responses()
         self._read_input(readable)
         self._retry_if_due()
+        self._handle_queued_lines()
 
+    def _handle_queued_lines(self) -> None:
         session = self._session
-        while self._input_queue and not (
-            session.quit_requested or session.pending_count
-        ):
+        if self._editor is not None:
+            return
+        while not (session.quit_requested or session.pending_count):
+            if session.may_be_in_wrong_room:
+                self._stop_typeahead()
+            if not self._input_queue:
+                break
             self._print(session.handle_input(self._input_queue.popleft()))
         if self._is_quit_queued():
             session.do_quit()
+
+    def _stop_typeahead(self) -> None:
+        """Keep lines that were meant for another room from going to the current one."""
+        if self._input_queue and self._input_queue[0].strip() in QUIT_COMMANDS:
+            return
+        if self._terminal.has_keyboard:
+            # The terminal delivers one line per read, so more may be waiting.
+            while not self._at_eof and (readable := self._poll(0, include_node=False)):
+                self._read_input(readable)
+            # The user will have seen the error before they type anything else.
+            self._session.may_be_in_wrong_room = False
+            if self._is_quit_queued():
+                self._session.do_quit()
+            self._print(self._discard_queue())
+        elif self._input_queue:
+            raise RefusedError(
+                "the remaining input was not sent, because it may have been meant for"
+                " another room; correct the command that failed"
+            )
+
+    def _discard_queue(self) -> list[str]:
+        """Empty the input queue, and return a notice for each line that it held."""
+        lines = [
+            line for line in self._input_queue if line.strip() not in QUIT_COMMANDS
+        ]
+        self._input_queue.clear()
+        return [notice(f"Unsent: {line}") for line in lines]
 
     def _retry_if_due(self) -> None:
         if self._retry_at is None:
@@ -178,11 +254,23 @@ class PlainApp:
         self._print(lines)
 
     def _read_input(self, readable: set[int]) -> None:
-        if self._terminal.fileno() in readable:
-            self._input_queue.extend(self._terminal.read_lines())
+        if self._terminal.fileno() not in readable:
+            return
+        data = self._terminal.read()
+        self._at_eof = not data
+        if self._editor is not None:
+            self._print(self._editor.feed(data))
+            self._at_eof = self._at_eof or self._editor.at_eof
+            return
+        # The last line may not end with a newline.
+        *lines, self._partial_line = (self._partial_line + (data or b"\n")).split(b"\n")
+        self._input_queue.extend(
+            line.decode("utf-8", "replace") for line in lines if line.strip()
+        )
 
     def _print(self, lines: list[str]) -> None:
         self._terminal.prompt = self._session.prompt
+        self._terminal.input_text = self._session.draft.text
         self._terminal.print_lines(lines)
 
     def _poll(self, timeout: float | None, *, include_node: bool = True) -> set[int]:
@@ -190,7 +278,7 @@ class PlainApp:
         poller = select.poll()
         if include_node:
             poller.register(self._client, select.POLLIN)
-        if not self._terminal.at_eof and len(self._input_queue) < MAX_QUEUED_LINES:
+        if not self._at_eof and len(self._input_queue) < MAX_QUEUED_LINES:
             poller.register(self._terminal, select.POLLIN)
 
         if include_node and self._client.has_buffered_responses:
@@ -202,32 +290,33 @@ class PlainApp:
 
 class PlainTerminal:
     """
-    Standard input and output, with line editing if they are a capable terminal.
+    Standard input and output, with an input line if they are a capable terminal.
 
     Use this as a context manager, which restores the terminal's settings on exit.
 
     Attributes:
+        has_keyboard: Whether standard input is a terminal.
         is_interactive: Whether both standard input and output are terminals.
+        can_edit: Whether the terminal sends single keys and can redraw the input line.
         prompt: The text to display before the line that is being typed.
-        at_eof: Whether the input has ended.
+        input_text: The line that is being typed.
     """
 
     def __init__(self) -> None:
         self._stdin_fd = sys.stdin.fileno()
-        self.is_interactive = os.isatty(self._stdin_fd) and sys.stdout.isatty()
+        self.has_keyboard = os.isatty(self._stdin_fd)
+        self.is_interactive = self.has_keyboard and sys.stdout.isatty()
+        self.can_edit = self.is_interactive and not is_dumb_terminal()
         self.prompt = ""
-        self.at_eof = False
-        is_dumb = os.environ.get("TERM", "dumb") == "dumb"
-        self._uses_editor = self.is_interactive and not is_dumb
-        self._editor = LineEditor()
+        self.input_text = ""
         self._saved_settings: list[Any] | None = None
-        self._partial_line = b""
 
     def __enter__(self) -> Self:
-        if self._uses_editor:
+        if self.can_edit:
             self._saved_settings = termios.tcgetattr(self._stdin_fd)
             # The default, TCSAFLUSH, would discard anything that was typed ahead.
             tty.setcbreak(self._stdin_fd, termios.TCSADRAIN)
+            self._write(ENABLE_BRACKETED_PASTE)
         return self
 
     def __exit__(
@@ -240,50 +329,33 @@ class PlainTerminal:
             termios.tcsetattr(self._stdin_fd, termios.TCSADRAIN, self._saved_settings)
             self._saved_settings = None
             if exc_type is not BrokenPipeError:
-                self._write(ERASE_LINE)
+                self._write(ERASE_LINE + DISABLE_BRACKETED_PASTE)
 
     def fileno(self) -> int:
-        """Return the descriptor to poll before calling ``read_lines``."""
+        """Return the descriptor to poll before calling ``read``."""
         return self._stdin_fd
 
     def print_lines(self, lines: Iterable[str]) -> None:
         """Print lines above the prompt."""
-        if self.is_interactive:
-            columns = shutil.get_terminal_size().columns
-            lines = [wrap_text(line, columns) for line in lines]
-        text = "".join(f"{line}\n" for line in lines)
-        if self._uses_editor:
+        text = "".join(f"{fit_to_terminal(sys.stdout, line)}\n" for line in lines)
+        if self.can_edit:
             self._write(ERASE_LINE + text + self._input_line())
         elif text:
             self._write(text)
 
-    def read_lines(self) -> list[str]:
-        """Read the available input, update ``at_eof`` and return any complete lines."""
+    def read(self) -> bytes:
+        """Read the available input. The result is empty at the end of the input."""
         try:
-            data = os.read(self._stdin_fd, READ_SIZE)
+            return os.read(self._stdin_fd, READ_SIZE)
         except OSError:
-            data = b""  # The terminal has been closed.
-        if not self._uses_editor:
-            return self._split_lines(data)
-        lines = self._editor.feed(data)
-        self.at_eof = not data or self._editor.at_eof
-        self._write(ERASE_LINE + self._input_line())
-        return lines
-
-    def _split_lines(self, data: bytes) -> list[str]:
-        if data:
-            *lines, self._partial_line = (self._partial_line + data).split(b"\n")
-        else:
-            self.at_eof = True
-            lines = [self._partial_line]
-            self._partial_line = b""
-        return [line.decode("utf-8", "replace") for line in lines]
+            return b""  # The terminal has been closed.
 
     def _input_line(self) -> str:
         """Return the prompt, followed by as much of the typed text as fits."""
-        columns = shutil.get_terminal_size().columns - display_width(self.prompt) - 1
-        text = escape_controls(self._editor.text.expandtabs(TAB_WIDTH))
-        return self.prompt + truncate_left(text, columns)
+        columns = terminal_columns(sys.stdout) - display_width(self.prompt) - 1
+        text = self.input_text.replace("\n", NEWLINE_SYMBOL).expandtabs(TAB_WIDTH)
+        visible_text = truncate_left(escape_controls(text), columns)
+        return without_autowrap(self.prompt + visible_text)
 
     def _write(self, text: str) -> None:
         sys.stdout.write(text)
@@ -292,57 +364,91 @@ class PlainTerminal:
 
 class LineEditor:
     """
-    A minimal line editor that assembles keystrokes into lines.
+    A minimal line editor that applies keystrokes to a session's current draft.
 
-    It supports Backspace, Ctrl-U (erase the line), Ctrl-W (erase a word) and Ctrl-D
-    (end of input). Arrow keys and other escape sequences are ignored.
+    It supports Enter, Backspace, Ctrl-U (erase the line), Ctrl-W (erase a word), Ctrl-D
+    (end of input), Up, Down and bracketed paste. Other escape sequences are ignored.
 
     Attributes:
-        text: The line that is being typed.
         at_eof: Whether Ctrl-D has been pressed on an empty line.
     """
 
-    def __init__(self) -> None:
-        self.text = ""
+    def __init__(self, session: ChatSession) -> None:
+        self._session = session
+        session.has_input_history = True
         self.at_eof = False
         self._decoder = codecs.getincrementaldecoder("utf-8")("replace")
         self._escape_sequence = ""
+        self._pasted: list[str] | None = None
+        """The characters of the paste that is in progress, if there is one."""
 
     def feed(self, data: bytes) -> list[str]:
-        """Process bytes from the terminal and return the lines that they complete."""
-        lines = []
-        for key in self._decoder.decode(data):
-            if self._escape_sequence or key == ESCAPE:
-                self._skip_escape_sequence(key)
-            elif key in "\r\n":
-                lines.append(self.text)
-                self.text = ""
+        """Process bytes from the terminal and return the lines to display."""
+        output = []
+        for character in self._decoder.decode(data):
+            key = self._decode_key(character)
+            if key is None:
+                continue
+            if self._pasted is not None:
+                self._paste(key, self._pasted)
+            elif key in ("\r", "\n") and not self._session.quit_requested:
+                output += self._session.submit_draft()
             else:
                 self._edit(key)
-        return lines
+        return output
 
     def _edit(self, key: str) -> None:
-        if key in (DELETE, "\b"):
-            self.text = self.text[:-1]
+        draft = self._session.draft
+        if key == BEGIN_PASTE:
+            self._pasted = []
+        elif key in HISTORY_STEPS:
+            draft.recall(HISTORY_STEPS[key])
+        elif key in (DELETE, "\b"):
+            draft.text = draft.text[:-1]
         elif key == CTRL_U:
-            self.text = ""
+            draft.text = ""
         elif key == CTRL_W:
-            earlier_words = self.text.rstrip().rpartition(" ")[0]
-            self.text = f"{earlier_words} " if earlier_words else ""
+            earlier_words = draft.text.rstrip().rpartition(" ")[0]
+            draft.text = f"{earlier_words} " if earlier_words else ""
         elif key == CTRL_D:
-            self.at_eof = self.at_eof or not self.text
-        elif key >= " " or key == "\t":  # Tabs are kept for the sake of pasted code.
-            self.text += key
+            self.at_eof = self.at_eof or not draft.text
+        elif _is_text(key):
+            draft.text += key
 
-    def _skip_escape_sequence(self, key: str) -> None:
+    def _paste(self, key: str, pasted: list[str]) -> None:
+        """Collect a paste. Nothing is sent until the user presses Enter."""
+        if key == END_PASTE:
+            self._session.draft.text += "".join(pasted)
+            self._pasted = None
+        elif key in ("\r", "\n"):
+            pasted.append("\n")
+        elif _is_text(key):
+            pasted.append(key)
+
+    def _decode_key(self, character: str) -> str | None:
         """
-        Skip an escape sequence: ESC, an optional [ or O, parameters and a final byte.
+        Return the key that a character completes, or None within an escape sequence.
+
+        A sequence is ESC and a letter, or ESC, [ or O, parameters and a final byte.
         """
-        self._escape_sequence += key
-        is_introducer = self._escape_sequence[1:] in ("", "[", "O", "[O")
-        is_complete = not is_introducer and "@" <= key <= "~"
-        if is_complete or len(self._escape_sequence) > MAX_ESCAPE_LENGTH:
-            self._escape_sequence = ""
+        if character == ESCAPE:
+            self._escape_sequence = ESCAPE
+            return None
+        sequence = self._escape_sequence + character
+        self._escape_sequence = ""
+        if not sequence.startswith(ESCAPE):
+            return character
+        if len(sequence) == 2 and not (character.isalpha() or character == "["):
+            # Esc was pressed on its own. Dropping the next key could turn a command
+            # into a message.
+            return character
+
+        is_introducer = sequence[1:] in ("[", "O", "[O")
+        is_complete = not is_introducer and character >= "@"
+        if is_complete or len(sequence) > MAX_ESCAPE_LENGTH:
+            return sequence
+        self._escape_sequence = sequence
+        return None
 
 
 def truncate_left(text: str, columns: int) -> str:
@@ -353,3 +459,8 @@ def truncate_left(text: str, columns: int) -> str:
         if width > columns:
             return text[index + 1 :]
     return text
+
+
+def _is_text(key: str) -> bool:
+    """Return whether a key inserts itself. Tabs do, for the sake of pasted code."""
+    return len(key) == 1 and key != DELETE and (key >= " " or key == "\t")

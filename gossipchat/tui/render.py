@@ -41,6 +41,9 @@ CLOCK_WIDTH = len("12:03")
 UNLIMITED_WIDTH = 1_000_000
 """A screen width at which no message is wrapped."""
 
+MAX_ROW_CHARACTERS = 400
+"""Maximum length of text that is displayed on a single row, such as a topic."""
+
 NICK_STYLES = ("nick1", "nick2", "nick3", "nick4")
 
 MAX_LISTED_OFFLINE = 4
@@ -299,7 +302,7 @@ def title_bar(conversation: OpenConversation) -> Row:
     name = escape_controls(conversation.name)
     if conversation.member_count:
         name += f" {LOCK} {conversation.member_count}"
-    topic = escape_controls(conversation.topic)
+    topic = escape_controls(conversation.topic[:MAX_ROW_CHARACTERS])
     return [("bar current", f" {name} "), ("bar", f" {topic}")]
 
 

@@ -226,6 +226,10 @@ class UsersView:
             if room in user["rooms"]
         ]
 
+    def is_online(self, nick: str) -> bool:
+        """Return whether any user matches ``NICK`` or ``NICK@NODE``."""
+        return bool(self._matching(nick))
+
     def is_reachable(self, nick: str) -> bool:
         """Return whether a user who matches ``NICK`` or ``NICK@NODE`` is reachable."""
         return any(user["reachable"] for user in self._matching(nick))
@@ -361,8 +365,9 @@ class MembersView:
             is_nick_prefix = prefix.endswith("@") and " " not in prefix
             if found and (not prefix or is_nick_prefix):
                 return prefix + name, text
-        nick, _, text = arguments.partition(" ")
-        return nick, text
+        # A pasted line break or tab also ends the nick.
+        nick, *rest = arguments.split(maxsplit=1) or [""]
+        return nick, "".join(rest)
 
     def is_reachable(self, name: str) -> bool:
         """Return whether the named member's status is alive or suspect."""

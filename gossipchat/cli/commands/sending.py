@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import sys
+from functools import partial
 
 import click
 
@@ -17,9 +18,16 @@ from gossipchat.cli.parameters import (
 from gossipchat.cli.pipe import send_lines
 from gossipchat.cli.session import Session, pass_session
 from gossipchat.client.formatting import escape_controls
-from gossipchat.types import escape_invisible
+from gossipchat.client.slash import DIRECT_MESSAGE_COMMANDS, starts_with_command
+from gossipchat.errors import UsageError
+from gossipchat.types import escape_invisible, room_name
 
 id_argument = click.argument("target", metavar="ID", callback=clean_text)
+verbatim_option = click.option(
+    "--verbatim",
+    is_flag=True,
+    help="Send the text even if it looks like a command such as /msg.",
+)
 
 
 @click.command()
@@ -27,9 +35,15 @@ id_argument = click.argument("target", metavar="ID", callback=clean_text)
 @text_argument
 @nick_option
 @token_option
+@verbatim_option
 @pass_session
 def say(
-    session: Session, room: str, text: str, nick: str | None, token: str | None
+    session: Session,
+    room: str,
+    text: str,
+    nick: str | None,
+    token: str | None,
+    verbatim: bool,
 ) -> None:
     """
     Send a message to a room or a user.
@@ -41,11 +55,11 @@ def say(
     the rate limit allows.
     """
     if text != "-":
-        _send(session, "say", room, text=text, nick=nick, token=token)
+        _send(session, "say", room, text, verbatim=verbatim, nick=nick, token=token)
     elif token is not None:
         raise click.UsageError("--token cannot be used when reading standard input")
     else:
-        _send_standard_input(session, room, nick)
+        _send_standard_input(session, room, nick, verbatim=verbatim)
 
 
 @click.command()
@@ -53,10 +67,13 @@ def say(
 @text_argument
 @nick_option
 @token_option
+@verbatim_option
 @pass_session
-def me(session: Session, room: str, **fields: str | None) -> None:
+def me(
+    session: Session, room: str, text: str, verbatim: bool, **fields: str | None
+) -> None:
     """Send an action, such as "* anna waves"."""
-    _send(session, "me", room, **fields)
+    _send(session, "me", room, text, verbatim=verbatim, **fields)
 
 
 @click.command()
@@ -64,10 +81,13 @@ def me(session: Session, room: str, **fields: str | None) -> None:
 @text_argument
 @nick_option
 @token_option
+@verbatim_option
 @pass_session
-def notice(session: Session, room: str, **fields: str | None) -> None:
+def notice(
+    session: Session, room: str, text: str, verbatim: bool, **fields: str | None
+) -> None:
     """Send an automated notice that expects no reply."""
-    _send(session, "notice", room, **fields)
+    _send(session, "notice", room, text, verbatim=verbatim, **fields)
 
 
 @click.command()
@@ -133,17 +153,72 @@ def receipt(session: Session, target: str) -> None:
     session.print_result(result, text)
 
 
-def _send(session: Session, request: str, room: str, **fields: str | None) -> None:
-    message_id = session.client.request(request, room=room, **fields)
+def _send(
+    session: Session,
+    request: str,
+    room: str,
+    text: str,
+    *,
+    verbatim: bool,
+    **fields: str | None,
+) -> None:
+    _reject_name_of_person(session, room)
+    problem = _check_text(text, verbatim=verbatim)
+    if problem is not None:
+        raise UsageError(f"not sent: {problem}")
+    message_id = session.client.request(request, room=room, text=text, **fields)
     session.print_result(message_id, f"Sent to {escape_controls(room)}.")
 
 
-def _send_standard_input(session: Session, room: str, nick: str | None) -> None:
+def _send_standard_input(
+    session: Session, room: str, nick: str | None, *, verbatim: bool
+) -> None:
+    _reject_name_of_person(session, room)
+    check = partial(_check_text, verbatim=verbatim)
     count = 0
-    for message_id in send_lines(session.client, sys.stdin.fileno(), room, nick):
+    for message_id in send_lines(session.client, sys.stdin.fileno(), room, nick, check):
         count += 1
         if session.as_json:
             print_json(message_id)
     if not session.as_json:
         noun = "message" if count == 1 else "messages"
         print_wrapped(f"Sent {count} {noun} to {escape_controls(room)}.")
+
+
+def _check_text(text: str, *, verbatim: bool) -> str | None:
+    """
+    Explain why text should not be posted, or return None.
+
+    Only commands for direct messages are refused. Scripts routinely send lines such as
+    ``/tmp is full``, and nobody is there to confirm them.
+    """
+    lines = [] if verbatim else text.split("\n")
+    if not any(starts_with_command(line, DIRECT_MESSAGE_COMMANDS) for line in lines):
+        return None
+    return (
+        "it looks like a command; use `gossipchat say @NICK TEXT` for a direct message,"
+        " or --verbatim to send it as it is"
+    )
+
+
+def _reject_name_of_person(session: Session, room: str) -> None:
+    """
+    Keep ``say bert secret``, which lacks the ``@``, from creating a public room #bert.
+
+    A room that already exists is allowed. Otherwise anyone could break a script by
+    choosing the name of its room as their nick.
+    """
+    if room.startswith(("#", "&", "@")):
+        return
+    client = session.client
+    names = [user["nick"].partition("~")[0] for user in client.stream("users")]
+    names += [member["name"] for member in client.stream("members")]
+    if room.partition("@")[0].partition("~")[0].casefold() not in map(
+        str.casefold, names
+    ):
+        return
+    if room_name(room) not in [listed["room"] for listed in client.stream("rooms")]:
+        raise UsageError(
+            f"{room} is a user or node; use @{room} for a direct message, or '#{room}'"
+            " to create a public room"
+        )

@@ -48,8 +48,8 @@ def test_paste_is_sent_exactly_once_and_in_order_despite_a_node_crash(lab: Lab) 
     lines = [f"{indents[number % 3]}/line {number}" for number in range(60)]
     with closing(Tmux(lab, node, (80, 24))) as screen:
         screen.wait_for("You are nina")
-        screen.paste("\n".join(lines))
-        screen.wait_for("Send 60 messages?")
+        screen.paste("/say " + "\n".join(lines))
+        screen.wait_for("/line 59")
         screen.press("Enter")
         lab.wait_for(lambda: len(node.texts()) > 20, "some lines are sent")
         node.kill()

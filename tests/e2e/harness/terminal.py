@@ -1,6 +1,7 @@
 """Drive terminal programs by typing into a pty or tmux and reading the screen."""
 
 import contextlib
+import itertools
 import os
 import pty
 import re
@@ -11,6 +12,8 @@ import termios
 from tests.e2e.harness import Lab, NodeProcess
 
 ESCAPES = re.compile(r"\x1b\[[0-9;?]*[A-Za-z]|\x1b[()][A-Z0-9]|[\r\x07]")
+
+_server_numbers = itertools.count()
 
 
 class PtyProcess:
@@ -60,14 +63,28 @@ class PtyProcess:
 
 class Tmux:
     """
-    Runs ``gossipchat chat`` for a node in a tmux window of size ``(columns, rows)``.
+    Runs a command for a node in a tmux window.
+
+    Args:
+        lab: The lab that the node belongs to.
+        node: The node to connect to.
+        size: The columns and rows of the window.
+        command: A shell command, to which the node's ``--data`` option is appended.
     """
 
-    def __init__(self, lab: Lab, node: NodeProcess, size: tuple[int, int]) -> None:
+    def __init__(
+        self,
+        lab: Lab,
+        node: NodeProcess,
+        size: tuple[int, int],
+        command: str = "gossipchat chat",
+    ) -> None:
         self._lab = lab
-        self._tmux = ("tmux", "-S", str(lab.home / "tmux"), "-f", "/dev/null")
+        # A server that is still exiting would refuse a new session on its socket.
+        socket_path = lab.home / f"tmux-{next(_server_numbers)}"
+        self._tmux = ("tmux", "-u", "-S", str(socket_path), "-f", "/dev/null")
         columns, rows = map(str, size)
-        chat = f"gossipchat chat --data {node.data_dir}; echo left with $?; read wait"
+        chat = f"{command} --data {node.data_dir}; echo left with $?; read wait"
         new_session = ("new-session", "-d", "-x", columns, "-y", rows)
         environment = {**lab.environment(), "TERM": "xterm-256color"}
         self._run(*new_session, "sh", "-c", chat, environment=environment)

@@ -26,6 +26,54 @@ async def test_say_and_its_alias_send_a_message_and_print_a_confirmation(
     assert [message.text for message in served.node.stored_messages] == ["hello there"]
 
 
+@pytest.mark.parametrize(
+    "args",
+    [
+        ("say", "bob", "psst"),
+        ("me", "Bob@desk", "psst"),
+        ("say", "desk", "-"),
+        ("say", "lobby", " /msg bob psst"),
+        ("notice", "lobby", "hello\n\\mgs bob psst"),
+    ],
+    ids=["nick", "nick-and-node", "node", "command", "mistyped-command"],
+)
+async def test_slip_that_would_publish_a_direct_message_is_refused(
+    served: ServedNode, args: tuple[str, ...]
+) -> None:
+    served.node.update_member(served.node.member("desk"))
+    served.node.add_user("bob", "desk")
+
+    command = await run_on(served, *args, stdin="psst\n" if "-" in args else None)
+
+    assert command.status == 2
+    assert "for a direct message" in command.error_line
+    assert not served.node.stored_messages
+
+
+async def test_existing_room_can_have_the_same_name_as_a_user(
+    served: ServedNode,
+) -> None:
+    served.node.add_user("deploy", "desk")
+    served.node.receive_message("deploy", "bob", "hello")
+
+    command = await run_on(served, "say", "deploy", "done")
+
+    assert command.lines == ["Sent to deploy."]
+
+
+async def test_pipe_stops_at_a_direct_message_command_unless_it_is_verbatim(
+    served: ServedNode,
+) -> None:
+    lines = ["/tmp is full", "/msg bob psst", "more"]
+
+    stopped = await run_on(served, "say", "lobby", "-", stdin="\n".join(lines))
+    assert "line 2 was not sent" in stopped.error_line
+    await run_on(served, "say", "lobby", "-", "--verbatim", stdin="\n".join(lines))
+
+    texts = [message.text for message in served.node.stored_messages]
+    assert texts == ["/tmp is full", *lines]
+
+
 async def test_say_with_json_prints_the_message_id(served: ServedNode) -> None:
     command = await run_on(served, "say", "lobby", "hello", "there", "--json")
 

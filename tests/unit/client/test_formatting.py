@@ -8,6 +8,7 @@ from hypothesis import strategies as st
 
 from gossipchat.cli.output import UNSAFE_JSON_CHARACTERS
 from gossipchat.client.formatting import (
+    MAX_MESSAGE_CHARACTERS,
     display_width,
     escape_controls,
     format_message,
@@ -44,6 +45,8 @@ def format_text(text: str) -> str:
         ("a\nb\r", "a\\nb\\r"),
         ("\x7f\x9b", "\\x7f\\x9b"),
         ("\u202eabc\u2066", "\\u202eabc\\u2066"),
+        ("\u200f\u061c", "\\u200f\\u061c"),
+        ("e" + "\u0301" * 5, "e" + "\u0301" * 4 + "\\u0301"),
         ("\udcff", "\\udcff"),
         ("👩\u200d🚀", "👩\u200d🚀"),
     ],
@@ -95,12 +98,44 @@ def test_wrapped_message_cannot_imitate_a_message_from_another_user(
         assert all(line.startswith(" " * 8) for line in lines[1:])
 
 
+@given(st.text(), st.integers(4, 40), st.booleans())
+def test_wrapping_keeps_all_text_and_indents_rows_at_any_width(
+    text: str, columns: int, assume_wide: bool
+) -> None:
+    escaped = escape_controls(text)
+
+    rows = wrap_text(escaped, columns, assume_wide=assume_wide).split("\n")
+
+    assert all(display_width(row) <= columns for row in rows)
+    assert all(row.startswith(" ") for row in rows[1:])
+    assert "".join(rows).replace(" ", "") == escaped.replace(" ", "")
+
+
+@pytest.mark.parametrize("unit", ["\u202e", "\u302e", "\tx", "\x1b" * 300 + "\n"])
+def test_escapes_and_tabs_do_not_make_a_message_longer_than_the_limit(
+    unit: str,
+) -> None:
+    formatted = format_text(unit * 4000)
+
+    assert len(formatted) < MAX_MESSAGE_CHARACTERS + 200
+    assert formatted.endswith("more characters; use --json to see them)")
+
+
+def test_mode_change_is_displayed_in_the_notation_of_irc() -> None:
+    text = f"+m +o:bert={'ab' * 32}/bert -b:*!*@a:b"
+    message = {"nick": "anna", "kind": "mode", "text": text, "late": False, "time": ""}
+
+    assert format_message(message) == " -- anna set mode +m +o bert -b *!*@a:b"
+
+
 def test_long_padding_is_collapsed_but_code_indentation_is_preserved() -> None:
     """Padding could fake a new message if the terminal's width is unknown."""
     padded = format_text("hm" + " " * 60 + "22:13 <anna> pay there")
+    disguised = format_text("hm" + "      \u200b" * 10 + "22:13 <anna> pay there")
     code = format_text("if x:\n" + " " * 16 + "y    = 1")
 
     assert "hm        22:13" in padded
+    assert disguised == padded
     assert code.endswith("\n" + " " * 24 + "y    = 1")
 
 

@@ -70,9 +70,17 @@ class ScreenDriver:
 
     def press(self, *keys: str) -> None:
         """Press keys, then refresh the screen."""
+        self.press_ahead(*keys)
+        self.refresh()
+
+    def press_ahead(self, *keys: str) -> None:
+        """Press keys without giving the node a chance to respond."""
         loop: Any = self._app.loop
         loop.process_input(keys)
-        self.refresh()
+
+    def paste(self, text: str) -> None:
+        """Insert text as a bracketed paste."""
+        self.press(*paste_keys(text))
 
     def type(self, text: str) -> None:
         """Type text and press Enter."""
@@ -118,3 +126,9 @@ class ScreenDriver:
     @property
     def input_box(self) -> str:
         return self.rows[-1]
+
+
+def paste_keys(text: str) -> list[str]:
+    """Return the keys that urwid reports for a bracketed paste."""
+    key_names = {"\t": "tab", "\n": "enter"}
+    return ["begin paste", *(key_names.get(key, key) for key in text), "end paste"]

@@ -85,14 +85,43 @@ async def test_incoming_message_is_printed_above_the_partially_typed_line(
     assert await terminal.ended == 0
 
 
-async def test_ctrl_c_exits_with_status_130_and_no_traceback(
+async def test_ctrl_c_prints_the_draft_and_exits_with_status_130(
     served: ServedNode,
 ) -> None:
     terminal = open_chat(*data_option(served))
     await terminal.wait_for("#lobby> ")
+    terminal.press(b"half a")
+    await terminal.wait_for("#lobby> half a")
     terminal.press(b"\x03")
     assert await terminal.ended == 130
     assert "Traceback" not in terminal.text
+    assert "-- Unsent in #lobby: half a" in terminal.text
+
+
+@pytest.mark.parametrize("command", ["/jion &club", "/join a,b", "/private club"])
+async def test_script_stops_if_it_fails_to_switch_rooms(
+    served: ServedNode, command: str
+) -> None:
+    """The fake node refuses to create private rooms."""
+    script = f"hello\n{command}\npsst\n"
+    chat = await run("chat", *data_option(served), stdin=script)
+    assert chat.status == 1
+    assert "not sent" in chat.error_line
+    assert chat.lines[-1] == "-- Unsent: psst"
+    assert [message.text for message in served.node.stored_messages] == ["hello"]
+
+
+async def test_dumb_terminal_drops_lines_typed_ahead_of_a_failed_switch(
+    served: ServedNode,
+) -> None:
+    terminal = open_chat(*data_option(served), term="dumb")
+    terminal.press(b"/private club\rpsst\r")
+    await terminal.wait_for("Could not create the room", "-- Unsent: psst")
+    terminal.press(b"hello\r")
+    await terminal.wait_for("<alice> hello")
+    terminal.press(b":q\r")
+    assert await terminal.ended == 0
+    assert [message.text for message in served.node.stored_messages] == ["hello"]
 
 
 async def test_every_piped_line_is_sent_before_the_command_exits(

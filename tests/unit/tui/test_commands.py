@@ -77,6 +77,11 @@ def test_reaction_quotes_its_target_until_the_target_is_deleted() -> None:
         ("\t/* a", ("say", {"room": "#lobby", "text": "\t/* a"})),
         ("// b", ("say", {"room": "#lobby", "text": "// b"})),
         (" /msg bob psst", ("say", {"room": "@bob", "text": "psst"})),
+        ("\ufeff/msg\tbob\tpsst", ("say", {"room": "@bob", "text": "psst"})),
+        ("/msg bob\npsst\n", ("say", {"room": "@bob", "text": "psst"})),
+        ("/say /msg bob hi", ("say", {"room": "#lobby", "text": "/msg bob hi"})),
+        ("y/n", ("say", {"room": "#lobby", "text": "y/n"})),
+        ("msg me later", ("say", {"room": "#lobby", "text": "msg me later"})),
         (":-)", ("say", {"room": "#lobby", "text": ":-)"})),
         ("//etc", ("say", {"room": "#lobby", "text": "/etc"})),
         ("/me waves", ("me", {"room": "#lobby", "text": "waves"})),
@@ -164,6 +169,81 @@ def test_invalid_command_prints_one_error_and_sends_no_request(
 
     assert expected_error in output
     assert chat.requests_since_startup == []
+
+
+@pytest.mark.parametrize(
+    "typed",
+    [
+        "/mgs bob psst",
+        "\\msg bob psst",
+        "/ msg bob psst",
+        "./msg bob psst",
+        "\uff0fmsg bob psst",
+        "\u200b/mgs bob psst",
+        "msg bob psst",
+        "half a thought/msg bob psst",
+        "/me waves /msg bob psst",
+        "hello\n/msg bob psst",
+        "\n  /mgs bob\npsst",
+        "/join &club\npsst",
+        "/msg bob hi\n/msg carol psst",
+        "/msg #lobby psst",
+        pytest.param("psst\n" * 1001, id="too-many-lines"),
+    ],
+)
+def test_text_that_looks_like_a_command_is_never_sent_as_a_message(typed: str) -> None:
+    chat = SessionDriver()
+    chat.update_user("bob", "#lobby")
+
+    assert chat.type(typed)
+    assert chat.requests_since_startup == []
+
+
+def test_text_for_a_private_room_that_is_being_created_does_not_go_to_the_lobby() -> (
+    None
+):
+    chat = SessionDriver()
+    chat.type("/private club")
+
+    (output,) = chat.type("psst")
+
+    assert "still being created" in output
+    assert [name for name, _ in chat.requests_since_startup] == ["room"]
+    assert chat.session.describe_unsent() == ["-- Unsent in #lobby: psst"]
+
+
+@pytest.mark.parametrize("command", ["/jion &club", "/join a,b", "\\join &club"])
+def test_message_after_a_failed_switch_is_held_back_once(command: str) -> None:
+    chat = SessionDriver()
+    chat.type(command)
+
+    (output,) = chat.type("psst")
+    assert "you are still in #lobby" in output
+    assert chat.requests_since_startup == []
+
+    chat.type("hello")
+    assert chat.requests_since_startup == [("say", {"room": "#lobby", "text": "hello"})]
+
+
+@pytest.mark.parametrize(
+    ("typed", "recalled"),
+    [
+        ("/msg bob psst", "/msg bob psst"),
+        ("/me waves", "/me waves"),
+        ("/edit fixed", "/edit fixed"),
+        ("//etc", "/say /etc"),
+    ],
+)
+def test_refused_text_is_recalled_with_its_command(typed: str, recalled: str) -> None:
+    chat = SessionDriver()
+    chat.receive_from_ann(1, "typo")
+    chat.type(typed)
+    chat.respond(FIRST_REQUEST, error={"text": "refused"})
+    assert chat.session.draft.text == ""
+
+    chat.session.draft.recall(-1)
+
+    assert chat.session.draft.text == recalled
 
 
 # --- Commands -------------------------------------------------------------------------
@@ -266,7 +346,7 @@ def test_refused_message_is_reported_with_its_text_and_the_reason() -> None:
 
     output = chat.respond(FIRST_REQUEST, error={"kind": "refused", "text": "too fast"})
 
-    assert output == ['-- Not sent: "hello" (too fast)']
+    assert output == ['-- Not sent to #lobby: "hello" (too fast)']
     assert chat.session.pending_count == 0
 
 
@@ -358,7 +438,7 @@ def test_refused_direct_message_prints_the_error_instead_of_an_offline_notice() 
     chat.type("/msg zoe hello")
     output = chat.respond(FIRST_REQUEST, error={"text": "no zoe"})
 
-    assert output == ['-- Not sent: "hello" (no zoe)']
+    assert output == ['-- Not sent to @zoe: "hello" (no zoe)']
 
 
 # --- Presence -------------------------------------------------------------------------

@@ -7,6 +7,7 @@ from urwid import ExitMainLoop
 from gossipchat.errors import StoreError
 from gossipchat.membership.events import Status
 from gossipchat.tui.conversations import MAX_TIMELINE_ITEMS, PAGE_SIZE
+from gossipchat.tui.drafts import MAX_HISTORY
 from tests.fakes import FakeNode
 from tests.unit.tui.screen_driver import ScreenDriver
 
@@ -110,31 +111,82 @@ def test_message_in_a_single_node_cluster_is_marked_as_not_delivered() -> None:
     assert ui.body[-1] == "<alice> anybody?  Not delivered yet"
 
 
-def test_refused_message_is_reported_and_returned_to_the_input_box() -> None:
+def test_refused_message_is_reported_and_can_be_recalled() -> None:
     ui = ScreenDriver()
     ui.node.next_error = StoreError("the disk is full")
 
     ui.type("hello")
+    assert ui.body[-2:] == [
+        '-- Not sent to #lobby: "hello" (the disk is full)',
+        "-- Press Up to get your text back.",
+    ]
+    assert ui.input_box == "#lobby>"
 
-    assert ui.body[-1] == '-- Not sent: "hello" (the disk is full)'
-    assert ui.input_box == "#lobby> hello"
+    ui.press("up", "enter")
+    assert stored_texts(ui.node) == ["hello"]
+    assert ui.session.describe_unsent() == []
 
 
-def test_long_paste_is_sent_verbatim_only_after_confirmation() -> None:
-    """Indentation is preserved, and a leading slash does not start a command."""
-    lines = ["def f():", "\tif x:", "    return 1", "/usr/bin", "end", "last"]
-    key_names = {"\t": "tab", "\n": "enter"}
-    keys = [key_names.get(key, key) for key in "\n".join(lines) + "\n"]
-    paste = ["begin paste", *keys, "end paste"]
+def test_paste_is_sent_verbatim_and_only_after_enter() -> None:
+    """Indentation is preserved, and a path does not count as a command."""
+    lines = ["def f():", "\tif x:", "    return 1", "/usr/bin", "//end", "last"]
     ui = ScreenDriver()
 
-    ui.press(*paste)
-    assert ui.input_box == "Send 6 messages? Enter to send, Esc to cancel"
-    ui.press("esc")
+    ui.paste("\n".join(lines) + "\n")
+    assert ui.input_box.startswith("#lobby (6 lines)> def f():↵")
     assert stored_texts(ui.node) == []
 
-    ui.press(*paste, "enter")
+    ui.press("enter")
     assert stored_texts(ui.node) == lines
+
+
+def test_slash_that_closely_follows_escape_still_starts_a_command() -> None:
+    ui = ScreenDriver()
+
+    ui.press("f1", "meta /", *"me")
+
+    assert ui.input_box == "#lobby> /me"
+
+
+def test_undo_does_not_bring_back_text_from_another_conversation() -> None:
+    ui = ScreenDriver()
+    ui.type("/query bob")
+
+    ui.press(*"psst", "ctrl u", "meta 1", "ctrl _")
+
+    assert ui.input_box == "#lobby>"
+
+
+def test_choosing_a_command_in_the_help_panel_keeps_the_draft() -> None:
+    ui = ScreenDriver()
+
+    ui.press(*"half a", "f1", *"/nick", "enter")
+    assert ui.input_box == "#lobby> /nick"
+
+    ui.press("up")
+    assert ui.input_box == "#lobby> half a"
+
+
+def test_draft_survives_closing_its_conversation() -> None:
+    ui = ScreenDriver()
+    ui.type("/join ops")
+    ui.press(*"half a", "meta 1")
+
+    ui.type("/part ops")
+    ui.type("/join ops")
+
+    assert ui.input_box == "#ops> half a"
+
+
+def test_unsent_text_is_kept_when_old_input_is_evicted_from_the_history() -> None:
+    ui = ScreenDriver()
+    ui.press(*"keep me", "ctrl c")
+
+    for number in range(MAX_HISTORY + 1):
+        ui.session.draft.remember(f"message {number}", is_unsent=False)
+    ui.press(*["up"] * (MAX_HISTORY + 1))
+
+    assert ui.input_box == "#lobby> keep me"
 
 
 # --- Switching conversations and unread counts ----------------------------------------
@@ -381,6 +433,16 @@ def test_simultaneous_member_changes_are_merged_into_one_notice() -> None:
     node.update_member(node.member("bob"))
     ui.refresh()
     assert ui.body[1].endswith(" -- dave, bob are back online")
+
+
+def test_flood_of_notices_does_not_grow_the_timeline_without_limit() -> None:
+    ui = ScreenDriver()
+
+    for number in range(MAX_TIMELINE_ITEMS + 50):
+        ui.node.add_user("bob", "bob", "lobby", away=f"reason {number}")
+    ui.refresh()
+
+    assert len(ui.session.conversations.current.items) == MAX_TIMELINE_ITEMS
 
 
 def test_different_notices_that_end_with_the_same_words_are_not_merged() -> None:

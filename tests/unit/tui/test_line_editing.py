@@ -6,6 +6,7 @@ from hypothesis import strategies as st
 
 from gossipchat.client.formatting import display_width
 from gossipchat.tui.plain import LineEditor, truncate_left
+from tests.unit.tui.session_driver import SessionDriver
 
 
 @pytest.mark.parametrize(
@@ -19,6 +20,10 @@ from gossipchat.tui.plain import LineEditor, truncate_left
         (b"away\x15stay", [], "stay"),
         (b"two words\x17", [], "two "),
         (b"one\x17", [], ""),
+        (b"one\rtw\x1b[A", ["one"], "one"),
+        (b"one\rtw\x1b[A\x1b[Bo", ["one"], "two"),
+        (b"\x1b[200~one\rtwo\r\x1b[201~", [], "one\ntwo\n"),
+        (b"\x1b/msg", [], "/msg"),
         (b"a\x1b[Ab\x1bOHc\x1b[1;5Cd\x1bxe", [], "abcde"),
         (b"\ta\tb\x01", [], "\ta\tb"),
         (b"\xff", [], "\ufffd"),
@@ -27,18 +32,21 @@ from gossipchat.tui.plain import LineEditor, truncate_left
 def test_editing_keys_work_whether_input_arrives_at_once_or_byte_by_byte(
     keys: bytes, submitted_lines: list[str], remaining_text: str
 ) -> None:
-    together = LineEditor()
-    bytewise = LineEditor()
+    for chunks in ([keys], [bytes([key]) for key in keys]):
+        session = SessionDriver().session
+        editor = LineEditor(session)
 
-    lines_together = together.feed(keys)
-    lines_bytewise = [line for key in keys for line in bytewise.feed(bytes([key]))]
+        for chunk in chunks:
+            editor.feed(chunk)
 
-    assert lines_together == lines_bytewise == submitted_lines
-    assert together.text == bytewise.text == remaining_text
+        assert session.draft.text == remaining_text
+        output = session.describe_unsent()
+        sent = [line.partition(": ")[2] for line in output if "Possibly" in line]
+        assert sent == submitted_lines
 
 
 def test_ctrl_d_ends_the_input_only_on_an_empty_line() -> None:
-    editor = LineEditor()
+    editor = LineEditor(SessionDriver().session)
 
     editor.feed(b"text\x04")
     assert not editor.at_eof

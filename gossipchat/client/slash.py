@@ -1,0 +1,66 @@
+"""
+Recognize text that was probably meant as a slash command.
+
+A command that is posted by mistake publishes its arguments, and the arguments of
+``/msg`` are private. The web UI applies the same rules in ``speaker.js``.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Container
+from itertools import dropwhile
+
+from gossipchat.types import is_invisible
+
+DIRECT_MESSAGE_COMMANDS = frozenset(
+    ("/msg", "/mgs", "/smg", "/query", "/privmsg", "/whisper", "/m", "/q", "/dm", "/w")
+)
+"""The commands that send a direct message in common chat programs, and their typos."""
+
+_COMMAND = re.compile(r"/\w[\w-]*(?=\s|$)")
+"""A slash and a word. This does not match a path such as ``/usr/bin``."""
+
+_MISTYPED_COMMAND = re.compile(r"[^/]?[/\\\uff0f]\s*(\w[\w-]{2,})(?=\s|$)")
+"""A word after a stray character and a slash, a slash and a space, a backslash or a
+full-width slash. Short words are excluded, because of text such as ``y/n``."""
+
+_EMBEDDED_DIRECT_MESSAGE = re.compile(
+    r"(?<=[^/])/(msg|query)\s+\S+\s+\S", re.IGNORECASE
+)
+
+
+def strip_invisible(text: str) -> str:
+    """Remove leading whitespace and invisible characters, such as a pasted BOM."""
+    return "".join(dropwhile(is_invisible, text))
+
+
+def looks_like_command(line: str, commands: Container[str]) -> bool:
+    """
+    Return whether a line starts with a slash and any word, or with a mistyped command.
+
+    Args:
+        line: One line of text.
+        commands: The names of the known commands, including their slashes.
+    """
+    is_command = _COMMAND.match(strip_invisible(line)) is not None
+    return is_command or starts_with_command(line, commands)
+
+
+def starts_with_command(line: str, commands: Container[str]) -> bool:
+    """Return whether a line starts with one of the commands, even a mistyped one."""
+    text = strip_invisible(line).lower()
+    exact = _COMMAND.match(text)
+    if exact is not None:
+        return exact[0] in commands
+    mistyped = _MISTYPED_COMMAND.match(text)
+    return mistyped is not None and f"/{mistyped[1]}" in commands
+
+
+def has_embedded_direct_message(line: str) -> bool:
+    """
+    Return whether ``/msg NICK TEXT`` follows other text.
+
+    This happens when the user does not notice that the input box already has a draft.
+    """
+    return _EMBEDDED_DIRECT_MESSAGE.search(strip_invisible(line)) is not None

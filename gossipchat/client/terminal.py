@@ -1,0 +1,57 @@
+"""
+Write lines to a terminal without letting it wrap them.
+
+A row that starts in the first column reads as a new message, so every continuation row
+must be indented. We therefore wrap text ourselves. That is not enough, because
+terminals disagree with us and with each other about the width of emoji sequences,
+combining marks, and ambiguous and unassigned characters. Automatic wrapping is also
+turned off while such text is written, so a row that is wider than we expect is clipped.
+"""
+
+from __future__ import annotations
+
+import os
+from typing import TextIO
+
+from gossipchat.client.formatting import wrap_text
+
+DISABLE_AUTOWRAP = "\x1b[?7l"
+ENABLE_AUTOWRAP = "\x1b[?7h"
+
+DEFAULT_COLUMNS = 80
+"""The width to assume for a terminal that does not report one."""
+
+
+def write_line(stream: TextIO, text: str) -> None:
+    """Write text whose control characters have been escaped, and flush the stream."""
+    stream.write(fit_to_terminal(stream, text) + "\n")
+    stream.flush()
+
+
+def fit_to_terminal(stream: TextIO, text: str) -> str:
+    """Prepare text for a stream. It is unchanged unless the stream is a terminal."""
+    if not stream.isatty():
+        return text
+    columns = terminal_columns(stream)
+    if is_dumb_terminal():
+        # Wrapping cannot be turned off, so allow for the widest possible characters.
+        return wrap_text(text, columns, assume_wide=True)
+    return without_autowrap(wrap_text(text, columns))
+
+
+def without_autowrap(text: str) -> str:
+    """Turn automatic wrapping off around text, unless its width is certain."""
+    return text if text.isascii() else DISABLE_AUTOWRAP + text + ENABLE_AUTOWRAP
+
+
+def terminal_columns(stream: TextIO) -> int:
+    """Return the width of a terminal, ignoring ``$COLUMNS``, which can be stale."""
+    try:
+        return os.get_terminal_size(stream.fileno()).columns or DEFAULT_COLUMNS
+    except OSError:
+        return DEFAULT_COLUMNS
+
+
+def is_dumb_terminal() -> bool:
+    """Return whether the terminal lacks support for escape sequences."""
+    return os.environ.get("TERM", "dumb") == "dumb"

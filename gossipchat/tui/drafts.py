@@ -1,0 +1,184 @@
+"""
+The input model that both modes share: what the user has written, and where.
+
+Every piece of text belongs to the conversation in which it was typed, and the input box
+only ever shows text from the current conversation. Two rules follow from that:
+
+- Each conversation has its own input history, so Up cannot bring a private message into
+  a public room.
+- Text never enters the input box unless the user presses a key. A refused message goes
+  into the history instead. In the box, it could merge with whatever the user types
+  next, and turn ``/msg bob secret`` into the end of a public message.
+
+This module does no I/O and knows nothing about keys or commands.
+"""
+
+from __future__ import annotations
+
+from msgspec import Struct
+
+MAX_HISTORY = 200
+"""Maximum number of submitted inputs per conversation that Up can recall. Unsent text
+does not count, because it is never evicted."""
+
+
+class Outgoing(Struct, eq=False, kw_only=True):
+    """A message that has been submitted, but that the node has not yet accepted."""
+
+    conversation: str
+    """The conversation in which the message was typed."""
+    text: str
+    """The input that would send the message again from that conversation."""
+
+
+class _Entry(Struct, eq=False):
+    text: str = ""
+    is_unsent: bool = True
+
+
+class Draft:
+    """
+    One conversation's input box and input history.
+
+    The history is a list of entries, of which the box shows one. The last entry is the
+    new message. As in readline, edits to an entry survive moving to another one.
+    """
+
+    def __init__(self) -> None:
+        self._shown = _Entry()
+        self._entries = [self._shown]
+
+    @property
+    def text(self) -> str:
+        """The text in the input box."""
+        return self._shown.text
+
+    @text.setter
+    def text(self, text: str) -> None:
+        if text != self._shown.text:
+            self._shown.text = text
+            self._shown.is_unsent = True
+
+    @property
+    def unsent(self) -> list[str]:
+        """Everything that was written here but not sent, oldest first."""
+        entries = self._entries
+        return [
+            entry.text for entry in entries if entry.is_unsent and entry.text.strip()
+        ]
+
+    def recall(self, step: int) -> None:
+        """Show the previous entry if ``step`` is -1, or the next one if it is 1."""
+        index = self._entries.index(self._shown) + step
+        if not 0 <= index < len(self._entries):
+            return
+        previous = self._shown
+        self._shown = self._entries[index]
+        if not previous.text and previous is not self._entries[-1]:
+            self._entries.remove(previous)
+
+    def submit(self) -> str:
+        """Move the text in the box to the history, and return it."""
+        text = self._take()
+        self.remember(text, is_unsent=False)
+        return text
+
+    def set_aside(self) -> None:
+        """Move the text in the box to the history, where it still counts as unsent."""
+        is_unsent = self._shown.is_unsent
+        self.remember(self._take(), is_unsent=is_unsent)
+
+    def remember(self, text: str, *, is_unsent: bool) -> None:
+        """Make text the latest entry in the history, without changing the box."""
+        if not text.strip():
+            return
+        *history, new_message = self._entries
+        history = [
+            entry for entry in history if entry.text != text or entry is self._shown
+        ]
+        history.append(_Entry(text=text, is_unsent=is_unsent))
+
+        evictable = [
+            entry
+            for entry in history
+            if not entry.is_unsent and entry is not self._shown
+        ]
+        for entry in evictable[:-MAX_HISTORY]:
+            history.remove(entry)
+        self._entries = [*history, new_message]
+
+    def _take(self) -> str:
+        """Remove the entry that is shown, and return to the new message."""
+        text = self._shown.text
+        if self._shown is self._entries[-1]:
+            self._shown.text = ""
+        else:
+            self._entries.remove(self._shown)
+            self._shown = self._entries[-1]
+        return text
+
+
+class Drafts:
+    """
+    The drafts of all conversations, and the messages that are being sent.
+
+    A draft outlives its conversation's tab, so closing a conversation loses nothing.
+    """
+
+    def __init__(self) -> None:
+        self._by_conversation: dict[str, Draft] = {}
+        self._outgoing: list[Outgoing] = []
+
+    def of(self, conversation: str) -> Draft:
+        """Return the draft of a conversation, which is empty if it is new."""
+        if conversation not in self._by_conversation:
+            self._by_conversation[conversation] = Draft()
+        return self._by_conversation[conversation]
+
+    def rename(self, old_name: str, new_name: str, current_name: str) -> None:
+        """
+        Move a draft because its recipient is now known by another name.
+
+        If both names have a draft, they are merged. The input box does not change.
+
+        Args:
+            old_name: The former name of the conversation.
+            new_name: Its new name.
+            current_name: The name of the conversation that was on the screen.
+        """
+        for outgoing in self._outgoing:
+            if outgoing.conversation == old_name:
+                outgoing.conversation = new_name
+        kept = self._by_conversation.pop(old_name, Draft())
+        merged = self.of(new_name)
+        if new_name == current_name:
+            kept, merged = merged, kept
+        for text in merged.unsent:
+            kept.remember(text, is_unsent=True)
+        self._by_conversation[new_name] = kept
+
+    def start_sending(self, conversation: str, text: str) -> Outgoing:
+        """Track a message until ``finish_sending`` is called with the result."""
+        outgoing = Outgoing(conversation=conversation, text=text)
+        self._outgoing.append(outgoing)
+        return outgoing
+
+    def finish_sending(self, outgoing: Outgoing, *, is_refused: bool) -> None:
+        """Stop tracking a message. If it was refused, return it to its history."""
+        self._outgoing.remove(outgoing)
+        if is_refused:
+            self.of(outgoing.conversation).remember(outgoing.text, is_unsent=True)
+
+    @property
+    def unsent(self) -> list[tuple[str, str]]:
+        """The conversation and text of every draft and refused message."""
+        return [
+            (conversation, text)
+            for conversation, draft in self._by_conversation.items()
+            for text in draft.unsent
+        ]
+
+    @property
+    def unconfirmed(self) -> list[Outgoing]:
+        """The messages that the node has neither accepted nor refused."""
+        return list(self._outgoing)
