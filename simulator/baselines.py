@@ -143,7 +143,7 @@ def as_memberlist(config: MembershipConfig) -> MembershipConfig:
     return replace(
         config,
         ring_probing=False,
-        max_ack_timeout=0.0,
+        adaptive_timeouts=False,
         suspect_after=0.0,
         verifier_count=0,
         pause_limit=0.0,

@@ -221,9 +221,10 @@ class Host:
         if not network.delivers_packet(self.name, target.name):
             return
         arrive = partial(target.receive, self, datagram, size)
-        network.scheduler.call_later(network.sample_delay(), arrive)
+        route = (self.name, target.name)
+        network.scheduler.call_later(network.sample_delay(*route), arrive)
         if network.scheduler.rng.random() < network.conditions.duplication:
-            network.scheduler.call_later(network.sample_delay(), arrive)
+            network.scheduler.call_later(network.sample_delay(*route), arrive)
 
     def receive(self, source: Host, datagram: object, size: int) -> None:
         """Pass a datagram to the process, or try to buffer it during a pause."""

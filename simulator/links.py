@@ -210,7 +210,10 @@ class SimulatedLinks:
     ) -> None:
         """Schedule the arrival of data, after everything that was sent before it."""
         now = self._scheduler.now
-        earliest_arrival = now + duration + self._network.sample_delay()
+        delay = self._network.sample_delay(
+            end.owner.hostname, end.remote.owner.hostname
+        )
+        earliest_arrival = now + duration + delay
         end.last_arrival = max(end.last_arrival, earliest_arrival)
         attempt = partial(self._attempt_delivery, end, on_arrival)
         self._scheduler.call_later(end.last_arrival - now, attempt)

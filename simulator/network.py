@@ -74,6 +74,7 @@ class Network:
         self._rejected: set[Route] = set()
         self._firewalled: set[Route] = set()
         self._host_loss: dict[str, _HostLoss] = {}
+        self._host_delay: dict[str, float] = {}
 
     # --- Injecting faults -------------------------------------------------------------
 
@@ -105,6 +106,10 @@ class Network:
     def set_packet_loss(self, hostname: str, inbound: float, outbound: float) -> None:
         """Set one host's loss probabilities, on top of the network-wide loss."""
         self._host_loss[hostname] = _HostLoss(inbound=inbound, outbound=outbound)
+
+    def set_delay(self, hostname: str, seconds: float) -> None:
+        """Add a one-way delay to all traffic to and from one host."""
+        self._host_delay[hostname] = seconds
 
     def heal(self) -> None:
         """Remove all partitions and firewalls. Packet loss is unaffected."""
@@ -158,11 +163,13 @@ class Network:
             return False
         return rng.random() >= self._host_loss.get(target, _NO_LOSS).inbound
 
-    def sample_delay(self) -> float:
-        """Draw a random one-way delay in seconds."""
+    def sample_delay(self, *hostnames: str) -> float:
+        """Draw a random one-way delay in seconds, for traffic between some hosts."""
         conditions = self.conditions
         rng = self.scheduler.rng
         delay = conditions.latency
+        if self._host_delay:
+            delay += sum(self._host_delay.get(name, 0.0) for name in hostnames)
         if conditions.spread:
             delay += 2 * conditions.spread * rng.random() - conditions.spread
         if conditions.jitter:

@@ -146,7 +146,8 @@ class _Stream:
         target = self._server if source is self._client else self._client
         delivers = network.delivers_packet if is_syn else network.delivers_segment
         if delivers(source.name, target.name):
-            network.scheduler.call_later(network.sample_delay(), on_arrival)
+            delay = network.sample_delay(source.name, target.name)
+            network.scheduler.call_later(delay, on_arrival)
         else:
             retry = partial(
                 self._send, source, 2 * retry_delay, on_arrival, is_syn=is_syn

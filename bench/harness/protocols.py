@@ -39,7 +39,7 @@ _DEFAULTS = MembershipConfig()
 
 ABLATIONS: dict[str, MembershipConfig] = {
     "no ring probing": replace(_DEFAULTS, ring_probing=False),
-    "no adaptive ack timeout": replace(_DEFAULTS, max_ack_timeout=0.0),
+    "no adaptive ack timeout": replace(_DEFAULTS, adaptive_timeouts=False),
     "no early suspicion": replace(_DEFAULTS, suspect_after=0.0),
     "no verifiers": replace(_DEFAULTS, verifier_count=0),
     "no urgent gossip": replace(_DEFAULTS, urgent_gossip=False),

@@ -21,8 +21,8 @@ class MembershipConfig:
     """Seconds between probes. Each probe costs one ping and one ack."""
 
     probe_timeout: float = field(default=0.5, metadata={"least": 0.001})
-    """Seconds to wait for a Serf agent's ack before sending indirect pings. Must be
-    less than ``probe_interval``."""
+    """Minimum seconds to wait for a Serf agent's ack before sending indirect pings.
+    Must be less than ``probe_interval``."""
 
     indirect_checks: int = field(default=3, metadata={"least": 0})
     """Number of members that are asked to ping an unresponsive member on this node's
@@ -47,13 +47,9 @@ class MembershipConfig:
     """Send every other probe to this node's successor on the ring, so that each member
     is probed at least once every two probe intervals."""
 
-    min_ack_timeout: float = 0.05
-    """Minimum seconds to wait for a gossipchat node's ack before sending indirect
-    pings. The timeout is normally twice that member's round-trip time."""
-
-    max_ack_timeout: float = 0.3
-    """Maximum seconds to wait for a gossipchat node's ack before sending indirect
-    pings. Set it to 0 to use ``probe_timeout`` for every member."""
+    adaptive_timeouts: bool = True
+    """Derive the timeouts for each member from its round-trip time. Otherwise, every
+    member gets ``probe_timeout``."""
 
     suspect_after: float = 0.5
     """Minimum seconds from an unanswered ping until a gossipchat node is suspected. Set
@@ -63,18 +59,14 @@ class MembershipConfig:
     """Number of members that are chosen to verify each suspicion. Set it to 0 to rely
     only on the suspicion timeout, as memberlist does."""
 
-    verification_window: float = field(default=1.5, metadata={"least": 0.1})
+    verification_window: float = field(default=1.5, metadata={"least": 0.9})
     """Seconds that a suspect has to respond to its verifiers before they declare it
-    dead, unless it is paused."""
+    dead, unless it is paused. The window is longer for a member on a slow path."""
 
     pause_limit: float = field(default=10.0, metadata={"least": 0})
     """Seconds for which a process can be paused before it is declared dead, provided
     that its host still accepts connections. The limit is at least twice the minimum
     suspicion timeout. Set it to 0 to treat a paused process like a vanished host."""
-
-    verification_interval: float = 0.2
-    """Seconds between a verifier's pings to a suspect. At least three pings must fail
-    before the suspect is declared dead."""
 
     max_verifications: int = 64
     """Maximum number of suspicions that this node verifies at the same time."""
@@ -157,26 +149,15 @@ class MembershipConfig:
         if self.probe_timeout >= self.probe_interval:
             problem = f"must be less than probe_interval ({self.probe_interval})"
             raise ConfigError("membership.probe_timeout", self.probe_timeout, problem)
-        min_window = 3 * self.verification_interval + self.max_ack_timeout
-        if self.verification_window < min_window:
-            problem = f"must be at least {min_window:.2f} to allow for three pings"
-            raise ConfigError(
-                "membership.verification_window", self.verification_window, problem
-            )
 
     @classmethod
     def wan(cls) -> "MembershipConfig":
-        """Return settings for high-latency networks. Failures take longer to detect."""
+        """Return the settings of Serf's WAN profile, which probes less often."""
         return cls(
             probe_interval=5.0,
             probe_timeout=3.0,
             tcp_timeout=30.0,
             suspicion_mult=6,
-            min_ack_timeout=0.3,
-            max_ack_timeout=1.5,
-            suspect_after=3.0,
-            verification_window=5.0,
-            verification_interval=0.7,
             gossip_interval=0.5,
             gossip_nodes=4,
             gossip_to_the_dead=60.0,
@@ -192,7 +173,6 @@ class MembershipConfig:
             tcp_timeout=1.0,
             indirect_checks=1,
             suspicion_mult=3,
-            max_ack_timeout=0.15,
             gossip_interval=0.1,
             gossip_to_the_dead=15.0,
             push_pull_interval=15.0,

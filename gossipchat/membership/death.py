@@ -19,13 +19,14 @@ Each of these is a ``Check``: a series of pings in which a single ack prevents t
 verdict. The pings of the first two kinds also carry the suspicion, so that a suspect
 that is still running refutes it.
 
-A suspect whose process is only paused gets more time (see ``pause``).
+A suspect gets more time if its process is only paused (see ``pause``), or if the path
+to it is slow (see ``round_trips``).
 """
 
 from itertools import pairwise
 
 from gossipchat.effects import Count, LinkLost, SendOverLinks
-from gossipchat.membership import pause, probe
+from gossipchat.membership import pause, probe, round_trips
 from gossipchat.membership.events import Effect, StreamFailed, Suspected
 from gossipchat.membership.members import MemberRecord, ring_position
 from gossipchat.membership.probe import MIN_TCP_TIMEOUT, TIMER_TOLERANCE, ping_suspect
@@ -47,6 +48,9 @@ from gossipchat.wire.memberlist import Dead, State, Suspect, encode
 MIN_ATTEMPTS = 3
 """Number of pings that must fail before a verifier confirms a suspicion or declares the
 suspect dead."""
+
+MIN_ATTEMPT_INTERVAL = 0.2
+"""Seconds between a verifier's pings to a suspect on a fast path."""
 
 MIN_MEMBERS_REACHED = 2
 """Number of other members that must respond to a verifier before it declares a suspect
@@ -71,6 +75,9 @@ dead."""
 MAX_DEATH_CHECKS = 64
 """Maximum number of concurrent death checks. Further deaths are accepted unchecked."""
 
+MAX_FAST_DEATH_CHECK = 0.15
+"""Maximum seconds that a death check takes on a fast path."""
+
 MIN_RTT = 0.005
 """Minimum round-trip time, in seconds, that a death check allows for. Timers are not
 more precise than this."""
@@ -79,11 +86,10 @@ CRASH_PING_COUNT = 2
 """Number of UDP pings that a crash check sends."""
 
 CRASH_PING_WINDOW = 0.15
-"""Seconds that a crash check waits for an ack or a refused connection. A member that is
-too far away to respond in this time is left to the verifiers."""
+"""Seconds that a crash check on a fast path waits for an ack or a refusal."""
 
-CRASH_CHECK_TIMEOUT = 0.5
-"""Seconds from the start of a crash check until the witnesses must have responded."""
+WITNESS_TIMEOUT = 0.35
+"""Seconds after that window until witnesses on fast paths must have responded."""
 
 MAX_WITNESSES = 4
 """Maximum number of linked peers that are asked to repeat a crash check. Every witness
@@ -146,7 +152,8 @@ def restart_suspicions(state: MembershipState, now: float) -> None:
 
 def restart_checks(state: MembershipState, now: float) -> list[Effect]:
     """Restart failure detection after a stall, during which we may have missed acks."""
-    state.probing.round = None
+    state.probing.rounds.clear()
+    state.probing.blocking = None
     state.probing.predecessor_seen_at = now
     restart_suspicions(state, now)
 
@@ -299,11 +306,14 @@ def _start_verification(
     if active >= state.config.max_verifications:
         return [Count("verifications.skipped")]
 
+    slow_timeout = round_trips.slow_path_timeout(state, suspect)
     check = Verification(
         name=suspect.name,
         address=suspect.address,
         incarnation=suspect.incarnation,
         started_at=now,
+        window=round_trips.verification_window(state, suspect),
+        interval=max(MIN_ATTEMPT_INTERVAL, slow_timeout / 2),
         accusers=dict(suspect.suspicion.accusers) if suspect.suspicion else {},
         overdue=overdue,
     )
@@ -327,13 +337,12 @@ def _continue_verification(
         del state.verifications[check.name]
         return []
 
-    window = state.config.verification_window
     elapsed = now - check.started_at + TIMER_TOLERANCE
-    if elapsed >= window and _verifies_death(state, check):
+    if elapsed >= check.window and _verifies_death(state, check):
         del state.verifications[check.name]
         effects = _start_death_check(state, suspect, state.death_of(suspect), now)
         return [Count("verifications.declared_dead"), *effects]
-    if elapsed < 2 * window:
+    if elapsed < 2 * check.window:
         return _attempt(state, check, suspect, now)
     return _continue_inconclusive(state, check, suspect)
 
@@ -380,8 +389,8 @@ def _attempt(
 ) -> list[Effect]:
     """Make one attempt to reach the suspect, and schedule the next."""
     config = state.config
-    remaining = check.started_at + config.verification_window - now
-    delay = config.verification_interval
+    remaining = check.started_at + check.window - now
+    delay = check.interval
     if TIMER_TOLERANCE < remaining < delay:
         # Reach the verdict exactly at the end of the window.
         delay = remaining
@@ -427,7 +436,10 @@ def _detect_isolation(
         return []
     effects: list[Effect] = []
     for member in state.members.named(check.pinged):
-        if check.pinged[member.name] > MIN_ATTEMPTS and member.state is State.ALIVE:
+        # On a slow path, the latest pings cannot have been acked yet.
+        in_flight = int(round_trips.slow_path_timeout(state, member) / check.interval)
+        failed = check.pinged[member.name] - max(1, in_flight)
+        if failed >= MIN_ATTEMPTS and member.state is State.ALIVE:
             effects += apply_suspect(state, state.suspicion_of(member), now)
             state.broadcasts.claims.drop(member.name)
             state.isolated = True
@@ -603,18 +615,16 @@ def _death_check_delays(state: MembershipState, suspect: MemberRecord) -> list[f
     """
     Return the seconds to wait after each ping of a death check.
 
-    The check lasts for one ack timeout, capped at half the maximum because the
+    The check lasts for one ack timeout, which is capped on a fast path because the
     verifiers have already waited. Pings are sent at the start and halfway through. A
     partition could end at any moment, so another ping is sent one round trip before the
     end, and one more just before that in case of packet loss.
     """
-    config = state.config
-    if config.max_ack_timeout:
-        max_duration = config.max_ack_timeout / 2
-    else:
-        max_duration = config.probe_timeout
-    duration = min(probe.ack_timeout(state, suspect), max_duration)
-    rtt = max(probe.worst_recent_rtt(state, suspect, default=0.0), MIN_RTT)
+    duration = round_trips.ack_timeout(state, suspect)
+    is_slow = round_trips.slow_path_timeout(state, suspect) > 0
+    if state.config.adaptive_timeouts and not is_slow:
+        duration = min(duration, MAX_FAST_DEATH_CHECK)
+    rtt = max(round_trips.expected_rtt(state, suspect) or 0.0, MIN_RTT)
 
     schedule = (duration, duration / 2, 1.5 * rtt, rtt, 0)
     times_left = sorted({min(left, duration) for left in schedule}, reverse=True)
@@ -760,12 +770,13 @@ def _start_crash_check(
         address=member.address,
         incarnation=member.incarnation,
         started_at=now,
+        window=max(CRASH_PING_WINDOW, round_trips.slow_path_timeout(state, member)),
     )
     state.crash_checks[member.name] = check
     return [
         Count("crash_checks.started"),
         *_continue_crash_check(state, check, now),
-        probe.ping_over_tcp(state, check, CRASH_CHECK_TIMEOUT),
+        probe.ping_over_tcp(state, check, check.window + WITNESS_TIMEOUT),
     ]
 
 
@@ -776,7 +787,7 @@ def _continue_crash_check(
     if state.crash_checks.get(check.name) is not check:
         return []
     if check.pings < CRASH_PING_COUNT:
-        delay = CRASH_PING_WINDOW / CRASH_PING_COUNT
+        delay = check.window / CRASH_PING_COUNT
         timer = after(delay, _continue_crash_check, check)
         return [probe.ping_directly(state, check), timer]
     if not check.refused:
@@ -786,7 +797,7 @@ def _continue_crash_check(
     effects = _report_result(check.requesters, gone=True)
     check.requesters = {}
     effects += _confirm_crash(state, check, len(check.witnesses), now)
-    remaining = CRASH_CHECK_TIMEOUT - CRASH_PING_WINDOW
+    remaining = max(WITNESS_TIMEOUT, check.witness_timeout)
     effects.append(after(remaining, _handle_witness_timeout, check))
     return effects
 
@@ -795,12 +806,13 @@ def _ask_witnesses(state: MembershipState, check: CrashCheck) -> list[Effect]:
     """Ask linked peers to repeat a crash check, if this node initiated the check."""
     if not check.nonce or state.crash_checks.get(check.name) is not check:
         return []
-    linked = state.members.choose_alive(
-        MAX_WITNESSES, lambda member: member.key in state.links
-    )
+    linked = _choose_witnesses(state, check)
     check.witnesses = {member.key: False for member in linked if member.key}
     if not check.witnesses:
         return []
+    # The request and the response take one round trip, and the witness's test another.
+    slowest = max(round_trips.slow_path_timeout(state, member) for member in linked)
+    check.witness_timeout = 2 * slowest
     helpers = state.members.choose_alive(
         CRASH_CHECK_HELPERS,
         lambda member: member.name != check.name and member.key not in check.witnesses,
@@ -810,6 +822,26 @@ def _ask_witnesses(state: MembershipState, check: CrashCheck) -> list[Effect]:
         SendOverLinks(request, to=tuple(check.witnesses)),
         *probe.ping_indirectly(state, check, helpers),
     ]
+
+
+def _choose_witnesses(state: MembershipState, check: CrashCheck) -> list[MemberRecord]:
+    """
+    Choose linked peers as witnesses, avoiding slow and relayed ones if possible.
+
+    The verdict waits for the slowest witness, and a relayed one may be unable to
+    connect to the member at all.
+    """
+
+    def is_linked(member: MemberRecord) -> bool:
+        return member.key in state.links
+
+    def is_nearby(member: MemberRecord) -> bool:
+        if not is_linked(member) or member.address.is_relayed:
+            return False
+        return round_trips.slow_path_timeout(state, member) <= 2 * check.window
+
+    nearby = state.members.choose_alive(MAX_WITNESSES, is_nearby)
+    return nearby or state.members.choose_alive(MAX_WITNESSES, is_linked)
 
 
 def _handle_witness_timeout(

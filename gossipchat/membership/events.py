@@ -464,6 +464,13 @@ class MemberReturned(Struct, frozen=True):
     name: NodeName
 
 
+class MemberResponding(Struct, frozen=True):
+    """A member has joined, returned, moved or refuted a suspicion."""
+
+    name: NodeName
+    refuted: bool
+
+
 class NameClaimed(Struct, frozen=True):
     """An alive message has a new address or key for a known name, possibly our own."""
 
@@ -476,7 +483,14 @@ class NameVoteLost(Struct, frozen=True):
     rival: Alive
 
 
-FollowUp = BroadcastQueued | Suspected | MemberReturned | NameClaimed | NameVoteLost
+FollowUp = (
+    BroadcastQueued
+    | Suspected
+    | MemberResponding
+    | MemberReturned
+    | NameClaimed
+    | NameVoteLost
+)
 
 SharedEvent = (
     effects.Started | effects.TimerFired | effects.Stalled | effects.LeaveRequest

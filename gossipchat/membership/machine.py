@@ -22,6 +22,7 @@ from gossipchat.membership import (
     probe,
     push_pull,
     refutation,
+    round_trips,
     updates,
 )
 from gossipchat.membership.config import MembershipConfig
@@ -149,6 +150,8 @@ class Membership:
                     broadcasts.append(queued)
                 case events.Suspected() as suspected:
                     pending += death.handle_suspected(state, suspected, now)
+                case events.MemberResponding() as member:
+                    pending += round_trips.handle_member_responding(state, member, now)
                 case events.MemberReturned(name):
                     pending += heal.handle_member_returned(state, name, now)
                 case events.NameClaimed(claim):
@@ -315,7 +318,7 @@ class Membership:
         state = self.state
         stream = event.stream
         match stream:
-            case Check(name) if event.refused and stream is state.probing.round:
+            case ProbeRound(name) if event.refused and probe.is_running(state, stream):
                 return death.check_for_crash(state, state.members.get(name), now)
             case Check():
                 return death.handle_tcp_failure(state, stream, event, now)

@@ -110,6 +110,8 @@ class MemberRecord(Struct, eq=False):
     tags: Mapping[str, str] = field(default_factory=dict)
     key: AuthorKey | None = None
     rtt: float | None = None
+    path_rtts: tuple[float, ...] = ()
+    """The last few round-trip times that determine timeouts (see ``round_trips``)."""
     coordinate: Coordinate | None = None
     """The network coordinate from the member's most recent ack."""
     acked_at: float = NEVER

@@ -33,6 +33,7 @@ from gossipchat.membership.events import (
 from gossipchat.membership.identity import IDENTITY_TAG, verified_key
 from gossipchat.membership.probe import ping_directly, ping_indirectly, ping_over_tcp
 from gossipchat.membership.refutation import raise_incarnation
+from gossipchat.membership.round_trips import slow_path_timeout, verification_window
 from gossipchat.membership.serf import queries
 from gossipchat.membership.serf.intents import broadcast_prune
 from gossipchat.membership.state import (
@@ -49,6 +50,9 @@ from gossipchat.wire.serf import encode_tags
 MIN_PINGS = 3
 """Number of pings that must fail before a name is considered free. If the name belongs
 to a live member, the pings continue for the whole verification window."""
+
+MIN_PING_INTERVAL = 0.3
+"""Seconds between the pings of a name check on a fast path."""
 
 HELPERS_PER_PING = 2
 """Number of members that are asked for an indirect ping along with each direct ping."""
@@ -214,9 +218,10 @@ def _start_name_check(
     if len(checks) >= MAX_CHECKS:
         return [Count("dropped.name_check_limit")]
     checks[claim.node, address] = check
+    owner = state.members.get(claim.node) or state.local
     return [
         Count("name_checks.started"),
-        ping_over_tcp(state, check, state.config.verification_window),
+        ping_over_tcp(state, check, verification_window(state, owner)),
         *_continue_name_check(state, check, now),
     ]
 
@@ -234,10 +239,10 @@ def _continue_name_check(
     """Send another round of pings, or conclude that the name is free."""
     if check.answered:
         return []
-    config = state.config
-    owner = state.members.get(check.name)
-    has_live_owner = owner is not None and owner is not state.local and owner.is_live
-    window_elapsed = now - check.started_at >= config.verification_window
+    # This node's own record has no samples, so it gets the typical timeouts.
+    owner = state.members.get(check.name) or state.local
+    has_live_owner = owner is not state.local and owner.is_live
+    window_elapsed = now - check.started_at >= verification_window(state, owner)
     if check.pings >= MIN_PINGS and (window_elapsed or not has_live_owner):
         del state.names.checks[check.name, check.address]
         return _handle_name_free(state, check, now)
@@ -245,7 +250,7 @@ def _continue_name_check(
     helpers = state.members.choose_alive(
         HELPERS_PER_PING, lambda member: member.address != check.address
     )
-    delay = max(config.verification_interval, config.max_ack_timeout)
+    delay = max(MIN_PING_INTERVAL, slow_path_timeout(state, owner))
     return [
         ping_directly(state, check),
         *ping_indirectly(state, check, helpers),

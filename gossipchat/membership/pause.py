@@ -22,7 +22,7 @@ network" (SOSP 2011), which also asks the layer below the process.
 """
 
 from gossipchat.effects import Count, SendOverLinks
-from gossipchat.membership import probe
+from gossipchat.membership import probe, round_trips
 from gossipchat.membership.events import Effect, Suspected
 from gossipchat.membership.members import MemberRecord
 from gossipchat.membership.state import MembershipState, PauseCheck
@@ -57,7 +57,8 @@ def check_agent(
         incarnation=suspect.incarnation,
         started_at=now,
     )
-    return [probe.ping_over_tcp(state, check, config.verification_window)]
+    timeout = round_trips.verification_window(state, suspect)
+    return [probe.ping_over_tcp(state, check, timeout)]
 
 
 def handle_pause_report(

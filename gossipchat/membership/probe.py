@@ -3,7 +3,8 @@ Probe one member per period, and respond to other members' pings (SWIM, section 
 
 A probe starts with a direct ping. If the ack is late, the node asks helpers to ping the
 target and also pings it over TCP. If all of that fails, the target becomes a suspect.
-Only one probe runs at a time, and its timeouts adapt to the target's round-trip time.
+Timeouts adapt to the target's round-trip time (see ``round_trips``). Only one probe
+runs at a time, except that probes on slow paths run in the background.
 
 With a purely random probe order, some members go unprobed for several periods by
 chance. Every other probe therefore goes to this node's successor on the ring, so each
@@ -12,8 +13,8 @@ probe from its predecessor probes the predecessor immediately. Each member is th
 watched from both sides, at no extra cost while the cluster is healthy.
 """
 
-from gossipchat.effects import Count, RoundTrip
-from gossipchat.membership import diagnosis
+from gossipchat.effects import Count
+from gossipchat.membership import diagnosis, round_trips
 from gossipchat.membership.events import Effect, OpenStream, SendPacket
 from gossipchat.membership.members import MemberRecord
 from gossipchat.membership.state import (
@@ -48,9 +49,9 @@ TIMER_TOLERANCE = 1e-6
 MIN_TCP_TIMEOUT = 0.001
 """Shortest timeout for a TCP ping, in seconds."""
 
-MIN_RTT_SAMPLES = 4
-"""Number of recent acks needed to estimate the round-trip time of an unmeasured
-member."""
+ACK_TIMEOUTS_PER_PROBE = 3
+"""Minimum length of a probe: one ack timeout for the direct ping, and two for an
+indirect ping."""
 
 
 # --- Probing other members ------------------------------------------------------------
@@ -63,16 +64,17 @@ def start_next_probe(state: MembershipState, now: float) -> list[Effect]:
     The current probe is abandoned if its target has refuted or died in the meantime,
     because the suspicion that it could produce would be ignored.
     """
-    current = state.probing.round
-    if current is not None and _is_still_relevant(state, current):
-        current.next_is_due = True
-        return []
-    state.probing.round = None
+    current = state.probing.blocking
+    if current is not None:
+        if _is_still_relevant(state, current):
+            current.next_is_due = True
+            return []
+        _end_probe(state, current)
     target = _choose_target(state, now)
     if target is None:
         return []
 
-    timeout = ack_timeout(state, target)
+    timeout = round_trips.ack_timeout(state, target)
     probe = ProbeRound(
         name=target.name,
         address=target.address,
@@ -80,12 +82,15 @@ def start_next_probe(state: MembershipState, now: float) -> list[Effect]:
         started_at=now,
         duration=_probe_duration(state, target, timeout),
     )
-    state.probing.round = probe
     if target.state is State.SUSPECT:
         packet = ping_suspect(state, target, probe)
     else:
         packet = _with_gossip(state, target.address, state.ping(target.name, probe))
     probe.seq_no = state.last_seq_no
+    state.probing.rounds[probe.seq_no] = probe
+    # Waiting for a slow member would delay the detection of other members' failures.
+    if _min_probe_duration(state, target, timeout) <= state.config.probe_interval:
+        state.probing.blocking = probe
     return [
         Count("probes"),
         packet,
@@ -94,61 +99,37 @@ def start_next_probe(state: MembershipState, now: float) -> list[Effect]:
     ]
 
 
-def ack_timeout(state: MembershipState, member: MemberRecord) -> float:
-    """
-    Return the seconds to wait for a direct ack from a member.
-
-    For a gossipchat node, this is twice its round-trip time, within the configured
-    bounds. A Serf agent gets memberlist's fixed timeout.
-    """
-    config = state.config
-    if member.key is None or not config.max_ack_timeout:
-        return config.probe_timeout
-    rtt = worst_recent_rtt(state, member, default=config.max_ack_timeout)
-    return min(max(2 * rtt, config.min_ack_timeout), config.max_ack_timeout)
-
-
-def worst_recent_rtt(
-    state: MembershipState, member: MemberRecord, default: float
-) -> float:
-    """
-    Return a member's slowest recent round-trip time, in seconds.
-
-    In a large cluster, this node has never measured most members. For those, it uses
-    the slowest recent ack from any member, or ``default`` if there have been too few
-    acks.
-    """
-    if member.rtt is not None:
-        return max((member.rtt, *member.rtts))
-    acks = state.probing.recent_acks
-    if len(acks) < MIN_RTT_SAMPLES:
-        return default
-    return max(rtt for _, rtt in acks)
+def is_running(state: MembershipState, probe: ProbeRound) -> bool:
+    """Return whether a probe has neither finished nor been abandoned."""
+    return state.probing.rounds.get(probe.seq_no) is probe
 
 
 def handle_probe_ack(
     state: MembershipState, probe: ProbeRound, ack: Ack, source: Address, now: float
 ) -> list[Effect]:
     """Finish a probe whose target has acked over UDP, directly or through a helper."""
-    if probe is not state.probing.round:
-        return []
     elapsed = now - probe.started_at
-    effects = diagnosis.record_udp_ack(state, probe.name)
+    effects: list[Effect] = []
 
-    # Only a direct ack measures the round-trip time to the target.
+    # Only a direct ack measures the round-trip time to the target. It does so even if
+    # it is too late for the probe, or the timeouts could never adapt to a slow path.
     target = state.members.get(probe.name)
-    if target and (not probe.indirect_pings_sent or source == target.address):
-        target.acked_at = now
-        target.rtt = elapsed
-        state.coordinates.update(target, ack.payload, elapsed)
-        state.probing.recent_acks.append((target.name, elapsed))
-        if target.key is not None:
-            effects.append(RoundTrip(peer=target.key, seconds=elapsed))
+    if target and probe.indirect_pings_sent and source != target.address:
+        target = None
+    if target is not None:
+        effects += round_trips.handle_sample(state, target, elapsed, now)
+    if not is_running(state, probe):
+        return effects
 
+    if target is not None:
+        target.acked_at = now
+        state.coordinates.update(target, ack.payload, elapsed)
+        state.probing.recent_acks.append(target.name)
+    effects += diagnosis.record_udp_ack(state, probe.name)
     state.probing.durations = state.probing.durations.with_sample(elapsed)
     state.adjust_health_score(-1)
     state.isolated = False
-    state.probing.round = None
+    _end_probe(state, probe)
     if probe.next_is_due:
         effects += start_next_probe(state, now)
     return effects
@@ -156,8 +137,8 @@ def handle_probe_ack(
 
 def handle_nack(state: MembershipState, nack: Nack) -> None:
     """Count a helper's nack, which shows that the helper can reach this node."""
-    probe = state.probing.round
-    if probe is not None and probe.seq_no == nack.seq_no:
+    probe = state.probing.rounds.get(nack.seq_no)
+    if probe is not None:
         probe.nacks_received += 1
 
 
@@ -174,7 +155,7 @@ def watch_predecessor(state: MembershipState, now: float) -> list[Effect]:
     agents do not probe along the ring, so they are not watched.
     """
     probing = state.probing
-    interval = 2 * (state.config.probe_interval + state.config.min_ack_timeout)
+    interval = 2 * (state.config.probe_interval + round_trips.MIN_ACK_TIMEOUT)
     predecessor = state.members.ring_neighbor(-1)
     name = predecessor.name if predecessor and predecessor.key else None
     if name is None or name != probing.predecessor:
@@ -226,6 +207,21 @@ def _choose_target(state: MembershipState, now: float) -> MemberRecord | None:
     return state.members.next_to_probe(died_by=now - state.config.gossip_to_the_dead)
 
 
+def _end_probe(state: MembershipState, probe: ProbeRound) -> None:
+    del state.probing.rounds[probe.seq_no]
+    if state.probing.blocking is probe:
+        state.probing.blocking = None
+
+
+def _min_probe_duration(
+    state: MembershipState, target: MemberRecord, timeout: float
+) -> float:
+    """Return the seconds that the path to a target requires for a whole probe."""
+    if target.key is not None and state.config.adaptive_timeouts:
+        return ACK_TIMEOUTS_PER_PROBE * timeout
+    return ACK_TIMEOUTS_PER_PROBE * round_trips.slow_path_timeout(state, target)
+
+
 def _probe_duration(
     state: MembershipState, target: MemberRecord, timeout: float
 ) -> float:
@@ -233,16 +229,32 @@ def _probe_duration(
     config = state.config
     duration = config.probe_interval
     if target.key is not None and config.suspect_after:
-        # Allow one ack timeout for the direct ping and two for an indirect ping.
-        duration = min(duration, max(config.suspect_after, 3 * timeout))
-    return duration * (state.health_score + 1)
+        needed = max(config.suspect_after, ACK_TIMEOUTS_PER_PROBE * timeout)
+        duration = min(duration, needed)
+    duration *= state.health_score + 1
+    return max(duration, _min_probe_duration(state, target, timeout))
+
+
+def _can_nack_in_time(
+    state: MembershipState, probe: ProbeRound, helper: MemberRecord, now: float
+) -> bool:
+    """Return whether a helper's nack should arrive before a probe times out."""
+    remaining = probe.started_at + probe.duration - now
+    # The helper is assumed to wait for the target's ack for as long as this node did.
+    helper_wait = now - probe.started_at
+    if round_trips.slow_path_timeout(state, helper):
+        rtt = round_trips.expected_rtt(state, helper) or 0.0
+        if rtt + helper_wait >= remaining:
+            return False
+    # A Serf agent nacks after memberlist's timeout, too late for a shortened probe.
+    return helper.key is not None or probe.duration >= state.config.probe_interval
 
 
 def _send_indirect_pings(
     state: MembershipState, probe: ProbeRound, now: float
 ) -> list[Effect]:
     """Ping the target through helpers and over TCP, because its direct ack is late."""
-    if probe is not state.probing.round:
+    if not is_running(state, probe):
         return []
     probe.indirect_pings_sent = True
     config = state.config
@@ -254,9 +266,7 @@ def _send_indirect_pings(
     )
     for helper in helpers:
         supports_nack = helper.max_protocol >= NACK_PROTOCOL
-        # A Serf agent nacks after memberlist's timeout, too late for a shortened probe.
-        is_in_time = helper.key is not None or probe.duration >= config.probe_interval
-        if supports_nack and is_in_time:
+        if supports_nack and _can_nack_in_time(state, probe, helper, now):
             probe.nacks_expected += 1
         request = _indirect_ping(state, probe, probe.seq_no, nack=supports_nack)
         effects.append(_with_gossip(state, helper.address, request))
@@ -280,9 +290,9 @@ def _handle_probe_timeout(
     state: MembershipState, probe: ProbeRound, now: float
 ) -> list[Effect]:
     """Suspect a member whose probe timed out, unless it acked over TCP."""
-    if probe is not state.probing.round:
+    if not is_running(state, probe):
         return []
-    state.probing.round = None
+    _end_probe(state, probe)
     if probe.answered:
         state.adjust_health_score(-1)
         effects = diagnosis.record_tcp_only_ack(state, probe.name)
@@ -322,7 +332,7 @@ def relay_ping(
     requester = state.members.get(request.source_node)
     target = state.members.get(request.node)
     if requester and requester.key and target:
-        timeout = ack_timeout(state, target)
+        timeout = round_trips.ack_timeout(state, target)
     else:
         # A Serf agent expects the helper to wait for memberlist's full timeout.
         timeout = state.config.probe_timeout

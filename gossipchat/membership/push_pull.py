@@ -468,7 +468,7 @@ def _find_member_ahead(
     ack reported the same digest and that it differs from ours.
     """
     acks = islice(reversed(state.probing.recent_acks), CATCH_UP_ACK_COUNT)
-    members = state.members.named(dict.fromkeys(name for name, _ in acks))
+    members = state.members.named(dict.fromkeys(acks))
     if len(members) < 2:
         return None
     latest, previous = members[:2]

@@ -49,7 +49,7 @@ MAX_SEQ_NO = 0xFFFFFFFF
 """Largest sequence number of a ping. The wire format allows 32 bits."""
 
 RECENT_ACK_COUNT = 12
-"""Number of recent probe acks that are used to estimate unknown round-trip times."""
+"""Number of recent acks whose senders and round-trip times are remembered."""
 
 
 class Callback(Struct, frozen=True):
@@ -106,9 +106,20 @@ class ProbeRound(Check, kw_only=True):
     """Whether the next probe is waiting for this one to finish."""
 
 
+class Measurement(Check, kw_only=True):
+    """Pings that measure a member's round-trip time (see ``round_trips``)."""
+
+    unconfirmed_rtt: float | None
+    """An unexpectedly slow sample that this measurement is meant to confirm."""
+
+
 class Verification(Check, kw_only=True):
     """This node's progress in verifying a suspicion (see ``death``)."""
 
+    window: float
+    """Seconds until the earliest verdict."""
+    interval: float
+    """Seconds between attempts."""
     accusers: dict[NodeName, None]
     """The members that suspect the target, as an ordered set."""
     overdue: bool
@@ -143,6 +154,8 @@ class DeathCheck(Check, kw_only=True):
 class CrashCheck(Check, kw_only=True):
     """This node's progress in confirming that a member's process has exited."""
 
+    window: float
+    """Seconds to wait for an ack or a refused connection."""
     nonce: bytes = b""
     """Identifies our request to the witnesses. It is empty if this node is only acting
     as a witness for another node."""
@@ -152,6 +165,8 @@ class CrashCheck(Check, kw_only=True):
     """Whether the connection was refused and both UDP pings have also timed out."""
     requesters: dict[AuthorKey, bytes] = msgspec.field(default_factory=dict)
     """The peers that are waiting for our result, and the nonce that each one sent."""
+    witness_timeout: float = 0.0
+    """Seconds after the window for which the slowest witness may take to respond."""
     witnesses: dict[AuthorKey, bool] = msgspec.field(default_factory=dict)
     """The peers that we asked, and whether each one has confirmed the crash yet."""
 
@@ -179,8 +194,10 @@ class NameCheck(Check, kw_only=True):
 class ProbeState(Struct):
     """The state of the probe loop, and of the probes that this node expects."""
 
-    round: ProbeRound | None = None
-    """The probe in progress, if any."""
+    rounds: dict[int, ProbeRound] = msgspec.field(default_factory=dict)
+    """The probes in progress, by sequence number."""
+    blocking: ProbeRound | None = None
+    """The probe that must finish before the next one starts, if any."""
     turns: int = 0
     """Number of regular probes so far. Odd turns go to our successor on the ring."""
     priority_target: NodeName = NO_NAME
@@ -191,10 +208,15 @@ class ProbeState(Struct):
     """Our predecessor on the ring, which should probe us every other period."""
     predecessor_seen_at: float = 0.0
     predecessor_misses: int = 0
-    recent_acks: deque[tuple[NodeName, float]] = msgspec.field(
+    recent_acks: deque[NodeName] = msgspec.field(
         default_factory=lambda: deque(maxlen=RECENT_ACK_COUNT)
     )
-    """The senders and round-trip times of the latest direct acks, oldest first."""
+    """The senders of the latest direct acks to probes, oldest first."""
+    recent_rtts: BoundedDict[NodeName, float] = msgspec.field(
+        default_factory=lambda: BoundedDict(RECENT_ACK_COUNT)
+    )
+    """The round-trip times of the members that were measured most recently."""
+    measurements: dict[NodeName, Measurement] = msgspec.field(default_factory=dict)
     durations: DurationHistogram = DurationHistogram()
     """The durations of all probes that were acked over UDP, for the metrics."""
 

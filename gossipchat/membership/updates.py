@@ -241,6 +241,7 @@ def _mark_alive(
     if moved:
         member.rtt = None
         member.rtts = ()
+        member.path_rtts = ()
     member.address = claim.address
     member.meta = claim.meta
     member.vsn = claim.vsn
@@ -250,6 +251,8 @@ def _mark_alive(
     state.members.set_state(member, claim.incarnation, State.ALIVE, now)
 
     effects: list[Effect] = [state.broadcasts.put_claim(claim, urgent=refuted)]
+    if should_persist or refuted:
+        effects.append(events.MemberResponding(member.name, refuted=refuted))
     if should_persist:
         effects.append(_persist(member, now))
         effects += diagnosis.update_alone_warning(state)

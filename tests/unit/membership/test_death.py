@@ -156,9 +156,9 @@ class Verifier(Harness):
         config: MembershipConfig = VERIFIER_CONFIG,
     ) -> None:
         super().__init__(config, auto_ack=True)
-        self.unresponsive = {b.address_of(name) for name in (BOB, *unresponsive)}
         self.tcp_pings_succeed = False
         self.start().add_nodes(BOB, *others)
+        self.unresponsive = {b.address_of(name) for name in (BOB, *unresponsive)}
         self.receive(suspect(BOB, by=accuser))
 
     def handle(self, event: events.Event) -> b.Effects:
@@ -188,7 +188,7 @@ def test_verifier_tries_direct_indirect_and_tcp_pings_before_declaring_death() -
     assert tcp_ping.to == b.address_of(BOB)
     assert tcp_ping.timeout == pytest.approx(1.3)
 
-    assert node.status_after(0.195, BOB) is Status.SUSPECT
+    assert node.status_after(0.095, BOB) is Status.SUSPECT
     assert node.status_after(0.01, BOB) is Status.DEAD
     assert dead(BOB, by=ME) in node.effects.sent(Dead)
 
@@ -219,6 +219,7 @@ def test_single_ack_prevents_a_suspect_from_being_declared_dead(transport: str) 
     assert node.status_after(4, BOB) is Status.SUSPECT
 
     # The pings stop once Bob refutes.
+    node.unresponsive.clear()
     node.receive(signed_alive(BOB, incarnation=2))
     assert not node.advance(2).sent(Ping, to=BOB)
 
@@ -283,8 +284,8 @@ def test_sole_accuser_waits_for_a_second_accuser_before_declaring_death() -> Non
 @pytest.mark.parametrize(
     ("stalled_at", "expected_seconds"),
     [
-        pytest.param(1.4, 1.65, id="during-verification"),
-        pytest.param(1.6, 0.15, id="during-death-check"),
+        pytest.param(1.4, 1.55, id="during-verification"),
+        pytest.param(1.52, 0.05, id="during-death-check"),
     ],
 )
 def test_stall_restarts_the_check_in_progress(

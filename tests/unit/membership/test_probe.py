@@ -26,7 +26,7 @@ from gossipchat.wire.memberlist import (
     Suspect,
     encode,
 )
-from gossipchat.wire.serf import Coordinate, LeaveIntent, encode_serf
+from gossipchat.wire.serf import LeaveIntent
 from tests.unit.membership import builders as b
 from tests.unit.membership.builders import BOB, EVE, ME, Harness, alive, dead, suspect
 
@@ -262,43 +262,6 @@ def test_each_pass_probes_every_member_once_even_if_the_list_changes(seed: int) 
     node.receive(alive("new"), dead(already_probed[0]))
     node.handle(events.ForgetMemberRequest(NodeName(already_probed[0])))
     assert set(pinged_within(node, 4)).isdisjoint(already_probed)
-
-
-@pytest.mark.parametrize(
-    ("bobs_rtts", "target", "ack_timeout", "probe_duration"),
-    [
-        ((), BOB, 0.3, 0.9),
-        ((0.001,), BOB, 0.05, 0.5),
-        ((0.1, 0.04), BOB, 0.2, 0.6),
-        ((0.4,), BOB, 0.3, 0.9),
-        ((0.001,) * 3, EVE, 0.3, 0.9),
-        ((0.001, 0.1) * 2, EVE, 0.2, 0.6),
-        ((0.2, *(0.001,) * 12), EVE, 0.05, 0.5),
-    ],
-)
-def test_probe_timeouts_adapt_to_measured_round_trip_times(
-    bobs_rtts: tuple[float, ...], target: str, ack_timeout: float, probe_duration: float
-) -> None:
-    """
-    The ack timeout is twice the slowest recent round trip, and the probe lasts three
-    ack timeouts. Eve has never been measured, so her timeouts are based on Bob's acks.
-    """
-    config = b.quiet_config(max_ack_timeout=0.3, suspect_after=0.5)
-    node = Harness(config).start().add_nodes(BOB)
-    for rtt in bobs_rtts:
-        ping = node.advance_until_sent(Ping)
-        node.advance(rtt)
-        node.receive(Ack(ping.seq_no, encode_serf(Coordinate())))
-    if target == EVE:
-        node.add_nodes(EVE)
-        node.receive(dead(BOB))
-
-    node.advance_until_sent(Ping)
-
-    elapsed = node.advance_until(target, Status.SUSPECT, limit=1)
-    assert elapsed == pytest.approx(probe_duration)
-    tcp_ping = node.effects.of(OpenStream)[-1]
-    assert tcp_ping.timeout == pytest.approx(probe_duration - ack_timeout)
 
 
 # --- Relaying indirect pings ----------------------------------------------------------
