@@ -11,7 +11,7 @@ class NetConfig:
     """Seconds to wait for the first byte on an incoming connection."""
 
     handshake_timeout: float = 5.0
-    """Seconds allowed for opening a link: connecting, the TLS handshake and the
+    """Seconds allowed for connecting to a peer, and again for the TLS handshake and the
     exchange of hello frames."""
 
     stream_timeout: float = 10.0

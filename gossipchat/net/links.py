@@ -315,6 +315,8 @@ class Link(TcpConnection):
 
     def buildProtocol(self, addr: object = None) -> Any:
         """Return a TLS protocol that wraps this link."""
+        # Start the timeout again. On a slow path, connecting may have used most of it.
+        self.set_timer(self.net.config.handshake_timeout, self._handshake_timed_out)
         factory = TLSMemoryBIOFactory(
             contextFactory=self._manager,
             isClient=self.dialed,
