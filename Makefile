@@ -98,6 +98,10 @@ bench-full: .venv/benched
 	$(REAL)/idle.py --real $(SERF) --with kinship --separate
 	$(REAL)/scale.py --real --members 4,8,16,32 --settle 40 $(SERF) --with kinship
 	$(REAL)/crash_detection.py --real --members 16 --seeds 5 $(SERF) --with kinship
+	$(REAL)/crash_detection.py --real --members 16 --seeds 5 --faults killed,vanished --satellite one
+	$(REAL)/false_positives.py --real --members 16 --seeds 1 --seconds 120 --faults frozen8 $(SERF)
+	$(REAL)/false_positives.py --real --members 16 --seeds 1 --seconds 60 --faults none --satellite all $(SERF)
+	$(REAL)/false_positives.py --real --members 16 --seeds 1 --seconds 60 --faults none --satellite one $(SERF)
 	$(REAL)/false_positives.py --real --members 16 --seconds 60 --seeds 1 $(SERF)
 	$(REAL)/partition_recovery.py --real --durations 30 --shapes half,one --seeds 2 $(SERF)
 	$(REAL)/broadcast.py --real --sizes 16 --losses 0,5 --killed 50 --seeds 1 $(SERF)

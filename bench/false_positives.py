@@ -19,17 +19,20 @@ The chart plots false positives in the stall scenario against the detection time
 With --real, each member is a process in its own network namespace. This requires root,
 ip and nft, and can include Serf or kinship in the same run. The faults are:
 
+    none        Nothing fails. Use this with --satellite or --delay.
     frozen      A quarter of the members are stopped for 3 s out of every 5.
+    frozen8     A quarter of the members are stopped for 8 s out of every 10.
     slow        A quarter of the members run for only 20 ms out of every 100.
     lossP       P% of all packets are lost.
     inboundP    A quarter of the members lose P% of their incoming packets.
 
-Without namespaces, the members run on loopback, where only frozen and slow can run.
+Without namespaces, the members run on loopback, where no packets can be lost.
 
 Examples:
     python bench/false_positives.py
     python bench/false_positives.py --members 128 --seeds 3 --scenarios stall,crash
     sudo python bench/false_positives.py --real --members 16 --seconds 60 --with serf
+    sudo python bench/false_positives.py --real --faults none --satellite all
 """
 
 import statistics
@@ -65,7 +68,7 @@ from simulator.experiments import (
 SCENARIO_LEVELS = {
     "stall": (1, 8, 16, 32),
     "crash": (0,),
-    "pause": (1, 2, 3, 5),
+    "pause": (1, 3, 8, 12),
     "loss": (10, 25, 40),
     "inbound": (25, 40),
     "slow": (20, 5),

@@ -80,6 +80,7 @@ class ProcessCluster:
         self.send_results: list[SendCompleted] = []
         self.startup_time = 0.0
         """Seconds from the start of the first member until the cluster converged."""
+        self._network_config = network
         self._listeners = listeners
         self._settings = settings
         self._selector = selectors.DefaultSelector()
@@ -107,6 +108,15 @@ class ProcessCluster:
     def names(self) -> list[str]:
         """The names of the members, in the order in which they were started."""
         return [member.name for member in self.members]
+
+    @property
+    def regular_members(self) -> list[Member]:
+        """All members, except for one that is alone behind a slow link."""
+        return [
+            member
+            for index, member in enumerate(self.members)
+            if not self._network_config.is_sole_slow_host(index)
+        ]
 
     @property
     def packet_filter(self) -> PacketFilter:

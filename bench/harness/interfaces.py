@@ -44,9 +44,10 @@ class InterfacePairs:
         if not self._config.delay_ms:
             return
         # A packet crosses two pairs, one into the bridge and one out of it, so each
-        # pair adds half of the delay.
-        delay = self._config.delay_ms / 1000 / 2
-        jitter = self._config.jitter_ms / 1000 / 2
+        # pair adds half of the delay, unless only one of them is delayed.
+        delayed_pairs = 1 if self._config.one_slow_host else 2
+        delay = self._config.delay_ms / 1000 / delayed_pairs
+        jitter = self._config.jitter_ms / 1000 / delayed_pairs
         relay = [sys.executable, "-I", "-S", str(RELAY_SCRIPT), str(delay), str(jitter)]
         self._relay = subprocess.Popen(
             ["ip", "netns", "exec", self._bridge_namespace, *relay],
@@ -57,11 +58,13 @@ class InterfacePairs:
             start_new_session=True,
         )
 
-    def create(self, port: str, host_namespace: str) -> None:
+    def create(self, port: str, host_namespace: str, index: int) -> None:
         """Connect a host's namespace to a new bridge-side interface named ``port``."""
         host_side = ("name", HOST_INTERFACE, "netns", host_namespace)
         link = ("-n", self._bridge_namespace, "link")
-        if self._relay is None:
+        config = self._config
+        is_exempt = config.one_slow_host and not config.is_sole_slow_host(index)
+        if self._relay is None or is_exempt:
             ip(*link, "add", port, "type", "veth", "peer", *host_side)
             return
 

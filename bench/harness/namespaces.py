@@ -64,7 +64,7 @@ class NamespaceHost(Host):
         self._has_firewall = False
 
         ip("netns", "add", name)
-        pairs.create(self._bridge_port, name)
+        pairs.create(self._bridge_port, name, index)
         self._configure_bridge_port("master", "bridge0", "up")
         for interface in ("lo", HOST_INTERFACE):
             ip("-n", name, "link", "set", interface, "up")
@@ -152,6 +152,7 @@ class NamespaceNetwork:
     def __init__(self, config: NetworkConfig = DEFAULT_NETWORK) -> None:
         if config.delay_ms and (reason := delay_unavailable_reason()):
             sys.exit(f"--delay requires TAP devices: {reason}")
+        self.config = config
         self.name = new_network_name()
         self.interface_pairs = InterfacePairs(self.name, config)
         self.hosts: list[NamespaceHost] = []
@@ -182,6 +183,12 @@ class NamespaceNetwork:
     def add_host(self) -> NamespaceHost:
         """Create a host and connect it to the bridge."""
         host = NamespaceHost(self.name, len(self.hosts), self.interface_pairs)
+        loss = self.config.loss_percent / 100
+        if loss and self.config.is_sole_slow_host(len(self.hosts)):
+            self.packet_filter.make_lossy(loss, "saddr", host.ip_address)
+            self.packet_filter.make_lossy(loss, "daddr", host.ip_address)
+        elif loss and not self.config.one_slow_host:
+            self.packet_filter.make_lossy(loss, "daddr", host.ip_address)
         self.hosts.append(host)
         return host
 

@@ -7,6 +7,9 @@ LOOPBACK_NOTICE = (
     " counters"
 )
 
+SLOW_HOST_INDEX = 1
+"""The host that is behind the slow link if there is only one. Host 0 is the seed."""
+
 
 @dataclass(frozen=True)
 class NetworkConfig:
@@ -16,8 +19,21 @@ class NetworkConfig:
     """The one-way delay between any two hosts."""
     jitter_ms: float = 0.0
     """The maximum random deviation from the delay. Jitter never reorders packets."""
+    loss_percent: float = 0.0
+    """The share of IP packets that are lost on every path that has the delay."""
+    one_slow_host: bool = False
+    """Whether the delay and loss apply only to the paths to and from one host."""
     loopback: bool = False
     """Whether the members share the loopback interface instead of using namespaces."""
+
+    @classmethod
+    def satellite(cls, *, one_slow_host: bool) -> "NetworkConfig":
+        """Describe a geostationary satellite link: a 640 ms round trip and 5% loss."""
+        return cls(delay_ms=320.0, loss_percent=5.0, one_slow_host=one_slow_host)
+
+    def is_sole_slow_host(self, index: int) -> bool:
+        """Return whether the host with this index is the only one that is delayed."""
+        return self.one_slow_host and index == SLOW_HOST_INDEX
 
     @property
     def name_suffix(self) -> str:
@@ -27,7 +43,9 @@ class NetworkConfig:
         if not self.delay_ms:
             return ""
         jitter = f"-jitter{self.jitter_ms:g}ms" if self.jitter_ms else ""
-        return f"-delay{self.delay_ms:g}ms{jitter}"
+        loss = f"-loss{self.loss_percent:g}" if self.loss_percent else ""
+        scope = "-one" if self.one_slow_host else ""
+        return f"-delay{self.delay_ms:g}ms{jitter}{loss}{scope}"
 
     @property
     def footnote(self) -> str:
@@ -37,7 +55,9 @@ class NetworkConfig:
         if not self.delay_ms:
             return ""
         jitter = f" ± {self.jitter_ms:g}" if self.jitter_ms else ""
-        return f"\nOne-way delay between members: {self.delay_ms:g}{jitter} ms.\n"
+        loss = f", with {self.loss_percent:g}% packet loss" if self.loss_percent else ""
+        scope = "to and from one member" if self.one_slow_host else "between members"
+        return f"\nOne-way delay {scope}: {self.delay_ms:g}{jitter} ms{loss}.\n"
 
 
 DEFAULT_NETWORK = NetworkConfig()

@@ -177,7 +177,7 @@ def add_systems(
 
 
 def add_network(parser: ArgumentParser, *, allow_loopback: bool = True) -> None:
-    """Add ``--delay``, ``--jitter`` and, optionally, ``--loopback``."""
+    """Add the options that select the network, optionally including ``--loopback``."""
     parser.add_argument(
         "--delay",
         type=number(0, 10_000),
@@ -191,6 +191,11 @@ def add_network(parser: ArgumentParser, *, allow_loopback: bool = True) -> None:
         default=0.0,
         metavar="MS",
         help="maximum random deviation from the delay; packets are not reordered",
+    )
+    parser.add_argument(
+        "--satellite",
+        choices=["all", "one"],
+        help="give all paths, or those of one member, a 640 ms round trip and 5%% loss",
     )
     if allow_loopback:
         parser.add_argument(
@@ -247,11 +252,13 @@ def parse(parser: ArgumentParser, argv: Sequence[str] | None = None) -> Namespac
     args = parser.parse_args(argv)
     given = vars(args)
     if "sim" in given and "real" in given:
-        for name in ("only", "delay", "jitter", "loopback"):
+        for name in ("only", "delay", "jitter", "satellite", "loopback"):
             require_real(parser, args, f"--{name}", is_given=bool(given.get(name)))
         require_real(parser, args, "--with", is_given=bool(given.get("compare_with")))
     if given.get("loopback") and given.get("delay"):
         parser.error("--delay cannot be used with --loopback")
+    if given.get("satellite") and (given.get("loopback") or given.get("delay")):
+        parser.error("--satellite cannot be used with --delay or --loopback")
     if given.get("jitter", 0.0) > given.get("delay", 0.0):
         parser.error("--jitter must not exceed --delay")
     if "compare_with" in given:
@@ -282,6 +289,8 @@ def selected_seeds(args: Namespace) -> range:
 
 def selected_network(args: Namespace) -> NetworkConfig:
     """Return the requested network, or loopback if namespaces are unavailable."""
+    if args.satellite:
+        return NetworkConfig.satellite(one_slow_host=args.satellite == "one")
     requested = NetworkConfig(delay_ms=args.delay, jitter_ms=args.jitter)
     if requested.delay_ms or "loopback" not in args:
         # Loopback is no substitute here. If namespaces are unavailable, creating the

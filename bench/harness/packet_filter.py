@@ -11,6 +11,7 @@ from collections.abc import Sequence
 
 TABLE = "bridge bench"
 CHAIN = f"{TABLE} faults"
+PERMANENT_CHAIN = f"{TABLE} links"
 
 
 class PacketFilter:
@@ -20,7 +21,8 @@ class PacketFilter:
         self._namespace = bridge_namespace
         hook = "{ type filter hook forward priority 0; }"
         nft(self._namespace, f"add table {TABLE}")
-        nft(self._namespace, f"add chain {CHAIN} {hook}")
+        for chain in (CHAIN, PERMANENT_CHAIN):
+            nft(self._namespace, f"add chain {chain} {hook}")
 
     def partition(self, groups: Sequence[Sequence[str]]) -> None:
         """Drop all packets between different groups of IP addresses."""
@@ -34,10 +36,15 @@ class PacketFilter:
             selector = f"ip daddr {_nft_set(destinations)}"
         else:
             selector = "meta protocol ip"
-        self._drop(f"{selector} numgen random mod 1000 < {fraction * 1000:.0f}")
+        self._drop(f"{selector} {_at_random(fraction)}")
+
+    def make_lossy(self, fraction: float, field: str, address: str) -> None:
+        """Permanently drop some packets with an address as ``saddr`` or ``daddr``."""
+        condition = f"ip {field} {address} {_at_random(fraction)}"
+        nft(self._namespace, f"add rule {PERMANENT_CHAIN} {condition} drop")
 
     def clear(self) -> None:
-        """Remove all rules, which ends any partition or packet loss."""
+        """End any partition or packet loss, except for that of ``make_lossy``."""
         nft(self._namespace, f"flush chain {CHAIN}")
 
     def _drop(self, condition: str) -> None:
@@ -51,6 +58,10 @@ def nft(namespace: str, command: str) -> None:
         check=True,
         capture_output=True,
     )
+
+
+def _at_random(fraction: float) -> str:
+    return f"numgen random mod 1000 < {fraction * 1000:.0f}"
 
 
 def _nft_set(addresses: Sequence[str]) -> str:

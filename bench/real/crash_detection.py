@@ -100,8 +100,9 @@ def measure_fault(
         The result without a recovery time, and a function that ends the fault.
     """
     rng = Random(seed)
-    victim, peer = rng.sample(cluster.members, 2)
-    others = [member for member in cluster.members if member is not victim]
+    victim, peer = rng.sample(cluster.regular_members, 2)
+    others = [member for member in cluster.regular_members if member is not victim]
+    observers = {member.name for member in others}
     cluster.watch(rng.random())  # Start at a random point in the probe period.
 
     started_at = time.monotonic()
@@ -110,13 +111,13 @@ def measure_fault(
         healthy = cluster.names
         cluster.watch(FIREWALL_DURATION)
     else:
-        healthy = [member.name for member in others]
+        healthy = [name for name in cluster.names if name != victim.name]
         cluster.watch(TIMEOUT, lambda: cluster.all_report(others, [victim], "dead"))
 
     suspicion_times = []
     detection_times = {}
     for change in cluster.changes_since(started_at):
-        if change.subject != victim.name or change.observer == victim.name:
+        if change.subject != victim.name or change.observer not in observers:
             continue
         if change.status in ("suspect", "dead"):
             suspicion_times.append(change.time - started_at)

@@ -36,6 +36,11 @@ SETTLE_TIME = 5.0
 RECOVERY_TIMEOUT = 60.0
 """Seconds to wait for the cluster to converge after the fault has ended."""
 
+TABLE_NOTE = """
+Suspicions are of healthy members only. A Serf agent reports only the suspicions that it
+raises, whereas other members also report each suspicion that they learn of.
+"""
+
 Fault = Callable[[ProcessCluster, Sequence[Member], float], None]
 """Applies a fault to the given members, or to the network, for a number of seconds."""
 
@@ -72,8 +77,16 @@ def _drop_packets(
     cluster.packet_filter.clear()
 
 
+def _only_watch(
+    cluster: ProcessCluster, targets: Sequence[Member], seconds: float
+) -> None:
+    cluster.watch(seconds)
+
+
 FAULTS: dict[str, Fault] = {
+    "none": _only_watch,
     "frozen": partial(_pause_repeatedly, paused=3.0, running=2.0),
+    "frozen8": partial(_pause_repeatedly, paused=8.0, running=2.0),
     "slow": partial(_pause_repeatedly, paused=0.08, running=0.02),
     "loss10": partial(_drop_packets, fraction=0.10),
     "loss25": partial(_drop_packets, fraction=0.25),
@@ -82,7 +95,7 @@ FAULTS: dict[str, Fault] = {
     "inbound40": partial(_drop_packets, fraction=0.40, inbound_only=True),
 }
 
-PROCESS_FAULTS = ("frozen", "slow")
+PROCESS_FAULTS = ("frozen", "frozen8", "slow")
 """Faults that affect processes instead of the network. Their targets count as faulty,
 so declaring one of them dead is not a false positive."""
 
@@ -120,7 +133,7 @@ def run(args: Namespace) -> None:
     """Run the benchmark, saving the results after each run, and print the table."""
     network = options.selected_network(args)
     faults = supported_scenarios(
-        args.faults, network, lambda fault: fault in PROCESS_FAULTS
+        args.faults, network, lambda fault: fault in ("none", *PROCESS_FAULTS)
     )
     name = f"false_positives-real-{args.members}"
     if set(faults) != set(FAULTS):
@@ -221,6 +234,7 @@ def format_table(results: Sequence[FaultResult]) -> str:
     """Format one row for each fault and system, with totals over all runs."""
     header = [
         "Fault and system",
+        "Suspicions",
         "False positives",
         "Raised by healthy members",
         "Reports by all members",
@@ -234,6 +248,7 @@ def format_table(results: Sequence[FaultResult]) -> str:
         rows.append(
             [
                 f"{fault}: {system}, {runs[0].size} members, {run_count}",
+                str(sum(run.tally.suspicions for run in runs)),
                 str(sum(run.tally.false_positives for run in runs)),
                 str(sum(run.tally.raised_by_healthy for run in runs)),
                 str(sum(run.tally.false_reports for run in runs)),
@@ -241,7 +256,7 @@ def format_table(results: Sequence[FaultResult]) -> str:
                 format_finite(max(run.recovery_time for run in runs), ".1f"),
             ]
         )
-    return markdown_table(header, rows)
+    return markdown_table(header, rows) + TABLE_NOTE
 
 
 def _draw_chart(name: str, results: Sequence[FaultResult], seconds: float) -> None:

@@ -1,8 +1,16 @@
-"""Tests for how the false-positive benchmark counts and charts its results."""
+"""Tests for the false-positive benchmark: how it counts, and short real runs."""
+
+import math
+
+import pytest
 
 from bench.false_positives import Job, scenarios_to_chart
-from bench.harness.cluster import StatusChange
-from bench.real.false_positives import Tally, count_reports
+from bench.harness.cluster import ProcessCluster, StatusChange
+from bench.harness.interfaces import delay_unavailable_reason
+from bench.harness.namespaces import namespaces_unavailable_reason
+from bench.harness.network_config import NetworkConfig
+from bench.harness.systems import GOSSIPCHAT
+from bench.real.false_positives import Tally, count_reports, measure
 from simulator.experiments import Alarms
 
 
@@ -57,3 +65,31 @@ def test_false_positive_count_excludes_duplicates_and_deaths_of_faulty_members()
         raised_by_healthy=1,
         faulty_declared_dead=1,
     )
+
+
+@pytest.mark.processes
+@pytest.mark.usefixtures("restore_signal_handlers")
+def test_real_member_that_pauses_for_eight_seconds_is_not_declared_dead() -> None:
+    network = NetworkConfig(loopback=True)
+
+    result = measure(GOSSIPCHAT, "frozen8", size=4, seed=0, seconds=1, network=network)
+
+    assert result.tally.faulty_declared_dead == 0
+    assert result.tally.false_positives == 0
+    assert math.isfinite(result.recovery_time)
+
+
+@pytest.mark.processes
+@pytest.mark.usefixtures("restore_signal_handlers")
+def test_real_member_behind_a_satellite_link_chats_and_is_not_declared_dead() -> None:
+    if reason := namespaces_unavailable_reason() or delay_unavailable_reason():
+        pytest.skip(reason)
+    network = NetworkConfig.satellite(one_slow_host=True)
+
+    with ProcessCluster(GOSSIPCHAT, 3, listeners=3, network=network) as cluster:
+        (slow_member,) = set(cluster.members) - set(cluster.regular_members)
+        cluster.send_message(slow_member, 1, "hello from the ship")
+        assert cluster.watch(60, until=lambda: len(cluster.deliveries) == 3)
+        cluster.watch(5)
+
+    assert count_reports(cluster.changes, faulty=()).false_positives == 0

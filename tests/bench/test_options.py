@@ -21,6 +21,8 @@ EXPECTED_ERRORS = {
     "crash_detection --delay 2": "--delay requires --real",
     "false_positives --scenarios stall,x": "--scenarios: 'x' is not one of stall, ",
     "false_positives --jitter 2": "--jitter requires --real",
+    "false_positives --satellite one": "--satellite requires --real",
+    "false_positives --real --satellite all --delay 5": "--satellite cannot be used",
     "broadcast --losses 150": "--losses: 150 must be between 0 and 90",
     "broadcast --real --delay 1 --jitter 2": "--jitter must not exceed --delay",
     "scale --full-stack-sizes 0": "--full-stack-sizes: 0 must be at least 3",
