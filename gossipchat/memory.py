@@ -24,13 +24,16 @@ The module performs no I/O, and its choices do not depend on hash order.
 from __future__ import annotations
 
 from collections import OrderedDict
-from collections.abc import Hashable, Iterator, Mapping
+from collections.abc import Callable, Hashable, Iterator, Mapping
+from functools import lru_cache, wraps
 from heapq import heapify, heappop, heappush, heapreplace
 from itertools import count
-from typing import Generic, NamedTuple, TypeVar
+from typing import Generic, NamedTuple, ParamSpec, TypeVar
 
 Contributor = TypeVar("Contributor", bound=Hashable)
 Item = TypeVar("Item", bound=Hashable)
+Params = ParamSpec("Params")
+Result = TypeVar("Result")
 
 KIB = 1024
 MIB = 1024 * KIB
@@ -41,6 +44,41 @@ ESTABLISHED_COUNT = 64
 ALLOWANCE_DIVISOR = 4 * ESTABLISHED_COUNT
 """By default, an allowance is the limit divided by this number. All allowances together
 are then a quarter of the limit."""
+
+
+def text_size(text: str) -> int:
+    """Return the most bytes that the characters of a string can take in memory."""
+    # A single emoji makes Python use four bytes for every character.
+    return len(text) if text.isascii() else 4 * len(text)
+
+
+def cache_small(
+    max_entries: int, max_size: int, size_of: Callable[..., int]
+) -> Callable[[Callable[Params, Result]], Callable[Params, Result]]:
+    """
+    Return a decorator like ``lru_cache`` that caches only calls with small arguments.
+
+    A cache that is limited only by count can be filled with the largest valid input,
+    which is often ten times the size of what honest nodes send.
+
+    Args:
+        max_entries: The number of results to keep.
+        max_size: The largest size of the arguments for which a result is kept.
+        size_of: Takes the function's arguments and returns their size.
+    """
+
+    def decorate(function: Callable[Params, Result]) -> Callable[Params, Result]:
+        cached: Callable[..., Result] = lru_cache(max_entries)(function)
+
+        @wraps(function)
+        def call(*args: Params.args, **kwargs: Params.kwargs) -> Result:
+            if size_of(*args, **kwargs) <= max_size:
+                return cached(*args, **kwargs)
+            return function(*args, **kwargs)
+
+        return call
+
+    return decorate
 
 
 class MemoryUsage(NamedTuple):

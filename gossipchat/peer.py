@@ -114,7 +114,11 @@ class Peer:
     def memory_usage(self) -> list[MemoryUsage]:
         """Return the usage of every budget of the state machines."""
         chat_usage = self._chat.memory_usage() if self._chat else []
-        return [*self.replication.memory_usage(), *chat_usage]
+        return [
+            *self.membership.memory_usage(),
+            *self.replication.memory_usage(),
+            *chat_usage,
+        ]
 
     def handle(self, event: Event, moment: Moment) -> list[Effect]:
         """Handle an event, and return the resulting effects in execution order."""

@@ -275,7 +275,7 @@ def conversation_name(text: str) -> RoomName:
 
 
 # Cached because every message names its room, and few rooms are active at a time.
-@lru_cache(maxsize=4096)
+@lru_cache(maxsize=1024)
 def room_name(text: str) -> RoomName:
     """
     Return the canonical name of a public room.

@@ -10,11 +10,20 @@ from collections.abc import Iterable
 from gossipchat.chat.events import StoredChat
 from gossipchat.chat.messages import AuthorIntroduction, casefold_name
 from gossipchat.errors import RefusedError
+from gossipchat.memory import MIB, Budget, MemoryUsage, text_size
 from gossipchat.types import AuthorKey, RoomName
 
-MAX_AUTHORS = 4096
-MAX_USERS = 65536
-MAX_NICKS_PER_AUTHOR = 1024
+MAX_NODE_NAME_BYTES = 4 * MIB
+"""Memory for the introductions and member names of all nodes."""
+
+MAX_NICK_BYTES = 4 * MIB
+"""Memory for the nicks on all nodes."""
+
+NAME_BYTES = 600
+"""Approximate memory for a name or nick in the directory, without its text."""
+
+MAX_USERS = MAX_NICK_BYTES // NAME_BYTES
+"""An upper bound on the number of nicks that fit."""
 
 
 def disambiguated_nick(nick: str, author: AuthorKey) -> str:
@@ -34,32 +43,54 @@ class Directory:
 
     def __init__(self, stored: StoredChat) -> None:
         self._introductions: dict[AuthorKey, tuple[int, AuthorIntroduction]] = {}
-        self._key_by_name: dict[str, AuthorKey] = {}
+        self._members: dict[str, dict[str, AuthorKey]] = {}
+        """The key of each member, by casefolded name and then by exact name."""
+        self._names = Budget[AuthorKey, str | None]("node_names", MAX_NODE_NAME_BYTES)
+        """Each author's member names, oldest first. None stands for its
+        introduction."""
         self._undelivered_counts = dict.fromkeys(stored.direct_message_peers, 0)
         """For each author that a local user has written to or been warned about, the
         number of direct messages sent since its node was last reachable."""
         self._reachable: set[AuthorKey] = set()
         """The authors whose nodes are reachable."""
-        self._nicks_by_author: dict[AuthorKey, dict[str, None]] = {}
+        self._nicks = Budget[AuthorKey, str]("nicks", MAX_NICK_BYTES)
         """The casefolded nicks on each node, least recently seen first."""
         self._authors_by_nick: dict[str, set[AuthorKey]] = {}
         """The reverse index, needed because listing users looks up every nick."""
-        self._user_count = 0
         for author, introduction, hlc in stored.introductions:
             if introduction is not None:
                 self.record_introduction(author, introduction, hlc)
         for author, nick in stored.users:
             self.record_nick(author, nick)
 
+    def memory_usage(self) -> list[MemoryUsage]:
+        """Return the usage of the directory's budgets."""
+        return [self._names.usage(), self._nicks.usage()]
+
     def record_introduction(
         self, author: AuthorKey, introduction: AuthorIntroduction, hlc: int
     ) -> None:
         """Record an author's introduction, unless a newer one is already known."""
         known = self._introductions.get(author)
-        if known[0] <= hlc if known else len(self._introductions) < MAX_AUTHORS:
-            self._introductions[author] = hlc, introduction
-            if introduction.nick:
-                self.record_nick(author, introduction.nick)
+        if known and known[0] > hlc:
+            return
+        self._introductions[author] = hlc, introduction
+        self._names.charge(author, None, NAME_BYTES + text_size(introduction.name))
+        self._evict_names()
+        if introduction.nick:
+            self.record_nick(author, introduction.nick)
+
+    def _evict_names(self) -> None:
+        for author, name in self._names.evict():
+            if name is None:
+                del self._introductions[author]
+                continue
+            folded = casefold_name(name)
+            del self._members[folded][name]
+            if not self._members[folded]:
+                del self._members[folded]
+            if self._member_name(author) is None:
+                self._reachable.discard(author)
 
     def has_chat(self, author: AuthorKey) -> bool:
         """Return whether the author runs chat, as shown by its introduction."""
@@ -71,37 +102,33 @@ class Directory:
 
         If the directory is full, the node with the most nicks loses its oldest one.
         """
-        name, nicks = casefold_name(nick), self._nicks_by_author.setdefault(author, {})
-        self._user_count += name not in nicks
-        nicks.pop(name, None)
-        nicks[name] = None
+        name = casefold_name(nick)
+        self._nicks.charge(author, name, NAME_BYTES + text_size(name))
+        if author in self._authors_by_nick.get(name, ()):
+            return
         self._authors_by_nick.setdefault(name, set()).add(author)
-        if self._user_count > MAX_USERS and len(nicks) <= MAX_NICKS_PER_AUTHOR:
-            author, nicks = max(
-                self._nicks_by_author.items(), key=lambda item: len(item[1])
-            )
-        if self._user_count > MAX_USERS or len(nicks) > MAX_NICKS_PER_AUTHOR:
-            oldest = next(iter(nicks))
-            del nicks[oldest]
-            self._authors_by_nick[oldest].remove(author)
-            self._user_count -= 1
+        for largest, oldest in self._nicks.evict():
+            self._authors_by_nick[oldest].remove(largest)
             if not self._authors_by_nick[oldest]:
                 del self._authors_by_nick[oldest]
-            if not nicks:
-                del self._nicks_by_author[author]
 
     def record_member(
         self, name: str, author: AuthorKey, reachable: bool = True
     ) -> None:
         """Record a member's name. It is verified, so it overrides any introduction."""
-        if self._key_by_name.pop(name, None) or len(self._key_by_name) < MAX_AUTHORS:
-            # Reinserted last, because `node_name` returns an author's latest name.
-            self._key_by_name[name] = author
+        folded = casefold_name(name)
+        namesakes = self._members.setdefault(folded, {})
+        if name in namesakes:
+            self._names.release(namesakes.pop(name), name)
+        namesakes[name] = author
+        size = NAME_BYTES + text_size(name) + text_size(folded)
+        self._names.charge(author, name, size)
         self._reachable.discard(author)
         if reachable:
             self._reachable.add(author)
             if author in self._undelivered_counts:
                 self._undelivered_counts[author] = 0  # It will catch up now.
+        self._evict_names()
 
     def record_direct_message(self, author: AuthorKey) -> None:
         """Record that a local user has sent a direct message to an author."""
@@ -220,11 +247,16 @@ class Directory:
 
     def node_name(self, author: AuthorKey) -> str:
         """Return a node's name, or the start of its key if the name is unknown."""
-        for name, key in reversed(self._key_by_name.items()):
-            if key == author:
-                return name
+        name = self._member_name(author)
+        if name is not None:
+            return name
         introduced = self._introductions.get(author)
         return introduced[1].name if introduced else author.hex()[:8]
+
+    def _member_name(self, author: AuthorKey) -> str | None:
+        """Return the latest name under which an author has been a member."""
+        names = [name for name in self._names.items_of(author) if name is not None]
+        return names[-1] if names else None
 
     def _authors_with_nick(self, nick: str) -> set[AuthorKey]:
         return self._authors_by_nick.get(casefold_name(nick), set())
@@ -236,11 +268,7 @@ class Directory:
 
     def _members_named(self, name: str) -> list[AuthorKey]:
         """Return the keys of the members that currently have the given name."""
-        keys = (
-            key
-            for member_name, key in self._key_by_name.items()
-            if casefold_name(member_name) == casefold_name(name)
-        )
+        keys = self._members.get(casefold_name(name), {}).values()
         return list(dict.fromkeys(keys))
 
     def _introduced_as(
@@ -266,6 +294,6 @@ class Directory:
         """
         Return whether the author has lost its name to another key and has no other.
         """
-        if author not in self._introductions or author in self._key_by_name.values():
+        if author not in self._introductions or self._member_name(author) is not None:
             return False
-        return self._members_named(self._introductions[author][1].name) != []
+        return casefold_name(self._introductions[author][1].name) in self._members

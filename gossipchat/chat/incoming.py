@@ -42,11 +42,23 @@ from gossipchat.log.batch import Batch
 from gossipchat.log.clock import MAX_FUTURE_MS, SKEW_MARGIN_MS, milliseconds
 from gossipchat.log.entry import Entry
 from gossipchat.log.feed import NEWEST_FIRST_ENTRIES
-from gossipchat.types import BoundedDict, EntryId, FeedId, conversation_name, room_name
+from gossipchat.memory import MIB, Budget
+from gossipchat.types import (
+    AuthorKey,
+    BoundedDict,
+    EntryId,
+    FeedId,
+    conversation_name,
+    room_name,
+)
 
-MAX_HELD_BYTES = 4 << 20
-"""Maximum total size of the held batches. It is well below replication's limit on data
-that is not yet persisted."""
+MAX_HELD_BYTES = 4 * MIB
+"""Memory for the held batches. They also count toward replication's limit on data that
+is not yet persisted, so this is well below that limit."""
+
+MAX_RELEASED_ENTRIES = 256
+"""Number of entries after which further held batches are left for the next reactor
+turn. One late batch can release a long chain of others."""
 
 MAX_FAILED_BATCHES_PER_FEED = 16
 """Maximum number of failed writes remembered per feed. The earliest batches are
@@ -94,7 +106,12 @@ class CausalBuffer:
         self._holds = holds
         self._held: OrderedDict[IncomingBatch, float] = OrderedDict()
         """The deadline of each held batch."""
-        self._bytes = 0
+        # A batch that is evicted is not lost. It is shown without waiting any longer.
+        self.budget = Budget[AuthorKey, IncomingBatch](
+            "held_batches", MAX_HELD_BYTES, is_cache=True
+        )
+        self._entries_left = 0
+        """How many more entries the current call of ``admit`` may release."""
         self._feeds: dict[FeedId, list[IncomingBatch]] = {}
         """By feed, the held batches and those that ``admit`` has yet to examine."""
         self._waiters: dict[EntryId, list[IncomingBatch]] = {}
@@ -117,7 +134,12 @@ class CausalBuffer:
     def admit(
         self, arrivals: Sequence[IncomingBatch], now: float
     ) -> Iterator[IncomingBatch]:
-        """Add new batches, and yield every batch that is now ready, in causal order."""
+        """
+        Add new batches, and yield the batches that are now ready, in causal order.
+
+        If too many are ready, the others stay held with a deadline in the past.
+        """
+        self._entries_left = MAX_RELEASED_ENTRIES
         # Register them all first, so that a batch waits for a dependency later in the
         # list.
         for incoming in arrivals:
@@ -133,11 +155,18 @@ class CausalBuffer:
             )
             if incoming.missing and should_wait and self._wait > 0:
                 self._held[incoming] = now + self._wait
-                self._bytes += len(incoming.batch.encoded)
+                batch = incoming.batch
+                self.budget.charge(batch.feed.author, incoming, batch.footprint)
             else:
                 yield from self._release(incoming)
-        while self.deadline <= now or self._is_full():
-            yield from self._release(next(iter(self._held)))
+        for _, evicted in self.budget.evict():
+            yield from self._release(evicted)
+        while len(self._held) > self._max_held or (
+            self.deadline <= now and self._entries_left > 0
+        ):
+            due = next(iter(self._held))
+            self._entries_left -= due.batch.count
+            yield from self._release(due)
 
     def handle_write_failed(self, batches: tuple[Batch, ...]) -> None:
         """Make held batches wait again for released batches that failed to persist."""
@@ -184,7 +213,7 @@ class CausalBuffer:
         for incoming in released:  # The list grows during the loop.
             batch = incoming.batch
             if self._held.pop(incoming, None) is not None:
-                self._bytes -= len(batch.encoded)
+                self.budget.release(batch.feed.author, incoming)
             _remove_from(self._feeds, batch.feed, incoming)
             for id in incoming.missing:
                 _remove_from(self._waiters, id, incoming)
@@ -192,11 +221,19 @@ class CausalBuffer:
                 for waiting in self._waiters.pop(id := EntryId(*batch.feed, seq), ()):
                     waiting.missing.remove(id)
                     if not waiting.missing:
-                        released.append(waiting)
+                        self._make_ready(waiting, released)
         return released
 
-    def _is_full(self) -> bool:
-        return len(self._held) > self._max_held or self._bytes > MAX_HELD_BYTES
+    def _make_ready(
+        self, incoming: IncomingBatch, released: list[IncomingBatch]
+    ) -> None:
+        """Add a batch to those being released, or make it the next one to be due."""
+        if self._entries_left > 0:
+            self._entries_left -= incoming.batch.count
+            released.append(incoming)
+        else:
+            self._held[incoming] = -inf
+            self._held.move_to_end(incoming, last=False)
 
 
 def _batches_contain(batches: Iterable[Batch], id: EntryId) -> bool:

@@ -164,7 +164,12 @@ class Chat:
 
     def memory_usage(self) -> list[MemoryUsage]:
         """Return the usage of each of chat's budgets."""
-        return self.private_rooms.memory_usage()
+        budgets = (self._buffer.budget, self._state.heads.budget, self.rules.budget)
+        return [
+            *(budget.usage() for budget in budgets),
+            *self.directory.memory_usage(),
+            *self.private_rooms.memory_usage(),
+        ]
 
     def _warn_of_key_change(self, name: NodeName) -> list[Effect]:
         """Warn if a node that local users have written to now has a different key."""
@@ -253,8 +258,16 @@ class Chat:
                 )
             except Exception as exc:
                 failed.append(Notify(effects.HandlingFailed(arrival, exc)))
-        timer = state.call_later(self._buffer.deadline - state.now, self._admit)
+        wait = self._buffer.deadline - state.now
+        if wait > 0:
+            timer = state.call_later(wait, self._admit)
+        else:
+            timer = state.call_later(0, self._admit_remaining)
         return [*failed, *self._write(decoded, is_local=False), *timer]
+
+    def _admit_remaining(self) -> list[Effect]:
+        """Continue ``_admit`` now, even if its own timer is running."""
+        return self._admit()
 
     def _with_current_feed(self, stored: StoredBatch) -> StoredBatch:
         """Update a batch's feed ID, which changes if the feed has forked meanwhile."""

@@ -201,14 +201,14 @@ def clean_nick(nick: str) -> str:
     return _clean_nick_cached(nick[: 2 * MAX_NICK_CHARACTERS])
 
 
-@lru_cache(maxsize=4096)
+@lru_cache(maxsize=1024)
 def _clean_nick_cached(nick: str) -> str:
     """Clean a nick. The result is cached because the same few nicks keep recurring."""
     valid = [character for character in nick if not _is_invalid_in_nick(character)]
     return "".join(valid)[:MAX_NICK_CHARACTERS] or "?"
 
 
-@lru_cache(maxsize=4096)
+@lru_cache(maxsize=256)
 def casefold_name(name: str) -> str:
     """
     Normalize a name for case-insensitive comparison, in the same way as room names.

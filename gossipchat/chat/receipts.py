@@ -12,6 +12,7 @@ only shown to users. No protocol decision depends on them.
 from collections.abc import Callable, Hashable, Iterable
 from functools import lru_cache
 from hashlib import sha256
+from itertools import islice
 from typing import NamedTuple
 
 from gossipchat.chat import events
@@ -91,6 +92,7 @@ class Receipts:
         self._members = {state.local_key: (state.name, True)}
         """The name and reachability of each member that has not left."""
         self._counted = lru_cache(maxsize=256)(self._choose_counted)
+        self._reports_to = lru_cache(maxsize=256)(self._is_counted)
         self.tallies = BoundedDict[EntryId, Tally](MAX_TALLIES)
         self.pending_requests: dict[Hashable, Tally] = {}
         self._unreported: dict[AuthorKey, FeedId] = {}
@@ -102,6 +104,7 @@ class Receipts:
         """Record that a member has joined, left or changed."""
         if member.left or member.key not in self._members:
             self._counted.cache_clear()
+            self._reports_to.cache_clear()
         self._members[member.key] = member.name, member.reachable
         if member.left:
             del self._members[member.key]
@@ -112,6 +115,7 @@ class Receipts:
             if member_name == name and key != self._local_key:
                 del self._members[key]
                 self._counted.cache_clear()
+                self._reports_to.cache_clear()
 
     def handle_datagram(self, received: DatagramMessage) -> list[Effect]:
         """Respond to a receipt query, or tally a receipt."""
@@ -149,9 +153,7 @@ class Receipts:
     def handle_persisted(self, feeds: Iterable[FeedId]) -> list[Effect]:
         """Schedule receipts for the remote feeds that have newly persisted entries."""
         for feed in feeds:
-            if feed.author in self._members and self._local_key in self._counted(
-                feed.author
-            ):
+            if feed.author in self._members and self._reports_to(feed.author):
                 self._unreported[feed.author] = feed
         has_new = not self._reported.issuperset(self._unreported)
         return (
@@ -260,6 +262,23 @@ class Receipts:
             others.sort(key=lambda key: sha256(author + key).digest())
             del others[MAX_REPORTERS:]
         return [author, *others] if author in self._members else others
+
+    def _is_counted(self, author: AuthorKey) -> bool:
+        """
+        Return whether this node is among ``_choose_counted(author)``.
+
+        This runs for every author that sends, so it stops as early as it can instead of
+        hashing all members.
+        """
+        if len(self._members) <= MAX_REPORTERS or author == self._local_key:
+            return True
+        local_hash = sha256(author + self._local_key).digest()
+        preferred = (
+            key
+            for key in self._members
+            if key != author and sha256(author + key).digest() < local_hash
+        )
+        return len(list(islice(preferred, MAX_REPORTERS))) < MAX_REPORTERS
 
     def _unresponsive(self, tally: Tally) -> list[AuthorKey]:
         """Return the counted members that are reachable but have not reported."""

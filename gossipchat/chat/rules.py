@@ -20,15 +20,16 @@ runs a modified node.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable
-from heapq import nsmallest
+from collections.abc import Iterable, Mapping
+from functools import lru_cache
 from typing import NamedTuple
 
 from gossipchat.chat.events import ChatMessage
 from gossipchat.chat.users import UserId, escape_spaces, unescape_spaces
 from gossipchat.errors import UsageError
 from gossipchat.log.clock import milliseconds
-from gossipchat.types import AuthorKey, BoundedDict, EntryId, NodeName, RoomName
+from gossipchat.memory import MIB, Budget, text_size
+from gossipchat.types import AuthorKey, EntryId, NodeName, RoomName
 
 RULE_KINDS = ("mode", "invite", "kick")
 """The kinds of entry that change a room's rules."""
@@ -49,11 +50,20 @@ PRIVATE_ROOM_MODES = "mtbev"
 MAX_MASKS = 100
 """Maximum number of masks in each of a room's lists."""
 MAX_MASK_CHARACTERS = 200
-MAX_REGISTERS = 4096
-"""Maximum number of rules that are remembered per room."""
+MAX_CHANGES_PER_ENTRY = 32
+"""Number of words of a ``mode`` entry that count. A batch could otherwise contain
+50,000 changes, which would all be applied in one reactor turn."""
+
+MAX_RULE_BYTES = 6 * MIB
+"""Memory for the rules of all rooms, which is enough for about 7,000 rules."""
+
+REGISTER_BYTES = 800
+"""Approximate memory for one rule and its share of the room, without its text."""
 
 _CHANGE = re.compile(r"([+-][imnst]|-[kl])(:.*)?|([+-][beIov]|\+k):.+|\+l:[0-9]+", re.S)
 """Matches one word of a ``mode`` entry, including the value if the mode needs one."""
+
+_STARS = re.compile(r"\*{2,}")
 
 _ID_SEPARATOR = re.compile("=(?=[0-9a-f]{64}/)")
 """Matches the ``=`` between a nick and a ``UserId``. The nick can contain ``=`` too."""
@@ -82,18 +92,32 @@ def login_of(account: str) -> str:
 
 def matches(mask: str, text: str) -> bool:
     """Match text against a mask with ``*`` and ``?`` wildcards, ignoring case."""
-    mask, text = mask.casefold(), text.casefold()
-    mask_index, star, star_end, text_index = 0, -1, 0, 0
-    while text_index < len(text):
-        if mask_index < len(mask) and mask[mask_index] == "*":
-            mask_index, star, star_end = mask_index + 1, mask_index, text_index
-        elif mask_index < len(mask) and mask[mask_index] in ("?", text[text_index]):
-            mask_index, text_index = mask_index + 1, text_index + 1
-        elif star >= 0:  # Backtrack: let the last star match one more character.
-            mask_index, star_end, text_index = star + 1, star_end + 1, star_end + 1
+    text = text.casefold()
+    positions = _positions_by_character(text)
+    all_lengths = (2 << len(text)) - 1
+    # Bit n is set if the mask so far matches the first n characters (Baeza-Yates and
+    # Gonnet's shift-and). Backtracking would let a crafted mask take quadratic time.
+    lengths = 1
+    for character in _STARS.sub("*", mask.casefold()):
+        if character == "*":
+            shortest = lengths & -lengths
+            lengths = all_lengths & -shortest
+        elif character == "?":
+            lengths = (lengths << 1) & all_lengths
         else:
+            lengths = (lengths & positions.get(character, 0)) << 1
+        if not lengths:
             return False
-    return not mask[mask_index:].strip("*")
+    return bool(lengths >> len(text))
+
+
+@lru_cache(maxsize=4)
+def _positions_by_character(text: str) -> dict[str, int]:
+    """Map each character to a number with one bit for each of its positions."""
+    positions: dict[str, int] = {}
+    for index, character in enumerate(text):
+        positions[character] = positions.get(character, 0) | 1 << index
+    return positions
 
 
 # --- The text of rule entries ---------------------------------------------------------
@@ -131,7 +155,7 @@ class ModeChange(NamedTuple):
 
 def parse_mode_entry(text: str) -> list[ModeChange]:
     """Parse the text of a ``mode`` entry, skipping malformed words."""
-    words = filter(_CHANGE.fullmatch, text.split(" "))
+    words = filter(_CHANGE.fullmatch, text.split(" ")[:MAX_CHANGES_PER_ENTRY])
     changes = (
         ModeChange(word[0] == "+", word[1], unescape_spaces(word[3:])) for word in words
     )
@@ -174,6 +198,11 @@ class Register(NamedTuple):
     nick: str
     """The nick of the user who made the change."""
     wall_ms: int
+
+    @property
+    def author(self) -> AuthorKey:
+        """The node that made the change."""
+        return self.position[1].author
 
 
 class RoomRules:
@@ -317,32 +346,32 @@ class RoomRules:
         if known is None or known.position <= register.position:
             self._registers[name] = register
 
-    def evict_excess(self) -> None:
-        """
-        Evict the oldest registers above the limit, starting with invitations.
+    def forget(self, name: str) -> None:
+        """Remove a register, as if it had never been written."""
+        del self._registers[name]
 
-        The choice depends on the total order and not on the order of arrival, so all
-        nodes retain the same rules.
-        """
-
-        def priority(name: str) -> tuple[bool, tuple[int, EntryId], str]:
-            return not name.startswith("invite "), self._registers[name].position, name
-
-        excess = len(self._registers) - MAX_REGISTERS
-        for name in (
-            nsmallest(excess, self._registers, key=priority) if excess > 0 else ()
-        ):
-            del self._registers[name]
+    @property
+    def registers(self) -> Mapping[str, Register]:
+        """The latest write to each rule, by name."""
+        return self._registers
 
 
 NO_RULES = RoomRules()
 
 
 class Rules:
-    """The rules of all rooms, derived from the entries on this node's disk."""
+    """
+    The rules of all rooms, derived from the entries on this node's disk.
 
-    def __init__(self, max_rooms: int, known: Iterable[ChatMessage] = ()) -> None:
-        self._rooms = BoundedDict[RoomName, RoomRules](max_rooms)
+    Attributes:
+        budget: Charges each rule to the author who last wrote it.
+    """
+
+    def __init__(self, known: Iterable[ChatMessage] = ()) -> None:
+        self._rooms: dict[RoomName, RoomRules] = {}
+        self.budget = Budget[AuthorKey, tuple[RoomName, str]](
+            "room_rules", MAX_RULE_BYTES
+        )
         for entry in known:
             self.add(entry)
 
@@ -357,7 +386,8 @@ class Rules:
 
     def replace(self, room: RoomName, entries: Iterable[ChatMessage]) -> None:
         """Rebuild a room's rules from the given entries alone."""
-        self._rooms.pop(room, None)
+        for name, register in self._rooms.pop(room, NO_RULES).registers.items():
+            self.budget.release(register.author, (room, name))
         for entry in entries:
             self.add(entry)
 
@@ -372,12 +402,28 @@ class Rules:
             changes[f"invite {id}"] = "" if entry.kind == "invite" else None
         if not changes or entry.room is None:
             return
-        rules = self._rooms.get(entry.room) or RoomRules()
-        self._rooms.put(entry.room, rules)
         position = entry.hlc, entry.id
         for name, value in changes.items():
-            rules.write(name, Register(position, value, entry.nick, entry.wall_ms))
-        rules.evict_excess()
+            register = Register(position, value, entry.nick, entry.wall_ms)
+            self._write(entry.room, name, register)
+        for _, (room, name) in self.budget.evict():
+            self._rooms[room].forget(name)
+            if not self._rooms[room].registers:
+                del self._rooms[room]
+
+    def _write(self, room: RoomName, name: str, register: Register) -> None:
+        if room not in self._rooms:
+            self._rooms[room] = RoomRules()
+        rules = self._rooms[room]
+        previous = rules.registers.get(name)
+        rules.write(name, register)
+        if rules.registers[name] is not register:
+            return
+        if previous is not None:
+            self.budget.release(previous.author, (room, name))
+        texts = (room, name, register.value or "", register.nick)
+        size = REGISTER_BYTES + sum(map(text_size, texts))
+        self.budget.charge(register.author, (room, name), size)
 
 
 # --- Mode commands, in the syntax of IRC's MODE ---------------------------------------
@@ -388,7 +434,7 @@ def parse_mode_command(text: str) -> list[ModeChange]:
     Split a command such as ``+mo-b bert *!*@host`` into changes, with values as typed.
 
     Raises:
-        UsageError: A mode is unknown or its argument is missing.
+        UsageError: A mode is unknown or lacks its argument, or there are too many.
     """
     letters, *values = text.split() or [""]
     changes, sign = [], "+"
@@ -405,6 +451,11 @@ def parse_mode_command(text: str) -> list[ModeChange]:
             raise UsageError(f"mode {sign}{letter} needs an argument")
         value = values.pop(0) if needs_value or (letter == "k" and values) else ""
         changes.append(ModeChange(sign == "+", letter, value if needs_value else ""))
+    if len(changes) > MAX_CHANGES_PER_ENTRY:
+        raise UsageError(
+            f"too many mode changes: {len(changes)} (at most {MAX_CHANGES_PER_ENTRY} at"
+            " a time)"
+        )
     return changes
 
 

@@ -16,10 +16,14 @@ from gossipchat.log.batch import Batch
 from gossipchat.log.clock import MIN_PLAUSIBLE_WALL_MS, HybridClock
 from gossipchat.log.entry import MAX_AFTER
 from gossipchat.log.feed import Author, Feed
-from gossipchat.types import AuthorKey, BoundedDict, EntryId, FeedId, NodeName, RoomName
+from gossipchat.memory import MIB, Budget
+from gossipchat.types import AuthorKey, EntryId, FeedId, NodeName, RoomName
 
-MAX_ROOMS = 10_000
-"""Maximum number of rooms whose heads and rules are kept in memory."""
+MAX_HEAD_BYTES = 3 * MIB
+"""Memory for the heads of all rooms."""
+
+HEAD_BYTES = 800
+"""Approximate memory for one head and its share of the room."""
 
 TimerCallback = Callable[..., list[Effect]]
 
@@ -85,7 +89,7 @@ class ChatState:
         self.clock = HybridClock(stored.highest_hlc, stored.highest_local_hlc)
         self.timers: set[ChatTimer] = set()
         self.heads = Heads(stored.rooms)
-        self.rules = Rules(MAX_ROOMS, stored.rules)
+        self.rules = Rules(stored.rules)
         self.directory = Directory(stored)
         self.directory.record_introduction(
             self.local_key, introduction, self.clock.value
@@ -131,8 +135,13 @@ class Heads:
     """
 
     def __init__(self, newest: Mapping[RoomName, list[OrderKey]]) -> None:
-        self._heads = BoundedDict[RoomName, list[OrderKey]](MAX_ROOMS)
-        """Each list is sorted. The most recently active room comes last."""
+        self._heads: dict[RoomName, list[OrderKey]] = {}
+        """Each list is sorted."""
+        # Without its heads, a room's messages are still ordered by their timestamps.
+        self.budget = Budget[AuthorKey, tuple[RoomName, int]](
+            "room_heads", MAX_HEAD_BYTES, is_cache=True
+        )
+        """Charges each head, identified by its room and epoch, to its author."""
         for room in newest:
             for position in newest[room]:
                 self.add(room, position, ())
@@ -153,22 +162,42 @@ class Heads:
         """
         Add a head, which replaces those in ``after`` and earlier ones from its feed.
         """
-        known, heads = self._heads.get(room, []), []
-        self._heads.put(room, known)
+        known = self._heads.get(room, [])
         if len(known) == MAX_AFTER and position < known[0]:
             return  # A backfilled entry that is older than all of the current heads.
+        heads = []
         for head in known:
             if head.epoch == position.epoch and head.author == position.author:
                 position = head if head.seq > position.seq else position
-            elif not after or head.id not in after:
+            elif after and head.id in after:
+                self.budget.release(head.author, (room, head.epoch))
+            else:
                 heads.append(head)
-        self._heads[room] = sorted([*heads, position])[-MAX_AFTER:]
+        heads.append(position)
+        heads.sort()
+        self._heads[room] = heads
+        self.budget.charge(position.author, (room, position.epoch), HEAD_BYTES)
+        if len(heads) > MAX_AFTER:
+            oldest = heads.pop(0)
+            self.budget.release(oldest.author, (room, oldest.epoch))
+        if self.budget.used > self.budget.limit:
+            for author, (evicted_room, epoch) in self.budget.evict():
+                self._remove(evicted_room, FeedId(author, epoch))
 
     def rename(self, old: FeedId, new: FeedId, first: int) -> None:
         """
         Update the heads after a feed's entries from ``first`` on move to a branch.
         """
-        for heads in self._heads.values():
-            for index, head in enumerate(heads):
+        items = self.budget.items_of(old.author)
+        for room in [room for room, epoch in items if epoch == old.epoch]:
+            for head in self._heads[room]:
                 if (head.author, head.epoch) == old and head.seq >= first:
-                    heads[index] = head._replace(epoch=new.epoch)
+                    self._remove(room, old)
+                    self.add(room, head._replace(epoch=new.epoch), ())
+
+    def _remove(self, room: RoomName, feed: FeedId) -> None:
+        self.budget.release(feed.author, (room, feed.epoch))
+        heads = self._heads.pop(room)
+        remaining = [head for head in heads if (head.author, head.epoch) != feed]
+        if remaining:
+            self._heads[room] = remaining

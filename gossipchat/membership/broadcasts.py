@@ -13,6 +13,7 @@ from typing import NamedTuple
 from gossipchat.membership.config import MembershipConfig
 from gossipchat.membership.events import BroadcastQueued
 from gossipchat.membership.members import Members
+from gossipchat.memory import MIB, MemoryUsage
 from gossipchat.types import NodeName
 from gossipchat.wire.memberlist import Alive, Dead, Suspect, decode, encode
 from gossipchat.wire.packets import MAX_PARTS
@@ -25,6 +26,14 @@ LENGTH_BYTES = 2
 
 MAX_QUEUE_LENGTH = 4096
 """Maximum number of messages in each queue."""
+
+
+MAX_CLAIM_BYTES = 4 * MIB
+MAX_SERF_QUEUE_BYTES = MIB
+"""Memory for the queue of claims, and for each of the other queues."""
+
+BROADCAST_BYTES = 200
+"""Approximate memory for a queued message, in addition to its body."""
 
 
 class Broadcast(NamedTuple):
@@ -46,9 +55,17 @@ class BroadcastQueue:
     Args:
         limit: The maximum number of messages. When the queue overflows, it drops the
             message with the lowest priority.
+        max_bytes: A limit on the messages' memory, which is enforced in the same way.
+
+    Attributes:
+        used: An estimate of that memory.
+        overflows: The number of messages that were dropped because of a limit.
     """
 
-    def __init__(self, limit: int) -> None:
+    def __init__(self, limit: int, max_bytes: int = MAX_SERF_QUEUE_BYTES) -> None:
+        self.max_bytes = max_bytes
+        self.used = 0
+        self.overflows = 0
         self._limit = limit
         self._items: list[Broadcast] = []
         self._by_name: dict[NodeName, Broadcast] = {}
@@ -74,7 +91,8 @@ class BroadcastQueue:
             about=about,
         )
         self._add(item)
-        if len(self._items) > self._limit:
+        while len(self._items) > self._limit or self.used > self.max_bytes:
+            self.overflows += 1
             self._remove(self._items[-1])
 
     def drop(self, about: NodeName | None) -> None:
@@ -127,11 +145,13 @@ class BroadcastQueue:
 
     def _add(self, item: Broadcast) -> None:
         insort(self._items, item)
+        self.used += BROADCAST_BYTES + len(item.body)
         if item.about is not None:
             self._by_name[item.about] = item
 
     def _remove(self, item: Broadcast) -> None:
         del self._items[bisect_left(self._items, item)]
+        self.used -= BROADCAST_BYTES + len(item.body)
         if item.about is not None:
             del self._by_name[item.about]
 
@@ -156,7 +176,9 @@ class Broadcasts:
         self._budget = budget
         self.max_message_bytes = self._room_after([b""])
         """The size of the longest message that fits in a packet."""
-        self.claims = BroadcastQueue(max(MAX_QUEUE_LENGTH, config.max_members))
+        self.claims = BroadcastQueue(
+            max(MAX_QUEUE_LENGTH, config.max_members), MAX_CLAIM_BYTES
+        )
         self.intents = BroadcastQueue(MAX_QUEUE_LENGTH)
         self.queries = BroadcastQueue(MAX_QUEUE_LENGTH)
         self.events = BroadcastQueue(MAX_QUEUE_LENGTH)
@@ -171,6 +193,15 @@ class Broadcasts:
     def __repr__(self) -> str:
         """Show all four queues, for debugging."""
         return f"Broadcasts{self._queues}"
+
+    def memory_usage(self) -> MemoryUsage:
+        """Return the usage of all queues together. Gossip has no known contributors."""
+        return MemoryUsage(
+            name="gossip_queues",
+            used=sum(queue.used for queue in self._queues),
+            limit=sum(queue.max_bytes for queue in self._queues),
+            overflows=sum(queue.overflows for queue in self._queues),
+        )
 
     def fits(self, *parts: bytes) -> bool:
         """Return whether the encoded messages fit in one packet."""

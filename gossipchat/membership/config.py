@@ -133,8 +133,9 @@ class MembershipConfig:
     left, so that it is not suspected while the announcement spreads."""
 
     max_members: int = field(default=10_000, metadata={"least": 2})
-    """Maximum size of the member list. Each member takes about 1 kB of memory. When the
-    list is full, a new member replaces the one that has been dead the longest."""
+    """Maximum size of the member list. When the list is full, a new member replaces the
+    one that has been dead the longest. The list is also full when it uses 3 KiB of
+    memory for each of this many members, or 30 MiB if that is more."""
 
     max_intents: int = 1024
     """Maximum number of join and leave intents that are buffered for members that this

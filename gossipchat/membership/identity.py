@@ -15,6 +15,7 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from gossipchat.errors import DecodeError
 from gossipchat.log.batch import is_valid_signature
+from gossipchat.memory import cache_small, text_size
 from gossipchat.types import AuthorKey, NodeName
 from gossipchat.wire.serf import decode_tags
 
@@ -60,7 +61,8 @@ def fallback_name(name: str, key: AuthorKey) -> NodeName:
     return NodeName(prefix.decode(errors="ignore") + suffix)
 
 
-@lru_cache(maxsize=4096)
+# The cache is small because 512 bytes of short tags take 15 kB once they are decoded.
+@lru_cache(maxsize=128)
 def read_tags(meta: bytes) -> Mapping[str, str] | None:
     """Decode the Serf tags in a member's metadata, or return None if malformed."""
     try:
@@ -69,9 +71,6 @@ def read_tags(meta: bytes) -> Mapping[str, str] | None:
         return None
 
 
-# Verifying a signature takes about 100 µs, and during a heal every member sends a new
-# alive message. The cache is therefore large enough for the default ``max_members``.
-@lru_cache(maxsize=16_384)
 def verified_key(meta: bytes, name: NodeName, label: bytes) -> AuthorKey | None:
     """
     Extract the identity key from a member's metadata.
@@ -82,8 +81,13 @@ def verified_key(meta: bytes, name: NodeName, label: bytes) -> AuthorKey | None:
     """
     tags = read_tags(meta) or {}
     value = tags.get(IDENTITY_TAG, "")
-    if not TAG_PATTERN.fullmatch(value):
-        return None
+    return _verify_tag(value, name, label) if TAG_PATTERN.fullmatch(value) else None
+
+
+# Verifying a signature takes about 100 µs, and during a heal every member sends a new
+# alive message. The cache is therefore large enough for the default ``max_members``.
+@cache_small(10_240, 64, lambda value, name, label: text_size(name))
+def _verify_tag(value: str, name: NodeName, label: bytes) -> AuthorKey | None:
     decoded = urlsafe_b64decode(value.removeprefix(VERSION_PREFIX))
     key = AuthorKey(decoded[:KEY_BYTES])
     signature = decoded[KEY_BYTES:]

@@ -31,6 +31,7 @@ from gossipchat.membership.members import LocalNode, MemberRecord, SerfStatus
 from gossipchat.membership.pacing import WorkDue
 from gossipchat.membership.push_pull import Purpose, PushPullStream
 from gossipchat.membership.serf import intents, serf
+from gossipchat.membership.serf.state import MAX_EVENT_BYTES
 from gossipchat.membership.state import (
     Callback,
     Check,
@@ -40,6 +41,7 @@ from gossipchat.membership.state import (
     ProbeRound,
     after,
 )
+from gossipchat.memory import MemoryUsage
 from gossipchat.types import Address, AuthorKey, NodeName
 from gossipchat.wire import frames, memberlist
 from gossipchat.wire.memberlist import Ack, Message, Ping, PushPull
@@ -85,6 +87,17 @@ class Membership:
     def name(self) -> NodeName:
         """This node's current name, which can change during a name conflict."""
         return self.state.local.name
+
+    def memory_usage(self) -> list[MemoryUsage]:
+        """Return the usage of membership's large tables."""
+        state = self.state
+        seen = state.serf.events
+        return [
+            state.members.budget.usage(),
+            state.broadcasts.memory_usage(),
+            MemoryUsage("user_events", seen.size, MAX_EVENT_BYTES, seen.overflows),
+            state.work.memory_usage(),
+        ]
 
     def members(self) -> list[Member]:
         """Return all known members, including this node, sorted by name."""
@@ -418,6 +431,7 @@ class Membership:
                 serf_status=SerfStatus.LEFT if stored.left else SerfStatus.FAILED,
             )
             state.members.restore(record)
+        self._stored_members = []
 
     def _forget(self, name: NodeName) -> list[Effect]:
         state = self.state

@@ -5,7 +5,6 @@ from __future__ import annotations
 from bisect import bisect_left, bisect_right, insort
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from enum import Enum
-from functools import lru_cache
 from hashlib import blake2b
 from itertools import islice
 from operator import attrgetter
@@ -17,6 +16,7 @@ from gossipchat.effects import Notify
 from gossipchat.membership.events import Member, MemberChanged, SendPacket, Status
 from gossipchat.membership.pacing import NEVER
 from gossipchat.membership.suspicion import Suspicion
+from gossipchat.memory import KIB, MIB, Budget, cache_small, text_size
 from gossipchat.types import Address, AuthorKey, NodeName
 from gossipchat.wire import memberlist
 from gossipchat.wire.memberlist import OUR_VSN, Alive, NodeState, State, Vsn
@@ -46,6 +46,19 @@ refute."""
 CHECKSUM_PROTOCOL = 5
 """First version of the memberlist protocol that supports packet checksums."""
 
+MEMBER_BYTES = 2000
+TAG_BYTES = 200
+"""Approximate memory for a member in all layers, and for each of its decoded tags."""
+
+ORDINARY_MEMBER_BYTES = 4 * KIB
+"""Largest member that is accepted once half of the member list's memory is in use. This
+allows for about eight tags."""
+
+MIN_LIST_BYTES = 30 * MIB
+LIST_BYTES_PER_MEMBER = 3 * KIB
+"""The member list may take this much for each of ``max_members``, or the minimum if
+that is more."""
+
 _by_position = attrgetter("position")
 
 
@@ -58,11 +71,16 @@ class SerfStatus(Enum):
     FAILED = 4
 
 
-@lru_cache(maxsize=16_384)
+@cache_small(2048, 64, text_size)
 def ring_position(name: str) -> int:
     """Hash a name to a 64-bit position on the ring. All nodes get the same result."""
     encoded = name.encode("utf-8", "surrogateescape")
     return int.from_bytes(blake2b(encoded, digest_size=8).digest())
+
+
+def member_size(name: NodeName, meta: bytes, tags: Mapping[str, str]) -> int:
+    """Estimate the memory that a member takes."""
+    return MEMBER_BYTES + 2 * (text_size(name) + len(meta)) + TAG_BYTES * len(tags)
 
 
 class LocalNode(Struct, frozen=True):
@@ -281,9 +299,16 @@ class Members:
     Args:
         local: This node's own record.
         rng: The source of randomness for the probe order and for random choices.
+        max_members: The setting of that name, which scales the memory budget.
     """
 
-    def __init__(self, local: MemberRecord, rng: Random) -> None:
+    def __init__(self, local: MemberRecord, rng: Random, max_members: int = 0) -> None:
+        # Nothing shows who invented a member, so each member is its own contributor.
+        self.budget = Budget[NodeName, None](
+            "members",
+            max(MIN_LIST_BYTES, LIST_BYTES_PER_MEMBER * max_members),
+            allowance=ORDINARY_MEMBER_BYTES,
+        )
         local.in_table = True
         self.local = local
         self.suspects: dict[NodeName, MemberRecord] = {}
@@ -346,7 +371,18 @@ class Members:
         """
         Add a persisted member to the list but not the SWIM table, if its name is free.
         """
-        self._by_name.setdefault(member.name, member)
+        if member.name not in self._by_name and self.has_room(member.name, b"", {}):
+            self._by_name[member.name] = member
+            self._charge(member)
+
+    def has_room(self, name: NodeName, meta: bytes, tags: Mapping[str, str]) -> bool:
+        """Return whether a new or updated member fits within the memory budget."""
+        growth = member_size(name, meta, tags) - self.budget.used_by(name)
+        return growth <= 0 or self.budget.admits(name, growth)
+
+    def _charge(self, member: MemberRecord) -> None:
+        size = member_size(member.name, member.meta, member.tags)
+        self.budget.charge(member.name, None, size)
 
     def set_state(
         self, member: MemberRecord, incarnation: int, state: State, now: float
@@ -363,6 +399,7 @@ class Members:
     def put_in_table(self, member: MemberRecord) -> None:
         """Add a record to the list and the SWIM table, and index it by its state."""
         self._by_name[member.name] = member
+        self._charge(member)
         self._remove_from_live(member)
         if member.state is State.ALIVE:
             insort(self._ring, member, key=_by_position)
@@ -374,6 +411,7 @@ class Members:
     def forget(self, name: NodeName) -> None:
         """Remove a member from the list. Unknown names are ignored."""
         member = self._by_name.pop(name, None)
+        self.budget.release(name, None)
         if member is None or not member.in_table:
             return
         self._remove_from_live(member)

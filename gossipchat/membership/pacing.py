@@ -9,6 +9,7 @@ from msgspec import Struct, field
 
 from gossipchat.effects import StartTimer, guarded
 from gossipchat.membership.events import Effect
+from gossipchat.memory import MemoryUsage
 from gossipchat.types import BoundedDict
 
 NEVER = -inf
@@ -18,7 +19,7 @@ STEPS_PER_SLICE = 8
 """Number of steps that run before the node handles other events. A step that adds a new
 member takes 0.2 to 0.4 ms."""
 
-MAX_WAITING_BYTES = 32 * 1024 * 1024
+MAX_WAITING_BYTES = 8 * 1024 * 1024
 """Maximum total size of the messages in the work queue. A peer can send push/pulls
 faster than this node can merge them."""
 
@@ -60,10 +61,20 @@ class WorkQueue(Struct):
     jobs: deque[tuple[Iterator[Step], int]] = field(default_factory=deque)
     """The remaining steps of each job, and the size of the message behind the job."""
     waiting_bytes: int = 0
+    overflows: int = 0
+    """The number of jobs for which there was no room."""
 
     def has_room(self, size: int) -> bool:
         """Return whether a job of this size fits. An empty queue accepts any job."""
-        return not self.jobs or self.waiting_bytes + size <= MAX_WAITING_BYTES
+        fits = not self.jobs or self.waiting_bytes + size <= MAX_WAITING_BYTES
+        self.overflows += not fits
+        return fits
+
+    def memory_usage(self) -> MemoryUsage:
+        """Return the size of the waiting messages."""
+        return MemoryUsage(
+            "member_list_merges", self.waiting_bytes, MAX_WAITING_BYTES, self.overflows
+        )
 
     def submit(self, steps: Iterable[Step], size: int, now: float) -> list[Effect]:
         """Queue a job, and run its first slice now if no other job is waiting."""

@@ -8,7 +8,7 @@ random member periodically, but skips it if digests show that there is nothing t
 
 from collections.abc import Hashable, Iterator
 from enum import Enum, auto
-from functools import lru_cache, partial
+from functools import partial
 from hashlib import blake2b
 from itertools import islice
 from math import ceil, log2
@@ -33,6 +33,7 @@ from gossipchat.membership.updates import (
     apply_suspect,
     version_range,
 )
+from gossipchat.memory import cache_small, text_size
 from gossipchat.types import Address, NodeName
 from gossipchat.wire import memberlist
 from gossipchat.wire.memberlist import Alive, Message, NodeState, PushPull, State
@@ -50,8 +51,8 @@ digests match. Some are still needed, because digests do not cover Serf's intent
 FOLLOW_UP_DELAY = 1.0
 """Seconds between a join and the follow-up push/pull."""
 
-BYTES_PER_NODE = 700
-"""Assumed size of one member in a queued push/pull. Nearly all members are smaller."""
+BYTES_PER_NODE = 400
+"""Approximate memory for a member in a queued push/pull, without its name and tags."""
 
 DIGEST_BYTES = 4
 """Size of a digest. It need not resist forgery, because a forged digest can only delay
@@ -288,7 +289,8 @@ def find_version_conflict(state: MembershipState, remote: PushPull) -> str | Non
 
 
 def _estimate_size(remote: PushPull) -> int:
-    return len(remote.nodes) * BYTES_PER_NODE + len(remote.user_state)
+    variable = sum(text_size(node.name) + len(node.meta) for node in remote.nodes)
+    return len(remote.nodes) * BYTES_PER_NODE + variable + len(remote.user_state)
 
 
 def _merge_steps(
@@ -492,7 +494,7 @@ def _push_pull_interval(state: MembershipState) -> float:
     return state.config.push_pull_interval * (doublings + 1)
 
 
-@lru_cache(maxsize=16_384)
+@cache_small(10_240, 64, lambda number, name="": text_size(name))
 def _hash(*values: int | str) -> int:
     encoded = " ".join(map(str, values)).encode(errors="surrogateescape")
     return int.from_bytes(blake2b(encoded, digest_size=DIGEST_BYTES).digest())

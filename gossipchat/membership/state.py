@@ -387,7 +387,7 @@ class MembershipState:
     def __post_init__(self, budget: int) -> None:
         """Create the components that depend on the constructor's arguments."""
         self.local = MemberRecord.from_local_node(self.local_node)
-        self.members = Members(self.local, self.rng)
+        self.members = Members(self.local, self.rng, self.config.max_members)
         self.last_addresses = BoundedDict(self.config.max_members)
         self.broadcasts = Broadcasts(self.config, self.members, budget)
         self.pending_pings = BoundedDict(MAX_PENDING_PINGS)

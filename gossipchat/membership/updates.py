@@ -159,11 +159,13 @@ def _find_version_problem(vsn: Vsn) -> str | None:
 def _add_member(state: MembershipState, claim: Alive, now: float) -> list[Effect]:
     """Add an unknown member, evicting a dead one if the list is full."""
     effects: list[Effect] = []
-    if state.members.count >= state.config.max_members:
+    if state.members.count >= state.config.max_members or not _fits(state, claim):
         evicted = state.members.longest_dead(now)
         if evicted is None:
             return [Count("dropped.member_limit")]
         effects += _forget(state, evicted.name)
+        if not _fits(state, claim):
+            return [*effects, Count("dropped.member_limit")]
     effects += _report_invalid_tags(state, claim)
 
     member = MemberRecord(
@@ -190,6 +192,8 @@ def _update_member(
     verified: bool,
 ) -> list[Effect]:
     """Apply an alive message to a known member, or defer it for verification."""
+    if not _fits(state, claim):
+        return [Count("dropped.member_limit")]
     effects = _report_invalid_tags(state, claim)
     key = verified_key(claim.meta, claim.node, state.label)
     if not verified and (member.address != claim.address or member.key != key):
@@ -207,6 +211,10 @@ def _update_member(
     if previous_status is Status.DEAD:
         effects.append(events.MemberReturned(member.name))
     return effects
+
+
+def _fits(state: MembershipState, claim: Alive) -> bool:
+    return state.members.has_room(claim.node, claim.meta, read_tags(claim.meta) or {})
 
 
 def _report_invalid_tags(state: MembershipState, claim: Alive) -> list[Effect]:

@@ -43,6 +43,10 @@ log = Logger()
 STALL_THRESHOLD = 0.2
 """Seconds by which a timer must be late for the process to count as having stalled."""
 
+MAX_DRAIN_SECONDS = 0.005
+"""Seconds after which the remaining results from the store wait for the next reactor
+turn. One commit can complete a thousand writes."""
+
 SETTLE_TIMEOUT = 2.0
 """Maximum seconds that shutdown waits for pending messages to be written to disk."""
 
@@ -216,7 +220,12 @@ class Driver:
     def _drain_events_from_threads(self) -> None:
         # Clear the flag first, or an event that arrives after the loop would be missed.
         self._is_wakeup_pending = False
+        deadline = self._reactor.seconds() + MAX_DRAIN_SECONDS
         while self._events_from_threads:
+            if self._reactor.seconds() > deadline:
+                self._is_wakeup_pending = True
+                self._transport.call_later(0, self._drain_events_from_threads)
+                return
             self.feed(self._events_from_threads.popleft())
 
     def _handle(self, event: Event) -> list[Effect]:

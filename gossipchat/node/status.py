@@ -27,6 +27,9 @@ MAX_WARNINGS = 100
 """Maximum number of warnings about members. The same limit applies separately to
 warnings about hosts that send undecodable packets."""
 
+MAX_CONTRIBUTOR_CHARACTERS = 64
+"""Length at which a name is truncated in a warning about memory."""
+
 UNDECODABLE_WARNING_TTL = 60.0
 """Seconds after a host's last undecodable packet until its warning is cleared. A node
 with the wrong key retries its seeds four times in this period."""
@@ -117,13 +120,19 @@ def name_contributor(
 
 def memory_warnings(budgets: Iterable[MemoryUsage]) -> list[str]:
     """Return a warning for each memory budget that is dropping data."""
-    return [
-        f"the memory limit for {usage.name.replace('_', ' ')}"
-        f" ({usage.limit / MIB:.0f} MiB) has been reached, so some data is dropped; the"
-        f" largest contributor is {escape_invisible(str(usage.largest))}"
-        for usage in budgets
-        if usage.is_exhausted
-    ]
+    warnings = []
+    for usage in budgets:
+        if not usage.is_exhausted:
+            continue
+        warning = (
+            f"the memory limit for {usage.name.replace('_', ' ')}"
+            f" ({usage.limit / MIB:.0f} MiB) has been reached, so some data is dropped"
+        )
+        if usage.largest is not None:
+            name = escape_invisible(str(usage.largest)[:MAX_CONTRIBUTOR_CHARACTERS])
+            warning += f"; the largest contributor is {name}"
+        warnings.append(warning)
+    return warnings
 
 
 class _UndecodableSender(Struct, frozen=True):

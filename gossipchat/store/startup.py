@@ -107,7 +107,7 @@ def read_state(
         highest_local_hlc=highest_local_hlc,
         last_n=last_n,
         introductions=introductions,
-        users=database.execute(f"SELECT * FROM users LIMIT {MAX_USERS}").fetchall(),
+        users=_read_users(database),
         direct_message_peers=[peer for (peer,) in direct_message_peers],
         next_due_ms=tables.next_due_ms(database),
         rules=tuple(tables.read_rule_changes(database)),
@@ -164,6 +164,15 @@ def _boot_id() -> str:
         return BOOT_ID_FILE.read_text().strip()
     except OSError:
         return ""
+
+
+def _read_users(database: sqlite3.Connection) -> list[tuple[AuthorKey, str]]:
+    """Return the nicks that fit in memory. If not all do, the authors take turns."""
+    return database.execute(
+        "SELECT author, nick FROM users"
+        " ORDER BY row_number() OVER (PARTITION BY author), author LIMIT ?",
+        (MAX_USERS,),
+    ).fetchall()
 
 
 def _read_feeds(database: sqlite3.Connection) -> Iterator[Feed]:

@@ -23,8 +23,8 @@ from gossipchat.wire.go_codec import ADDRESS, NAME, U32, GoStruct, GoType, NonEm
 MAX_META_BYTES = 512
 """Maximum size of a member's encoded tags. memberlist has the same limit."""
 
-MAX_NODES = 65_536
-"""Maximum number of members in a push/pull, about six times the 10,000 that gossipchat
+MAX_NODES = 32_768
+"""Maximum number of members in a push/pull, over three times the 10,000 that gossipchat
 is designed for. At memberlist's limit of 1,048,576, one malicious stream could make us
 allocate 300 MB."""
 
@@ -227,10 +227,10 @@ def decode(body: bytes) -> Message:
 
 # Gossip sends and receives each suspect, alive and dead message several times, so both
 # conversions are cached.
-_encode_claim = lru_cache(maxsize=1024)(go.encode)
+_encode_claim = lru_cache(maxsize=256)(go.encode)
 
 
-@lru_cache(maxsize=1024)
+@lru_cache(maxsize=256)
 def _decode_claim(body: bytes) -> Message:
     message: Message = go.decode(_READERS, body)
     return message

@@ -13,12 +13,12 @@ whenever they need more input.
 
 from collections import deque
 from collections.abc import Iterator
-from functools import lru_cache
 from itertools import pairwise
 
 import msgpack
 
 from gossipchat.errors import DecodeError, UsageError
+from gossipchat.memory import cache_small, text_size
 from gossipchat.wire import go_codec as go
 from gossipchat.wire import memberlist, packets
 from gossipchat.wire.keyring import OVERHEAD, KeyRing
@@ -33,11 +33,12 @@ from gossipchat.wire.memberlist import (
 )
 from gossipchat.wire.packets import COMPRESS
 
-MAX_STREAM_BYTES = 20 * 1024 * 1024
-"""Maximum size of a message as it is received. memberlist has the same limit."""
+MAX_STREAM_BYTES = 10 * 1024 * 1024
+"""Maximum size of a message as it is received. memberlist allows twice as much, but
+10,000 members with the largest possible tags need only 7 MB."""
 
-MAX_DECOMPRESSED_BYTES = 40 * 1024 * 1024
-"""Maximum size of a message after decompression. memberlist has the same limit."""
+MAX_DECOMPRESSED_BYTES = MAX_STREAM_BYTES
+"""Maximum size of a message after decompression. memberlist allows 40 MiB."""
 
 MIN_NODE_BYTES = 16
 """A lower bound on the size of a valid member record in a push/pull."""
@@ -239,12 +240,12 @@ def _decode_message(body: bytes) -> Message:
 
 # Most member records are unchanged from one push/pull to the next, so both conversions
 # are cached.
-@lru_cache(maxsize=4096)
+@cache_small(2048, 256, lambda node: text_size(node.name) + len(node.meta))
 def _encode_node(node: NodeState) -> bytes:
     return go.pack_value(go.type_of(NodeState).write(node))
 
 
-@lru_cache(maxsize=4096)
+@cache_small(2048, 320, len)
 def _decode_node(encoded: bytes) -> NodeState | None:
     """Decode a member record, or return None so that a malformed one can be skipped."""
     try:

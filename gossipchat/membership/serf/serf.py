@@ -38,6 +38,10 @@ EVENT_OVERHEAD_BYTES = 64
 """Approximate memory used by a buffered user event, in addition to its name and
 payload."""
 
+MAX_QUERY_BYTES = 4096
+"""Maximum size of an incoming query, which is held until it is answered. Serf's default
+is 1,024, and a query has to fit in one packet to be gossiped."""
+
 MESSAGES_PER_STEP = 64
 """Number of intents or events from a push/pull that are merged in one step of the work
 queue. A step takes about 0.1 ms."""
@@ -66,6 +70,8 @@ def handle_message(
             return handle_intent(state, message, body, now)
         case UserEventMessage():
             return _handle_gossiped_event(state, message, body, now)
+        case wire.Query() if len(body) > MAX_QUERY_BYTES:
+            return [Count("dropped.query_too_long")]
         case wire.Query():
             return queries.handle_query(state, message, body, now)
         case wire.QueryResponse():

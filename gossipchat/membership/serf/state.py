@@ -31,7 +31,7 @@ MAX_SLOT_BYTES = 32_768
 """Maximum total size of the user events with the same Lamport time. This allows at most
 512 events, well within the 1,024 that receivers accept in a push/pull."""
 
-MAX_EVENT_BYTES = 4 * 1024 * 1024
+MAX_EVENT_BYTES = 1024 * 1024
 """Maximum total size of all buffered user events."""
 
 MAX_SLOT_QUERIES = 64
@@ -96,6 +96,8 @@ class LamportRing(Generic[Item]):
     limit: float = inf
     """The maximum total size of all items."""
     size: int = 0
+    overflows: int = 0
+    """The number of items for which there was no room."""
     slots: dict[int, tuple[int, dict[Item, int]]] = field(default_factory=dict)
     """For each slot, the Lamport time that occupies it and the size of each item."""
     cutoff: int = field(init=False)
@@ -148,6 +150,7 @@ class LamportRing(Generic[Item]):
             self.slots[slot] = (ltime, items)
         room = min(self.limit - self.size, self.slot_limit - sum(items.values()))
         if size > room:
+            self.overflows += 1
             return False
         items[item] = size
         self.size += size

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from gossipchat import effects
 from gossipchat.chat import events
-from gossipchat.chat.directory import MAX_AUTHORS, MAX_NICKS_PER_AUTHOR, Directory
+from gossipchat.chat.directory import MAX_USERS, Directory
 from gossipchat.chat.encryption import NodeCipher
 from gossipchat.chat.messages import AuthorIntroduction, MessageBody
 from gossipchat.errors import RefusedError, UsageError
@@ -187,19 +187,26 @@ def test_recipient_resolves_to_exactly_one_node_or_is_rejected(
 
 
 def test_full_directory_evicts_nicks_from_the_node_that_has_the_most() -> None:
-    directory = directory_of(*(f"n{number}" for number in range(MAX_AUTHORS + 1)))
-    assert "no user or node named" in resolve(directory, f"@n{MAX_AUTHORS}")
     directory = directory_of("one", "two")
-    for number in range(MAX_NICKS_PER_AUTHOR + 1):
+    directory.record_nick(key(0), "zoe")
+    for number in range(MAX_USERS):
         directory.record_nick(key(1), f"bob{number}")
         directory.record_nick(key(1), "ann")
-    assert resolve(directory, "@ann") == resolve(directory, "@bob2") == "node 1"
-    assert "no user or node named" in resolve(directory, "@bob1")
-    for number in range(70 * MAX_NICKS_PER_AUTHOR):
-        directory.record_nick(key(2 + number // MAX_NICKS_PER_AUTHOR), f"u{number}")
-    directory.record_nick(key(0), "zoe")
+    assert resolve(directory, "@ann") == "node 1"
     assert resolve(directory, "@zoe") == resolve(directory, "@bob") == "node 0"
-    assert "no user or node named" in resolve(directory, "@u0")
+    assert "no user or node named" in resolve(directory, "@bob1")
+
+
+def test_new_node_can_be_addressed_after_a_flood_of_long_node_names() -> None:
+    directory = directory_of("one")
+    for number in range(2, 3000):
+        directory.record_member(f"{number}🙂".ljust(500), key(number))
+
+    directory.record_member("two", key(1))
+    directory.record_introduction(key(1), AuthorIntroduction("two"), 1)
+
+    assert resolve(directory, "@two") == "node 1"
+    assert directory.memory_usage()[0].is_exhausted
 
 
 def test_key_change_is_reported_once_with_the_number_of_lost_messages() -> None:

@@ -7,6 +7,7 @@ from msgspec import msgpack
 
 from gossipchat import effects
 from gossipchat.chat import events
+from gossipchat.chat.incoming import MAX_RELEASED_ENTRIES
 from gossipchat.log.entry import Entry
 from gossipchat.log.feed import NEWEST_FIRST_ENTRIES, Author
 from gossipchat.wire.datagrams import (
@@ -260,3 +261,22 @@ def test_timestamps_return_to_normal_after_a_fast_clock_is_corrected(
     if compared:
         ann.feed(events.ClocksCompared(0))
     assert next_timestamp_ms(ann) == WALL
+
+
+def test_long_chain_of_held_batches_is_released_over_several_turns_in_order() -> None:
+    ann = FakeChatNode()
+    bob = Author(BOB, 9)
+    body = msgpack.encode({"room": "#lobby", "nick": "bob", "text": "hi"})
+    entries = [Entry(WALL << 16, WALL, (), "say", body)] * 10
+    first, *chain = [bob.compose(entries) for _ in range(100)]
+    ann.receive(*chain)
+    assert ann.messages == []
+
+    ann.receive(first)
+    assert len(ann.messages) < 2 * MAX_RELEASED_ENTRIES
+
+    while len(ann.messages) < 1000:
+        assert ann.fire_next_timer()
+    assert ann.now == 0
+    assert [message.id.seq for message in ann.messages] == list(range(1, 1001))
+    assert not any(message.gap for message in ann.messages)

@@ -1,10 +1,12 @@
 """Tests for parsing, merging and enforcing the rules of rooms."""
 
+from fnmatch import fnmatchcase
 from random import Random
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from msgspec.structs import replace
 
 from gossipchat.chat import rules as modes
 from gossipchat.chat.events import ChatMessage, Kicked, User
@@ -26,9 +28,7 @@ def entry(hlc: int, text: str, kind: str = "mode") -> ChatMessage:
 
 def rules(*texts: str) -> RoomRules:
     """Return the rules that result from a sequence of ``mode`` entries."""
-    return Rules(10, [entry(n, text) for n, text in enumerate(texts, 1)]).for_room(
-        LOBBY
-    )
+    return Rules([entry(n, text) for n, text in enumerate(texts, 1)]).for_room(LOBBY)
 
 
 def state(room_rules: RoomRules) -> tuple[object, ...]:
@@ -60,14 +60,14 @@ def test_rules_are_the_same_for_any_arrival_order(
 ) -> None:
     """Order independence lets the two sides of a partition merge their rules."""
     entries = [entry(n, text) for n, text in enumerate(texts, 1)]
-    shuffled = Rules(10, random.sample(entries, len(entries)))
+    shuffled = Rules(random.sample(entries, len(entries)))
     assert state(shuffled.for_room(LOBBY)) == state(rules(*texts))
 
 
 @given(st.text(max_size=60))
 def test_arbitrary_rule_text_never_raises(text: str) -> None:
     for kind in ("mode", "invite", "kick"):
-        Rules(10, [entry(1, text, kind)])
+        Rules([entry(1, text, kind)])
 
 
 def test_masks_match_and_expand_as_on_irc() -> None:
@@ -80,9 +80,7 @@ def test_masks_match_and_expand_as_on_irc() -> None:
 
 
 def test_invitation_overrides_a_ban_until_the_user_is_kicked() -> None:
-    invited = Rules(
-        10, [entry(1, "+b:*!*@* +i"), entry(2, ANN.to_token("a"), "invite")]
-    )
+    invited = Rules([entry(1, "+b:*!*@* +i"), entry(2, ANN.to_token("a"), "invite")])
     assert invited.for_room(LOBBY).mode_blocking_join(ANNA, None, 0) == ""
     invited.add(entry(3, f"{format_user('anna', ANN)} enough", "kick"))
     assert invited.for_room(LOBBY).mode_blocking_join(ANNA, None, 0) == "b"
@@ -116,24 +114,29 @@ def test_nick_containing_an_equals_sign_is_parsed_in_kicks_and_modes() -> None:
     assert modes.parse_mode_entry(f"+o:{target}")[0].display_value == "a=b"
 
 
-def test_eviction_retains_the_same_rules_for_any_arrival_order() -> None:
-    """Invitations are evicted before ranks and other modes."""
-    invited = [UserId(ANN.author, f"user{n}") for n in range(modes.MAX_REGISTERS + 50)]
-    many = [entry(n, id.to_token("x"), "invite") for n, id in enumerate(invited, 2)]
-    entries = [
-        entry(1, f"+o:{format_user('a', ANN)} +m"),
-        *many,
-        entry(10**6, "+b:x!*@*"),
-    ]
-    first, second = (
-        Rules(10, entries).for_room(LOBBY),
-        Rules(10, entries[::-1]).for_room(LOBBY),
-    )
-    assert [*map(first.is_invited, invited)] == [*map(second.is_invited, invited)]
-    assert first.created_ms == second.created_ms == 1000
-    for room_rules in (first, second):
-        assert room_rules.ranks(ANN) == "@"
-        assert len(room_rules.masks("b")) == 1
+def test_flood_of_rules_evicts_only_the_flooders_rules_even_in_the_same_room() -> None:
+    table = Rules([entry(1, f"+o:{format_user('a', ANN)} +m")])
+    flooder = AuthorKey(b"f" * 32)
+
+    for number in range(2, 10_000):
+        flood = entry(number, f"+b:{number}!*@*")
+        table.add(replace(flood, id=flood.id._replace(author=flooder)))
+
+    assert table.budget.usage().largest == flooder
+    assert table.for_room(LOBBY).ranks(ANN) == "@"
+    assert table.for_room(LOBBY).has("m")
+
+
+def test_one_entry_changes_a_limited_number_of_rules() -> None:
+    many = rules(" ".join(f"+b:{n}!*@*" for n in range(1000)))
+    assert len(many.masks("b")) == modes.MAX_CHANGES_PER_ENTRY
+    with pytest.raises(UsageError, match="too many mode changes"):
+        modes.parse_mode_command("+" + "m" * (modes.MAX_CHANGES_PER_ENTRY + 1))
+
+
+@given(st.text("ab*?", max_size=8), st.text("abA", max_size=8))
+def test_masks_match_like_shell_patterns_but_ignore_case(mask: str, text: str) -> None:
+    assert modes.matches(mask, text) == fnmatchcase(text.lower(), mask)
 
 
 def test_number_of_masks_checked_is_bounded() -> None:
@@ -142,7 +145,7 @@ def test_number_of_masks_checked_is_bounded() -> None:
 
     A malicious node can set any number of masks.
     """
-    many = rules(" ".join(f"+b:{n}!*@*" for n in range(10 * modes.MAX_MASKS)))
+    many = rules(*(f"+b:{n}!*@*" for n in range(10 * modes.MAX_MASKS)))
     assert len(many.masks("b")) == 2 * modes.MAX_MASKS
 
 

@@ -6,7 +6,6 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from gossipchat.membership import events
-from gossipchat.membership.config import MembershipConfig
 from gossipchat.membership.events import (
     LeaveDone,
     OpenStream,
@@ -234,18 +233,13 @@ def test_identity_tag_has_the_documented_format() -> None:
 
 
 def test_identity_tag_is_valid_only_for_one_name_and_cluster() -> None:
-    """Verification results are cached, including those for invalid tags."""
+    """Each case runs twice, because verification results are cached."""
     meta = encode_tags({IDENTITY_TAG: identity_tag(BOBS_PRIVATE_KEY, BOB, b"lab")})
     assert len(meta) <= 142
-    verified_key.cache_clear()
 
     assert verified_key(meta, BOB, b"lab") == BOBS_KEY
     for name, label in [("bo", b"blab"), ("bob", b""), ("eve", b"lab")] * 2:
         assert verified_key(meta, NodeName(name), label) is None
-
-    cache_info = verified_key.cache_info()
-    assert cache_info.misses == 4
-    assert (cache_info.maxsize or 0) >= MembershipConfig().max_members
 
 
 @given(st.text(max_size=100), st.binary(min_size=96, max_size=96))

@@ -205,7 +205,7 @@ def test_complete_stream_with_invalid_contents_is_rejected_when_decoded() -> Non
 
 def test_push_pull_too_short_for_its_member_count_is_not_scanned() -> None:
     """The stream compresses to 450 bytes, and scanning it would block for 40 ms."""
-    stream = push_pull_header(65_536) + bytes(65_536)
+    stream = push_pull_header(MAX_NODES) + bytes(65_536)
 
     assert not StreamReader().feed(stream)
     reader = read_response(compressed_message(stream))
@@ -213,10 +213,10 @@ def test_push_pull_too_short_for_its_member_count_is_not_scanned() -> None:
         reader.finish()
 
 
-def test_decompression_bomb_is_stopped_at_40_mib() -> None:
+def test_decompression_bomb_is_stopped_at_10_mib() -> None:
     reader = read_response(raw_message(COMPRESS, {"Buf": lzw_bomb(6)}))
 
-    with pytest.raises(DecodeError, match="more than 41943040"):
+    with pytest.raises(DecodeError, match="more than 10485760"):
         reader.finish()
 
 
