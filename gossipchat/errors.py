@@ -48,6 +48,10 @@ class NodeNotRunningError(RefusedError):
     """No node is running in the given data directory."""
 
 
+class NodeStartingError(RefusedError):
+    """A node has locked the data directory, but does not accept clients yet."""
+
+
 class NodeStoppedError(RefusedError):
     """The node closed the connection to this client."""
 
@@ -104,6 +108,15 @@ class DecodeError(PeerError):
     def __init__(self, where: str, actual: object, expected: str) -> None:
         """Build a message of the form "where: got actual, expected ..."."""
         super().__init__(f"{where}: got {short_repr(actual)}, expected {expected}")
+        self.where = where
+
+
+class KeyMismatchError(DecodeError):
+    """The two nodes have different cluster keys, or only one of them has a key."""
+
+    def __init__(self, where: str, message: str) -> None:
+        """Use a plain message, because this is a common mistake and not corruption."""
+        PeerError.__init__(self, message)
         self.where = where
 
 

@@ -27,7 +27,9 @@ from gossipchat import __version__
 from gossipchat.chat.messages import clean_nick
 from gossipchat.client.connection import DATA_DIR_ENV_VAR, default_data_dir
 from gossipchat.errors import RefusedError, UsageError
-from gossipchat.node.data_dir import is_data_dir_locked, read_json
+from gossipchat.locks import DATA_DIR_LOCK, is_locked
+from gossipchat.node import pid_file
+from gossipchat.node.data_dir import read_json
 from gossipchat.node.settings import (
     NETWORK_FILE,
     TABLES,
@@ -35,6 +37,7 @@ from gossipchat.node.settings import (
     HostPort,
     NodeSettings,
 )
+from gossipchat.signals import catch_signals
 from gossipchat.types import Address, log_level, split_host_port
 
 if TYPE_CHECKING:
@@ -102,6 +105,8 @@ def makeService(options: Options) -> IService:
     Raises:
         SystemExit: The node cannot run with these options.
     """
+    catch_signals()
+
     # These imports are deferred so that --help and usage errors are fast, and so that
     # importing this module does not install a reactor.
     from twisted.internet import reactor
@@ -111,7 +116,9 @@ def makeService(options: Options) -> IService:
 
     use_monotonic_clock(reactor)
     try:
-        return build_service(options, reactor, ProcessControl(reactor))
+        return build_service(
+            options, reactor, ProcessControl(reactor, options.pid_path)
+        )
     except UsageError as exc:
         raise SystemExit(f"gossipchat: {exc}") from None
 
@@ -248,7 +255,18 @@ class Options(usage.Options):
     def postOptions(self) -> None:
         """Validate the options and build ``settings``."""
         self.settings = self.read()
-        self._check_not_already_running()
+        # A reload reads the options again, after twistd's --rundir has taken effect.
+        for name in ("config", "data", "keyring"):
+            if self[name]:
+                self[name] = str(_parse_path(name, self[name]))
+        if self.pid_path is not None:
+            self._check_pid_file(self.pid_path)
+
+    @property
+    def pid_path(self) -> Path | None:
+        """The path of twistd's PID file, if it writes one."""
+        path = self.parent.get("pidfile") if self.parent else None
+        return Path(path).absolute() if path else None
 
     def read(self) -> NodeSettings:
         """
@@ -284,17 +302,23 @@ class Options(usage.Options):
         except UsageError as exc:
             raise ConfigFileError(f"--config {config_path}: {exc}") from None
 
-    def _check_not_already_running(self) -> None:
+    def _check_pid_file(self, path: Path) -> None:
         """
-        Explain how to run a second node, if the user has just repeated the command.
+        Remove a stale PID file, or explain how to run a second node if it is in use.
 
-        twistd would complain only about its PID file. After fixing that, the user would
-        get a second error about the data directory.
+        twistd checks the file right after this. It would complain only about the file,
+        and the user might then get a second error about the data directory.
         """
-        pid_file = self.parent.get("pidfile") if self.parent else None
         data_dir = self.settings.data
-        if not (pid_file and os.path.exists(pid_file) and is_data_dir_locked(data_dir)):
+        if not is_locked(path):
+            pid_file.remove_if_stale(path)
             return
+        if not is_locked(data_dir / DATA_DIR_LOCK):
+            raise SystemExit(
+                f"gossipchat: another node is using {path}; give this one its own"
+                " files, as in `twistd --pidfile=node2.pid --logfile=node2.log"
+                " gossipchat ...`"
+            )
         seeds = [str(Address(host, port)) for host, port in self.settings.seeds]
         second_node = ["twistd", "--pidfile=node2.pid", "--logfile=node2.log"]
         second_node += ["gossipchat", f"--data={data_dir}-2"]

@@ -10,6 +10,7 @@ import sys
 from collections.abc import Sequence
 
 from gossipchat.cli.interrupts import defer_interrupts
+from gossipchat.signals import catch_signals
 
 EXIT_SUCCESS = 0
 EXIT_FAILURE = 1
@@ -21,6 +22,8 @@ def main() -> None:
     """Run the command in ``sys.argv`` and exit the process."""
     try:
         _replace_closed_streams()
+        if sys.argv[1:2] == ["node"]:
+            catch_signals()
         exit_status = run(sys.argv[1:])
         sys.stdout.flush()
     except KeyboardInterrupt:

@@ -30,11 +30,13 @@ from gossipchat.api.protocol import JsonObject as JsonObject
 from gossipchat.errors import (
     GossipChatError,
     NodeNotRunningError,
+    NodeStartingError,
     NodeStoppedError,
     RateLimitError,
     RefusedError,
     UsageError,
 )
+from gossipchat.locks import DATA_DIR_LOCK, is_locked
 
 DATA_DIR_ENV_VAR = "GOSSIPCHAT_DATA"
 """The environment variable that provides the default for ``--data``."""
@@ -46,6 +48,9 @@ MAX_SOCKET_PATH_BYTES = 107
 
 GREETING_TIMEOUT = 5.0
 """Seconds to wait for the node to accept a connection, and then for its greeting."""
+
+STARTUP_WAIT = 5.0
+"""Seconds to wait for a node that is starting."""
 
 RESPONSE_TIMEOUT = 60.0
 """Seconds to wait for a response. This is generous because a single write to a failing
@@ -85,12 +90,17 @@ def default_data_dir() -> Path:
     return home / ".local" / "share" / "gossipchat"
 
 
-def connect(data_dir: Path) -> Client:
+def connect(data_dir: Path, startup_wait: float = STARTUP_WAIT) -> Client:
     """
     Connect to the node that is running in the given data directory.
 
+    Args:
+        data_dir: The node's data directory.
+        startup_wait: Seconds to wait if the node is still starting.
+
     Raises:
         NodeNotRunningError: No node is running there.
+        NodeStartingError: The node is still starting.
         RefusedError: The node does not respond in time, uses a different API version,
             or runs as an untrusted user.
         UsageError: The path is too long for a Unix socket.
@@ -101,7 +111,7 @@ def connect(data_dir: Path) -> Client:
             f"the socket path {path} is longer than {MAX_SOCKET_PATH_BYTES} bytes;"
             " choose a shorter --data DIR"
         )
-    client = Client(_open_socket(data_dir), data_dir)
+    client = Client(_open_socket_once_started(data_dir, startup_wait), data_dir)
     try:
         client.check_peer_user()
         client.read_greeting()
@@ -404,6 +414,22 @@ def error_from_response(response: JsonObject) -> GossipChatError:
         return RateLimitError(error["text"], float(error.get("retry_after", 1.0)))
     error_class = ERROR_KINDS.get(error["kind"], GossipChatError)
     return error_class(error["text"])
+
+
+def _open_socket_once_started(data_dir: Path, startup_wait: float) -> socket.socket:
+    deadline = time.monotonic() + startup_wait
+    while True:
+        try:
+            return _open_socket(data_dir)
+        except NodeNotRunningError:
+            if not is_locked(data_dir / DATA_DIR_LOCK):
+                raise
+        if time.monotonic() >= deadline:
+            raise NodeStartingError(
+                f"the node in {data_dir} is still starting, or is a library member that"
+                " accepts no commands; check its log or try again"
+            )
+        time.sleep(BACKLOG_RETRY_INTERVAL)
 
 
 def _open_socket(data_dir: Path) -> socket.socket:

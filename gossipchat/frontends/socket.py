@@ -10,7 +10,6 @@ import grp
 import json
 import os
 import stat
-import time
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
@@ -24,7 +23,7 @@ from twisted.internet.protocol import Factory, Protocol
 from twisted.internet.task import LoopingCall
 
 from gossipchat.api.connection import ApiConnection
-from gossipchat.node.api import ChatNode, StoreError
+from gossipchat.node.api import ChatNode, StoreError, wall_ms
 
 MAX_CONNECTIONS = 128
 """Maximum number of regular connections. The limit leaves file descriptors available
@@ -69,7 +68,7 @@ class SocketFrontend(Service):
         node: ChatNode,
         path: Path,
         reactor: Any = None,
-        wall_ms: Callable[[], int] = lambda: time.time_ns() // 1_000_000,
+        wall_ms: Callable[[], int] = wall_ms,
         group: str | None = None,
     ) -> None:
         if reactor is None:
@@ -162,10 +161,12 @@ class SocketFrontend(Service):
 
     def _remove_stale_socket(self) -> None:
         try:
-            mode = self._path.lstat().st_mode
+            details = self._path.lstat()
         except FileNotFoundError:
             return
-        if not stat.S_ISSOCK(mode):
+        # A crash in ``_stop_listening`` can leave an empty file.
+        is_empty_file = stat.S_ISREG(details.st_mode) and details.st_size == 0
+        if not stat.S_ISSOCK(details.st_mode) and not is_empty_file:
             raise OSError(0, "the path exists and is not a socket")
         self._path.unlink()
 

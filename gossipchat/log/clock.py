@@ -9,7 +9,7 @@ the milliseconds.
 Source: Kulkarni et al., "Logical Physical Clocks" (2014), section 6.2.
 """
 
-from gossipchat.log.entry import MAX_WALL_MS
+from gossipchat.log.entry import MAX_WALL_MS, clamp_wall_ms
 
 COUNTER_BITS = 16
 
@@ -23,6 +23,9 @@ limit, and a node whose clock is a few seconds slow would display every message 
 
 MIN_PLAUSIBLE_WALL_MS = 1_767_225_600_000
 """The start of 2026. An earlier wall time predates this program and must be wrong."""
+
+MAX_PLAUSIBLE_WALL_MS = 4_102_444_800_000
+"""The start of 2100. A later wall time probably comes from a broken clock."""
 
 
 class HybridClock:
@@ -56,7 +59,7 @@ class HybridClock:
 
     def tick(self, wall_ms: int) -> int:
         """Return a new, higher timestamp that is no earlier than ``wall_ms``."""
-        clamped_ms = min(max(wall_ms, 0), MAX_WALL_MS)
+        clamped_ms = clamp_wall_ms(wall_ms)
         wall_timestamp = clamped_ms << COUNTER_BITS
         self.value += 1
         if wall_timestamp > self.value:

@@ -38,6 +38,11 @@ _DECODER = msgspec.msgpack.Decoder(
 )
 
 
+def clamp_wall_ms(wall_ms: int) -> int:
+    """Return the nearest wall time that an entry can have."""
+    return min(max(wall_ms, 0), MAX_WALL_MS)
+
+
 class Entry(Struct, frozen=True):
     """
     One record in a log, such as a chat message or a reaction.

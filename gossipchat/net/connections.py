@@ -27,6 +27,7 @@ from twisted.internet.threads import deferToThreadPool
 from twisted.python.failure import Failure
 
 from gossipchat.errors import DecodeError, PeerError, UnreachableError
+from gossipchat.log.entry import clamp_wall_ms
 from gossipchat.membership.events import PacketRejected
 from gossipchat.net.config import NetConfig
 from gossipchat.peer import Event
@@ -49,8 +50,13 @@ NODE_STOPPED = "this node has stopped"
 
 
 def wall_ms() -> int:
-    """Return the current time in milliseconds since the Unix epoch."""
-    return time.time_ns() // 1_000_000
+    """
+    Return the current time in milliseconds since the Unix epoch.
+
+    This is the node's only source of wall time. A broken clock is clamped to the years
+    1970 to 9999, which entries, frames, the database and ``datetime`` can all hold.
+    """
+    return clamp_wall_ms(time.time_ns() // 1_000_000)
 
 
 def site_of(address: Address) -> str:

@@ -39,12 +39,14 @@ from gossipchat.membership.events import QueryReply as QueryReply
 from gossipchat.membership.events import Reachability as Reachability
 from gossipchat.membership.events import Status as Status
 from gossipchat.net.addresses import connection_uid as connection_uid
+from gossipchat.net.connections import wall_ms as wall_ms
 from gossipchat.node.async_utils import Unsubscribe as Unsubscribe
 from gossipchat.node.chat_node import ChatNode as ChatNode
 from gossipchat.node.chat_node import Room as Room
 from gossipchat.node.chat_node import Unread as Unread
 from gossipchat.node.chat_node import UserSession as UserSession
 from gossipchat.node.data_dir import read_json as read_json
+from gossipchat.node.data_dir import replace_file as replace_file
 from gossipchat.node.data_dir import write_json as write_json
 from gossipchat.node.member import UserEvent as UserEvent
 from gossipchat.node.settings import is_loopback as is_loopback

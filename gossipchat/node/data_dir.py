@@ -5,7 +5,6 @@ docs/reference/storage-format.md lists the files. A file that cannot be opened o
 causes a ``StoreError`` whose message is suitable for showing to the user.
 """
 
-import fcntl
 import json
 import os
 from collections.abc import Callable, Iterable
@@ -22,6 +21,7 @@ from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger
 
 from gossipchat.errors import StoreError, UsageError
+from gossipchat.locks import DATA_DIR_LOCK, try_lock
 from gossipchat.membership import events
 from gossipchat.node.async_utils import CoalescedCall, deferred
 from gossipchat.node.settings import NO_DATA_DIR
@@ -49,29 +49,17 @@ def lock_data_dir(path: Path) -> int:
         with suppress(FileExistsError):
             path.mkdir(mode=0o700, parents=True)
         _check_permissions(path)
-        lock = os.open(path / "lock", os.O_RDWR | os.O_CREAT, 0o600)
+        lock = os.open(path / DATA_DIR_LOCK, os.O_RDWR | os.O_CREAT, 0o600)
     except OSError as exc:
         raise _unusable_directory_error(path, exc) from None
-    try:
-        fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
-    except OSError:
-        os.close(lock)
-        raise StoreError(
-            f"{path} is in use by another node; stop that node"
-            " (`gossipchat leave --data DIR`) or choose another directory with"
-            " --data DIR"
-        ) from None
-    return lock
-
-
-def is_data_dir_locked(path: Path) -> bool:
-    """Return whether a node is running with this data directory."""
-    try:
-        with open(path / "lock", "rb") as lock:
-            fcntl.flock(lock, fcntl.LOCK_SH | fcntl.LOCK_NB)
-    except OSError as exc:
-        return isinstance(exc, BlockingIOError)
-    return False
+    with suppress(OSError):
+        if try_lock(lock):
+            return lock
+    os.close(lock)
+    raise StoreError(
+        f"{path} is in use by another node; stop that node"
+        " (`gossipchat leave --data DIR`) or choose another directory with --data DIR"
+    )
 
 
 def read_identity(data_dir: Path) -> Ed25519PrivateKey:

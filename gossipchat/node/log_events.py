@@ -54,6 +54,8 @@ the cluster's key could fill the disk by inventing members."""
 MAX_RECENT = 512
 """Number of past log lines that ``gossipchat monitor`` shows, as in Serf."""
 
+MAX_LOG_TIME = datetime(9999, 12, 30, tzinfo=UTC).timestamp()
+
 STATUS_PHRASES = {
     Status.ALIVE: "is alive",
     Status.SUSPECT: "is suspect",
@@ -307,7 +309,7 @@ class LogOutput:
             text = line.message
         else:
             indented = line.message.replace("\n", "\n\t")
-            text = f"{formatTime(event['log_time'])} [{line.level}] {indented}"
+            text = f"{formatTime(_log_time(event))} [{line.level}] {indented}"
         for row in text.split("\n"):
             self._write(LOG_LEVELS[line.level], row)
 
@@ -344,8 +346,13 @@ def _join_subject(address: Address) -> str:
     return f"cannot join through {address}"
 
 
+def _log_time(event: LogEvent) -> float:
+    """Return an event's time, clamped so that it can be formatted in any time zone."""
+    return min(max(float(event["log_time"]), 0), MAX_LOG_TIME)
+
+
 def _to_log_line(event: LogEvent) -> LogLine:
-    time = datetime.fromtimestamp(event["log_time"], UTC).replace(tzinfo=None)
+    time = datetime.fromtimestamp(_log_time(event), UTC).replace(tzinfo=None)
     text = eventAsText(event, includeTimestamp=False, includeSystem=False)
     return LogLine(
         time=time.isoformat(timespec="milliseconds") + "Z",

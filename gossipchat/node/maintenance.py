@@ -16,6 +16,7 @@ from gossipchat.log.batch import Batch
 from gossipchat.log.ranges import Ranges, span
 from gossipchat.net.connections import wall_ms
 from gossipchat.node.async_utils import call_in_worker
+from gossipchat.node.retention_clock import RetentionClock
 from gossipchat.peer import Event
 from gossipchat.replication.events import CorruptionFound, FloorRaised, Salvaged
 from gossipchat.store.config import StoreConfig
@@ -86,6 +87,7 @@ class StoreMaintenance(Struct):
 
     async def trim(self, config: StoreConfig) -> None:
         """Periodically delete the entries that exceed the retention limits."""
+        clock = RetentionClock(wall_ms, self.reactor.seconds)
         delay = min(config.trim_interval, FIRST_CHECK_DELAY)
         while True:
             await self._wait_until_trim_is_due(delay, config)
@@ -93,7 +95,7 @@ class StoreMaintenance(Struct):
             # A failing disk is already reported in the node's status.
             with suppress(GossipChatError):
                 raised_floors = await call_in_worker(
-                    self.reactor, self.store.trim, config, wall_ms()
+                    self.reactor, self.store.trim, config, clock.now_ms()
                 )
             for raised_floor in raised_floors:
                 self.feed(raised_floor)

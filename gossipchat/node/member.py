@@ -191,6 +191,7 @@ class RunningMember:
         self._closers: list[Callable[[], Any]] = []
         self._started: Signal[None] = Signal()
         self._jobs: list[Deferred[None]] = []
+        self._has_lock = False
         self._is_leaving = False
         self._event_log = EventLog(reactor.seconds)
         self._warnings = ActiveWarnings(reactor.seconds)
@@ -206,6 +207,18 @@ class RunningMember:
         self._last_changes: dict[NodeName, Change] = {}
 
     # --- Lifecycle --------------------------------------------------------------------
+
+    def lock_data_dir(self) -> None:
+        """
+        Lock the data directory until ``close``. Otherwise ``open`` does this.
+
+        Raises:
+            StoreError: The directory is in use or unusable.
+        """
+        if self.settings.data != NO_DATA_DIR and not self._has_lock:
+            lock = data_dir.lock_data_dir(self.settings.data)
+            self._closers.append(partial(os.close, lock))
+            self._has_lock = True
 
     def open(
         self,
@@ -233,9 +246,7 @@ class RunningMember:
             GossipChatError: The member cannot run. The caller must still ``close`` it.
         """
         settings = self.settings
-        if settings.data != NO_DATA_DIR:
-            lock = data_dir.lock_data_dir(settings.data)
-            self._closers.append(partial(os.close, lock))
+        self.lock_data_dir()
         identity = data_dir.read_identity(settings.data)
         keyring_file = settings.keyring_file if self.keyring is None else None
         if keyring_file is not None:
@@ -373,6 +384,11 @@ class RunningMember:
     def name(self) -> NodeName:
         """This member's name, or its fallback name during a name conflict."""
         return self.peer.membership.name
+
+    @property
+    def is_leaving(self) -> bool:
+        """Whether ``leave`` has been called."""
+        return self._is_leaving
 
     @property
     def address(self) -> Address:
@@ -733,7 +749,7 @@ class RunningMember:
             self.settings.data / "gossipchat.db",
             on_crash=partial(self._reactor.callFromThread, self._store_crashed),
         )
-        stored = self.store.open(local_author=self.key)
+        stored = self.store.open(wall_ms(), local_author=self.key)
         self._closers.append(partial(self.transport.in_thread, self.store.close))
         return self.store, stored
 

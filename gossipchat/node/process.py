@@ -8,7 +8,7 @@ from the signal on SIGTERM. A node makes simpler promises to users and scripts:
 - Once it is ready, it prints one line that begins with ``gossipchat up:``. A daemon
   also prints its startup warnings, since the user does not see its log.
 - On the first signal it leaves the cluster and exits with status 0. On the second
-  signal it exits immediately.
+  signal it exits immediately. See ``gossipchat.signals``.
 """
 
 import atexit
@@ -20,9 +20,19 @@ import socket
 import sys
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from functools import partial
+from pathlib import Path
 from typing import Any
 
 from twisted.logger import Logger
+
+from gossipchat.node.pid_file import lock_pid_file
+from gossipchat.signals import (
+    STOP_SIGNALS,
+    block_harmless_signals,
+    catch_signals,
+    has_terminal,
+)
 
 log = Logger()
 
@@ -46,18 +56,25 @@ class ProcessControl:
     They are separate from ``NodeService`` so that the service can run inside a test.
     Create this object before twistd forks.
 
+    Args:
+        reactor: The reactor that the node runs on.
+        pid_path: The PID file that twistd will write, if any.
+
     Attributes:
         is_attended: Whether a user or a client is waiting for the node to start.
         idle_timeout: Seconds without a user after which the node should exit, or None.
     """
 
-    def __init__(self, reactor: Any) -> None:
+    def __init__(self, reactor: Any, pid_path: Path | None = None) -> None:
         idle_timeout = os.environ.get(IDLE_TIMEOUT_VARIABLE)
-        self.is_attended = _has_terminal() or idle_timeout is not None
+        self.is_attended = has_terminal() or idle_timeout is not None
         self.idle_timeout: int | None = None
         if idle_timeout is not None and idle_timeout.isdecimal():
             self.idle_timeout = int(idle_timeout)
         self._reactor = reactor
+        self._signals = catch_signals()
+        self._pid_path = pid_path
+        self._owns_pid_file = False
         self._reporter = StartupReporter()
         self._up_line = ""
 
@@ -66,17 +83,34 @@ class ProcessControl:
         """Whether twistd has daemonized, leaving its parent to wait for a report."""
         return self._reporter.has_forked
 
+    @property
+    def is_stop_requested(self) -> bool:
+        """Whether a signal has requested a stop, possibly during startup."""
+        return self._signals.is_stop_requested
+
+    def take_over(self) -> None:
+        """Take charge of the process, once twistd has forked and written its PID."""
+        self._signals.install()
+        if self._pid_path is not None:
+            lock_pid_file(self._pid_path)
+            self._owns_pid_file = True
+
     def startup_failed(self, error: str) -> SystemExit:
         """Show an error to the user, and return the exception that ends the process."""
+        self._remove_pid_file()
         return self._reporter.failed(error)
+
+    def startup_canceled(self) -> SystemExit:
+        """Return the exception that ends a process that was stopped while starting."""
+        self._remove_pid_file()
+        return SystemExit(0)
 
     def handle_signals(
         self, stop: Callable[[], None], reload: Callable[[], object]
     ) -> None:
-        """Install the signal handlers. The reactor must already be running."""
-        # For a process with a terminal, SIGHUP means that the terminal was closed.
-        on_hangup = None if _has_terminal() else reload
-        install_signal_handlers(self._reactor, stop, on_hangup)
+        """Act on signals, including earlier ones. The reactor must be running."""
+        in_reactor = self._reactor.callFromThread
+        self._signals.deliver_to(partial(in_reactor, stop), partial(in_reactor, reload))
 
     def ready(self, node_description: str, endpoints: str) -> None:
         """
@@ -116,7 +150,9 @@ class ProcessControl:
 
     def restart_on_exit(self) -> None:
         """Re-execute the process when it exits, keeping its PID for supervisors."""
+        # Exit handlers run in reverse order of registration.
         atexit.register(os.execv, sys.executable, [sys.executable, *sys.orig_argv[1:]])
+        atexit.register(self._prepare_restart)
 
     def fail_on_exit(self) -> None:
         """Report a crash, and make the process's exit status 1."""
@@ -124,6 +160,17 @@ class ProcessControl:
         self._reactor.addSystemEventTrigger(
             "after", "shutdown", _exit_with_error, CRASH_MESSAGE
         )
+
+    def _prepare_restart(self) -> None:
+        block_harmless_signals()
+        if self.is_stop_requested:
+            atexit.unregister(os.execv)
+
+    def _remove_pid_file(self) -> None:
+        # twistd does not remove the file if startup ends with ``SystemExit``.
+        if self._pid_path is not None and self._owns_pid_file:
+            with suppress(OSError):
+                self._pid_path.unlink()
 
     def _ping_watchdog(self, interval: float) -> None:
         notify_systemd("WATCHDOG=1")
@@ -180,6 +227,9 @@ class StartupReporter:
     def _wait_for_daemon(self) -> None:
         if os.getpid() != self._parent_pid or self._pipe is None:
             return
+        # The parent is not the node, so nothing would act on a request to stop.
+        for number in STOP_SIGNALS:
+            signal.signal(number, signal.SIG_DFL)
         read_fd, write_fd = self._pipe
         os.close(write_fd)
         with open(read_fd, "rb") as pipe:
@@ -193,38 +243,6 @@ class StartupReporter:
             write_line(STDERR_FD, line)
         if not report["ok"]:
             os._exit(1)
-
-
-def install_signal_handlers(
-    reactor: Any, stop: Callable[[], None], reload: Callable[[], object] | None = None
-) -> None:
-    """
-    Stop gracefully on the first SIGTERM or SIGINT, and exit immediately on the second.
-
-    Call this while the reactor is running, because the reactor installs its own
-    handlers when it starts.
-
-    Args:
-        reactor: The reactor in whose thread the callbacks run.
-        stop: Begins a graceful shutdown.
-        reload: Called on every SIGHUP. If this is None, SIGHUP acts like SIGTERM unless
-            it is being ignored, as it is under ``nohup``.
-    """
-    is_stopping = False
-
-    def handle_stop_signal(number: int, frame: object) -> None:
-        nonlocal is_stopping
-        if is_stopping:
-            os._exit(128 + number)
-        is_stopping = True
-        reactor.callFromThread(stop)
-
-    signal.signal(signal.SIGTERM, handle_stop_signal)
-    signal.signal(signal.SIGINT, handle_stop_signal)
-    if reload is not None:
-        signal.signal(signal.SIGHUP, lambda *_: reactor.callFromThread(reload))
-    elif signal.getsignal(signal.SIGHUP) is not signal.SIG_IGN:
-        signal.signal(signal.SIGHUP, handle_stop_signal)
 
 
 def notify_systemd(state: str) -> None:
@@ -245,8 +263,9 @@ def write_line(fd: int, line: str) -> None:
     This bypasses twistd's redirection of ``sys.stdout`` to the log, and preserves paths
     that are not valid UTF-8.
     """
-    sys.stdout.flush()
     with suppress(OSError):  # A closed pipe must not stop the node.
+        sys.stdout.flush()
+    with suppress(OSError):
         os.write(fd, line.encode(errors="surrogateescape") + b"\n")
 
 
@@ -262,12 +281,3 @@ def _watchdog_timeout() -> float | None:
 def _exit_with_error(error: str) -> None:
     write_line(STDERR_FD, error)
     os._exit(1)
-
-
-def _has_terminal() -> bool:
-    """Return whether this process has a controlling terminal."""
-    try:
-        os.close(os.open("/dev/tty", os.O_RDONLY | os.O_NOCTTY))
-    except OSError:
-        return False
-    return True

@@ -87,6 +87,7 @@ class NodeService(Service):
         self._frontends: list[IService] = []
         self._startup_warnings: list[str] = []
         self._should_save_address = False
+        self._has_started = False
         self._is_stopping = False
 
     # --- Starting ---------------------------------------------------------------------
@@ -103,6 +104,10 @@ class NodeService(Service):
             ) from None
         parent.setComponent(ILogObserver, self.node.log)
 
+    def privilegedStartService(self) -> None:
+        """Take charge of the process. twistd calls this right after it has forked."""
+        self._process.take_over()
+
     def startService(self) -> None:
         """Open the node and its frontends, or report the error and exit."""
         super().startService()  # type: ignore[no-untyped-call]
@@ -117,6 +122,8 @@ class NodeService(Service):
         node = self.node
         settings = node.settings
         settings.require_key()
+        # The lock tells clients that the node is starting, so take it before waiting.
+        node.lock_data_dir()
         host, port = settings.listen
         has_used_invite = os.path.exists(settings.data / NETWORK_FILE)
         plan = plan_listen_address(settings)
@@ -198,6 +205,8 @@ class NodeService(Service):
                     log.warn("waiting for the network: {error}", error=str(exc))
                     notify_systemd(f"STATUS=waiting for the network: {exc}")
             time.sleep(NETWORK_POLL_INTERVAL)
+            if self._process.is_stop_requested:
+                raise self._process.startup_canceled()
 
     def _start_frontends(self) -> None:
         for frontend in self._make_frontends(self.node):
@@ -207,6 +216,10 @@ class NodeService(Service):
     def _start_node(self) -> None:
         node = self.node
         self._process.handle_signals(stop=self._exit, reload=self.reload)
+        if self._process.is_stop_requested:
+            # Do not join the cluster, or run any handler, only to leave again.
+            return
+        self._has_started = True
         idle_timeout = self._process.idle_timeout
         if idle_timeout is not None:
             idle = wait_until_idle(self._reactor, node.sessions, idle_timeout)
@@ -236,11 +249,16 @@ class NodeService(Service):
         """
         Read the configuration again, and apply its tags, event handlers and log level.
 
-        Changes to other settings are logged as requiring a restart.
+        If the configuration is invalid, nothing changes. Changes to other settings are
+        logged as requiring a restart.
         """
         node = self.node
+        if self._is_stopping or node.is_leaving:
+            return
         try:
             new = self._reload_settings()
+            removed_tags = sorted(node.settings.tags.keys() - new.tags.keys())
+            await node.set_tags(new.tags, drop=removed_tags)
         except UsageError as exc:
             log.error("configuration not reloaded: {error}", error=str(exc))
             return
@@ -249,22 +267,17 @@ class NodeService(Service):
             new = replace(new, listen=node.settings.listen)
         node.log.level = new.log_level
         node.settings = replace(
-            node.settings, event_handlers=new.event_handlers, log_level=new.log_level
+            node.settings,
+            tags=new.tags,
+            event_handlers=new.event_handlers,
+            log_level=new.log_level,
         )
-        removed_tags = sorted(node.settings.tags.keys() - new.tags.keys())
-        try:
-            await node.set_tags(new.tags, drop=removed_tags)
-        except UsageError as exc:
-            log.error("tags not updated: {error}", error=str(exc))
-        else:
-            node.settings = replace(node.settings, tags=new.tags)
-            log.info("configuration reloaded")
+        log.info("configuration reloaded")
 
         unapplied = [
             setting.name
             for setting in fields(new)
             if setting.compare
-            and setting.name != "tags"
             and getattr(new, setting.name) != getattr(node.settings, setting.name)
         ]
         if unapplied:
@@ -295,9 +308,10 @@ class NodeService(Service):
         """Leave the cluster, then stop the frontends and close the node."""
         super().stopService()  # type: ignore[no-untyped-call]
         self._is_stopping = True
-        self._process.release_parent(self._startup_warnings)
-        await self.node.driver.settled()
-        await self.node.leave()
+        if self._has_started:
+            self._process.release_parent(self._startup_warnings)
+            await self.node.driver.settled()
+            await self.node.leave()
         # Start no more event handlers. Do not wait for a running one either, because it
         # may be the one that requested this shutdown.
         self.node.settings = replace(self.node.settings, event_handlers=())

@@ -6,7 +6,6 @@ Each is stored in a small JSON file in the data directory. None of them is repli
 
 import fcntl
 import os
-import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from functools import partial
@@ -20,6 +19,7 @@ from twisted.internet.interfaces import IReactorTime
 from gossipchat.chat.events import ChatMessage
 from gossipchat.chat.messages import casefold_name, validate_nick
 from gossipchat.errors import RefusedError, StoreError, UsageError
+from gossipchat.net.connections import wall_ms
 from gossipchat.node.async_utils import Unsubscribe, Watchers
 from gossipchat.node.data_dir import DelayedFile, read_json, write_json
 from gossipchat.types import BoundedDict, conversation_name
@@ -206,7 +206,7 @@ class Accounts:
             name=name,
             salt=salt,
             hash=_hash_password(password, salt),
-            created_ms=int(time.time() * 1000),
+            created_ms=wall_ms(),
         )
         with self._transaction() as accounts:
             if casefold_name(name) in accounts:

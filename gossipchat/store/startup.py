@@ -17,7 +17,12 @@ from gossipchat.chat.events import (
 )
 from gossipchat.chat.messages import decode_introduction
 from gossipchat.chat.private_rooms import MAX_ROOM_NAMES
-from gossipchat.log.clock import COUNTER_BITS, MAX_FUTURE_MS, SKEW_MARGIN_MS
+from gossipchat.log.clock import (
+    COUNTER_BITS,
+    MAX_FUTURE_MS,
+    MAX_PLAUSIBLE_WALL_MS,
+    SKEW_MARGIN_MS,
+)
 from gossipchat.log.entry import MAX_HLC
 from gossipchat.log.feed import Feed, Segment
 from gossipchat.membership.events import PersistCounter, PersistMember
@@ -265,7 +270,10 @@ def _highest_hlcs(
         " FROM (SELECT id FROM rooms UNION ALL SELECT NULL)",
     )
     margin_start = _last_hlc_at(wall_ms + MAX_FUTURE_MS - SKEW_MARGIN_MS)
-    if local_author is None or highest is None or highest <= margin_start:
+    # If the wall clock is still far ahead, our own entries would look trustworthy, and
+    # the hybrid clock could not go back when the wall clock is corrected.
+    trusted_until = min(margin_start, _last_hlc_at(MAX_PLAUSIBLE_WALL_MS))
+    if local_author is None or highest is None or highest <= trusted_until:
         return _hlc_or_zero(highest), 0
 
     # Entries within the skew margin did not advance the clock when they arrived, so

@@ -11,7 +11,12 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from gossipchat.client.connection import Client, connect
-from gossipchat.errors import NodeNotRunningError, RefusedError, UsageError
+from gossipchat.errors import (
+    NodeNotRunningError,
+    NodeStartingError,
+    RefusedError,
+    UsageError,
+)
 
 STARTUP_TIMEOUT = 30.0
 """Seconds to wait for the node to start. This allows for a large database on a slow
@@ -117,8 +122,8 @@ class BackgroundNode:
                 raise UsageError(self._exit_message())
             if exit_status is not None:
                 raise RefusedError(self._exit_message())
-            with contextlib.suppress(NodeNotRunningError):
-                return connect(self._data_dir)
+            with contextlib.suppress(NodeNotRunningError, NodeStartingError):
+                return connect(self._data_dir, startup_wait=0)
             time.sleep(STARTUP_POLL_INTERVAL)
         raise RefusedError(
             f"the node in {self._data_dir} did not start within {STARTUP_TIMEOUT:.0f}"

@@ -17,7 +17,13 @@ from contextlib import suppress
 from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
-from gossipchat.errors import ConfigError, DecodeError, RefusedError, UsageError
+from gossipchat.errors import (
+    ConfigError,
+    DecodeError,
+    KeyMismatchError,
+    RefusedError,
+    UsageError,
+)
 
 KEY_BYTES = (16, 24, 32)
 """The valid key lengths, for AES-128, AES-192 and AES-256."""
@@ -148,8 +154,11 @@ class KeyRing:
             except InvalidTag:
                 continue
             return _remove_padding(plain) if version == 0 else plain
-        expected = "an installed key (one of the two nodes has an old or wrong keyring)"
-        raise DecodeError("encryption", "another cluster key", expected)
+        raise KeyMismatchError(
+            "encryption",
+            "the other node uses another cluster key, so one of the two hosts has an"
+            " outdated or wrong keyring.json",
+        )
 
 
 def parse_key(text: str) -> bytes:

@@ -17,7 +17,7 @@ from itertools import pairwise
 
 import msgpack
 
-from gossipchat.errors import DecodeError, UsageError
+from gossipchat.errors import DecodeError, KeyMismatchError, UsageError
 from gossipchat.memory import cache_small, text_size
 from gossipchat.wire import go_codec as go
 from gossipchat.wire import memberlist, packets
@@ -276,8 +276,7 @@ def _scan_stream(
     if is_encrypted:
         yield from _scan_encrypted(buffer)
     elif buffer[0] == ENCRYPTED:
-        expected = f"plaintext ({KEY_REQUIRED}; supply it with --keyring)"
-        raise DecodeError("stream", "ciphertext", expected)
+        raise KeyMismatchError("stream", f"{KEY_REQUIRED}; supply it with --keyring")
     else:
         last_offset = deque([1], maxlen=1)
         yield from _scan_message(buffer, last_offset)
@@ -286,8 +285,8 @@ def _scan_stream(
 
 def _scan_encrypted(buffer: bytearray) -> Iterator[int | None]:
     if buffer[0] != ENCRYPTED:
-        expected = "ciphertext (this node has a cluster key, but the peer does not)"
-        raise DecodeError("stream", "plaintext", expected)
+        message = "this node has a cluster key, but the peer does not"
+        raise KeyMismatchError("stream", message)
     while len(buffer) < _ENCRYPTED_HEADER_BYTES:
         yield None
     length = int.from_bytes(buffer[1:_ENCRYPTED_HEADER_BYTES])

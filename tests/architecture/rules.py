@@ -20,7 +20,7 @@ LAYERS = (
     ("effects",),
     ("membership", "replication", "chat"),
     ("peer",),
-    ("store",),
+    ("store", "locks", "signals"),
     ("net",),
     ("node",),
     ("api",),
@@ -43,7 +43,7 @@ SHARED = (
 RESTRICTED_IMPORTS = {
     "api": ("gossipchat.node.api",),
     "frontends": ("gossipchat.node.api", "gossipchat.api"),
-    "client": ("gossipchat.api.protocol",),
+    "client": ("gossipchat.api.protocol", "gossipchat.locks"),
     "tui": ("gossipchat.client",),
     "demo": ("gossipchat.client",),
     "cli": (
@@ -52,6 +52,7 @@ RESTRICTED_IMPORTS = {
         "gossipchat.demo",
         # `gossipchat node` runs the twistd plugin.
         "gossipchat.tap",
+        "gossipchat.signals",
         # `gossipchat account` edits a file, so it works while the node is stopped.
         "gossipchat.node.user_files.Accounts",
     ),

@@ -24,6 +24,7 @@ class FakeProcess:
 
     is_attended = True
     is_daemon = False
+    is_stop_requested = False
     idle_timeout = None
 
     def __init__(self) -> None:

@@ -94,6 +94,9 @@ def _create_keyring(path: Path, key: str) -> None:
         flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC
         with os.fdopen(os.open(path, flags, 0o600), "w", encoding="ascii") as file:
             file.write(json.dumps([key]) + "\n")
+            # After a power cut, an empty keyring would keep the node from starting.
+            file.flush()
+            os.fsync(file)
     except FileExistsError:
         raise RefusedError(
             f"{path} already exists, and replacing it would lock this node out of its"

@@ -7,7 +7,6 @@ only when the first one connects.
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable
 from importlib import import_module
 from pathlib import Path
@@ -23,7 +22,7 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from gossipchat.frontends.irc.config import IrcSettings
-from gossipchat.node.api import ChatNode, RefusedError, listen_for_frontend
+from gossipchat.node.api import ChatNode, RefusedError, listen_for_frontend, wall_ms
 
 if TYPE_CHECKING:
     from twisted.internet.ssl import CertificateOptions
@@ -60,7 +59,7 @@ class IrcFrontend(Service):
         settings: IrcSettings,
         data_dir: Path,
         reactor: Any,
-        wall_ms: Callable[[], int] = lambda: time.time_ns() // 1_000_000,
+        wall_ms: Callable[[], int] = wall_ms,
     ) -> None:
         self._node = node
         self._endpoint = endpoint

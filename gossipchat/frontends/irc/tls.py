@@ -1,6 +1,5 @@
 """Load the TLS certificate of the IRC port, creating a self-signed one if necessary."""
 
-import os
 from datetime import UTC, datetime
 from pathlib import Path
 
@@ -11,6 +10,8 @@ from cryptography.x509.oid import NameOID
 from OpenSSL.crypto import X509
 from twisted.internet.ssl import CertificateOptions, PrivateCertificate
 
+from gossipchat.node.api import replace_file
+
 
 def load_tls_options(path: Path) -> CertificateOptions:
     """
@@ -19,9 +20,7 @@ def load_tls_options(path: Path) -> CertificateOptions:
     If the file does not exist, it is created with a new self-signed certificate.
     """
     if not path.exists():
-        flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC
-        with os.fdopen(os.open(path, flags, 0o600), "wb") as file:
-            file.write(_generate_self_signed_pem())
+        replace_file(path, _generate_self_signed_pem(), sync=True)
     pem = path.read_bytes()
     certificate = PrivateCertificate.loadPEM(pem)
     intermediates = x509.load_pem_x509_certificates(pem)[1:]

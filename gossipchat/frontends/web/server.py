@@ -7,7 +7,6 @@ connects. Importing it takes 6 MB and a tenth of a second, and most nodes never 
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -20,7 +19,13 @@ from twisted.internet.threads import deferToThreadPool
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
-from gossipchat.node.api import ChatNode, RefusedError, is_loopback, listen_for_frontend
+from gossipchat.node.api import (
+    ChatNode,
+    RefusedError,
+    is_loopback,
+    listen_for_frontend,
+    wall_ms,
+)
 
 if TYPE_CHECKING:
     from gossipchat.frontends.web.site import WebSite
@@ -67,7 +72,7 @@ class WebFrontend(Service):
         endpoint: str | None,
         data_dir: Path,
         reactor: Any,
-        wall_ms: Callable[[], int] = lambda: time.time_ns() // 1_000_000,
+        wall_ms: Callable[[], int] = wall_ms,
         static: Path | None = None,
         irc: IrcHandoff | None = None,
     ) -> None:

@@ -213,7 +213,8 @@ def _handle_user_event(
 
     effects += seen.advance(event.ltime)
     _record_sent_at(state, event.ltime, sent_at)
-    if sent_at < state.serf.started_at and not state.local_node.replay_events:
+    is_missed = body is None and sent_at < state.serf.started_at
+    if is_missed and not state.local_node.replay_events:
         return [*effects, Count("events.missed")]
     # With no other live member, the event would stay queued until one returns, and
     # would then look new to that member.

@@ -1,5 +1,7 @@
 """Tests for nodes whose system clock is wrong."""
 
+import time
+
 import pytest
 
 from tests.e2e.harness import Lab
@@ -9,6 +11,7 @@ pytestmark = pytest.mark.processes
 
 TWO_HOURS = 7200
 THREE_DAYS = 3 * 24 * 3600
+YEAR = 31_556_952
 
 
 def test_clock_skew_is_reported_and_does_not_block_messages(lab: Lab) -> None:
@@ -47,6 +50,35 @@ def test_clock_skew_is_reported_and_does_not_block_messages(lab: Lab) -> None:
     dora.restart()
     dora.say("high time")
     lab.wait_for_each(others, lambda node: node.texts() == ["what time?", "high time"])
+
+
+@pytest.mark.parametrize("year", [1969, 10**9])
+def test_impossible_clock_does_not_stop_a_running_or_starting_node(
+    lab: Lab, year: int
+) -> None:
+    offset_file = lab.home / "anna.off"
+    lab.command_prefixes["anna"] = skewed_clock_prefix(offset_file, 0)
+    anna, ben = lab.cluster("anna", "ben")
+    anna.say("before")
+
+    set_clock_offset(offset_file, (year - 1970) * YEAR - int(time.time()))
+    anna.say("while running")
+    anna.run_json("event", "deploy")
+    anna.kill()
+    anna.restart()
+    lab.wait_for(lambda: anna.links() == 1, "the link is up")
+    lab.wait_for(lambda: "clock" in str(ben.status()["warnings"]), "ben warns")
+    anna.say("after a restart")
+    for words in (["members"], ["info"], ["status"], ["users"], ["history", "lobby"]):
+        assert anna.run_in_process(*words).returncode == 0, words
+    assert anna.log_lines("member 'ben' .* is alive")
+
+    set_clock_offset(offset_file, 0)
+    ben.say("from ben")
+    lab.wait_for(lambda: "from ben" in anna.texts(), "anna receives messages")
+    anna.say("corrected")
+    lab.wait_for(lambda: "corrected" in ben.texts(), "ben receives messages")
+    assert anna.stop() == 0
 
 
 @pytest.mark.soak

@@ -4,6 +4,7 @@ import os
 import shutil
 import sys
 from pathlib import Path
+from typing import TextIO
 
 BIN = Path(sys.executable).parent
 """The directory that contains this environment's ``gossipchat`` and ``twistd``."""
@@ -40,6 +41,14 @@ def tail(path: Path, lines: int = 60) -> str:
     """Return the last lines of a text file."""
     text = path.read_text(encoding="utf-8", errors="replace")
     return "\n".join(text.splitlines()[-lines:])
+
+
+def open_fifo_for_writing(path: Path) -> TextIO | None:
+    """Open a named pipe, or return None if no process is trying to read it yet."""
+    try:
+        return open(os.open(path, os.O_WRONLY | os.O_NONBLOCK), "w", encoding="ascii")
+    except OSError:
+        return None
 
 
 def skewed_clock_prefix(offset_file: Path, seconds: int) -> tuple[str, ...]:

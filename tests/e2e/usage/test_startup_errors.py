@@ -163,6 +163,7 @@ def test_node_with_the_wrong_key_cannot_join_and_both_sides_report_it(lab: Lab) 
     lab.wait_for(lambda: status_warns_about_key(anna), "anna's status has a warning")
     assert anna.names("alive") == {"anna"}
     assert ben.names("alive") == {"ben"}
+    assert not anna.log_lines("got .* expected") + ben.log_lines("got .* expected")
 
 
 def test_node_without_a_key_logs_an_error_if_the_seed_requires_one(lab: Lab) -> None:

@@ -1,29 +1,15 @@
-"""Tests for startup reports and signal handling. Each runs in a process of its own."""
+"""Tests for startup reports. Each runs in a process of its own."""
 
 import subprocess
 import sys
 from textwrap import dedent
 
-import pytest
-
 PRELUDE = """
 import os
-import signal
 
-from gossipchat.node.process import StartupReporter, install_signal_handlers
+from gossipchat.node.process import StartupReporter
 
 reporter = StartupReporter()
-
-
-class PrintingReactor:
-    def callFromThread(self, callback_name):
-        print(callback_name)
-
-
-def hang_up(previous_handler, reload=None):
-    signal.signal(signal.SIGHUP, previous_handler)
-    install_signal_handlers(PrintingReactor(), "stop", reload)
-    signal.raise_signal(signal.SIGHUP)
 """
 
 
@@ -82,21 +68,3 @@ def test_fork_after_startup_is_not_treated_as_daemonizing() -> None:
             os._exit(0)
     """
     assert run(code) == (0, b"continued\n", b"")
-
-
-@pytest.mark.parametrize(
-    ("code", "expected_callback"),
-    [
-        pytest.param("hang_up(signal.SIG_DFL)", b"stop", id="terminal-closed"),
-        pytest.param(
-            "hang_up(signal.SIG_IGN); hang_up(signal.SIG_IGN, 'reload')",
-            b"reload",
-            id="nohup",
-        ),
-    ],
-)
-def test_sighup_stops_the_node_unless_it_has_a_reload_callback(
-    code: str, expected_callback: bytes
-) -> None:
-    """Under ``nohup``, SIGHUP is ignored unless there is a reload callback."""
-    assert run(code) == (0, expected_callback + b"\ncontinued\n", b"")

@@ -82,9 +82,9 @@ def test_stream_from_another_cluster_is_rejected_with_a_label_error(
 
 
 def test_encrypted_and_unencrypted_clusters_reject_each_others_streams() -> None:
-    with pytest.raises(DecodeError, match="expected ciphertext"):
+    with pytest.raises(DecodeError, match="but the peer does not"):
         StreamReader(KEYRING).feed(encode_stream(Ack(1)))
-    with pytest.raises(DecodeError, match="expected plaintext"):
+    with pytest.raises(DecodeError, match="but this node does not"):
         StreamReader().feed(encode_stream(Ack(1), KEYRING))
 
 

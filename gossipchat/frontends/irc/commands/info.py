@@ -138,7 +138,7 @@ def info(call: Call) -> None:
 def time(call: Call) -> None:
     """Handle ``TIME [<server>]``."""
     if _require_this_server(call):
-        now = datetime.fromtimestamp(call.network.wall_ms() / 1000, UTC)
+        now = datetime.fromtimestamp(call.network.wall_ms() // 1000, UTC)
         text = f"{now:%A %B %d %Y -- %H:%M:%S +00:00}"
         call.reply("391", call.network.server_name, text)
 

@@ -1,0 +1,107 @@
+"""
+Handle a standalone node's signals from the first moment of its process to the last.
+
+By default, SIGHUP and SIGUSR1 kill a process. A node takes a second or two to load, and
+may then wait for the network, so the handlers are installed long before there is a
+service that could act on them. This module therefore imports nothing that is slow.
+"""
+
+import atexit
+import os
+import signal
+from collections.abc import Callable
+from functools import cache
+
+STOP_SIGNALS = (signal.SIGTERM, signal.SIGINT)
+
+HARMLESS_SIGNALS = (signal.SIGHUP, signal.SIGUSR1)
+"""The signals that must not kill a node, even while Python's handlers are not set."""
+
+
+class NodeSignals:
+    """
+    Turn signals into requests to stop or reload, and hold them until the node is up.
+
+    The first SIGTERM or SIGINT requests a graceful stop, and the second exits
+    immediately. SIGHUP requests a reload. For a process with a terminal, it means that
+    the terminal was closed, so it acts like SIGTERM unless ``nohup`` is ignoring it.
+
+    Attributes:
+        is_stop_requested: Whether a signal has requested a stop.
+    """
+
+    def __init__(self) -> None:
+        """Start catching signals. This must be called in the main thread."""
+        self.is_stop_requested = False
+        self._is_reload_pending = False
+        self._stop: Callable[[], object] | None = None
+        self._reload: Callable[[], object] | None = None
+        # If the node has a log file, it replaces this handler with one that rotates it.
+        signal.signal(signal.SIGUSR1, lambda *_: None)
+        self.install()
+        # A node that restarts itself inherits the mask from ``block_harmless_signals``.
+        signal.pthread_sigmask(signal.SIG_UNBLOCK, HARMLESS_SIGNALS)
+        atexit.register(block_harmless_signals)
+
+    def install(self) -> None:
+        """
+        Install the handlers again.
+
+        This is needed after daemonizing, which gives up the terminal, and after the
+        reactor has started, which installs its own handlers.
+        """
+        for number in STOP_SIGNALS:
+            signal.signal(number, self._handle_stop_signal)
+        if not has_terminal():
+            signal.signal(signal.SIGHUP, self._handle_reload_signal)
+        elif signal.getsignal(signal.SIGHUP) is not signal.SIG_IGN:
+            signal.signal(signal.SIGHUP, self._handle_stop_signal)
+
+    def deliver_to(
+        self, stop: Callable[[], object], reload: Callable[[], object]
+    ) -> None:
+        """
+        Pass on the request that is being held, if any, and all later requests.
+
+        The callbacks run inside signal handlers, so they should only schedule work.
+        """
+        self._stop = stop
+        self._reload = reload
+        self.install()
+        if self.is_stop_requested:
+            stop()
+        elif self._is_reload_pending:
+            reload()
+
+    def _handle_stop_signal(self, number: int, frame: object) -> None:
+        if self.is_stop_requested:
+            os._exit(128 + number)
+        self.is_stop_requested = True
+        if self._stop is not None:
+            self._stop()
+
+    def _handle_reload_signal(self, number: int, frame: object) -> None:
+        if self._reload is None:
+            self._is_reload_pending = True
+        else:
+            self._reload()
+
+
+@cache
+def catch_signals() -> NodeSignals:
+    """Start catching this process's signals, unless that has already been done."""
+    return NodeSignals()
+
+
+def block_harmless_signals() -> None:
+    """Block SIGHUP and SIGUSR1, before exiting or ``exec`` resets their handlers."""
+    signal.pthread_sigmask(signal.SIG_BLOCK, HARMLESS_SIGNALS)
+
+
+def has_terminal() -> bool:
+    """Return whether this process has a controlling terminal."""
+    try:
+        os.close(os.open("/dev/tty", os.O_RDONLY | os.O_NOCTTY))
+    except OSError:
+        return False
+    return True

@@ -1,0 +1,103 @@
+"""Tests that a daemon comes back after a crash, whatever that has left behind."""
+
+import json
+import os
+import signal
+import subprocess
+
+import pytest
+
+from gossipchat.client.connection import connect
+from gossipchat.errors import NodeStartingError
+from tests.e2e.harness import CommandResult, Lab
+from tests.e2e.harness.processes import is_running, open_fifo_for_writing
+from tests.e2e.harness.serf import random_key
+
+pytestmark = pytest.mark.processes
+
+UNSYNCED_FILES = ("listen", "members", "muted", "nick", "read")
+"""JSON files that are written without waiting for the disk."""
+
+
+def start_daemon(lab: Lab, *options: str, data: str = "data") -> CommandResult:
+    listen = f"--listen={lab.host}:0"
+    return lab.run(
+        "twistd", "gossipchat", f"--data={lab.home / data}", listen, *options
+    )
+
+
+def kill_daemon(lab: Lab) -> None:
+    pid = int((lab.home / "twistd.pid").read_text())
+    os.kill(pid, signal.SIGKILL)
+    lab.wait_for(lambda: not is_running(pid))
+
+
+def test_daemon_starts_after_a_power_cut_has_left_stale_and_empty_files(
+    lab: Lab,
+) -> None:
+    """The number in the PID file now belongs to another process, which survives."""
+    servers = ("--irc=tcp:0", "--web=tcp:0")
+    assert start_daemon(lab, *servers).returncode == 0
+    with connect(lab.home / "data") as client:
+        client.request("say", room="lobby", text="hello")
+    kill_daemon(lab)
+    other = lab.spawn("sleep", "600", output=subprocess.DEVNULL)
+    (lab.home / "twistd.pid").write_text(str(other.pid))
+    for name in UNSYNCED_FILES:
+        (lab.home / "data" / f"{name}.json").write_bytes(bytes(7))
+    for path in list((lab.home / "data").glob("*.json")):
+        path.with_suffix(".json.new").write_text("{")
+
+    started = start_daemon(lab, *servers)
+
+    assert started.returncode == 0, started
+    assert other.poll() is None
+    with connect(lab.home / "data") as client:
+        assert [row["text"] for row in client.stream("tail", last=1)] == ["hello"]
+
+
+def test_second_daemon_is_told_to_use_its_own_pid_file(lab: Lab) -> None:
+    assert start_daemon(lab, "--no-chat").returncode == 0
+    pid = (lab.home / "twistd.pid").read_text()
+
+    refused = start_daemon(lab, "--no-chat", data="second")
+
+    assert refused.returncode == 1
+    assert "--pidfile=node2.pid" in refused.stderr
+    assert (lab.home / "twistd.pid").read_text() == pid
+
+
+def test_daemon_that_cannot_start_leaves_no_pid_file(lab: Lab) -> None:
+    assert start_daemon(lab, "--no-chat", "--keyring=missing").returncode == 1
+
+    assert not (lab.home / "twistd.pid").exists()
+
+
+def test_reload_finds_a_relative_configuration_file_despite_rundir(lab: Lab) -> None:
+    (lab.home / "node.toml").write_text("no-chat = true")
+    (lab.home / "run").mkdir()
+    options = ("--data", str(lab.home / "data"), "--config=node.toml")
+    command = ("twistd", "--rundir=run", "gossipchat", f"--listen={lab.host}")
+    assert lab.run(*command, *options).returncode == 0
+
+    os.kill(int((lab.home / "twistd.pid").read_text()), signal.SIGHUP)
+
+    log = lab.home / "twistd.log"
+    lab.wait_for(lambda: "reloaded" in log.read_text())
+    assert "configuration reloaded" in log.read_text()
+
+
+def test_client_waits_for_a_starting_node_and_then_says_that_it_is_starting(
+    lab: Lab,
+) -> None:
+    keyring = lab.home / "keyring.fifo"
+    os.mkfifo(keyring)
+    node = lab.launch("anna", "--no-chat", f"--keyring={keyring}")
+
+    with lab.wait_for(lambda: open_fifo_for_writing(keyring)) as fifo:
+        with pytest.raises(NodeStartingError, match="still starting"):
+            connect(node.data_dir, startup_wait=0)
+        fifo.write(json.dumps([random_key()]))
+
+    with connect(node.data_dir, startup_wait=60) as client:
+        assert client.hello["name"] == "anna"
