@@ -94,6 +94,18 @@ class ServiceTests(NodeTestCase):
 
         await wait_until(lambda: process.has_exited)
 
+    async def test_reload_is_ignored_once_the_node_is_leaving(self) -> None:
+        config = self.make_directory() / "node.toml"
+        config.write_text("")
+        service = await self.start_service("anna", f"--config={config}")
+        config.write_text('event-handler = "true"\n[tag]\nrole = "db"\n')
+
+        stopped = service.stopService()
+        await service.reload()
+        await stopped
+
+        self.assertEqual(service.node.settings.tags, {})
+
     async def test_reload_applies_new_tags_and_log_level(self) -> None:
         config = self.make_directory() / "node.toml"
         config.write_text('[tag]\nrole = "web"\nrack = "7"\n')

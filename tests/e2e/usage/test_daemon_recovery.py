@@ -9,6 +9,7 @@ import pytest
 
 from gossipchat.client.connection import connect
 from gossipchat.errors import NodeStartingError
+from gossipchat.tui.background_node import BackgroundNode
 from tests.e2e.harness import CommandResult, Lab
 from tests.e2e.harness.processes import is_running, open_fifo_for_writing
 from tests.e2e.harness.serf import random_key
@@ -54,6 +55,21 @@ def test_daemon_starts_after_a_power_cut_has_left_stale_and_empty_files(
     assert other.poll() is None
     with connect(lab.home / "data") as client:
         assert [row["text"] for row in client.stream("tail", last=1)] == ["hello"]
+
+
+def test_background_node_starts_again_after_it_was_killed(lab: Lab) -> None:
+    options = ("--no-chat", f"--listen={lab.host}")
+    node = BackgroundNode(lab.home / "data", options)
+    with node.wait_until_ready() as client:
+        os.kill(client.node_pid, signal.SIGKILL)
+    # This waits for all of its threads to exit, but leaves the status to be collected.
+    os.waitid(os.P_PID, client.node_pid, os.WEXITED | os.WNOWAIT)
+
+    node.restart_if_crashed()
+
+    with node.wait_until_ready() as restarted:
+        restarted.request("leave")
+    assert restarted.node_pid != client.node_pid
 
 
 def test_second_daemon_is_told_to_use_its_own_pid_file(lab: Lab) -> None:

@@ -5,6 +5,8 @@ from pathlib import Path
 
 import pytest
 
+from gossipchat.client.connection import connect
+from gossipchat.errors import NodeStartingError
 from tests.e2e.harness import NO_FRONTENDS, NodeProcess
 from tests.e2e.harness.namespaces import INTERFACE, OPEN, NamespaceLab
 
@@ -28,6 +30,19 @@ def test_node_waits_until_its_listen_address_is_available(wired: NamespaceLab) -
     )
     ip(wired, "anna", "address", "add", *address)
     anna.wait_until_up()
+
+
+def test_node_that_is_waiting_for_the_network_says_so_and_stops_on_sigterm(
+    wired: NamespaceLab,
+) -> None:
+    anna = NodeProcess(wired, "anna", (*NO_FRONTENDS, *OPEN))
+    ip(wired, "anna", "address", "flush", "dev", INTERFACE)
+    anna.launch()
+    wired.wait_for(lambda: "waiting for the network" in anna.output())
+
+    with pytest.raises(NodeStartingError):
+        connect(anna.data_dir, startup_wait=0)
+    assert anna.stop() == 0
 
 
 def test_invited_laptop_starts_offline_and_syncs_when_the_network_returns(

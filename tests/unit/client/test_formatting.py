@@ -1,11 +1,12 @@
 """Tests that untrusted text cannot control the terminal or imitate another message."""
 
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta, timezone
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from gossipchat.api import objects
 from gossipchat.cli.output import UNSAFE_JSON_CHARACTERS
 from gossipchat.client.formatting import (
     MAX_MESSAGE_CHARACTERS,
@@ -79,6 +80,16 @@ def test_time_includes_the_date_unless_it_is_today(
     iso_time: str, expected: str
 ) -> None:
     assert format_time(iso_time, TODAY) == expected
+
+
+@pytest.mark.parametrize("utc_offset", [-12, 14])
+@pytest.mark.parametrize("wall_ms", [-(2**63), 0, 2**53, 2**64])
+def test_any_timestamp_from_a_member_can_be_formatted_in_any_time_zone(
+    wall_ms: int, utc_offset: int
+) -> None:
+    today = TODAY.astimezone(timezone(timedelta(hours=utc_offset)))
+
+    assert ":" in format_time(objects.iso_time(wall_ms), today)
 
 
 @pytest.mark.parametrize("padding", [" ", "\u3000", "\u2800", "\t", ".", "日", "x "])

@@ -106,6 +106,17 @@ async def test_stale_socket_from_a_killed_node_is_replaced(served: ServedNode) -
         assert client.hello["name"] == "alice"
 
 
+async def test_empty_file_from_an_interrupted_shutdown_is_replaced(
+    served: ServedNode,
+) -> None:
+    await served.frontend.stopService()
+    served.path.touch()
+
+    served.frontend.startService()
+
+    assert served.path.is_socket()
+
+
 def test_regular_file_at_the_socket_path_is_not_removed(tmp_path: Path) -> None:
     path = tmp_path / "api.sock"
     path.write_text("precious", encoding="ascii")

@@ -1,8 +1,11 @@
-"""Tests for startup reports. Each runs in a process of its own."""
+"""Tests for startup reports and restarts. Each runs in a process of its own."""
 
+import signal
 import subprocess
 import sys
 from textwrap import dedent
+
+import pytest
 
 PRELUDE = """
 import os
@@ -68,3 +71,29 @@ def test_fork_after_startup_is_not_treated_as_daemonizing() -> None:
             os._exit(0)
     """
     assert run(code) == (0, b"continued\n", b"")
+
+
+@pytest.mark.parametrize(
+    ("number", "expected_runs"), [(signal.SIGHUP, 2), (signal.SIGTERM, 1)]
+)
+def test_only_a_stop_signal_cancels_a_pending_restart(
+    number: signal.Signals, expected_runs: int
+) -> None:
+    """SIGHUP also arrives just after the restart, before any handler is installed."""
+    program = f"""
+import os, signal
+from gossipchat.node.process import ProcessControl
+
+if "RESTARTED" in os.environ:
+    signal.raise_signal(signal.SIGHUP)
+else:
+    os.environ["RESTARTED"] = "yes"
+    ProcessControl(reactor=None).restart_on_exit()
+    signal.raise_signal({number})
+print("ran", flush=True)
+"""
+    output = subprocess.check_output(
+        [sys.executable, "-c", program], timeout=120, start_new_session=True
+    )
+
+    assert output.count(b"ran") == expected_runs
