@@ -174,9 +174,11 @@ class InvariantChecker:
         paused_for = subject.host.paused_for
         if not 0 < paused_for < TOLERATED_PAUSE:
             return
-        if self._links_may_drop(subject) or self._links_may_drop(observer):
+        now = self._cluster.scheduler.now
+        # This is the case during and after partitions, and after a restart.
+        if any(self._links_may_drop(node, now) for node in (subject, observer)):
             return
-        settled_by = self._cluster.scheduler.now - paused_for - SETTLING_TIME
+        settled_by = now - paused_for - SETTLING_TIME
         if all(ended_at < settled_by for _, ended_at in subject.host.downtimes):
             self._report(
                 Guarantee.ACCURATE_MEMBERSHIP,
@@ -201,18 +203,22 @@ class InvariantChecker:
     ) -> None:
         nodes = self._cluster.nodes.values()
         remote = next((other for other in nodes if other.key == peer), node)
-        if not self._links_may_drop(node) and not self._links_may_drop(remote):
+        lost_at = self._cluster.scheduler.now
+        if node.host.was_stopped_since(lost_at) and node.host.downtimes:
+            # The node has just resumed. The link may have closed early in its pause.
+            lost_at, _ = node.host.downtimes[-1]
+        if not any(self._links_may_drop(end, lost_at) for end in (node, remote)):
             self._report(
                 Guarantee.HONEST_STATUS,
                 f"the link from {node.name} to {remote.name} closed without a reason",
             )
 
-    def _links_may_drop(self, node: SimulatedNode) -> bool:
+    def _links_may_drop(self, node: SimulatedNode, at: float) -> bool:
         deadline = max(
             self.links_may_drop_until.get(namesake.hostname, -inf)
             for namesake in self._nodes_named(node.name)
         )
-        return self._cluster.scheduler.now <= deadline
+        return at <= deadline
 
     def _nodes_named(self, name: str) -> list[SimulatedNode]:
         """Return the nodes with a member name. There are two if one is a clone."""

@@ -424,11 +424,20 @@ def restart(scenario: FaultScenario) -> None:
 
 def pause(scenario: FaultScenario) -> None:
     """Pause a node's process for up to 12 seconds."""
-    cluster = scenario.cluster
     node = scenario.random_node()
-    duration = scenario.rng.uniform(0.3, 12.0)
+    _pause_for(scenario.cluster, node, scenario.rng.uniform(0.3, 12.0))
+
+
+def pause_around_the_limit(scenario: FaultScenario) -> None:
+    """Pause a process for 3 or 8 seconds, which is tolerated, or for much longer."""
+    node = scenario.random_node()
+    if not node.host.paused:
+        _pause_for(scenario.cluster, node, scenario.rng.choice([3.0, 8.0, 30.0]))
+
+
+def _pause_for(cluster: SimulatedCluster, node: SimulatedNode, seconds: float) -> None:
     cluster.pause(node.hostname)
-    cluster.scheduler.call_later(duration, partial(cluster.resume, node.hostname))
+    cluster.scheduler.call_later(seconds, partial(cluster.resume, node.hostname))
 
 
 def destroy_host(scenario: FaultScenario) -> None:
@@ -560,5 +569,14 @@ THIRD_SCRIPT: dict[Action, int] = {
     FaultScenario.destroy_clone: 1,
 }
 
+PAUSE_SCRIPT: dict[Action, int] = {
+    say: 6,
+    pause_around_the_limit: 6,
+    crash: 1,
+    lose_power: 1,
+    restart: 2,
+}
+"""A script without partitions, which would excuse most verdicts on paused members."""
+
 SCRIPT = THIRD_SCRIPT
-"""The default script, which includes every action."""
+"""The default script, which includes every kind of fault."""

@@ -334,7 +334,6 @@ MUTANTS = {
         config=MembershipConfig(indirect_checks=0),
     ),
     "no-failure-detection": Mutant(config=NO_FAILURE_DETECTION, known_seed=1),
-    "declares-paused-members-dead": Mutant(config=MembershipConfig(pause_limit=0.0)),
     "no-active-healing": Mutant(
         config=MembershipConfig(reconnect_pings=0.0, heal=False), known_seed=48
     ),

@@ -2,6 +2,7 @@
 
 import pytest
 
+from gossipchat.membership.config import MembershipConfig
 from simulator.invariants import DETECTION_DEADLINE, Guarantee, InvariantChecker
 from simulator.scenarios import FaultScenario
 from tests.simulation.builders import start_cluster
@@ -26,6 +27,27 @@ def test_mutant_violates_a_guarantee_in_some_scenario(name: str) -> None:
             assert not is_stale, f"the mutant needs to be updated: {report}"
             return
     pytest.fail(f"the mutant survived {MAX_SEEDS} seeds")
+
+
+@pytest.mark.parametrize(
+    ("pause_limit", "complaint"),
+    [(0.0, "into a pause"), (60.0, "has not declared")],
+    ids=["too-early", "too-late"],
+)
+def test_checker_reports_a_mistimed_verdict_on_a_paused_member(
+    pause_limit: float, complaint: str
+) -> None:
+    config = MembershipConfig(pause_limit=pause_limit)
+    cluster = start_cluster(1, size=4, membership_config=config)
+    checker = InvariantChecker(cluster)
+    cluster.observer = checker
+
+    cluster.pause("n2")
+    cluster.run(DETECTION_DEADLINE + 1)
+    checker.check_member_lists()
+
+    assert len(checker.violations) == 3
+    assert all(complaint in violation.description for violation in checker.violations)
 
 
 @pytest.mark.parametrize("with_dead_clone", [False, True])

@@ -10,6 +10,7 @@ import pytest
 
 from simulator.scenarios import (
     FIRST_SCRIPT,
+    PAUSE_SCRIPT,
     SECOND_SCRIPT,
     THIRD_SCRIPT,
     Action,
@@ -89,6 +90,11 @@ def assert_no_violations(scenario: FaultScenario) -> None:
 @seeds(100)
 def test_random_fault_scenario_violates_no_guarantee(seed: int) -> None:
     assert_no_violations(FaultScenario(seed))
+
+
+@seeds(4)
+def test_random_pauses_violate_no_guarantee(seed: int) -> None:
+    assert_no_violations(FaultScenario(seed, size=8, script=PAUSE_SCRIPT))
 
 
 @pytest.mark.parametrize(
