@@ -17,6 +17,7 @@ from typing import Any, NamedTuple, TypeVar
 from msgspec import Struct
 
 from gossipchat.log.batch import Batch
+from gossipchat.log.feed import Segment
 from gossipchat.types import Address, AuthorKey, FeedId, NodeName
 from gossipchat.wire.frames import MembershipFrame
 
@@ -228,17 +229,19 @@ class Rename(Struct, frozen=True):
     """
     Move stored entries to another feed ID because a fork was discovered.
 
-    The entries of feed ``old``, starting at ``first`` and ending at the next gap, move
-    to feed ``new``. The move applies only if the stored batch that starts at ``first``
-    ends with the hash ``tip``. If ``tip`` is None, that batch must chain to the hash
-    ``prev`` instead.
+    Some of the entries may not have been written yet, and retention may have deleted
+    others. A batch that extends beyond the range is split into excerpts.
+
+    The move is skipped if a different entry is stored at the start of the range. That
+    happens when this node has just written an entry that conflicts with a clone's.
     """
 
     old: FeedId
     new: FeedId
-    first: int
-    prev: bytes
-    tip: bytes | None = None
+    part: Segment
+    """The entries to move."""
+    first_hash: bytes | None = None
+    """The hash of the first of those entries, if it is known."""
 
 
 # --- Messages from chat ---------------------------------------------------------------

@@ -8,6 +8,7 @@ crashes. ``WriteBackDisk`` also models the loss of unsynced writes in a power fa
 from __future__ import annotations
 
 from collections.abc import Callable
+from copy import copy
 from random import Random
 
 from msgspec.structs import replace
@@ -171,13 +172,21 @@ class SimulatedDisk:
 
     def _insert(self, stored: StoredBatch, arrived_ms: int) -> None:
         batch = stored.batch
-        feed = self._feeds.setdefault(batch.feed, Feed(batch.feed, signed=batch.signed))
-        assert batch.last > feed.floor
-        assert not feed.holds(batch.first)
-        assert not feed.contradicts(batch)
+        feed = self._feed_for(batch)
+        assert feed.fits(batch)
         feed.add(Segment.of(batch))
         self._batches.setdefault(batch.feed, {})[batch.first] = batch
         self.messages += messages_of(stored, self._next_arrival_number, arrived_ms)
+
+    def _feed_for(self, batch: Batch) -> Feed:
+        """Return the feed in which to store a batch, extending its root if needed."""
+        root = Segment.of(batch).root
+        feed = self._feeds.get(batch.feed)
+        if feed is None or not (feed.segments or feed.floor):
+            feed = Feed(batch.feed, signed=batch.signed, root=root)
+            self._feeds[batch.feed] = feed
+        feed.root = min(feed.root, root)
+        return feed
 
     def _index(self, entry_id: EntryId, message: ChatMessage) -> None:
         self.highest_hlc = max(self.highest_hlc, message.hlc)
@@ -189,28 +198,35 @@ class SimulatedDisk:
         self._nicks.setdefault(entry_id.author, {})[message.nick] = None
 
     def _apply_rename(self, request: Rename) -> None:
-        old_batches = self._batches.get(request.old, {})
-        first_batch = old_batches.get(request.first)
-        if first_batch is None or first_batch.prev != request.prev:
+        part = request.part
+        moved = range(part.first, part.last + 1)
+        batches = self.load(request.old, part.first, part.last, max_bytes=1 << 62)
+        if batches and _starts_with_other_entry(batches[0], request):
             return
-        if request.tip is not None and request.tip != first_batch.tip:
-            return
+        for batch in list(self._batches.get(request.old, {}).values()):
+            if batch.first <= part.last and part.first <= batch.last:
+                self._move_batch(batch, request)
 
         new_id = request.new
-        new_feed = self._feeds.setdefault(
-            new_id, Feed(new_id, signed=first_batch.signed)
-        )
-        moved = self._feeds[request.old].move(request.first, request.prev, new_feed)
-        for first in sorted(old_batches):
-            if first in moved:
-                batch = old_batches.pop(first).with_feed(new_id)
-                self._batches.setdefault(new_id, {})[first] = batch
-
-        is_branch = new_id != new_feed.signed
+        is_branch = new_id in self._feeds and new_id != self._feeds[new_id].signed
         for position, message in enumerate(self.messages):
             if message.id.feed == request.old and message.id.seq in moved:
                 entry_id = EntryId(*new_id, message.id.seq)
                 self.messages[position] = replace(message, id=entry_id, fork=is_branch)
+
+    def _move_batch(self, batch: Batch, request: Rename) -> None:
+        """Move the entries of a batch that a rename covers, and keep the others."""
+        first = max(batch.first, request.part.first)
+        last = min(batch.last, request.part.last)
+        old_batches = self._batches[request.old]
+        del old_batches[batch.first]
+        if batch.first < first:
+            old_batches[batch.first] = batch.excerpt(batch.first, first - 1)
+        if last < batch.last:
+            old_batches[last + 1] = batch.excerpt(last + 1, batch.last)
+        moved = batch.excerpt(first, last).with_feed(request.new)
+        self._feeds[request.old].move(Segment.of(moved), to=self._feed_for(moved))
+        self._batches.setdefault(request.new, {})[first] = moved
 
     # --- Reading ----------------------------------------------------------------------
 
@@ -303,8 +319,9 @@ class SimulatedDisk:
     def feeds(self) -> dict[FeedId, Feed]:
         """Return a snapshot of the stored feeds, which later commits do not affect."""
         return {
-            feed.id: Feed(feed.id, feed.segments, floor=feed.floor, signed=feed.signed)
+            feed.id: copy(feed)
             for feed in self._feeds.values()
+            if feed.segments or feed.floor
         }
 
     def last_entry_by(self, author: AuthorKey) -> tuple[int, int, bytes] | None:
@@ -424,3 +441,12 @@ class WriteBackDisk(SimulatedDisk):
 
 def _first_id(batch: Batch) -> EntryId:
     return EntryId(*batch.feed, batch.first)
+
+
+def _starts_with_other_entry(batch: Batch, request: Rename) -> bool:
+    first = request.part.first
+    if first < batch.first:
+        return False
+    if request.first_hash is not None:
+        return batch.hash_at(first) != request.first_hash
+    return batch.hash_at(first - 1) != request.part.prev

@@ -126,8 +126,8 @@ class Chat:
             case events.ClocksCompared(ahead_ms):
                 state.ahead_ms = ahead_ms
                 return self._reveal()
-            case effects.Rename(old, new, first):
-                state.heads.rename(old, new, first)
+            case effects.Rename(old, new, part):
+                state.heads.rename(old, new, range(part.first, part.last + 1))
             case effects.MemberIdentified(name, key, reachable=reachable):
                 self.directory.record_member(name, key, reachable)
                 self.receipts.handle_member(event)

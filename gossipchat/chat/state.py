@@ -184,14 +184,12 @@ class Heads:
             for author, (evicted_room, epoch) in self.budget.evict():
                 self._remove(evicted_room, FeedId(author, epoch))
 
-    def rename(self, old: FeedId, new: FeedId, first: int) -> None:
-        """
-        Update the heads after a feed's entries from ``first`` on move to a branch.
-        """
+    def rename(self, old: FeedId, new: FeedId, moved: range) -> None:
+        """Update the heads after some of a feed's entries have moved to a branch."""
         items = self.budget.items_of(old.author)
         for room in [room for room, epoch in items if epoch == old.epoch]:
             for head in self._heads[room]:
-                if (head.author, head.epoch) == old and head.seq >= first:
+                if (head.author, head.epoch) == old and head.seq in moved:
                     self._remove(room, old)
                     self.add(room, head._replace(epoch=new.epoch), ())
 

@@ -6,6 +6,11 @@ first and last sequence numbers and the hash of the last entry. Through the hash
 it therefore covers every entry in the batch and all earlier entries in the feed. Only
 the author can truncate or split a batch.
 
+An author can sign the same entries in several batches with different boundaries, and a
+feed can fork in the middle of a batch. A node then needs only part of the batch, which
+it stores as an *excerpt*: the whole signed batch, behind a header that selects a range
+of its entries. Code that stores or displays batches treats an excerpt like any other.
+
 The format is described in docs/reference/wire-format.md.
 """
 
@@ -42,6 +47,11 @@ _LENGTH_BYTES = 4
 _HEADER = struct.Struct(">B32sQQH32s64s")
 """Version, author, epoch, first sequence number, entry count, prev and signature."""
 
+_EXCERPT_HEADER = struct.Struct(">B32sQQH32s")
+"""Marker, author, epoch, first sequence number, entry count and prev. The fields have
+the same offsets as in the header of a batch."""
+_EXCERPT_MARKER = 0x80 | VERSION
+
 _HASH_INPUT = struct.Struct(">19s32sQQ32s32s")
 """Domain, author, epoch, sequence number, previous hash and hash of the content."""
 _HASH_DOMAIN = b"gossipchat entry 1\0"
@@ -72,6 +82,8 @@ class Batch(Struct, frozen=True, eq=False, dict=True):
     """The complete original encoding, which is stored and forwarded unchanged."""
     signed: FeedId
     """The feed that the author signed the batch for."""
+    excerpt_of: Batch | None = None
+    """If this is an excerpt, the batch that the author signed."""
     _entries: tuple[Entry, ...] | None = None
 
     def __eq__(self, other: object) -> bool:
@@ -120,7 +132,35 @@ class Batch(Struct, frozen=True, eq=False, dict=True):
     @cached_property
     def tip(self) -> bytes:
         """The hash of the last entry."""
-        return _compute_tip(self.signed, self.first, self.prev, self.contents)
+        return _compute_hashes(self.signed, self.first, self.prev, self.contents)[-1]
+
+    @property
+    def whole(self) -> Batch:
+        """The batch that the author signed: this one, unless it is an excerpt."""
+        return self.excerpt_of or self
+
+    def hash_at(self, seq: int) -> bytes:
+        """Return the hash of an entry, from ``first - 1`` up to ``last``."""
+        if seq == self.first - 1:
+            return self.prev
+        return self.tip if seq == self.last else self._hashes[seq - self.first]
+
+    @cached_property
+    def _hashes(self) -> list[bytes]:
+        return _compute_hashes(self.signed, self.first, self.prev, self.contents)
+
+    def excerpt(self, first: int, last: int) -> Batch:
+        """Return a range of this batch's entries as a batch, under the same feed ID."""
+        if (first, last) == (self.first, self.last):
+            return self
+        header = _EXCERPT_HEADER.pack(
+            _EXCERPT_MARKER,
+            *self.signed,
+            first,
+            last - first + 1,
+            self.hash_at(first - 1),
+        )
+        return _parse_excerpt(header + self.whole.encoded).with_feed(self.feed)
 
     def entries(self) -> tuple[Entry, ...]:
         """
@@ -146,31 +186,9 @@ class Batch(Struct, frozen=True, eq=False, dict=True):
         Raises:
             DecodeError: The batch is malformed or exceeds a limit.
         """
-        if not _HEADER.size <= len(encoded) <= MAX_BATCH_BYTES:
-            expected = f"{_HEADER.size} to {MAX_BATCH_BYTES} bytes"
-            raise DecodeError("batch", len(encoded), expected)
-
-        header = _HEADER.unpack_from(encoded)
-        version, author, epoch, first, count, prev, signature = header
-        if version != VERSION:
-            raise DecodeError("batch.version", version, f"{VERSION}")
-        if not 1 <= count <= MAX_BATCH_ENTRIES:
-            raise DecodeError("batch.count", count, f"1 to {MAX_BATCH_ENTRIES}")
-        if not 1 <= first <= MAX_SEQ - count + 1:
-            raise DecodeError("batch.first", first, f"1 to {MAX_SEQ - count + 1}")
-        if (first == 1) != (prev == GENESIS):
-            raise DecodeError("batch.prev", prev, "zeros if and only if first is 1")
-
-        feed = FeedId(AuthorKey(author), epoch)
-        return cls(
-            feed=feed,
-            first=first,
-            prev=prev,
-            contents=_split_contents(encoded, count),
-            signature=signature,
-            encoded=encoded,
-            signed=feed,
-        )
+        if encoded and encoded[0] == _EXCERPT_MARKER:
+            return _parse_excerpt(encoded)
+        return _parse_signed(encoded)
 
 
 def verify_batch(batch: Batch) -> bytes:
@@ -185,6 +203,12 @@ def verify_batch(batch: Batch) -> bytes:
     Raises:
         DecodeError: An entry is malformed or the signature is invalid.
     """
+    if batch.excerpt_of is not None:
+        verify_batch(batch.excerpt_of)
+        if batch.prev != batch.excerpt_of.hash_at(batch.first - 1):
+            raise DecodeError("excerpt.prev", batch.prev, "the previous entry's hash")
+        return batch.tip
+
     batch.entries()
     message = _signature_input(batch.signed, batch.first, batch.last, batch.tip)
     if not is_valid_signature(batch.signed.author, batch.signature, message):
@@ -216,7 +240,7 @@ def sign_batch(
         raise UsageError("a batch needs at least one entry and a 32-byte previous hash")
     count = len(contents)
     try:
-        tip = _compute_tip(feed, first, prev, contents)
+        tip = _compute_hashes(feed, first, prev, contents)[-1]
         signature = key.sign(_signature_input(feed, first, first + count - 1, tip))
         header = _HEADER.pack(
             VERSION, feed.author, feed.epoch, first, count, prev, signature
@@ -251,6 +275,51 @@ def is_valid_signature(key: bytes, signature: bytes, message: bytes) -> bool:
     return True
 
 
+def _parse_signed(encoded: bytes) -> Batch:
+    if not _HEADER.size <= len(encoded) <= MAX_BATCH_BYTES:
+        expected = f"{_HEADER.size} to {MAX_BATCH_BYTES} bytes"
+        raise DecodeError("batch", len(encoded), expected)
+
+    header = _HEADER.unpack_from(encoded)
+    version, author, epoch, first, count, prev, signature = header
+    if version != VERSION:
+        raise DecodeError("batch.version", version, f"{VERSION}")
+    if not 1 <= count <= MAX_BATCH_ENTRIES:
+        raise DecodeError("batch.count", count, f"1 to {MAX_BATCH_ENTRIES}")
+    if not 1 <= first <= MAX_SEQ - count + 1:
+        raise DecodeError("batch.first", first, f"1 to {MAX_SEQ - count + 1}")
+    if (first == 1) != (prev == GENESIS):
+        raise DecodeError("batch.prev", prev, "zeros if and only if first is 1")
+
+    feed = FeedId(AuthorKey(author), epoch)
+    return Batch(
+        feed=feed,
+        first=first,
+        prev=prev,
+        contents=_split_contents(encoded, count),
+        signature=signature,
+        encoded=encoded,
+        signed=feed,
+    )
+
+
+def _parse_excerpt(encoded: bytes) -> Batch:
+    whole = _parse_signed(encoded[_EXCERPT_HEADER.size :])
+    _marker, author, epoch, first, count, prev = _EXCERPT_HEADER.unpack_from(encoded)
+    start = first - whole.first
+    is_inside = count >= 1 and 0 <= start <= whole.count - count
+    if (author, epoch) != whole.signed or not is_inside:
+        raise DecodeError("excerpt", (first, count), f"a range within {whole}")
+    return replace(
+        whole,
+        first=first,
+        prev=prev,
+        contents=whole.contents[start : start + count],
+        encoded=encoded,
+        excerpt_of=whole,
+    )
+
+
 def _split_contents(encoded: bytes, count: int) -> tuple[bytes, ...]:
     """Extract the length-prefixed entries that follow the header of a batch."""
     contents = []
@@ -273,11 +342,12 @@ def _signature_input(feed: FeedId, first: int, last: int, tip: bytes) -> bytes:
     )
 
 
-def _compute_tip(
+def _compute_hashes(
     feed: FeedId, first: int, prev: bytes, contents: Sequence[bytes]
-) -> bytes:
-    """Extend the hash chain from ``prev`` over the entries and return the last hash."""
+) -> list[bytes]:
+    """Extend the hash chain from ``prev``, and return the hash of each entry."""
     author, epoch = feed
+    hashes = []
     tip = prev
     for seq, content in enumerate(contents, start=first):
         # Chain the hash of the content rather than the content itself. This would let a
@@ -285,4 +355,5 @@ def _compute_tip(
         content_hash = sha256(content).digest()
         data = _HASH_INPUT.pack(_HASH_DOMAIN, author, epoch, seq, tip, content_hash)
         tip = sha256(data).digest()
-    return tip
+        hashes.append(tip)
+    return hashes

@@ -6,8 +6,9 @@ Feeds: the log that an author writes between one start of its process and the ne
 If an author's process is cloned or its key is stolen, two different entries can be
 signed with the same ID. The feed has then *forked*. Entries before the fork keep their
 IDs, and each continuation becomes a separate feed, called a *branch*. The ID of a
-branch is derived from its first batch (``branch_of``), so it is the same on every node
-regardless of which branch arrived first.
+branch is derived from its first entry (``branch_of``), so it is the same on every node
+regardless of which branch arrived first and of how the entries were batched. Entries
+whose place in a forked feed is not known yet are kept in a *provisional* branch.
 
 A *register* is a special feed in which only the latest batch matters. Registers hold
 state that needs no history, such as presence, and are kept only in memory. They use
@@ -19,10 +20,12 @@ from __future__ import annotations
 import struct
 from collections.abc import Iterable, Sequence
 from hashlib import sha256, sha512
+from typing import NamedTuple
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 from msgspec import Struct
+from msgspec.structs import replace
 
 from gossipchat.log.batch import Batch, sign_batch
 from gossipchat.log.entry import GENESIS, Entry
@@ -52,7 +55,18 @@ CHANGE_DOMAIN = b"gossipchat room change 1\0"
 _EPOCH_DOMAIN = b"gossipchat epoch 1\0"
 _BRANCH_DOMAIN = b"gossipchat branch 1\0"
 _BRANCH_INPUT = struct.Struct(">20s32sQQ32s")
-"""Domain, author, epoch, first sequence number and tip."""
+"""Domain, author, epoch, first sequence number and a hash."""
+
+
+class Root(NamedTuple):
+    """The point where some entries attach to the hash chain."""
+
+    first: int
+    prev: bytes
+    """The hash of the entry before ``first``."""
+
+
+FEED_START = Root(first=1, prev=GENESIS)
 
 
 class Segment(Struct, frozen=True, order=True):
@@ -70,6 +84,11 @@ class Segment(Struct, frozen=True, order=True):
         """Return the segment that a batch covers."""
         return cls(first=batch.first, last=batch.last, prev=batch.prev, tip=batch.tip)
 
+    @property
+    def root(self) -> Root:
+        """The point where the segment attaches to the hash chain."""
+        return Root(first=self.first, prev=self.prev)
+
 
 class Feed:
     """
@@ -85,6 +104,8 @@ class Feed:
             feed is a branch.
         floor: The highest sequence number that retention has deleted, or 0. Entries up
             to the floor are not fetched again.
+        floor_tip: The hash of the entry at the floor, if it is known.
+        root: Where the feed starts, even if retention has deleted that entry.
         segments: The stored segments, sorted and separated by gaps.
         corrupt: The batches within those segments that are corrupt on disk. Their
             messages were already displayed, so they keep their positions, and a batch
@@ -99,33 +120,56 @@ class Feed:
         segments: Iterable[Segment] = (),
         floor: int = 0,
         signed: FeedId | None = None,
+        *,
+        floor_tip: bytes | None = None,
+        root: Root | None = None,
     ) -> None:
-        """Create a feed from segments in any order. Adjacent segments are merged."""
+        """
+        Create a feed from segments in any order. Adjacent segments are merged.
+
+        A branch needs a ``root`` only if it starts before its first segment.
+        """
         self.id = id
         self.signed = signed or id
         self.floor = floor
         self.segments: tuple[Segment, ...] = ()
         self.corrupt: Sequence[Segment] = ()
         self.ranges = NO_RANGES
+        self.floor_tip = floor_tip
+        self.root = FEED_START
+        if self.signed != id:
+            segments = list(segments)
+            starts = [segment.root for segment in segments]
+            self.root = min([root, *starts] if root else starts, default=FEED_START)
         if segments:
-            self._set_segments(segments)
+            self._set_segments(part for part in segments if part.last > floor)
 
-    def contradicts(self, batch: Batch | Segment) -> bool:
-        """
-        Return whether a batch that starts in a gap proves that the feed has forked.
+    @property
+    def is_provisional(self) -> bool:
+        """Whether this is a branch whose fork point has not been found."""
+        return self.id != self.signed and self.id.epoch % 2 == 1
 
-        This is the case if the batch is adjacent to a segment but does not chain to it.
-        It is also the case if the batch extends into a segment, because an author never
-        signs the same entry in two different batches.
-        """
+    @property
+    def end(self) -> Root:
+        """The point where the feed's next entry would attach."""
+        if self.segments:
+            return Root(first=self.segments[-1].last + 1, prev=self.segments[-1].tip)
+        if self.floor:
+            return Root(first=self.floor + 1, prev=self.floor_tip or b"")
+        return self.root
+
+    def fits(self, batch: Batch | Segment) -> bool:
+        """Return whether a batch lies in a gap and chains to any adjacent entries."""
+        if batch.first <= self.floor:
+            return False
+        if self.tip_at(batch.first - 1) not in (None, batch.prev):
+            return False
         for segment in self.segments:
-            if batch.first < segment.first <= batch.last:
-                return True
-            if segment.last + 1 == batch.first and segment.tip != batch.prev:
-                return True
+            if batch.first <= segment.last and segment.first <= batch.last:
+                return False
             if batch.last + 1 == segment.first and batch.tip != segment.prev:
-                return True
-        return False
+                return False
+        return True
 
     def holds(self, seq: int) -> bool:
         """Return whether the node has an entry, even if its copy is corrupt."""
@@ -140,14 +184,16 @@ class Feed:
 
     def tip_at(self, seq: int) -> bytes | None:
         """
-        Return the hash of entry ``seq`` if it ends a segment, and None otherwise.
+        Return the hash of entry ``seq`` if it ends a segment or is at the floor.
 
         Sequence number 0 stands for the start of the feed, whose hash is ``GENESIS``.
         """
         segment = self.segment_at(seq)
         if segment is not None and segment.last == seq:
             return segment.tip
-        return GENESIS if seq == 0 else None
+        if seq == 0:
+            return GENESIS
+        return self.floor_tip if seq == self.floor else None
 
     def add(self, *new: Segment, corrupt: Iterable[Segment] = ()) -> None:
         """
@@ -175,32 +221,30 @@ class Feed:
         others = [segment for segment in self.segments if segment != enclosing]
         self._set_segments([before, after, *others])
 
-    def move(self, first: int, prev: bytes, to: Feed) -> range:
-        """
-        Move the entries from ``first`` up to the next gap into another feed.
+    def repair(self, intact: Segment) -> None:
+        """Record that a corrupt batch, or its last few entries, has been replaced."""
+        remaining = []
+        for part in self.corrupt:
+            if part.last != intact.last:
+                remaining.append(part)
+            elif part.first < intact.first:
+                remaining.append(replace(part, last=intact.first - 1, tip=intact.prev))
+        self.corrupt = remaining
+        self._set_segments(self.segments)
 
-        Args:
-            first: The first sequence number to move.
-            prev: The hash of the entry before ``first``.
-            to: The feed that receives the entries.
-
-        Returns:
-            The sequence numbers that were moved.
-        """
-        enclosing = self.segment_at(first)
-        if enclosing is None:
-            return range(0)
-        tail = Segment(first=first, last=enclosing.last, prev=prev, tip=enclosing.tip)
-        moved = range(first, enclosing.last + 1)
-        to.add(tail, corrupt=[part for part in self.corrupt if part.first in moved])
-        self.remove(tail)
-        return moved
+    def move(self, part: Segment, to: Feed) -> None:
+        """Move a range of stored entries into another feed."""
+        moved = range(part.first, part.last + 1)
+        to.add(part, corrupt=[batch for batch in self.corrupt if batch.first in moved])
+        self.remove(part)
 
     def raise_floor(self, floor: int, tip: bytes) -> None:
         """
         Remove all entries up to and including entry ``floor``, whose hash is ``tip``.
         """
-        self.floor = max(self.floor, floor)
+        if floor >= self.floor:
+            self.floor = floor
+            self.floor_tip = tip
         # Removing the entry at the floor splits its segment, so that the lower part can
         # be discarded below.
         self.remove(Segment(first=floor, last=floor, prev=b"", tip=tip))
@@ -314,19 +358,26 @@ class Author:
             self.tip = batch.prev
 
 
-def branch_of(signed: FeedId, first: int, tip: bytes) -> FeedId:
+def branch_of(signed: FeedId, first: int, first_hash: bytes) -> FeedId:
     """
-    Derive the ID of a branch from its first batch.
+    Derive the ID of a branch from its first entry.
 
-    A branch has its own epoch, but its entries keep their sequence numbers.
+    A branch has its own epoch, but its entries keep their sequence numbers. The epoch
+    is even, which distinguishes it from that of a provisional branch.
 
     Args:
-        signed: The feed that the batch was signed for.
-        first: The first sequence number of the batch.
-        tip: The hash of the last entry of the batch.
+        signed: The feed that the entry was signed for.
+        first: The sequence number of the entry.
+        first_hash: The hash of the entry.
     """
-    seed = _BRANCH_INPUT.pack(_BRANCH_DOMAIN, signed.author, signed.epoch, first, tip)
-    return FeedId(signed.author, _derive_epoch(seed))
+    seed = _BRANCH_INPUT.pack(_BRANCH_DOMAIN, *signed, first, first_hash)
+    return FeedId(signed.author, _derive_epoch(seed) & ~1)
+
+
+def provisional_branch_of(signed: FeedId, root: Root) -> FeedId:
+    """Derive an ID, with an odd epoch, for entries whose fork point is not known."""
+    seed = _BRANCH_INPUT.pack(_BRANCH_DOMAIN, *signed, *root)
+    return FeedId(signed.author, _derive_epoch(seed) | 1)
 
 
 def _derive_epoch(seed: bytes) -> int:

@@ -20,6 +20,10 @@ FEEDS_PER_HASH = 4
 FULL_REPORT_INTERVAL = 4
 """While our feeds keep changing, one in this many mismatches gets a full report."""
 
+MISMATCH_RETRIES = 2
+"""Number of times that a comparison is repeated if the digests differ and our feeds do
+not change. The advertisements that should have resolved it may have been lost."""
+
 
 class _FeedHash(NamedTuple):
     value: int
@@ -117,8 +121,9 @@ class DigestExchange:
     Decide when to send a digest over one link, and handle the neighbor's digests.
 
     Both sides send a digest when the link opens. After that, a node sends one only if
-    its inventory has changed. An idle link therefore carries no digests, even if the
-    two nodes differ permanently, for example because one retains less history.
+    its inventory has changed, if its last one was not answered, or a few times after a
+    mismatch. An idle link therefore soon carries no digests, even if the two nodes
+    differ permanently, for example because one retains less history.
 
     Attributes:
         is_due: Whether the next flush should include a digest.
@@ -131,16 +136,23 @@ class DigestExchange:
         self.is_due = True
         self.force_next = False
         self._wants_reply = False
+        self._is_unanswered = True
+        self._retries_left = MISMATCH_RETRIES
         self._consecutive_mismatches = 0
         self._version_at_last_digest = 0
         self._version_at_last_report = 0
 
     def tick(self) -> None:
         """Schedule a digest if one is needed. Call this method periodically."""
-        if self.force_next or self._version_at_last_digest != self._buckets.version:
-            self.is_due = True
-            self._wants_reply = True
-            self.force_next = False
+        has_changed = self._version_at_last_digest != self._buckets.version
+        if not (has_changed or self.force_next or self._is_unanswered):
+            if not self._consecutive_mismatches or not self._retries_left:
+                return
+            self._retries_left -= 1
+        self.is_due = True
+        self._wants_reply = True
+        self._is_unanswered = True
+        self.force_next = False
 
     def take_digest(self) -> Digest:
         """Build the digest that is due, and mark it as sent."""
@@ -148,6 +160,8 @@ class DigestExchange:
         digest = Digest(self._buckets.hashes(count), wants_reply=self._wants_reply)
         self.is_due = False
         self._wants_reply = False
+        if self._version_at_last_digest != self._buckets.version:
+            self._retries_left = MISMATCH_RETRIES
         self._version_at_last_digest = self._buckets.version
         return digest
 
@@ -159,6 +173,10 @@ class DigestExchange:
         only the feeds that changed since the previous comparison. The next tick then
         compares again, in case an older feed also differs.
         """
+        self._is_unanswered = False
+        if theirs.wants_reply:
+            self.is_due = True
+
         version = self._buckets.version
         is_full_report = (
             self._version_at_last_report == version
@@ -167,6 +185,7 @@ class DigestExchange:
         since = 0 if is_full_report else self._version_at_last_report
         feeds = self._buckets.differing(theirs.hashes, since)
         if feeds is None:
+            self._retries_left = MISMATCH_RETRIES
             self._consecutive_mismatches = 0
             return []
 
@@ -174,6 +193,4 @@ class DigestExchange:
         self._version_at_last_report = version
         if not is_full_report:
             self.force_next = True
-        if theirs.wants_reply:
-            self.is_due = True
         return feeds

@@ -5,23 +5,21 @@ Neighbors are not trusted, so the node verifies the signature of every batch its
 Verification is expensive. A batch that is already in the cache is therefore recognized
 by its bytes and dropped first.
 
-Most of this module deals with forks. If an author's process is cloned or its key is
-stolen, two different entries can be signed with the same sequence number. The feed
-then has *branches* from that point on (docs/explanation/replication.md, "Forks"). A
-node assigns a batch to a branch by following the hash chain, never by taking a
-neighbor's word for it, so nodes that have the same batches agree on the branch IDs.
-When a node discovers a fork, it advertises the branches. Its neighbors request the
-first batch of each branch and derive the same IDs.
-
-Three terms recur below. A batch's ``prev`` is the hash of the entry before it, and its
-``tip`` is the hash of its own last entry. Its *root* is the point where it attaches to
-the chain: its first sequence number together with ``prev``. Two batches with the same
-root and different tips are the start of a fork.
+Almost every batch fills a gap in a feed that has not forked, and is accepted as it is.
+Any other batch is compared with the stored entries (``comparison``), and only its new
+entries are accepted, into the right branch (``forks``). A comparison can need a disk
+read, so those batches wait in one queue per signed feed.
 """
 
-from itertools import dropwhile
+from msgspec.structs import replace
 
-from gossipchat.effects import BatchesArrived, Count, Notify, RegisterChanged, Rename
+from gossipchat.effects import (
+    BatchesArrived,
+    Count,
+    Notify,
+    RegisterChanged,
+    Rename,
+)
 from gossipchat.errors import DecodeError
 from gossipchat.log.batch import Batch, verify_batch
 from gossipchat.log.feed import (
@@ -30,178 +28,261 @@ from gossipchat.log.feed import (
     REGISTERS,
     Feed,
     Segment,
-    branch_of,
 )
-from gossipchat.log.ranges import span
 from gossipchat.replication import pull, push
+from gossipchat.replication.comparison import (
+    MAX_WORK_PER_EVENT,
+    Comparison,
+    NotCachedError,
+    Outcome,
+    PostponedError,
+    work_of,
+)
 from gossipchat.replication.events import Effect, ForkSeen, Link, Load, Loaded
-from gossipchat.replication.inventory import EncodedBatch, Root
-from gossipchat.replication.state import Neighbor, ReplicationState
+from gossipchat.replication.forks import BranchLimitError, ForkedFeed
+from gossipchat.replication.inventory import EncodedBatch
+from gossipchat.replication.state import (
+    Arrival,
+    ComparisonQueue,
+    ReplicationState,
+    TimerKey,
+)
 from gossipchat.types import FeedId
 
 FROM_DISK: Link = -1
 """Placeholder link for batches that are read from disk, either to salvage them from a
 corrupt database or to compare them with an incoming batch."""
 
-MAX_PENDING_LOADS = 64
-"""Maximum number of disk reads in progress for fork comparisons."""
+MAX_COMPARED_FEEDS = 64
+"""Maximum number of feeds with batches that wait to be compared. Each of them has at
+most one disk read in progress."""
 
-MAX_PENDING_BATCHES = 1024
-"""Maximum number of batches that wait for a disk read so that they can be compared."""
+MAX_WAITING_BATCHES = 1024
+"""Maximum number of batches that wait to be compared."""
 
-MAX_PENDING_BYTES = 8 * 1024 * 1024
+MAX_WAITING_BYTES = 8 * 1024 * 1024
 """Total size of waiting batches above which no more are queued for comparison."""
 
-MAX_FORK_SEARCHES = 64
-"""Maximum number of feeds in which the node searches for a fork point, per link."""
-
-FORK_SEARCH_STEP = 256
-"""Number of earlier entries requested in each step of the search for a fork point."""
+COMPARE_DELAY = 0.02
+"""Seconds after which postponed comparisons continue."""
 
 
-class Intake:
+def receive(
+    state: ReplicationState,
+    encoded: bytes,
+    link: Link,
+    now: float,
+    branch: int | None = None,
+) -> list[Effect]:
     """
-    Process one batch, from verification to forwarding.
+    Parse and verify an untrusted batch, then insert it.
 
-    An ``Intake`` has no state of its own. Create one for each batch, then call
-    ``receive`` or ``insert``.
+    Args:
+        state: The replication state, which is updated in place.
+        encoded: The batch.
+        link: The link that the batch arrived on, or ``FROM_DISK`` if it was salvaged.
+        now: The current time in seconds.
+        branch: The epoch of the branch in which the sender stores the batch, if any.
+
+    Raises:
+        DecodeError: The batch is malformed or its signature is invalid. Nodes verify
+            batches before they forward them, so the sender is at fault.
+    """
+    inventory = state.inventory
+    cached = inventory.cache.batches.get(encoded)
+    if cached is not None:
+        intake = _Intake(state, link, _as_offered(cached, branch), now)
+        return intake.drop_duplicate(found_in=inventory.feeds.get(cached.feed))
+
+    sent = Batch.parse(encoded)
+    offered = _as_offered(EncodedBatch.of(sent), branch)
+    intake = _Intake(state, link, offered, now)
+    # Always take the whole batch. If we kept the sender's excerpts, it could make us
+    # store an honest author's batch once for each of its entries.
+    batch = sent.whole
+    if _is_register(batch.feed):
+        verify_batch(batch)
+        return intake.update_register(batch)
+
+    # Check the limits first, to avoid verifying a batch that will be dropped.
+    if not inventory.has_room_for(batch.feed):
+        return [Count("dropped.feed_limit")]
+    if inventory.is_blocked(batch.feed.author) and inventory.branches(batch.signed):
+        return intake.reject("dropped.branches")
+    if not inventory.cache.admits(batch):
+        return intake.drop_for_now()
+
+    verify_batch(batch)
+    return _insert(state, Arrival(batch, link, offered), now)
+
+
+def publish(state: ReplicationState, batch: Batch, now: float) -> list[Effect]:
+    """Insert a local batch, which is either on disk already or a register value."""
+    offered = EncodedBatch.of(batch)
+    if _is_register(batch.feed):
+        return _Intake(state, None, offered, now).update_register(batch)
+    return _insert(state, Arrival(batch, None, offered), now)
+
+
+def finish_load(state: ReplicationState, loaded: Loaded, now: float) -> list[Effect]:
+    """Continue the comparison that was waiting for a disk read."""
+    position = (loaded.feed, loaded.first)
+    for signed, queue in state.comparisons.items():
+        if queue.loading == position:
+            queue.loading = None
+            effects = _use_loaded_batch(state, queue, loaded, now)
+            return effects + _compare_queued(state, signed, now)
+    return []
+
+
+def resume_comparisons(state: ReplicationState, now: float) -> list[Effect]:
+    """Continue the comparisons that were postponed."""
+    effects: list[Effect] = []
+    for signed, queue in list(state.comparisons.items()):
+        if queue.loading is None:
+            if state.comparison_work < MAX_WORK_PER_EVENT:
+                # Take turns, so that one feed cannot use up every event's budget.
+                state.comparisons[signed] = state.comparisons.pop(signed)
+            effects += _compare_queued(state, signed, now)
+    return effects
+
+
+# --- Queuing batches for comparison ---------------------------------------------------
+
+
+def _insert(state: ReplicationState, arrival: Arrival, now: float) -> list[Effect]:
+    batch, link, offered = arrival
+    inventory = state.inventory
+    intake = _Intake(state, link, offered, now)
+    feed = inventory.feeds.get(batch.signed) or Feed(batch.signed)
+    if feed.signed != batch.signed:
+        # This ID already belongs to a branch of another feed. Authors choose their
+        # epochs, so a malicious author can cause such a collision on purpose.
+        return intake.drop_duplicate()
+    if feed.fits(batch) and not inventory.has_forked(feed.id):
+        return intake.accept_into_gap(batch, feed)
+
+    queue = state.comparisons.get(batch.signed)
+    if link is not None and _is_queue_full(state, is_new_feed=queue is None):
+        return intake.drop_uncompared()
+    if queue is None:
+        queue = ComparisonQueue()
+        state.comparisons[batch.signed] = queue
+    queue.arrivals.append(arrival)
+    queue.size += len(batch.encoded)
+    if len(queue.arrivals) > 1:
+        return []
+    return _compare_queued(state, batch.signed, now, has_just_arrived=True)
+
+
+def _is_queue_full(state: ReplicationState, *, is_new_feed: bool) -> bool:
+    queues = state.comparisons.values()
+    return (
+        (is_new_feed and len(queues) >= MAX_COMPARED_FEEDS)
+        or sum(len(queue.arrivals) for queue in queues) >= MAX_WAITING_BATCHES
+        or sum(queue.size for queue in queues) > MAX_WAITING_BYTES
+    )
+
+
+def _compare_queued(
+    state: ReplicationState,
+    signed: FeedId,
+    now: float,
+    *,
+    has_just_arrived: bool = False,
+) -> list[Effect]:
+    """Insert a feed's queued batches in order, until one of them has to wait."""
+    queue = state.comparisons[signed]
+    effects: list[Effect] = []
+    while queue.arrivals:
+        batch, link, offered = queue.arrivals[0]
+        try:
+            # The size of a frame already limits the batches that arrive in one event.
+            if not has_just_arrived:
+                _charge_for(state, batch)
+            outcome = Comparison(state, queue, batch).run()
+        except PostponedError:
+            return effects + state.start_timer(TimerKey.COMPARE, COMPARE_DELAY)
+        except NotCachedError as exc:
+            queue.loading = exc.position
+            feed, seq = exc.position
+            # A load always returns at least one batch, so this reads exactly one.
+            load = Load(link=FROM_DISK, feed=feed, first=seq, last=seq, max_bytes=1)
+            return [*effects, load]
+        _dequeue(queue)
+        effects += _Intake(state, link, offered, now).accept_new_entries(batch, outcome)
+    del state.comparisons[signed]
+    return effects
+
+
+def _charge_for(state: ReplicationState, batch: Batch) -> None:
+    if state.comparison_work >= MAX_WORK_PER_EVENT:
+        raise PostponedError
+    state.comparison_work += work_of(batch)
+
+
+def _use_loaded_batch(
+    state: ReplicationState, queue: ComparisonQueue, loaded: Loaded, now: float
+) -> list[Effect]:
+    """Record the hash that a disk read found, or drop the batch that needed it."""
+    _batch, link, offered = queue.arrivals[0]
+    intake = _Intake(state, link, offered, now)
+    if not loaded.batches:
+        # The stored batch was moved or deleted during the read.
+        _dequeue(queue)
+        return intake.drop_uncompared()
+    stored = loaded.batches[0].with_feed(loaded.feed)
+    if not _is_intact(stored) or not stored.first <= loaded.first <= stored.last:
+        # Comparing with a corrupt copy would report a fork by mistake.
+        _dequeue(queue)
+        return intake.reject("dropped.not_compared")
+    queue.last_read = stored
+    queue.hashes[loaded.feed, loaded.first] = stored.hash_at(loaded.first)
+    return []
+
+
+def _dequeue(queue: ComparisonQueue) -> None:
+    queue.size -= len(queue.arrivals.popleft().batch.encoded)
+    queue.forget_hashes()
+
+
+# --- Accepting and dropping batches ---------------------------------------------------
+
+
+class _Intake:
+    """
+    Accept or drop one batch, and update what we know about its sender.
+
+    Args:
+        state: The replication state, which is updated in place.
+        link: The link that the batch arrived on. This is ``FROM_DISK`` for a salvaged
+            batch, and None for a local batch that has already been persisted.
+        offered: The batch under the sender's ID for its feed, which is the ID that our
+            requests use. It can differ from ours if the feed has forked.
+        now: The current time in seconds.
     """
 
-    def __init__(self, state: ReplicationState, link: Link | None, now: float) -> None:
-        """
-        Prepare to process a batch.
-
-        Args:
-            state: The replication state, which is updated in place.
-            link: The link that the batch arrived on. Pass ``FROM_DISK`` for a salvaged
-                batch, and None for a local batch that has already been persisted.
-            now: The current time in seconds.
-        """
+    def __init__(
+        self,
+        state: ReplicationState,
+        link: Link | None,
+        offered: EncodedBatch,
+        now: float,
+    ) -> None:
         self._state = state
         self._inventory = state.inventory
         self._link = link
         self._is_local = link is None
         # There is no sender if the batch is local or salvaged, or if its link closed
-        # while the batch was waiting for a disk read.
+        # while the batch was waiting to be compared.
         self._sender = None if link is None else state.links.get(link)
+        self._offered = offered
         self._now = now
+        self._effects: list[Effect] = []
+        self._stored: list[EncodedBatch] = []
+        self._accepted: list[Batch] = []
 
-    def receive(self, encoded: bytes) -> list[Effect]:
-        """
-        Parse and verify an untrusted batch, then insert it.
-
-        Raises:
-            DecodeError: The batch is malformed or its signature is invalid. Nodes
-                verify batches before they forward them, so the sender is at fault.
-        """
-        cache = self._inventory.cache
-        cached = cache.batches.get(encoded)
-        if cached is not None:
-            return self._drop_duplicate(cached)
-
-        batch = Batch.parse(encoded)
-        # Check the limits first, to avoid verifying a batch that will be dropped.
-        # Registers are never written to disk and have limits of their own.
-        if not _is_register(batch.feed):
-            if not self._inventory.has_room_for(batch.feed):
-                return [Count("dropped.feed_limit")]
-            if not cache.admits(batch):
-                # The disk is behind. Record who has the batch, to request it later.
-                self._record_arrival(EncodedBatch.of(batch))
-                return [Count("dropped.busy")]
-
-        verify_batch(batch)
-        return self.insert(batch)
-
-    def insert(self, batch: Batch, loaded: Loaded | None = None) -> list[Effect]:
-        """
-        Insert a verified batch into its feed, or into the right branch of that feed.
-
-        If the batch can only be classified by comparing it with a batch on disk, it is
-        queued and a ``Load`` effect is returned. The caller must call ``insert`` again
-        with the result.
-
-        Args:
-            batch: A batch whose signature is known to be valid.
-            loaded: The result of the disk read, if the batch was waiting for one.
-        """
-        if _is_register(batch.feed):
-            return self._update_register(batch)
-
-        candidates = self._inventory.branches(batch.signed) or [self._feed_of(batch)]
-        if candidates[0].signed != batch.signed:
-            # This ID already belongs to a branch of another feed. Authors choose their
-            # epochs, so a malicious author can cause such a collision on purpose.
-            return self._drop_duplicate(EncodedBatch.of(batch))
-
-        overlapping = [feed for feed in candidates if feed.holds(batch.first)]
-        for feed in overlapping:
-            if _repairs(batch, feed):
-                return self._accept(batch.with_feed(feed.id))
-
-        predecessor = _find_predecessor(batch, candidates)
-        if self._inventory.branches_at(batch.signed, _root_of(batch)):
-            return self._insert_at_fork_point(batch, predecessor, overlapping, loaded)
-        if predecessor is not None:
-            return self._append(batch, predecessor)
-        return self._insert_unchained(batch, overlapping, loaded)
-
-    # --- Deciding where a batch belongs -----------------------------------------------
-
-    def _append(self, batch: Batch, feed: Feed) -> list[Effect]:
-        """Insert a batch that chains to the preceding entries of a feed."""
-        if batch.last <= feed.floor:
-            return self._drop_duplicate_in(batch, feed)
-        if feed.contradicts(batch):
-            # The batch matches the entries before the gap but not the entries after
-            # it, so those later entries belong to a different branch.
-            later = next(part for part in feed.segments if part.first > batch.first)
-            return self._split_feed(batch, feed, _root_of(later), first_tip=None)
-        return self._accept_if_room(batch, feed)
-
-    def _insert_at_fork_point(
-        self,
-        batch: Batch,
-        predecessor: Feed | None,
-        overlapping: list[Feed],
-        loaded: Loaded | None,
-    ) -> list[Effect]:
-        """Insert a batch that starts at the same fork point as a known branch."""
-        siblings = self._inventory.branches_at(batch.signed, _root_of(batch))
-        branch = self._inventory[_branch_started_by(batch)]
-        is_stored = branch.id in siblings and branch in overlapping
-        is_expired = batch.last <= branch.floor
-        if is_stored or is_expired:
-            return self._drop_duplicate_in(batch, branch)
-        if batch.first == 1 or predecessor is not None:
-            return self._start_branch(batch)
-        # Without the preceding entry, we cannot be sure that the feed forks here: the
-        # siblings may be provisional branches that really start earlier.
-        return self._insert_unchained(batch, overlapping, loaded)
-
-    def _insert_unchained(
-        self, batch: Batch, overlapping: list[Feed], loaded: Loaded | None
-    ) -> list[Effect]:
-        """Insert a batch that does not extend any stored segment."""
-        if overlapping:
-            return self._compare(batch, overlapping, loaded)
-        if self._inventory.branches(batch.signed):
-            # The feed has forked, and only the missing entries before this batch can
-            # show which branch it belongs to.
-            return self._reject(batch, "dropped.scattered")
-
-        feed = self._feed_of(batch)
-        if batch.last <= feed.floor:
-            return self._drop_duplicate_in(batch, feed)
-        if feed.contradicts(batch):
-            return self._search_for_fork_point(batch)
-        return self._accept_if_room(batch, feed)
-
-    def _feed_of(self, batch: Batch) -> Feed:
-        """Return the feed that a batch was signed for, or an empty one if unknown."""
-        return self._inventory.feeds.get(batch.signed) or Feed(batch.signed)
-
-    def _update_register(self, batch: Batch) -> list[Effect]:
+    def update_register(self, batch: Batch) -> list[Effect]:
         """
         Replace the value of a register if the batch is newer.
 
@@ -212,324 +293,224 @@ class Intake:
             changed.append(RegisterChanged(feed=batch.feed, batch=batch))
 
         if not _supersedes(batch, self._inventory[batch.feed]):
-            effects = self._drop_duplicate(EncodedBatch.of(batch))
+            effects = self.drop_duplicate()
             if batch.feed.author == self._state.local_key:
                 # Registers are not persisted, so an old value of our own is the only
                 # record of what we published before a restart. The chat layer needs it.
                 effects += changed
             return effects
         if _exceeds_register_limits(batch):
-            return self._reject(batch, "dropped.register_limit")
+            return self.reject("dropped.register_limit")
 
         stored, evicted_feeds = self._inventory.set_register(batch)
         evictions = [RegisterChanged(feed=feed, batch=None) for feed in evicted_feeds]
         if stored is None:
-            return [*evictions, *self._reject(batch, "dropped.register_limit")]
-        return [*self._forward(stored), *evictions, *changed]
+            return [*evictions, *self.reject("dropped.register_limit")]
+        return [*self._forward([stored]), *evictions, *changed]
 
-    # --- Accepting and dropping batches -----------------------------------------------
-
-    def _accept_if_room(self, batch: Batch, feed: Feed) -> list[Effect]:
+    def accept_into_gap(self, batch: Batch, feed: Feed) -> list[Effect]:
         """Accept a batch unless it would give the feed too many separate segments."""
         touches_segment = feed.holds(batch.first - 1) or feed.holds(batch.last + 1)
         if not touches_segment and not self._inventory.has_room_for_segment(feed):
-            return self._reject(batch, "dropped.scattered")
-        return self._accept(batch.with_feed(feed.id))
+            return self.reject("dropped.scattered")
+        self._add(batch)
+        return self._finish()
 
-    def _accept(self, batch: Batch) -> list[Effect]:
-        """Add a batch to the inventory under ``batch.feed`` and forward it."""
-        stored = self._inventory.add(batch)
-        effects: list[Effect] = []
-        if self._inventory.branches(batch.signed):
-            effects += self._merge_continuation(batch)
-        effects += self._forward(stored)
+    def accept_new_entries(self, batch: Batch, outcome: Outcome) -> list[Effect]:
+        """Accept the parts of a batch that a comparison has found to be new."""
+        if not outcome.new and not outcome.repairs:
+            return self.drop_duplicate(found_in=outcome.found_in)
+        for repair in outcome.repairs:
+            self._add(repair)
+        is_forked = outcome.has_conflict or self._inventory.has_forked(batch.signed)
+        is_refused = False
+        if outcome.new and is_forked:
+            try:
+                self._add_to_branches(batch, outcome)
+            except BranchLimitError:
+                is_refused = True
+        else:
+            for first, last in outcome.new:
+                self._add(batch.excerpt(first, last))
 
-        if self._is_local:
-            self._inventory.cache.mark_persisted(batch.encoded)
-            if batch.feed == batch.signed:
-                return effects
-            # The batch was persisted under the ID it was signed for, before we knew
-            # that it belongs to a branch.
-            rename = self._rename(batch.signed, batch.feed, _root_of(batch), batch.tip)
-            return [rename, *effects]
+        effects = self._finish()
+        if is_refused:
+            return effects + self.reject("dropped.branches")
+        if outcome.repairs:
+            for neighbor in self._state.neighbors:
+                neighbor.forget_examined(batch.feed.author)
+        else:
+            self._mark_examined()
+        return effects
 
-        author = self._state.author
-        if author is not None and author.feed == batch.signed:
-            # Another process is writing to our feed: a clone, or a thief with our key.
-            effects.append(self._report_fork(batch.signed, batch.first, batch.tip))
-        return [*effects, Count("batches.accepted"), BatchesArrived(batches=(batch,))]
-
-    def _forward(self, batch: EncodedBatch) -> list[Effect]:
-        """Push a live batch to our neighbors, or advertise a backfilled one."""
-        arrived_live = self._record_arrival(batch)
-        is_live = arrived_live or self._is_local
-        if is_live and self._sender is not None:
-            push.make_parent(self._state, self._sender, batch.feed.author, self._now)
-        return push.forward(self._state, batch, self._now, is_live=is_live)
-
-    def _drop_duplicate(self, batch: EncodedBatch) -> list[Effect]:
+    def drop_duplicate(self, found_in: Feed | None = None) -> list[Effect]:
         """
-        Drop a batch that we do not need.
+        Drop a batch whose entries we have or that retention has deleted.
 
         If the batch arrived over a redundant link, the broadcast tree is pruned.
         """
-        is_live = self._record_arrival(batch)
-        if is_live and self._sender is not None:
-            push.handle_duplicate(
-                self._state, self._sender, batch.feed.author, self._now
-            )
-        if _is_register(batch.feed):
+        feed_id = self._offered.feed
+        sender = self._sender
+        is_live = self._record_arrival()
+        if is_live and sender is not None:
+            push.handle_duplicate(self._state, sender, feed_id.author, self._now)
+        if _is_register(feed_id):
             return []
+        self._mark_examined()
+        if found_in is not None and sender is not None and found_in.id != feed_id:
+            pull.search_for_fork_point(
+                self._state, sender, feed_id, found_in, is_new=False
+            )
         return [Count("batches.duplicate")]
 
-    def _drop_duplicate_in(self, batch: Batch, feed: Feed) -> list[Effect]:
-        """Drop a batch that the feed already contains or that retention has deleted."""
-        return self._drop_duplicate(EncodedBatch.of(batch.with_feed(feed.id)))
+    def drop_for_now(self) -> list[Effect]:
+        """Drop a batch because the disk is behind, and request it again later."""
+        self._record_arrival()
+        return [Count("dropped.busy")]
 
-    def _reject(self, batch: Batch, counter: str) -> list[Effect]:
-        """Drop a valid batch that cannot be stored, and increment the given counter."""
-        rejected = EncodedBatch.of(batch)
-        self._record_arrival(rejected)
+    def drop_uncompared(self) -> list[Effect]:
+        """
+        Drop a batch that cannot be compared at the moment.
+
+        If we requested it, the request is left to time out and is then repeated.
+        Otherwise, the next digest exchange shows whether we need it.
+        """
+        if self._sender is not None:
+            self._sender.digests.force_next = True
+        return [Count("dropped.not_compared")]
+
+    def reject(self, counter: str) -> list[Effect]:
+        """Drop a batch that cannot be stored, and increment the given counter."""
+        self._record_arrival()
         if self._sender is not None:
             # Forget that the sender has the batch, or we would keep requesting it.
-            self._sender.unlearn(batch.feed, rejected.span)
+            self._sender.unlearn(self._offered.feed, self._offered.span)
         return [Count(counter)]
 
-    def _record_arrival(self, batch: EncodedBatch) -> bool:
+    def _add_to_branches(self, batch: Batch, outcome: Outcome) -> None:
+        """Add the new entries of a forked feed, each to the branch where it belongs."""
+        inventory = self._inventory
+        signed = batch.signed
+        is_first_fork = not inventory.has_forked(signed)
+        if is_first_fork and not inventory.has_room_for_branch(signed.author):
+            raise BranchLimitError
+        if outcome.divergences:
+            self._report_fork(signed, outcome.divergences[0].part.first)
+        elif is_first_fork:
+            self._report_fork(signed, batch.last)
+
+        forked = ForkedFeed(self._state, signed, self._effects)
+        for divergence in outcome.divergences:
+            forked.split(divergence)
+        forked.detach_unchained()
+        for first, last in outcome.new:
+            while first <= last:
+                excerpt = forked.place(batch, first, last)
+                self._add(excerpt)
+                feed = forked.join(inventory[excerpt.feed])
+                if self._sender is not None and feed.root.first == first:
+                    pull.search_for_fork_point(
+                        self._state, self._sender, self._offered.feed, feed, is_new=True
+                    )
+                first = excerpt.last + 1
+
+    def _add(self, batch: Batch) -> None:
+        """Add a batch or excerpt to the inventory under ``batch.feed``."""
+        self._stored.append(self._inventory.add(batch))
+        if not self._is_local:
+            self._accepted.append(batch)
+            return
+        self._inventory.cache.mark_persisted(batch.encoded)
+        if batch.feed != batch.signed:
+            # The batch was persisted under the ID it was signed for, before we knew
+            # that it belongs to a branch.
+            rename = Rename(
+                old=batch.signed,
+                new=batch.feed,
+                part=Segment.of(batch),
+                first_hash=batch.hash_at(batch.first),
+            )
+            self._effects.append(rename)
+
+    def _finish(self) -> list[Effect]:
+        """Forward what has been added, and pass it on to be persisted."""
+        if not self._stored:
+            return self._effects
+        self._effects += self._forward(self._stored)
+        if not self._accepted:
+            return self._effects
+        batch = self._accepted[0]
+        author = self._state.author
+        if author is not None and author.feed == batch.signed:
+            # Another process is writing to our feed: a clone, or a thief with our key.
+            self._report_fork(batch.signed, batch.first, batch.tip)
+        arrived = BatchesArrived(batches=tuple(self._accepted))
+        return [*self._effects, Count("batches.accepted"), arrived]
+
+    def _forward(self, batches: list[EncodedBatch]) -> list[Effect]:
+        """Push live batches to our neighbors, or advertise backfilled ones."""
+        is_live = self._record_arrival() or self._is_local
+        sender = self._sender
+        if is_live and sender is not None:
+            push.make_parent(self._state, sender, self._offered.feed.author, self._now)
+        effects: list[Effect] = []
+        for batch in batches:
+            if sender is not None and batch.feed != self._offered.feed:
+                sender.learn(batch.feed, batch.span)
+            effects += push.forward(self._state, batch, self._now, is_live=is_live)
+        return effects
+
+    def _record_arrival(self) -> bool:
         """
-        Record that the sender has a batch, and clear any pending requests for it.
+        Record that the sender has the batch, and clear any pending requests for it.
 
         Returns:
             True if the batch is live traffic, False if it was backfilled or salvaged.
             Only live traffic changes the shape of the broadcast tree.
         """
+        batch = self._offered
         if self._sender is not None:
             self._sender.learn(batch.feed, batch.span)
+            self._sender.resolve_doubt(batch.feed, batch.span)
             if self._inventory.missing(batch.feed, batch.span):
                 # We did not store the batch, so we may have to request it again.
                 self._sender.offer(batch.feed)
         is_backfill = pull.clear_requests(self._state, self._sender, batch, self._now)
         return not is_backfill and self._link != FROM_DISK
 
-    # --- Detecting forks --------------------------------------------------------------
-
-    def _compare(
-        self, batch: Batch, overlapping: list[Feed], loaded: Loaded | None
-    ) -> list[Effect]:
-        """Decide whether a batch that overlaps stored entries is a duplicate."""
-        # A feed remembers the hash at the end of each segment, so a duplicate of the
-        # newest batch, which is the common case, needs no disk read.
-        for feed in overlapping:
-            if feed.tip_at(batch.last) == batch.tip:
-                return self._drop_duplicate_in(batch, feed)
-
-        self._record_arrival(EncodedBatch.of(batch))
-        if loaded is None:
-            return self._compare_with_stored(batch, overlapping, loaded=None)
-
-        # Resume at the feed that was read. The feeds before it were already compared.
-        remaining = list(dropwhile(lambda feed: feed.id != loaded.feed, overlapping))
-        if not remaining or not loaded.batches:
-            # The stored batch was moved or deleted during the read. If there is a
-            # fork, the next digest exchange will reveal it again.
-            return [Count("dropped.not_compared")]
-        return self._compare_with_stored(batch, remaining, loaded)
-
-    def _compare_with_stored(
-        self, batch: Batch, feeds: list[Feed], loaded: Loaded | None
-    ) -> list[Effect]:
-        """Compare a batch with the stored batch at the same position in each feed."""
-        for feed in feeds:
-            try:
-                stored = self._find_stored(feed, batch.first, loaded)
-            except DecodeError:
-                # Our copy is corrupt. Comparing it would report a fork by mistake.
-                return [Count("dropped.not_compared")]
-            if stored is None:
-                return self._wait_for_disk_read(batch, feed.id)
-            if _root_of(stored) != _root_of(batch):
-                continue
-            if stored.tip == batch.tip:
-                return [Count("batches.duplicate")]
-            return self._split_feed(batch, feed, _root_of(batch), first_tip=stored.tip)
-        # No stored batch has the same root, so the feed must have forked earlier.
-        return self._search_for_fork_point(batch)
-
-    def _find_stored(
-        self, feed: Feed, seq: int, loaded: Loaded | None
-    ) -> Batch | Segment | None:
-        """
-        Look up the stored batch that contains an entry, without reading from disk.
-
-        Returns:
-            The batch, or None if it has to be read from disk. For a batch that is known
-            to be corrupt, the result is a ``Segment`` with its original hashes.
-
-        Raises:
-            DecodeError: The batch in ``loaded`` fails verification.
-        """
-        for corrupt in feed.corrupt:
-            if corrupt.first <= seq <= corrupt.last:
-                return corrupt
-        if loaded is not None and loaded.feed == feed.id:
-            stored = loaded.batches[0]
-            verify_batch(stored)
-            return stored
-        cached = self._inventory.cache.find(feed.id, seq)
-        if cached is None:
-            return None
-        return Batch.parse(cached.encoded)
-
-    def _wait_for_disk_read(self, batch: Batch, feed_id: FeedId) -> list[Effect]:
-        """Queue a batch until the stored batch at its position has been read."""
-        if self._is_comparison_queue_full():
-            return [Count("dropped.not_compared")]
-
-        pending = self._state.pending_comparisons
-        seq = batch.first
-        is_already_loading = (feed_id, seq) in pending
-        pending.setdefault((feed_id, seq), []).append((batch, self._link))
-        if is_already_loading:
-            return []
-        # A load always returns at least one batch, so this reads exactly one.
-        return [Load(link=FROM_DISK, feed=feed_id, first=seq, last=seq, max_bytes=1)]
-
-    def _is_comparison_queue_full(self) -> bool:
-        pending = self._state.pending_comparisons
-        batches = [batch for queue in pending.values() for batch, _link in queue]
-        return (
-            len(pending) >= MAX_PENDING_LOADS
-            or len(batches) >= MAX_PENDING_BATCHES
-            or sum(len(batch.encoded) for batch in batches) > MAX_PENDING_BYTES
-        )
-
-    def _search_for_fork_point(self, batch: Batch) -> list[Effect]:
-        """
-        Reject a batch from an unknown branch, and request the entries before it.
-
-        Those entries are compared in turn when they arrive, so the search walks
-        backward until it reaches the fork point. No search is needed if the feed is
-        already known to have forked, because its branches are then requested by ID.
-        """
-        if self._sender is not None and not self._inventory.branches(batch.signed):
-            self._request_earlier_entries(self._sender, batch)
-        return self._reject(batch, "dropped.fork")
-
-    def _request_earlier_entries(self, sender: Neighbor, batch: Batch) -> None:
-        feed_id = batch.signed
-        lowest_requested = sender.fork_searches.get(feed_id)
-        if lowest_requested is None:
-            if len(sender.fork_searches) >= MAX_FORK_SEARCHES:
-                return
-        elif batch.first > lowest_requested:
-            # Only the earliest batch of each response advances the search.
-            return
-
-        oldest_retained = self._inventory[feed_id].floor + 1
-        first = max(oldest_retained, batch.first - FORK_SEARCH_STEP)
-        if first < batch.first:
-            sender.fork_searches[feed_id] = first
-            sender.want(feed_id, span(first, batch.first - 1))
-
-    # --- Creating and merging branches ------------------------------------------------
-
-    def _split_feed(
-        self, batch: Batch, feed: Feed, root: Root, *, first_tip: bytes | None
-    ) -> list[Effect]:
-        """
-        Move the entries that conflict with a batch to a branch, then insert the batch.
-
-        Args:
-            batch: The incoming batch.
-            feed: The feed or branch that contains the conflicting entries.
-            root: Where the conflicting entries start. Everything from there up to the
-                next gap is moved.
-            first_tip: The tip of the stored batch at ``root``, if ``root`` is the fork
-                point. None means that the feed forked earlier, at a batch we do not
-                have. The branch then gets a provisional ID until that batch arrives.
-        """
-        branch_id = branch_of(feed.signed, root.first, first_tip or root.prev)
-        segment = _segment_reaching(feed, root.first)
-        conflicting = Segment(
-            first=root.first, last=segment.last, prev=root.prev, tip=segment.tip
-        )
-        must_move = branch_id != feed.id
-        if must_move and not self._inventory.may_branch(
-            branch_id, feed.signed, conflicting
-        ):
-            return self._reject(batch, "dropped.branches")
-
-        effects: list[Effect] = [self._report_fork(feed.signed, root.first)]
-        if must_move:
-            self._inventory.move(feed, branch_id, root)
-            self._inventory.begin_branch(branch_id, feed.signed, root)
-            effects.append(self._rename(feed.id, branch_id, root, first_tip))
-
-        if first_tip is None:
-            # The conflict is out of the way, and a provisional ID is not advertised.
-            return effects + self.insert(batch)
-        self._state.advertise_to_all(branch_id)
-        return effects + self._start_branch(batch)
-
-    def _start_branch(self, batch: Batch) -> list[Effect]:
-        """Accept the first batch of a new branch, and advertise the branch."""
-        branch_id = _branch_started_by(batch)
-        if not self._inventory.may_branch(branch_id, batch.signed, Segment.of(batch)):
-            return self._reject(batch, "dropped.branches")
-        self._inventory.begin_branch(branch_id, batch.signed, _root_of(batch))
-        self._state.advertise_to_all(branch_id)
-        return self._accept(batch.with_feed(branch_id))
-
-    def _merge_continuation(self, batch: Batch) -> list[Effect]:
-        """
-        Move any stored entries that follow a newly accepted batch into its feed.
-
-        Entries that arrived ahead of a gap may be stored under a provisional branch ID
-        or under the original feed ID. Closing the gap shows where they belong.
-        """
+    def _mark_examined(self) -> None:
+        """Avoid requesting the batch again if we lack it under the sender's ID."""
+        feed_id = self._offered.feed
+        entries = self._offered.span
         inventory = self._inventory
-        segment = _segment_reaching(inventory[batch.feed], batch.last)
-        next_root = Root(first=segment.last + 1, prev=segment.tip)
+        if self._sender is None:
+            return
+        if inventory.has_forked(feed_id) or inventory.missing(feed_id, entries):
+            self._sender.mark_examined(feed_id, entries)
 
-        continuations = inventory.branches_at(batch.signed, next_root)
-        original_roots = [_root_of(part) for part in inventory[batch.signed].segments]
-        if not continuations and next_root in original_roots:
-            continuations = [batch.signed]
-        # Several continuations mean that the feed forks again here. They stay separate.
-        if len(continuations) != 1 or continuations[0] == batch.feed:
-            return []
-
-        old_id = continuations[0]
-        inventory.move(inventory[old_id], batch.feed, next_root)
-        inventory.roots[batch.feed.author].pop(old_id, None)
-        return [self._rename(old_id, batch.feed, next_root, tip=None)]
-
-    def _rename(
-        self, old_id: FeedId, new_id: FeedId, root: Root, tip: bytes | None
-    ) -> Rename:
-        """
-        Update the state of each link after entries have moved to another feed ID.
-
-        Returns:
-            The effect that applies the same move to the database.
-        """
-        moved = self._inventory[new_id].ranges
-        for neighbor in self._state.neighbors:
-            # What the neighbor has under the old ID may belong to a different branch.
-            neighbor.unlearn(old_id, moved)
-            queued = neighbor.outbox.queued(old_id).intersection(moved)
-            neighbor.outbox.push(new_id, queued)
-            neighbor.outbox.remove(old_id, moved)
-            neighbor.fork_searches.clear()
-        return Rename(old=old_id, new=new_id, first=root.first, prev=root.prev, tip=tip)
-
-    def _report_fork(self, feed_id: FeedId, seq: int, other_tip: bytes = b"") -> Notify:
+    def _report_fork(self, feed_id: FeedId, seq: int, other_tip: bytes = b"") -> None:
         """Report a fork, and start a new epoch if it is in the feed we are writing."""
         author = self._state.author
         if author is not None and author.feed == feed_id:
             author.start_new_epoch(other_tip)
         is_ours = feed_id.author == self._state.local_key
-        return Notify(ForkSeen(feed=feed_id, seq=seq, is_local=is_ours))
+        self._effects.append(Notify(ForkSeen(feed=feed_id, seq=seq, is_local=is_ours)))
+
+
+def _as_offered(batch: EncodedBatch, branch: int | None) -> EncodedBatch:
+    """Label a batch with the ID under which its sender stores it."""
+    feed_id = batch.signed
+    if branch is not None and branch not in REGISTERS and not _is_register(feed_id):
+        feed_id = FeedId(feed_id.author, branch)
+    return batch if batch.feed == feed_id else replace(batch, feed=feed_id)
+
+
+def _is_intact(batch: Batch) -> bool:
+    try:
+        verify_batch(batch)
+    except DecodeError:
+        return False
+    return True
 
 
 def _is_register(feed_id: FeedId) -> bool:
@@ -546,35 +527,3 @@ def _supersedes(batch: Batch, register: Feed) -> bool:
 def _exceeds_register_limits(batch: Batch) -> bool:
     largest_entry = max(len(content) for content in batch.contents)
     return batch.count > REGISTER_ENTRIES or largest_entry > REGISTER_ENTRY_BYTES
-
-
-def _root_of(part: Batch | Segment) -> Root:
-    return Root(first=part.first, prev=part.prev)
-
-
-def _branch_started_by(batch: Batch) -> FeedId:
-    return branch_of(batch.signed, batch.first, batch.tip)
-
-
-def _repairs(batch: Batch, feed: Feed) -> bool:
-    """Return whether the batch is an intact copy of a corrupt batch in the feed."""
-    return any(corrupt.tip == batch.tip for corrupt in feed.corrupt)
-
-
-def _find_predecessor(batch: Batch, candidates: list[Feed]) -> Feed | None:
-    """Return the first feed or branch that the batch extends without overlapping."""
-    for feed in candidates:
-        if feed.holds(batch.first):
-            continue
-        # Entry 1 chains to the genesis hash and would match every branch. Only the
-        # original feed can start that way; branches are created by _start_branch.
-        if batch.first == 1 and feed.id != batch.signed:
-            continue
-        if feed.tip_at(batch.first - 1) == batch.prev:
-            return feed
-    return None
-
-
-def _segment_reaching(feed: Feed, seq: int) -> Segment:
-    """Return the first segment of the feed that ends at or after ``seq``."""
-    return next(segment for segment in feed.segments if segment.last >= seq)

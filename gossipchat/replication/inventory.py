@@ -4,20 +4,28 @@ from __future__ import annotations
 
 import struct
 from bisect import bisect_right, insort
-from collections import Counter
+from collections import Counter, deque
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from operator import attrgetter
-from typing import NamedTuple
 
 from msgspec import Struct
 
+from gossipchat.effects import Rename
 from gossipchat.log.batch import Batch
-from gossipchat.log.feed import MAX_BRANCHES, MAX_SEGMENTS, REGISTERS, Feed, Segment
+from gossipchat.log.feed import (
+    MAX_BRANCHES,
+    MAX_SEGMENTS,
+    REGISTERS,
+    Feed,
+    Root,
+    Segment,
+)
 from gossipchat.log.ranges import NO_RANGES, Ranges, span
 from gossipchat.memory import Budget, MemoryUsage
 from gossipchat.replication.config import ReplicationConfig
 from gossipchat.replication.digests import Buckets
+from gossipchat.replication.events import FloorRaised
 from gossipchat.types import AuthorKey, BoundedDict, FeedId
 from gossipchat.wire.frames import FeedRanges
 
@@ -39,17 +47,13 @@ RANGES_PER_HINT = 16
 """One unverified claim about a branch is remembered for this many of the ranges that
 ``max_link_ranges`` allows. Forks are rare."""
 
+MAX_RECENT_MOVES = 256
+"""Number of moves between feeds that are remembered until the store has caught up."""
+
 _SEGMENT_SUMMARY = struct.Struct(">QQ32s")
 """The part of a segment that digests cover: its first and last numbers and its tip."""
 
 _by_first = attrgetter("first")
-
-
-class Root(NamedTuple):
-    """The point where a batch or branch attaches to the hash chain."""
-
-    first: int
-    prev: bytes
 
 
 class Inventory:
@@ -63,7 +67,7 @@ class Inventory:
         entries: The total number of entries, excluding registers.
         authors: The number of feeds per author, in the order the authors appeared.
         members: The keys most recently seen as members of the cluster.
-        roots: For each author whose feed has forked, the root of each branch.
+        branches_by_author: The branches of each author, except provisional ones.
         hints: Feeds that neighbors describe as branches, mapped to the original feed.
             These claims are unverified and only influence what we request.
         limit_reached: Whether the limit on authors has been hit since startup.
@@ -87,10 +91,12 @@ class Inventory:
         self.members = BoundedDict[AuthorKey, None](config.max_authors)
         self.limit_reached = False
 
-        self.roots: dict[AuthorKey, dict[FeedId, Root]] = {}
+        self.branches_by_author: dict[AuthorKey, list[Feed]] = {}
         max_hints = 1 + config.max_link_ranges // RANGES_PER_HINT
         self.hints = BoundedDict[FeedId, FeedId](max_hints)
-        self._forked: set[FeedId] = set()
+        # Each forked feed, followed by its branches.
+        self._forked: dict[FeedId, list[Feed]] = {}
+        self._recent_moves: deque[Rename] = deque(maxlen=MAX_RECENT_MOVES)
 
         self._feed_budget = Budget[AuthorKey, FeedId]("feeds", config.max_feed_bytes)
         # Our own registers are not charged.
@@ -104,10 +110,8 @@ class Inventory:
 
         for feed in feeds.values():
             self._update_digest(feed)
-            if feed.signed != feed.id and feed.segments:
-                start = feed.segments[0]
-                root = Root(first=start.first, prev=start.prev)
-                self.begin_branch(feed.id, feed.signed, root)
+            if feed.signed != feed.id:
+                self._register_branch(feed)
 
     def __getitem__(self, feed_id: FeedId) -> Feed:
         """Return a feed for reading, or an empty placeholder if it is unknown."""
@@ -122,7 +126,7 @@ class Inventory:
         """Build the item of a ``Have`` frame that advertises some ranges of a feed."""
         feed = self[feed_id]
         tip = feed.tip_at(ranges.highest) or b""
-        signed = None if feed.signed == feed_id else feed.signed.epoch
+        signed = feed.signed.epoch if feed.signed in self._forked else None
         return FeedRanges.of(feed_id, ranges, feed.floor, tip=tip[:8], signed=signed)
 
     def digest(self) -> bytes:
@@ -137,15 +141,9 @@ class Inventory:
             return NO_RANGES
         if feed_id.epoch in REGISTERS:
             return span(missing.highest, missing.highest)
-        if feed is None:
-            # For a new branch, start with the first batch, which proves the fork.
-            return missing.take(1) if feed_id in self.hints else missing
-        if self.branches(feed.signed) and self.is_blocked(feed_id.author):
+        if self.has_forked(feed_id) and self.is_blocked(feed_id.author):
             return NO_RANGES
-        # A feed ends where it forks. A neighbor that offers later entries under this ID
-        # has not noticed the fork yet, and those entries belong to a branch.
-        last = min(self._fork_points(feed), default=missing.highest)
-        return missing.within(feed.floor + 1, last)
+        return missing.within(feed.floor + 1, missing.highest) if feed else missing
 
     def has_room_for(self, feed_id: FeedId) -> bool:
         """
@@ -169,6 +167,12 @@ class Inventory:
             self.limit_reached = True
             return False
         return self._feed_budget.admits(feed_id.author, FEED_BYTES)
+
+    def has_room_for_branch(self, author: AuthorKey) -> bool:
+        """Return whether one of an author's feeds may get another branch."""
+        if self.is_blocked(author):
+            return False
+        return self._feed_budget.admits(author, FEED_BYTES)
 
     def has_room_for_segment(self, feed: Feed) -> bool:
         """Return whether a feed may get a segment that touches none of its others."""
@@ -194,9 +198,10 @@ class Inventory:
         """Add a batch that is new or replaces a corrupt copy, and cache it."""
         feed = self._get_or_create(batch.feed, batch.signed)
         segment = Segment.of(batch)
-        if feed.corrupt:
-            feed.remove(segment)
-        feed.add(segment)
+        if feed.corrupt and feed.holds(batch.first):
+            feed.repair(segment)
+        else:
+            feed.add(segment)
         self.entries += batch.count
         self._update_digest(feed)
         return self.cache.add(batch)
@@ -207,6 +212,7 @@ class Inventory:
             self.cache.remove(batch.encoded)
             with self.removing(batch.feed, batch.first, batch.last) as feed:
                 feed.remove(Segment.of(batch))
+            self._remove_if_unused(feed)
 
     @contextmanager
     def removing(self, feed_id: FeedId, first: int, last: int) -> Iterator[Feed]:
@@ -334,73 +340,106 @@ class Inventory:
 
     def branches(self, signed: FeedId) -> list[Feed]:
         """Return a feed and all its branches, or an empty list if it has not forked."""
-        if signed not in self._forked:
-            return []
-        feed_ids = (signed, *self.roots[signed.author])
-        feeds = [self.feeds[feed_id] for feed_id in feed_ids]
-        return [feed for feed in feeds if feed.signed == signed]
+        return list(self._forked.get(signed, ()))
 
     def has_forked(self, feed_id: FeedId) -> bool:
-        """Return whether a feed is a branch or has branches."""
-        return bool(self._forked) and self[feed_id].signed in self._forked
-
-    def branches_at(self, signed: FeedId, root: Root) -> list[FeedId]:
-        """Return the branches of a feed that start at the given root."""
-        roots = self.roots.get(signed.author, {})
-        return [feed.id for feed in self.branches(signed) if roots.get(feed.id) == root]
+        """Return whether a feed has branches, or is or is claimed to be a branch."""
+        if feed_id in self.feeds:
+            return self.feeds[feed_id].signed in self._forked
+        return feed_id in self.hints
 
     def is_blocked(self, author: AuthorKey) -> bool:
         """
         Return whether an author has too many branches for us to forward its batches.
         """
-        return len(self.roots.get(author, ())) > MAX_BRANCHES
+        return len(self.branches_by_author.get(author, ())) > MAX_BRANCHES
 
-    def may_branch(self, branch_id: FeedId, signed: FeedId, part: Segment) -> bool:
-        """
-        Return whether a segment of ``signed`` can be stored under a branch ID.
+    def begin_branch(self, branch_id: FeedId, signed: FeedId, root: Root) -> Feed:
+        """Create an empty branch of ``signed`` under an unused ID."""
+        branch = self._get_or_create(branch_id, signed)
+        branch.root = root
+        self._register_branch(branch)
+        return branch
 
-        This is not allowed if the author is blocked or if the ID is already in use for
-        other entries. Authors choose their epochs, so they can cause such collisions.
+    def move(self, change: Rename) -> None:
         """
-        existing = self.feeds.get(branch_id) or Feed(branch_id, signed=signed)
-        if existing.signed != signed or self.is_blocked(branch_id.author):
+        Move entries to another feed, and remove a provisional branch that this empties.
+
+        The range must not start or end in the middle of a pending batch.
+        """
+        source = self.feeds[change.old]
+        target = self.feeds[change.new]
+        source.move(change.part, to=target)
+        target.root = min(target.root, change.part.root)
+        self.cache.rename(source.id, target.id, change.part)
+        self._recent_moves.append(change)
+        self._update_digest(source)
+        self._update_digest(target)
+        self._remove_if_unused(source)
+
+    def current_floors(self, raised: FloorRaised) -> list[FloorRaised]:
+        """
+        Translate a floor that the store reports into floors of the current feeds.
+
+        The store works in another thread, so it can delete entries under an ID that
+        they no longer have. When it catches up, it moves the floor in the same way.
+        """
+        return self._follow_moves(raised, list(self._recent_moves))
+
+    def _follow_moves(
+        self, raised: FloorRaised, moves: list[Rename]
+    ) -> list[FloorRaised]:
+        if not self._has_moved(raised.feed, raised.floor, moves):
+            return [raised]
+        floors: list[FloorRaised] = []
+        for index, move in enumerate(moves):
+            part = move.part
+            if move.old != raised.feed or raised.floor < part.first:
+                continue
+            if raised.floor > part.last:
+                moved = FloorRaised(move.new, part.last, part.tip)
+            else:
+                moved = FloorRaised(move.new, raised.floor, raised.tip)
+                raised = FloorRaised(move.old, part.first - 1, part.prev)
+            floors += self._follow_moves(moved, moves[index + 1 :])
+        source = self.feeds.get(raised.feed)
+        if source is not None and source.root.first <= raised.floor:
+            floors.append(raised)
+        return floors
+
+    def _has_moved(self, feed_id: FeedId, seq: int, moves: list[Rename]) -> bool:
+        """Return whether an entry that the store has under an ID has since left it."""
+        feed = self[feed_id]
+        cached = self.cache.find(feed_id, seq)
+        is_pending = cached is not None and cached.encoded in self.cache.pending
+        if seq <= feed.floor or (feed.holds(seq) and not is_pending):
             return False
-        return not existing.holds(part.first) and not existing.contradicts(part)
+        return any(
+            move.old == feed_id and move.part.first <= seq <= move.part.last
+            for move in moves
+        )
 
-    def begin_branch(self, branch_id: FeedId, signed: FeedId, root: Root) -> None:
-        """Record that a branch of ``signed`` starts at the given root."""
-        author = branch_id.author
-        self._get_or_create(branch_id, signed)
-        self._get_or_create(signed, signed)
-        self._forked.add(signed)
-        self.roots.setdefault(author, {}).setdefault(branch_id, root)
-        if self.is_blocked(author):
+    def _remove_if_unused(self, branch: Feed) -> None:
+        is_unused = branch.is_provisional and not branch.segments and not branch.floor
+        if is_unused and branch.id in self.feeds:
+            del self.feeds[branch.id]
+            self._feed_budget.release(branch.id.author, branch.id)
+            self.authors[branch.id.author] -= 1
+            self._forked[branch.signed].remove(branch)
+
+    def _register_branch(self, branch: Feed) -> None:
+        author = branch.id.author
+        trunk = self._get_or_create(branch.signed, branch.signed)
+        self._forked.setdefault(branch.signed, [trunk]).append(branch)
+        if branch.is_provisional:
+            return
+        branches = self.branches_by_author.setdefault(author, [])
+        branches.append(branch)
+        if len(branches) == MAX_BRANCHES + 1:
             feed_ids = list(self._feed_budget.items_of(author))
             feed_ids += [value.feed for value in self.registers_of(author)]
             for feed_id in feed_ids:
                 self._update_digest(self.feeds[feed_id])
-
-    def move(self, source: Feed, target_id: FeedId, root: Root) -> None:
-        """Move the entries from ``root`` up to the next gap into another feed."""
-        target = self._get_or_create(target_id, source.signed)
-        moved = source.move(root.first, root.prev, to=target)
-        self.cache.rename(source.id, target_id, moved)
-        self._update_digest(source)
-        self._update_digest(target)
-        if not source.segments:
-            # If the source was a branch, it turned out to be part of another one.
-            self.roots.get(target_id.author, {}).pop(source.id, None)
-
-    def _fork_points(self, feed: Feed) -> Iterator[int]:
-        """Yield each sequence number in a feed after which a branch starts."""
-        for branch_id, root in self.roots.get(feed.id.author, {}).items():
-            if branch_id == feed.id or self[branch_id].signed != feed.signed:
-                continue
-            # A branch that starts at entry 1 can only fork from the original feed.
-            if root.first == 1 and feed.id != feed.signed:
-                continue
-            if feed.tip_at(root.first - 1) == root.prev:
-                yield root.first - 1
 
 
 def register_size(batch: Batch) -> int:
@@ -419,6 +458,8 @@ class EncodedBatch(Struct):
     encoded: bytes
     span: Ranges
     """The sequence numbers from ``first`` to ``last``."""
+    signed: FeedId
+    """The feed that the author signed the batch for."""
 
     @classmethod
     def of(cls, batch: Batch) -> EncodedBatch:
@@ -435,6 +476,7 @@ class EncodedBatch(Struct):
             last=last,
             encoded=batch.encoded,
             span=span(first, last),
+            signed=batch.signed,
         )
 
 
@@ -539,8 +581,23 @@ class BatchCache:
             if batch.last <= last and batch.encoded in persisted:
                 self.remove(batch.encoded)
 
-    def rename(self, old: FeedId, new: FeedId, moved: range) -> None:
-        """Move the batches that start within ``moved`` to another feed."""
-        for batch in self._by_feed.pop(old, []):
-            batch.feed = new if batch.first in moved else old
-            insort(self._by_feed.setdefault(batch.feed, []), batch, key=_by_first)
+    def rename(self, old: FeedId, new: FeedId, part: Segment) -> None:
+        """Move the batches in a range to another feed, and evict one that it splits."""
+        straddling = self.find(old, part.first)
+        if straddling is not None and straddling.first < part.first:
+            self.remove(straddling.encoded)
+
+        source = self._by_feed.get(old, [])
+        start = bisect_right(source, part.first - 1, key=_by_first)
+        end = bisect_right(source, part.last, key=_by_first)
+        moved = source[start:end]
+        if not moved:
+            return
+        del source[start:end]
+        if not source:
+            del self._by_feed[old]
+        for batch in moved:
+            batch.feed = new
+        target = self._by_feed.setdefault(new, [])
+        position = bisect_right(target, part.first, key=_by_first)
+        target[position:position] = moved

@@ -6,6 +6,7 @@ dispatches events to the parts of the protocol and assembles the outgoing frames
 
 - ``overlay`` decides which members to link to.
 - ``intake`` verifies incoming batches and inserts them into their feeds.
+- ``comparison`` and ``forks`` handle batches that overlap or contradict stored entries.
 - ``push`` broadcasts live batches.
 - ``pull`` requests missing entries.
 - ``digests`` finds the differences between two nodes.
@@ -26,10 +27,10 @@ from gossipchat.log.batch import Batch
 from gossipchat.log.feed import REGISTERS, Author, Feed, Segment
 from gossipchat.log.ranges import NO_RANGES, Ranges, span
 from gossipchat.memory import MIB, Budget, MemoryUsage
-from gossipchat.replication import events, pull, push
+from gossipchat.replication import events, intake, pull, push
 from gossipchat.replication.config import ReplicationConfig
 from gossipchat.replication.events import Effect, Event, Link, Load, SendFrames
-from gossipchat.replication.intake import FROM_DISK, Intake
+from gossipchat.replication.intake import FROM_DISK
 from gossipchat.replication.inventory import EncodedBatch, Inventory
 from gossipchat.replication.overlay import Overlay, RedialDue
 from gossipchat.replication.state import Neighbor, ReplicationState, TimerKey
@@ -118,13 +119,14 @@ class Replication:
 
         Effects that send frames come before effects that write to disk.
         """
+        self.state.comparison_work = 0
         effects = self._dispatch(event, now)
         # Almost any event can produce output for any neighbor, so check all of them.
         sends: list[Effect] = []
         for neighbor in self.state.neighbors:
             if not neighbor.busy and neighbor.may_have_output():
                 sends += self._flush(neighbor, now)
-            if neighbor.requests or neighbor.offers or neighbor.register_offers:
+            if neighbor.requests or neighbor.has_offers():
                 sends += self.state.start_timer(TimerKey.WANTS, REQUEST_CHECK_INTERVAL)
         return sends + effects
 
@@ -143,7 +145,8 @@ class Replication:
     @property
     def blocked_authors(self) -> list[AuthorKey]:
         """The authors that are not forwarded because they have too many branches."""
-        return list(filter(self._inventory.is_blocked, self._inventory.roots))
+        authors = self._inventory.branches_by_author
+        return list(filter(self._inventory.is_blocked, authors))
 
     @property
     def last_linked(self) -> float | None:
@@ -242,7 +245,7 @@ class Replication:
     def _missing(self, feed: FeedId) -> Ranges:
         offered = NO_RANGES
         for neighbor in self.state.neighbors:
-            offered = offered.union(neighbor.known_ranges(feed))
+            offered = offered.union(neighbor.offered_ranges(feed))
         return self._inventory.missing(feed, offered)
 
     # --- Events -----------------------------------------------------------------------
@@ -285,7 +288,7 @@ class Replication:
                 state.backfill_paused_until = 0.0
                 pull.recheck_offers(state)
             case shared.Publish(batch):
-                return Intake(state, link=None, now=now).insert(batch)
+                return intake.publish(state, batch, now)
             case shared.BatchesNotPersisted(batches):
                 failed = map(self.with_current_feed, batches)
                 pull.handle_write_failure(state, failed, now)
@@ -375,6 +378,8 @@ class Replication:
                 effects = self._receive_have(sender, have, now)
             case frames.Want() as want:
                 pull.receive_want(self.state, sender, want)
+            case frames.Lack() as lack:
+                pull.receive_lack(self.state, sender, lack)
             case frames.Graft() as graft:
                 push.receive_graft(self.state, sender, graft)
             case frames.Prune() as prune:
@@ -394,7 +399,9 @@ class Replication:
         effects: list[Effect] = []
         try:
             for encoded in frame.batches:
-                effects += Intake(self.state, sender.link, now).receive(encoded)
+                effects += intake.receive(
+                    self.state, encoded, sender.link, now, branch=frame.branch
+                )
         except DecodeError:
             effects += [Count("dropped.invalid_batch"), Count("links.faulty")]
             return effects + self._overlay.close(sender, INVALID_BATCH_REASON, now)
@@ -433,26 +440,25 @@ class Replication:
         links = self.state.links
         match event:
             case events.Loaded(link) if link == FROM_DISK:
-                return self._coalesce(self._resume_comparisons(event, now))
+                return self._coalesce(intake.finish_load(self.state, event, now))
             case events.Loaded(link, feed, first, last, batches) if link in links:
                 loaded = [EncodedBatch.of(batch) for batch in batches]
                 links[link].outbox.finish_load(feed, first, last, loaded)
             case events.CorruptionFound(feed, segment):
                 self._refetch_corrupt_batch(feed, segment)
-            case events.FloorRaised(feed, floor, tip):
-                self._raise_floor(feed, floor, tip)
+            case events.FloorRaised():
+                for raised in self._inventory.current_floors(event):
+                    self._raise_floor(raised.feed, raised.floor, raised.tip)
             case events.Salvaged():
                 return self._coalesce(self._salvage(event.batches, now))
         return []
 
-    def _resume_comparisons(self, loaded: events.Loaded, now: float) -> list[Effect]:
-        effects: list[Effect] = []
-        waiting = self.state.pending_comparisons.pop((loaded.feed, loaded.first), ())
-        for batch, link in waiting:
-            effects += Intake(self.state, link, now).insert(batch, loaded)
-        return effects
-
     def _refetch_corrupt_batch(self, feed_id: FeedId, segment: Segment) -> None:
+        enclosing = self._inventory[feed_id].segment_at(segment.first)
+        if enclosing is None or enclosing.last < segment.last:
+            # The batch has been deleted or moved since it was checked. If it is still
+            # stored, the check after the next restart reports it again.
+            return
         with self._inventory.removing(feed_id, segment.first, segment.last) as feed:
             feed.add(corrupt=[segment])
         lost = span(segment.first, segment.last)
@@ -460,7 +466,7 @@ class Replication:
             neighbor.outbox.remove(feed_id, lost)
         # Ask two neighbors now. If neither has the batch, digests will find a copy.
         for neighbor in self.state.neighbors[:2]:
-            neighbor.want(feed_id, lost)
+            neighbor.doubt(feed_id, lost)
 
     def _raise_floor(self, feed_id: FeedId, floor: int, tip: bytes) -> None:
         with self._inventory.removing(feed_id, 1, floor) as feed:
@@ -473,7 +479,7 @@ class Replication:
         effects: list[Effect] = []
         for encoded in batches:
             try:
-                effects += Intake(self.state, FROM_DISK, now).receive(encoded)
+                effects += intake.receive(self.state, encoded, FROM_DISK, now)
             except DecodeError:
                 # The remaining batches may still be intact.
                 effects.append(Count("dropped.invalid_batch"))
@@ -491,6 +497,8 @@ class Replication:
             case TimerKey.WANTS:
                 pull.expire_requests(self.state, now)
                 return self._overlay.close_stalled_links(now)
+            case TimerKey.COMPARE:
+                return self._coalesce(intake.resume_comparisons(self.state, now))
             case TimerKey.DIGEST:
                 return self._maintain_links(now)
             case TimerKey.ANTI_ENTROPY:
@@ -546,6 +554,7 @@ class Replication:
             # newer ones that the graft causes to be pushed.
             *pull.next_wants(self.state, neighbor, now),
             *push.next_tree_changes(neighbor),
+            *pull.next_lacks(self.state, neighbor),
             *pull.next_haves(self.state, neighbor),
         ]
         if neighbor.digests.is_due:
@@ -615,17 +624,22 @@ def _receive_digest(sender: Neighbor, digest: frames.Digest) -> None:
 
 
 def _pack_into_frames(batches: list[EncodedBatch]) -> list[frames.Batches]:
-    """Group batches into frames. A large batch gets a frame of its own."""
-    groups: list[list[bytes]] = []
+    """Group batches into frames. A large batch or a branch starts a new frame."""
+    groups: list[tuple[int | None, list[bytes]]] = []
     free_bytes = 0
     for batch in batches:
         size = len(batch.encoded)
-        if size > free_bytes or len(groups[-1]) == frames.MAX_BATCHES_PER_FRAME:
-            groups.append([])
+        branch = None if batch.feed == batch.signed else batch.feed.epoch
+        if (
+            size > free_bytes
+            or groups[-1][0] != branch
+            or len(groups[-1][1]) == frames.MAX_BATCHES_PER_FRAME
+        ):
+            groups.append((branch, []))
             free_bytes = frames.MAX_MULTI_BATCH_BYTES
-        groups[-1].append(batch.encoded)
+        groups[-1][1].append(batch.encoded)
         free_bytes -= size
-    return [frames.Batches(tuple(group)) for group in groups]
+    return [frames.Batches(tuple(group), branch) for branch, group in groups]
 
 
 def _is_announcement_or_digest(event: events.FrameReceived) -> bool:

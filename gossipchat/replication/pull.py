@@ -5,6 +5,11 @@ If a neighbor advertises entries that we lack, its feed becomes an *offer*. When
 link is ready for more data, we request part of what the neighbor offers, up to a window
 of outstanding entries. Each missing range is requested from one neighbor at a time. If
 that request times out or the link closes, we try another neighbor.
+
+Some entries are requested without an offer: to compare them with ours, to search for a
+fork point or to replace a corrupt copy. These are *doubted*, and their requests time
+out and are repeated like any other. A neighbor responds to every request, either with
+the batches or with a ``Lack`` frame.
 """
 
 from collections.abc import Iterable
@@ -12,13 +17,20 @@ from itertools import islice
 
 from gossipchat.effects import Gap
 from gossipchat.log.batch import Batch
-from gossipchat.log.feed import MAX_SEGMENTS, REGISTERS
+from gossipchat.log.feed import MAX_SEGMENTS, REGISTERS, Feed
 from gossipchat.log.ranges import NO_RANGES, Ranges, span
 from gossipchat.replication.config import FEEDS_PER_FRAME, MAX_RANGES_PER_FEED
 from gossipchat.replication.inventory import EncodedBatch
 from gossipchat.replication.state import Neighbor, RangeRequest, ReplicationState
 from gossipchat.types import AuthorKey, FeedId
-from gossipchat.wire.frames import FeedRanges, Have, Want
+from gossipchat.wire.frames import (
+    MAX_FEEDS_PER_FRAME,
+    MAX_RANGES,
+    FeedRanges,
+    Have,
+    Lack,
+    Want,
+)
 
 MAX_REQUESTED_ENTRIES = 4096
 """Maximum number of entries requested from one neighbor, however small they are."""
@@ -32,6 +44,9 @@ WANT_TIMEOUT = 5.0
 
 MAX_WANT_TIMEOUT = 30.0
 """Seconds after which a request expires even if the neighbor is delivering others."""
+
+FORK_SEARCH_STEP = 256
+"""Number of earlier entries requested in each step of the search for a fork point."""
 
 _SIZE_AVERAGE_WEIGHT = 1 / 16
 """The weight of each sample in the moving average of entry sizes."""
@@ -80,12 +95,84 @@ def receive_have(state: ReplicationState, sender: Neighbor, item: FeedRanges) ->
         _send_fork_evidence(state, sender, feed_id.author)
         return False
 
-    if _has_conflicting_tip(state, feed_id, ranges.highest, item.tip):
-        sender.want(feed_id, span(ranges.highest, ranges.highest))
+    if item.signed is not None or inventory.has_forked(feed_id):
+        _examine_forked_feed(state, sender, item)
+    elif _has_conflicting_tip(state, feed_id, ranges.highest, item.tip):
+        sender.doubt(feed_id, span(ranges.highest, ranges.highest))
     sender.learn(feed_id, ranges)
     if item.floor:
         sender.unlearn(feed_id, span(1, item.floor))
-    return bool(inventory.missing(feed_id, sender.known_ranges(feed_id)))
+    return bool(inventory.missing(feed_id, sender.offered_ranges(feed_id)))
+
+
+def _examine_forked_feed(
+    state: ReplicationState, sender: Neighbor, item: FeedRanges
+) -> None:
+    """
+    Work out which advertised entries we already have, by their hash and not their ID.
+
+    A node that lacks the entries around a fork point cannot derive the IDs of the
+    branches, so the sender's IDs may differ from ours.
+    """
+    inventory = state.inventory
+    signed = FeedId(item.author, item.epoch if item.signed is None else item.signed)
+    feeds = inventory.branches(signed) or [inventory[signed]]
+    offered = Ranges(item.ranges[:MAX_RANGES_PER_FEED])
+    last = offered.highest
+    if item.feed != signed:
+        # We would drop these entries, since they may be ones that we have deleted.
+        deleted = min([feeds[0].floor, *(feed.end.first - 1 for feed in feeds[1:])])
+        sender.mark_examined(item.feed, span(1, deleted))
+    if not offered or not item.tip:
+        return
+
+    for feed in feeds:
+        segment = feed.segment_at(last)
+        if segment and segment.last == last and segment.tip.startswith(item.tip):
+            if feed.id != item.feed:
+                first = feed.root.first if feed.floor else segment.first
+                sender.mark_examined(item.feed, span(max(first, offered[-1][0]), last))
+                if offered.lowest < first:
+                    search_for_fork_point(state, sender, item.feed, feed, is_new=False)
+            return
+    newest = span(last, last)
+    is_missing = inventory.missing(item.feed, newest)
+    is_examined = sender.examined.get(item.feed, NO_RANGES).within(last, last)
+    if not is_missing and not is_examined and last > feeds[0].floor:
+        sender.doubt(item.feed, newest)
+
+
+def search_for_fork_point(
+    state: ReplicationState,
+    neighbor: Neighbor,
+    their_id: FeedId,
+    branch: Feed,
+    *,
+    is_new: bool,
+) -> None:
+    """
+    Request the entries that precede a provisional branch.
+
+    Those entries extend the branch when they arrive, so the search walks backward until
+    it reaches entries that we already have.
+
+    Args:
+        state: The replication state.
+        neighbor: A neighbor that has entries of the branch.
+        their_id: The ID under which the neighbor stores those entries.
+        branch: The branch. Nothing is requested unless it is provisional.
+        is_new: Whether the branch has just gained a new first entry. Otherwise this
+            only resumes an interrupted search, and skips entries that were examined.
+    """
+    if not branch.is_provisional or branch.floor:
+        return
+    inventory = state.inventory
+    floor = max(inventory[branch.signed].floor, inventory[their_id].floor)
+    start = branch.root.first
+    earlier = span(max(floor + 1, start - FORK_SEARCH_STEP), start - 1)
+    if not is_new:
+        earlier = earlier.minus(neighbor.examined.get(their_id, NO_RANGES))
+    neighbor.doubt(their_id, earlier)
 
 
 def _send_fork_evidence(
@@ -96,8 +183,8 @@ def _send_fork_evidence(
     """
     if author not in neighbor.sent_fork_evidence:
         neighbor.sent_fork_evidence.add(author)
-        for branch_id, root in state.inventory.roots[author].items():
-            neighbor.outbox.push(branch_id, span(root.first, root.first))
+        for branch in state.inventory.branches_by_author[author]:
+            neighbor.outbox.push(branch.id, branch.ranges.take(1))
 
 
 def _has_conflicting_tip(
@@ -126,6 +213,7 @@ def next_wants(state: ReplicationState, neighbor: Neighbor, now: float) -> list[
     if neighbor.should_check_offers:
         neighbor.should_check_offers = False
         _request_registers(state, neighbor, now)
+        _request_doubted(state, neighbor, now)
         _fill_window(state, neighbor, now)
 
     items_by_urgency: dict[bool, list[FeedRanges]] = {}
@@ -139,17 +227,47 @@ def next_wants(state: ReplicationState, neighbor: Neighbor, now: float) -> list[
 
 
 def receive_want(state: ReplicationState, sender: Neighbor, want: Want) -> None:
-    """Queue the requested entries that we have."""
+    """Queue the requested entries that we have, and a ``Lack`` for the others."""
     for item in want.feeds:
         feed = state.inventory[item.feed]
         requested = Ranges(item.ranges[:MAX_RANGES_PER_FEED])
-        if requested.within(1, feed.floor):
-            # The sender does not know that we have deleted these entries.
-            sender.advertise(feed.id)
         available = feed.ranges.intersection(requested)
-        if available and not state.inventory.is_blocked(feed.id.author):
+        if state.inventory.is_blocked(feed.id.author):
+            available = NO_RANGES
+        if available:
             sender.unlearn(feed.id, available)
             sender.outbox.add(feed.id, available, urgent=want.urgent)
+        if available != requested and len(sender.lacks) < MAX_FEEDS_PER_FRAME:
+            lacking = requested.minus(available)
+            lacking = lacking.union(sender.lacks.get(feed.id, NO_RANGES))
+            sender.lacks[feed.id] = Ranges(lacking[:MAX_RANGES_PER_FEED])
+
+
+def next_lacks(state: ReplicationState, neighbor: Neighbor) -> list[Lack]:
+    """Build the ``Lack`` frame for a neighbor's next flush, if one is needed."""
+    items = []
+    for feed, ranges in neighbor.lacks.items():
+        if not state.inventory.is_blocked(feed.author):
+            # Entries may have arrived, and been advertised, since the request.
+            ranges = ranges.minus(state.inventory[feed].ranges)
+        if ranges:
+            items.append(FeedRanges.of(feed, ranges[:MAX_RANGES_PER_FEED]))
+    neighbor.lacks.clear()
+    return [Lack(feeds=tuple(items))] if items else []
+
+
+def receive_lack(state: ReplicationState, sender: Neighbor, lack: Lack) -> None:
+    """Cancel requests that a neighbor cannot serve, so that others can take them."""
+    for item in lack.feeds:
+        lacking = Ranges(item.ranges[:MAX_RANGES_PER_FEED])
+        sender.unlearn(item.feed, lacking)
+        sender.resolve_doubt(item.feed, lacking)
+        request = sender.requests.get(item.feed)
+        if request is not None:
+            request.ranges = Ranges(request.ranges.minus(lacking)[:MAX_RANGES])
+            if not request.ranges:
+                del sender.requests[item.feed]
+    recheck_offers(state)
 
 
 def request_urgently(state: ReplicationState, gaps: Iterable[Gap], now: float) -> None:
@@ -163,7 +281,7 @@ def request_urgently(state: ReplicationState, gaps: Iterable[Gap], now: float) -
         first = max(first, last - state.config.newest_first + 1)
         newest = state.inventory.missing(feed, span(first, last))
         for neighbor in state.neighbors:
-            available = newest.intersection(neighbor.known_ranges(feed))
+            available = newest.intersection(neighbor.offered_ranges(feed))
             chosen = _requestable(state, neighbor, feed, available)
             request = neighbor.requests.get(feed)
             if request is not None:
@@ -183,6 +301,17 @@ def _request_registers(state: ReplicationState, neighbor: Neighbor, now: float) 
             del neighbor.register_offers[feed]
         elif _requestable(state, neighbor, feed, missing):
             _request(neighbor, feed, missing, now, urgent=True)
+
+
+def _request_doubted(state: ReplicationState, neighbor: Neighbor, now: float) -> None:
+    if now < state.backfill_paused_until:
+        return
+    for feed, ranges in neighbor.doubted.items():
+        has_room = len(neighbor.requests) < 2 * state.config.max_wanted_feeds
+        # A neighbor sends the lowest entries first. If the next step of a search were
+        # requested early, it would interrupt this one and leave a gap.
+        if has_room and feed not in neighbor.requests:
+            _request(neighbor, feed, ranges, now, urgent=False)
 
 
 def _fill_window(state: ReplicationState, neighbor: Neighbor, now: float) -> None:
@@ -219,7 +348,7 @@ def _choose_requests(
 
     The newest entries of every feed come first, because people read those first. Older
     entries follow in ascending order. A forked feed is fetched strictly in order,
-    because a batch can be assigned to a branch only if we have its predecessor.
+    because a batch that arrives before its predecessor needs a provisional branch.
 
     Returns:
         The entries to request from each feed, and whether the request is urgent.
@@ -233,7 +362,7 @@ def _choose_requests(
     for feed, fresh in neighbor.offers.items():
         if len(newest) == max_feeds or len(older) == max_feeds:
             break
-        missing = inventory.missing(feed, neighbor.known_ranges(feed))
+        missing = inventory.missing(feed, neighbor.offered_ranges(feed))
         if not missing:
             completed.append(feed)
             continue
@@ -364,7 +493,7 @@ def recheck_offers(state: ReplicationState) -> None:
     Call this when a condition that was blocking requests may have cleared.
     """
     for neighbor in state.neighbors:
-        neighbor.should_check_offers = bool(neighbor.offers or neighbor.register_offers)
+        neighbor.should_check_offers = neighbor.has_offers()
 
 
 def handle_write_failure(
@@ -373,7 +502,10 @@ def handle_write_failure(
     """Discard batches that could not be persisted, and request them after a backoff."""
     for batch in batches:
         state.inventory.discard_pending(batch)
+        if batch.signed in state.comparisons:
+            state.comparisons[batch.signed].forget_hashes()
         for neighbor in state.neighbors:
+            neighbor.forget_examined(batch.feed.author)
             neighbor.outbox.remove(batch.feed, span(batch.first, batch.last))
             if batch.feed in neighbor.known:
                 neighbor.offer(batch.feed)

@@ -123,7 +123,7 @@ def wait_or_graft(
 
     Call this when the announcement arrives, and again each time the graft timer fires.
     """
-    missing = state.inventory.missing(feed, announcer.known_ranges(feed))
+    missing = state.inventory.missing(feed, announcer.offered_ranges(feed))
     awaited = announcer.awaited.pop(feed, None)
     if not missing:
         return []
@@ -174,6 +174,10 @@ def _graft_and_request(
         if source is not announcer and now + TIMER_TOLERANCE >= deadline:
             # An earlier graft did not deliver the entries, so cancel its request.
             del source.requests[feed]
+    parent = state.parents.get(feed.author)
+    if parent is not None and parent.neighbor is announcer:
+        # Our parent announces instead of pushing, so it has not acted on our graft.
+        announcer.tree_changes[feed.author] = None
     make_parent(state, announcer, feed.author, now)
     announcer.offer(feed, fresh=True)
 

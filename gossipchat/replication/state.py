@@ -11,12 +11,14 @@ unbounded amount.
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Hashable
 from enum import Enum, auto
+from itertools import islice
 from random import Random
 from typing import NamedTuple
 
-from msgspec import Struct
+from msgspec import Struct, field
 
 from gossipchat.effects import StartTimer
 from gossipchat.log.batch import Batch
@@ -30,10 +32,16 @@ from gossipchat.replication.config import (
 )
 from gossipchat.replication.digests import DigestExchange
 from gossipchat.replication.events import Effect, Link
-from gossipchat.replication.inventory import Inventory
+from gossipchat.replication.inventory import EncodedBatch, Inventory
 from gossipchat.replication.outbox import Outbox
-from gossipchat.types import Address, AuthorKey, FeedId
+from gossipchat.types import Address, AuthorKey, BoundedDict, FeedId
 from gossipchat.wire.frames import MAX_FEEDS_PER_FRAME
+
+MAX_DOUBTED_FEEDS = 64
+"""Maximum number of feeds in ``Neighbor.doubted``."""
+
+MAX_EXAMINED_FEEDS = 128
+"""Maximum number of feeds in ``Neighbor.examined``."""
 
 
 class TimerKey(Enum):
@@ -51,6 +59,8 @@ class TimerKey(Enum):
     """Compare digests with a member that we have no link to."""
     DIAL = auto()
     """Dial more members, now that membership changes have had time to accumulate."""
+    COMPARE = auto()
+    """Continue to compare queued batches with stored entries."""
 
 
 class Parent(NamedTuple):
@@ -59,6 +69,35 @@ class Parent(NamedTuple):
     neighbor: Neighbor
     updated_at: float
     """When the neighbor last delivered a new batch or was grafted."""
+
+
+class Arrival(NamedTuple):
+    """A verified batch, and where it came from."""
+
+    batch: Batch
+    link: Link | None
+    """The link, ``FROM_DISK`` for a salvaged batch, or None for a local batch."""
+    offered: EncodedBatch
+    """The sender's view: its ID for the feed, and the entries that it meant to send."""
+
+
+class ComparisonQueue(Struct):
+    """The batches of one signed feed that wait to be compared with stored entries."""
+
+    arrivals: deque[Arrival] = field(default_factory=deque)
+    size: int = 0
+    """The total size of the batches in bytes."""
+    hashes: dict[tuple[FeedId, int], bytes] = {}
+    """The hashes of stored entries that have been looked up for the first batch."""
+    last_read: Batch | None = None
+    """The stored batch that the latest of those hashes came from."""
+    loading: tuple[FeedId, int] | None = None
+    """The entry that is being read from disk, if any."""
+
+    def forget_hashes(self) -> None:
+        """Discard what was looked up, because the stored entries may have changed."""
+        self.hashes.clear()
+        self.last_read = None
 
 
 class ReplicationState(Struct):
@@ -82,9 +121,10 @@ class ReplicationState(Struct):
     """The subset of links that replicate logs."""
     timers: set[Hashable] = set()
     """The keys of the running timers that ``start_timer`` started."""
-    pending_comparisons: dict[tuple[FeedId, int], list[tuple[Batch, Link | None]]] = {}
-    """Batches that are waiting for a disk read so that they can be checked for a fork,
-    each with the link that it came from. The key is the position that is being read."""
+    comparisons: dict[FeedId, ComparisonQueue] = {}
+    """The batches that wait to be compared, by the feed that they were signed for."""
+    comparison_work: int = 0
+    """The work spent on comparisons during the current event. See ``comparison``."""
     round_trips: dict[AuthorKey, float] = {}
     """The latest round-trip time to each member, in seconds."""
     parents: dict[AuthorKey, Parent] = {}
@@ -179,6 +219,18 @@ class Neighbor(Struct, eq=False):
     """When the peer last delivered entries that we had requested from it."""
     wants: dict[tuple[FeedId, bool], Ranges] = {}
     """The contents of the next ``Want`` frames, keyed by feed and urgency."""
+    lacks: dict[FeedId, Ranges] = {}
+    """The contents of the next ``Lack`` frame."""
+    doubted: BoundedDict[FeedId, Ranges] = field(
+        default_factory=lambda: BoundedDict(MAX_DOUBTED_FEEDS)
+    )
+    """Entries to request even if we have the same IDs or the peer has not offered them.
+    They are requested until the peer sends them or responds that it lacks them."""
+    examined: BoundedDict[FeedId, Ranges] = field(
+        default_factory=lambda: BoundedDict(MAX_EXAMINED_FEEDS)
+    )
+    """Entries not to request although we lack their IDs, because we have them under
+    other IDs or have deleted them. After a fork, two nodes can use different IDs."""
     haves: dict[FeedId, bool] = {}
     """The feeds for the next ``Have`` frames, and whether to mark each one as fresh."""
 
@@ -197,8 +249,6 @@ class Neighbor(Struct, eq=False):
     """Entries that the peer announced and that we have not received yet."""
 
     # State for fork handling.
-    fork_searches: dict[FeedId, int] = {}
-    """The lowest sequence number requested in each search for a fork point."""
     sent_fork_evidence: set[AuthorKey] = set()
     """Blocked authors whose branches we have already sent to the peer as evidence."""
 
@@ -221,15 +271,50 @@ class Neighbor(Struct, eq=False):
             self.digests.is_due
             or self.should_check_offers
             or self.wants
+            or self.lacks
             or self.haves
             or self.tree_changes
             or self.outbox.urgent
             or self.outbox.normal
         )
 
+    def has_offers(self) -> bool:
+        """Return whether there may be any entries to request from the peer."""
+        return bool(self.offers or self.register_offers or self.doubted)
+
     def known_ranges(self, feed: FeedId) -> Ranges:
         """Return the entries of a feed that the peer is known to have."""
         return self.known.get(feed, NO_RANGES)
+
+    def offered_ranges(self, feed: FeedId) -> Ranges:
+        """Return the entries of a feed that the peer has and we have not examined."""
+        known = self.known_ranges(feed)
+        return known.minus(self.examined[feed]) if feed in self.examined else known
+
+    def mark_examined(self, feed: FeedId, ranges: Ranges) -> None:
+        """Record that there is no use in requesting some entries from the peer."""
+        examined = self.examined.get(feed, NO_RANGES).union(ranges)
+        if examined:
+            self.examined.put(feed, Ranges(examined[:MAX_RANGES_PER_FEED]))
+
+    def forget_examined(self, author: AuthorKey) -> None:
+        """Reconsider an author's examined entries, because our copy has changed."""
+        for feed in [feed for feed in self.examined if feed.author == author]:
+            del self.examined[feed]
+            if feed in self.known:
+                self.offer(feed)
+
+    def doubt(self, feed: FeedId, ranges: Ranges) -> None:
+        """Request entries from the peer, regardless of what either side has."""
+        doubted = self.doubted.get(feed, NO_RANGES).union(ranges)
+        if doubted:
+            self.doubted.put(feed, Ranges(doubted[:MAX_RANGES_PER_FEED]))
+            self.should_check_offers = True
+
+    def resolve_doubt(self, feed: FeedId, ranges: Ranges) -> None:
+        """Stop requesting doubted entries, because the peer has responded."""
+        if feed in self.doubted:
+            self.doubt(feed, self.doubted.pop(feed).minus(ranges))
 
     def learn(self, feed: FeedId, ranges: Ranges) -> None:
         """Record that the peer has some entries, and stop sending them to it."""
@@ -285,9 +370,12 @@ class Neighbor(Struct, eq=False):
         Discard state about the peer to stay within a memory limit.
 
         The limit applies separately to the number of ranges that the peer is known to
-        have and to the number of feeds queued for it. Discarding is safe because a
-        later digest exchange rediscovers any differences.
+        have and to the number of feeds in each other table. Discarding is safe because
+        a later digest exchange rediscovers any differences.
         """
+        for table in (self.lacks, self.doubted, self.examined):
+            for feed in list(islice(table, max(0, len(table) - limit))):
+                del table[feed]
         if len(self.outbox.urgent) + len(self.outbox.normal) > limit:
             self.outbox.urgent.clear()
             self.outbox.normal.clear()

@@ -22,7 +22,7 @@ from gossipchat.types import EntryId, Reference
 APPLICATION_ID = 0x67636874
 """The value of ``PRAGMA application_id``, which is "gcht" in ASCII."""
 
-SCHEMA_VERSION = 16
+SCHEMA_VERSION = 17
 """The value of ``PRAGMA user_version``. Increment it whenever the schema changes. There
 are no migrations: a database with an older version is rebuilt from its batches (see
 ``repair``)."""
@@ -54,6 +54,9 @@ SCHEMA = f"""
         signed INTEGER NOT NULL,  -- the epoch in its batches, which differs in a branch
         floor INTEGER NOT NULL DEFAULT 0,
         floor_tip BLOB,  -- the hash of the entry at the floor
+        -- Where a branch starts, once retention has deleted its first entries.
+        root_first INTEGER,
+        root_prev BLOB,
         bytes INTEGER NOT NULL DEFAULT 0,  -- the total size of its batches
         UNIQUE (author, epoch)
     ) STRICT;
@@ -74,6 +77,12 @@ SCHEMA = f"""
     END;
     CREATE TRIGGER run_deleted AFTER DELETE ON runs BEGIN
         UPDATE feeds SET bytes = bytes - length(old.encoded) WHERE id = old.feed;
+    END;
+    CREATE TRIGGER branch_trimmed AFTER DELETE ON runs BEGIN
+        UPDATE feeds SET root_first = old.first,
+            root_prev = substr(old.encoded, {PREV_OFFSET + 1}, 32)
+        WHERE id = old.feed AND signed != epoch
+            AND (root_first IS NULL OR root_first > old.first);
     END;
     CREATE TRIGGER run_changed AFTER UPDATE ON runs BEGIN
         UPDATE feeds SET bytes = bytes - length(old.encoded) WHERE id = old.feed;

@@ -24,7 +24,7 @@ from gossipchat.log.clock import (
     SKEW_MARGIN_MS,
 )
 from gossipchat.log.entry import MAX_HLC
-from gossipchat.log.feed import Feed, Segment
+from gossipchat.log.feed import Feed, Root, Segment
 from gossipchat.membership.events import PersistCounter, PersistMember
 from gossipchat.store import tables
 from gossipchat.store.database import (
@@ -182,14 +182,18 @@ def _read_users(database: sqlite3.Connection) -> list[tuple[AuthorKey, str]]:
 
 def _read_feeds(database: sqlite3.Connection) -> Iterator[Feed]:
     rows = database.execute(
-        "SELECT id, author, epoch, signed, floor FROM feeds ORDER BY id"
+        "SELECT id, author, epoch, signed, floor, floor_tip, root_first, root_prev"
+        " FROM feeds ORDER BY id"
     )
-    for feed_row, author, epoch, signed_epoch, floor in rows:
+    for feed_row, author, epoch, signed_epoch, floor, floor_tip, first, prev in rows:
         segments = list(_read_segments(database, feed_row))
         if segments or floor:
             feed_id = FeedId(author, to_unsigned(epoch))
             signed_id = FeedId(author, to_unsigned(signed_epoch))
-            yield Feed(feed_id, segments, floor, signed_id)
+            root = Root(first=first, prev=prev) if first else None
+            yield Feed(
+                feed_id, segments, floor, signed_id, floor_tip=floor_tip, root=root
+            )
 
 
 def _read_segments(database: sqlite3.Connection, feed_row: int) -> Iterator[Segment]:

@@ -38,9 +38,11 @@ from gossipchat.errors import DecodeError, StoreError
 from gossipchat.log.batch import MAX_BATCH_ENTRIES, Batch
 from gossipchat.log.clock import milliseconds
 from gossipchat.log.entry import MAX_SEQ
+from gossipchat.log.feed import Root
 from gossipchat.log.ranges import Ranges, span
 from gossipchat.membership.events import ForgetMember, PersistCounter, PersistMember
 from gossipchat.memory import MIB, Budget
+from gossipchat.store.branches import has_other_entry, move_entries, split_batch
 from gossipchat.store.database import (
     PREV_HASH,
     fetch_value,
@@ -201,7 +203,8 @@ class LogTables:
         """
         Return whether a batch is already stored, and if so, overwrite its bytes.
 
-        This is how a corrupt batch is repaired after it has been fetched again.
+        This is how a corrupt batch is repaired after it has been fetched again. If the
+        new copy was batched differently, it may replace only the last few entries.
         """
         if batch.first > feed.last:
             return False
@@ -213,8 +216,10 @@ class LogTables:
         if overlapping is None:
             return False
         n, first, last, tip = overlapping
-        if (first, last, tip) != (batch.first, batch.last, batch.tip):
+        if first > batch.first or (last, tip) != (batch.last, batch.tip):
             raise StoreError("another branch of the feed is stored at this position")
+        split_batch(self.database, feed.id, Root(first=batch.first, prev=batch.prev))
+        n += batch.first - first
         self.database.execute(
             "UPDATE runs SET encoded = ? WHERE n = ?", (batch.encoded, n)
         )
@@ -449,39 +454,17 @@ class LogTables:
     # --- Forks ------------------------------------------------------------------------
 
     def rename(self, change: Rename) -> None:
-        """
-        Move a consecutive range of batches to another feed ID after a fork.
-
-        This does nothing if the batches are not stored under the old ID, so it is safe
-        to repeat.
-        """
-        rows = self.database.execute(
-            f"SELECT n, feed, signed, first, last, {PREV_HASH}, tip"
-            " FROM runs JOIN feeds ON id = feed"
-            " WHERE author = ? AND epoch = ? AND first >= ? ORDER BY first",
-            (change.old.author, to_signed(change.old.epoch), change.first),
-        ).fetchall()
-        expected_first = change.first
-        for n, old_feed_row, signed_epoch, first, last, prev, tip in rows:
-            if first != expected_first:
-                break
-            is_right_branch = tip == change.tip if change.tip else prev == change.prev
-            if first == change.first and not is_right_branch:
-                break
-            expected_first = last + 1
-
-            new_feed_row = self._feed_row(change.new, to_unsigned(signed_epoch)).id
-            self.written_bytes += WAL_BYTES_PER_ROW
-            moved = self.database.execute(
-                "UPDATE OR IGNORE runs SET feed = ? WHERE n = ?", (new_feed_row, n)
-            )
-            if moved.rowcount:
-                for table in ("entries", "future"):
-                    self.database.execute(
-                        f"UPDATE {table} SET feed = ?"
-                        " WHERE feed = ? AND seq BETWEEN ? AND ?",
-                        (new_feed_row, old_feed_row, first, last),
-                    )
+        """Move entries to another feed ID after a fork. This is safe to repeat."""
+        row = self.database.execute(
+            "SELECT id, signed FROM feeds WHERE author = ? AND epoch = ?",
+            (change.old.author, to_signed(change.old.epoch)),
+        ).fetchone()
+        if row is None or has_other_entry(self.database, row[0], change):
+            return
+        old_row, signed_epoch = row
+        new_row = self._feed_row(change.new, to_unsigned(signed_epoch)).id
+        moved_batches = move_entries(self.database, old_row, new_row, change.part)
+        self.written_bytes += WAL_BYTES_PER_ROW * moved_batches
         self._feed_row.cache_clear()
 
     # --- Rows -------------------------------------------------------------------------

@@ -193,10 +193,17 @@ class Want(_FeedList, frozen=True, tag=2):
     """Whether to send these entries first, for example because a user is waiting."""
 
 
+class Lack(_FeedList, frozen=True, tag=4):
+    """The response to a ``Want`` frame for the entries that the sender cannot send."""
+
+
 class Batches(ArrayMessage, frozen=True, tag=3):
     """Signed batches, exactly as their authors encoded them."""
 
     batches: Annotated[tuple[bytes, ...], Meta(max_length=MAX_BATCHES_PER_FRAME)]
+    branch: _Epoch | None = None
+    """If the sender stores the batches in a branch, the epoch of that branch. This only
+    tells the receiver which of its requests the frame answers."""
 
     def is_valid(self) -> bool:
         """
@@ -229,7 +236,7 @@ class Digest(ArrayMessage, frozen=True, tag=7):
     hashes: bytes
     """The concatenated 16-byte hashes, one for each group of feeds."""
     wants_reply: bool = False
-    """Whether the receiver should also send its own digest if there is a difference."""
+    """Whether the receiver should respond with its own digest."""
 
     def is_valid(self) -> bool:
         """Check that there are between 1 and ``MAX_BUCKETS`` complete hashes."""
@@ -282,7 +289,7 @@ class UnknownFrame(Struct, frozen=True):
 
 
 MembershipFrame = Heal | Claims | Verify | Verified
-_ReplicationFrame = Have | Want | Batches | Graft | Prune | Digest
+_ReplicationFrame = Have | Want | Lack | Batches | Graft | Prune | Digest
 Frame = Hello | Close | Clock | _ReplicationFrame | MembershipFrame | UnknownFrame
 _CLASSES_BY_TAG = {cls.__struct_config__.tag: cls for cls in get_args(Frame)}
 

@@ -8,7 +8,7 @@ from gossipchat.effects import BackfillRequest, LinkLost
 from gossipchat.replication.config import ReplicationConfig
 from gossipchat.replication.machine import INVALID_BATCH_REASON
 from gossipchat.types import EntryId
-from gossipchat.wire.frames import Batches, FeedRanges, Frame, Have
+from gossipchat.wire.frames import Batches, FeedRanges, Frame, Have, Lack
 from simulator.cluster import SimulatedCluster
 from simulator.network import NetworkConditions
 from tests.simulation.builders import (
@@ -198,7 +198,7 @@ def test_batches_that_a_neighbor_advertises_but_withholds_are_fetched_elsewhere(
     )
 
     def advertise_but_withhold(source: str, target: str, frame: Frame) -> Frame | None:
-        if "liar" in (source, target) and isinstance(frame, Batches):
+        if "liar" in (source, target) and isinstance(frame, Batches | Lack):
             return None
         if source == "liar" and isinstance(frame, Have):
             return Have(everything)

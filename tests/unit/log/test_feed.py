@@ -33,7 +33,7 @@ def test_removing_batches_is_idempotent_and_undoes_adding_them(
 
     for batch in batches[:removed_count] * 2:
         feed.remove(Segment.of(batch))
-        assert not feed.contradicts(batch)
+        assert feed.fits(batch)
 
     assert feed.segments == feed_with(*batches[removed_count:]).segments
 
@@ -47,12 +47,12 @@ def test_removing_batches_is_idempotent_and_undoes_adding_them(
         pytest.param([5], id="enclosing"),
     ],
 )
-def test_batch_from_another_hash_chain_contradicts_an_adjacent_segment(
+def test_batch_from_another_hash_chain_does_not_fit_beside_a_segment(
     lengths: list[int],
 ) -> None:
     entries_3_and_4 = feed_with(BATCHES[1])
 
-    assert entries_3_and_4.contradicts(batches_of_lengths(lengths)[-1])
+    assert not entries_3_and_4.fits(batches_of_lengths(lengths)[-1])
 
 
 @pytest.mark.parametrize(

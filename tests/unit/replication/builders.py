@@ -8,8 +8,8 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from msgspec.structs import replace
 
 from gossipchat.effects import MemberIdentified, Started, StartTimer, TimerFired
-from gossipchat.log.batch import Batch
-from gossipchat.log.entry import Entry
+from gossipchat.log.batch import Batch, sign_batch
+from gossipchat.log.entry import GENESIS, Entry
 from gossipchat.log.feed import Author, Feed
 from gossipchat.replication.config import ReplicationConfig
 from gossipchat.replication.events import (
@@ -22,7 +22,7 @@ from gossipchat.replication.events import (
 )
 from gossipchat.replication.machine import Replication
 from gossipchat.types import Address, AuthorKey, FeedId, NodeName
-from gossipchat.wire.frames import Batches, FeedRanges, Frame, Have, Want
+from gossipchat.wire.frames import Batches, Digest, FeedRanges, Frame, Have, Lack, Want
 
 EffectT = TypeVar("EffectT")
 
@@ -39,8 +39,11 @@ def feed_of(number: int, epoch: int = 1) -> FeedId:
 
 def author(number: int, epoch: int = 1) -> Author:
     """Return an author with a real key pair that is derived from the number."""
-    private_key = Ed25519PrivateKey.from_private_bytes(bytes([number]) * 32)
-    return Author(private_key, epoch)
+    return Author(_private_key(number), epoch)
+
+
+def _private_key(number: int) -> Ed25519PrivateKey:
+    return Ed25519PrivateKey.from_private_bytes(bytes([number]) * 32)
 
 
 LOCAL_KEY = key(100)
@@ -67,6 +70,53 @@ def make_batches(
     return [next_batch(writer, entries, size) for _ in range(count)]
 
 
+def hashes_of(batch: Batch) -> list[bytes]:
+    """Return the hash of each entry of a batch."""
+    return [batch.hash_at(seq) for seq in range(batch.first, batch.last + 1)]
+
+
+class EntryTree:
+    """
+    The entries of ``FEED`` in all of its branches, to be signed again in any batches.
+
+    Attributes:
+        contents: The encoded entries, by hash.
+        has_fork: Whether two entries have the same predecessor.
+    """
+
+    def __init__(self, batches: Iterable[Batch]) -> None:
+        """Collect the entries from batches that are in order. Ignore other feeds."""
+        self.contents: dict[bytes, bytes] = {}
+        self._chains = {GENESIS: [GENESIS]}
+        for batch in batches:
+            if batch.signed == FEED:
+                for seq, content in enumerate(batch.contents, batch.first):
+                    entry_hash = batch.hash_at(seq)
+                    self.contents[entry_hash] = content
+                    earlier = self._chains[batch.hash_at(seq - 1)]
+                    self._chains[entry_hash] = [*earlier, entry_hash]
+        predecessors = {self._chains[entry_hash][-2] for entry_hash in self.contents}
+        self.has_fork = len(predecessors) < len(self.contents)
+
+    def chain_to(self, tip: bytes) -> list[bytes]:
+        """Return the hashes up to an entry, indexed by sequence number."""
+        return self._chains[tip]
+
+    def hash_at(self, tip: bytes, seq: int) -> bytes:
+        return self._chains[tip][seq]
+
+    def sign(self, tip: bytes, first: int, last: int) -> Batch:
+        """Sign a range of the entries that lead up to ``tip``."""
+        chain = self._chains[tip]
+        contents = [self.contents[entry] for entry in chain[first : last + 1]]
+        return sign_batch(_private_key(1), FEED, first, chain[first - 1], contents)
+
+    def random_batch(self, rng: Random) -> Batch:
+        tip = rng.choice(list(self.contents))
+        last = len(self._chains[tip]) - 1
+        return self.sign(tip, max(1, last - rng.choice((0, 1, 2, 5, 20))), last)
+
+
 def batches_frame(*batches: Batch) -> Batches:
     return Batches(tuple(batch.encoded for batch in batches))
 
@@ -77,6 +127,10 @@ def have(first: int, last: int, *, fresh: bool = False, feed: FeedId = FEED) -> 
 
 def want(first: int, last: int, *, urgent: bool = False, feed: FeedId = FEED) -> Want:
     return Want(feeds=(FeedRanges.of(feed, ((first, last),)),), urgent=urgent)
+
+
+def lack(first: int, last: int, *, feed: FeedId = FEED) -> Lack:
+    return Lack(feeds=(FeedRanges.of(feed, ((first, last),)),))
 
 
 class _Timer(NamedTuple):
@@ -123,9 +177,10 @@ class ReplicationHarness:
         return effects
 
     def open_link(self, link: int, *, dialed: bool = True) -> None:
-        """Open a link to the peer ``key(link)``, and drain the initial digest."""
+        """Open a link to the peer ``key(link)``, whose inventory matches ours."""
         self.handle(LinkOpened(link, peer=key(link), dialed=dialed))
         self.drain(link)
+        self.receive(link, Digest(self.core.state.inventory.digest()))
 
     def update_members(
         self, *members: int | AuthorKey, is_live: bool = True

@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from gossipchat.effects import TimerFired
 from gossipchat.log.feed import Feed, Segment
-from gossipchat.replication.digests import FULL_REPORT_INTERVAL
+from gossipchat.replication.digests import FULL_REPORT_INTERVAL, MISMATCH_RETRIES
 from gossipchat.replication.events import LinkOpened
 from gossipchat.replication.state import TimerKey
 from gossipchat.types import AuthorKey, FeedId
@@ -123,7 +123,7 @@ def test_new_node_learns_about_2000_feeds_in_frames_of_a_valid_size() -> None:
 
 
 def test_lost_batches_are_discovered_by_the_next_digest_exchange() -> None:
-    """The link then stays idle, because neither node's inventory has changed."""
+    """The link then becomes idle, because neither node's inventory has changed."""
     sender = ReplicationHarness(9)
     receiver = ReplicationHarness()
     connect(sender, receiver)
@@ -136,10 +136,12 @@ def test_lost_batches_are_discovered_by_the_next_digest_exchange() -> None:
     exchange(sender, receiver)
     assert sum(receiver.core.behind().values()) == 2
 
-    # The nodes still differ, but nothing has changed since they last compared.
-    for node in (sender, receiver):
-        node.handle(TimerFired(TimerKey.DIGEST))
-    assert exchange(sender, receiver) == []
+    # The nodes still differ, but nothing changes, so they soon stop comparing.
+    for _ in range(MISMATCH_RETRIES + 1):
+        for node in (sender, receiver):
+            node.handle(TimerFired(TimerKey.DIGEST))
+        frames = exchange(sender, receiver)
+    assert frames == []
 
 
 def test_persistent_mismatch_eventually_causes_unchanged_feeds_to_be_listed() -> None:

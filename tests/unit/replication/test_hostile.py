@@ -28,6 +28,7 @@ from gossipchat.wire.frames import (
     Frame,
     Graft,
     Have,
+    Lack,
     Prune,
     Want,
     encode_frame,
@@ -87,9 +88,11 @@ any_batches = valid_batches | tampered_batches | st.binary(max_size=200)
 any_frames = st.one_of(
     st.builds(Have, feed_lists, st.booleans()),
     st.builds(Want, feed_lists, st.booleans()),
+    st.builds(Lack, feed_lists),
     st.builds(Graft, author_lists) | st.builds(Prune, author_lists),
     st.builds(Digest, st.binary(min_size=32, max_size=32), st.booleans()),
     st.builds(Batches, st.lists(valid_batches, max_size=20).map(tuple)),
+    st.builds(Batches, st.tuples(valid_batches), st.integers(0, 2**64 - 1)),
     st.builds(Batches, st.lists(any_batches, max_size=5).map(tuple)),
 )
 

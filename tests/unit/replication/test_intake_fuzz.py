@@ -1,9 +1,10 @@
 """
 A seeded fuzz test of how a node inserts batches.
 
-One node receives the batches of a forking feed in random order and with duplicates,
-mixed with register values, disk corruption, retention and faulty disk reads. The test
-checks the inventory after every event. Each seed replays exactly.
+One node receives the batches of a forking feed in random order, with duplicates, and
+with the same entries signed again in other batches. They are mixed with register
+values, disk corruption, retention and faulty disk reads. The test checks the inventory
+after every event. Each seed replays exactly.
 """
 
 import copy
@@ -20,20 +21,35 @@ from gossipchat.effects import (
     Count,
     Notify,
     Publish,
+    Rename,
     Started,
+    StartTimer,
+    TimerFired,
 )
 from gossipchat.log.batch import Batch
 from gossipchat.log.entry import Entry
 from gossipchat.log.feed import REGISTER_ENTRIES, REGISTERS, Author, Feed, Segment
 from gossipchat.replication import events
 from gossipchat.replication.config import ReplicationConfig
-from gossipchat.replication.events import Event, ForkSeen, Load, Loaded
+from gossipchat.replication.events import Effect, Event, ForkSeen, Load, Loaded
 from gossipchat.replication.machine import Replication
+from gossipchat.replication.state import TimerKey
 from gossipchat.types import FeedId
 from gossipchat.wire.frames import encode_frame
-from tests.unit.replication.builders import LOCAL_KEY, author, batches_frame, key
+from tests.unit.replication.builders import (
+    FEED,
+    LOCAL_KEY,
+    EntryTree,
+    author,
+    batches_frame,
+    hashes_of,
+    key,
+)
 
-SEEDS = range(100)
+SEEDS = [*range(100), 393, 638, 1118]
+"""The last three are regression tests. Seeds 393 and 638 compare batches with corrupt
+ones, and 1118 made a node merge a branch with a segment that it did not chain to."""
+
 LINKS = (1, 2)
 
 
@@ -77,7 +93,12 @@ class Fuzzer:
         rng = Random(seed)
         self._rng = rng
         self.batches = make_random_batches(rng)
-        self._batches_by_tip = {batch.tip: batch for batch in self.batches}
+        self._tree = EntryTree(self.batches)
+        # A separate generator keeps the original batches of each seed unchanged.
+        extra = Random(-seed)
+        for _ in range(extra.choice((0, 5, 30))):
+            position = extra.randrange(len(self.batches))
+            self.batches.insert(position, self._tree.random_batch(extra))
         self.counters: Counter[str] = Counter()
         config = ReplicationConfig(
             cache_bytes=rng.choice((1, 1 << 20)),
@@ -96,12 +117,11 @@ class Fuzzer:
         )
         self._now = 0.0
         self._pending: deque[Event | Load] = deque()
-        # The batches in the inventory after the last event, under their feed IDs.
+        # The fake disk, which applies writes and moves without delay.
         self._stored: list[Batch] = []
-        self._corrupt: set[Batch] = set()
-        # This is a known limitation: once retention has deleted the start of a branch,
-        # fetching those entries again can duplicate the rest of the branch.
-        self._retention_has_run = False
+        self._corrupt: set[bytes] = set()
+        self._ever_accepted: set[bytes] = set()
+        self._published: list[Batch] = []
 
     def run(self) -> None:
         rng = self._rng
@@ -136,12 +156,17 @@ class Fuzzer:
         if draw < 0.04 and on_disk:
             victim = self._rng.choice(on_disk)
             if draw < 0.01:
-                self._retention_has_run = True
+                self._stored = [
+                    stored
+                    for stored in self._stored
+                    if stored.feed != victim.feed or stored.last > victim.last
+                ]
                 return events.FloorRaised(victim.feed, victim.last, victim.tip)
-            if victim not in self._corrupt:
-                self._corrupt.add(victim)
+            if self._corrupt.isdisjoint(hashes_of(victim)):
+                self._corrupt.update(hashes_of(victim))
                 return events.CorruptionFound(victim.feed, Segment.of(victim))
-        if draw < 0.10:
+        if draw < 0.10 and self._corrupt.isdisjoint(hashes_of(batch)):
+            self._published.append(batch)
             return Publish(batch)
         if draw < 0.15:
             return events.Salvaged((batch.encoded,))
@@ -149,38 +174,65 @@ class Fuzzer:
 
     def _handle(self, event: Event) -> None:
         effects = self._node.handle(event, self._now)
-        stored_before = set(self._stored)
-        self._stored = self._check_inventory()
-        if not isinstance(event, events.FloorRaised):
-            assert stored_before <= set(self._stored), "a batch was lost"
-
         for effect in effects:
-            match effect:
-                case events.SendFrames(link, frames):
-                    # Encoding raises an error if the neighbor would reject the frame.
-                    assert all(encode_frame(frame) for frame in frames)
-                    self._pending.append(events.Drained(link))
-                case Load():
-                    self._pending.append(effect)
-                case BatchesArrived(batches):
-                    self._write(batches, stored_before)
-                case Count(name, amount):
-                    self.counters[name] += amount
-                case Notify(ForkSeen(feed)):
-                    assert self._has_fork(feed), "a fork was reported by mistake"
-                    self.counters["forks"] += 1
-                case events.EndLink():
-                    pytest.fail("a link was closed although every batch is valid")
+            self._carry_out(effect)
+        self._check_inventory()
+
+    def _carry_out(self, effect: Effect) -> None:
+        match effect:
+            case events.SendFrames(link, frames):
+                # Encoding raises an error if the neighbor would reject the frame.
+                assert all(encode_frame(frame) for frame in frames)
+                self._pending.append(events.Drained(link))
+            case Load():
+                self._pending.append(effect)
+            case StartTimer(TimerKey.COMPARE):
+                self._pending.append(TimerFired(TimerKey.COMPARE))
+            case Rename(old, new, part):
+                self._rename(old, new, part)
+            case BatchesArrived(batches):
+                self._write(batches)
+            case Count(name, amount):
+                self.counters[name] += amount
+            case Notify(ForkSeen(feed)):
+                assert self._has_fork(feed), "a fork was reported by mistake"
+                self.counters["forks"] += 1
+            case events.EndLink():
+                pytest.fail("a link was closed although every batch is valid")
 
     # --- The fake disk ----------------------------------------------------------------
 
-    def _write(self, batches: tuple[Batch, ...], stored_before: set[Batch]) -> None:
+    def _write(self, batches: tuple[Batch, ...]) -> None:
         for batch in batches:
-            assert batch in self._stored, "a batch was persisted but not stored"
-            if batch in stored_before and not self._retention_has_run:
-                assert batch in self._corrupt, "a batch was accepted twice"
-            self._corrupt.discard(batch)
+            hashes = hashes_of(batch)
+            if batch.tip in self._corrupt:
+                assert self._corrupt.issuperset(hashes), "an entry was accepted twice"
+                self._corrupt.difference_update(hashes)
+                self._rename(batch.feed, batch.feed, Segment.of(batch))
+                continue
+            assert self._ever_accepted.isdisjoint(hashes), "an entry was accepted twice"
+            self._ever_accepted.update(hashes)
+            self._stored.append(batch)
+            self.counters["excerpts"] += batch.excerpt_of is not None
         self._pending.append(BatchesPersisted(batches))
+
+    def _rename(self, old: FeedId, new: FeedId, part: Segment) -> None:
+        kept = []
+        for batch in self._stored:
+            first = max(batch.first, part.first)
+            last = min(batch.last, part.last)
+            is_moved = batch.feed == old and batch.signed == FEED and first <= last
+            if not is_moved or self._tree.hash_at(part.tip, last) != batch.hash_at(
+                last
+            ):
+                kept.append(batch)
+                continue
+            kept.append(batch.excerpt(first, last).with_feed(new))
+            if batch.first < first:
+                kept.append(batch.excerpt(batch.first, first - 1))
+            if last < batch.last:
+                kept.append(batch.excerpt(last + 1, batch.last))
+        self._stored = kept
 
     def _read(self, load: Load) -> Loaded:
         """Complete a read, which sometimes finds nothing or returns a corrupt copy."""
@@ -193,7 +245,9 @@ class Fuzzer:
         if draw < 0.05:
             found = []
         elif draw < 0.15:
-            found = [replace(batch, signature=bytes(64)) for batch in found]
+            found = [
+                replace(batch, signature=bytes(64), excerpt_of=None) for batch in found
+            ]
         return Loaded(load.link, load.feed, load.first, load.last, tuple(found))
 
     # --- Invariants -------------------------------------------------------------------
@@ -202,11 +256,10 @@ class Fuzzer:
         """Return whether two batches conflict, or another process uses our feed."""
         if feed.author == self._node.local_key:
             return True
-        prevs = [batch.prev for batch in self.batches if batch.signed == feed]
-        return len(set(prevs)) < len(prevs)
+        return feed == FEED and self._tree.has_fork
 
-    def _check_inventory(self) -> list[Batch]:
-        """Check that the inventory is consistent, and return the batches in it."""
+    def _check_inventory(self) -> None:
+        """Check that the inventory is consistent, and that it matches the disk."""
         inventory = self._node.state.inventory
         logs = [
             feed for feed in inventory.feeds.values() if feed.id.epoch not in REGISTERS
@@ -216,28 +269,43 @@ class Fuzzer:
         pending = map(Batch.parse, inventory.cache.pending)
         assert pending_usage.used == sum(batch.footprint for batch in pending)
 
-        stored: list[Batch] = []
-        for feed in logs:
-            for earlier, later in pairwise(feed.segments):
-                assert earlier.last + 1 < later.first, "segments touch or overlap"
-            for segment in feed.segments:
-                assert segment.last > feed.floor, "a segment is below the floor"
-                stored += self._chain_of(feed, segment)
-        if not self._retention_has_run:
-            assert len(stored) == len(set(stored)), "a batch is stored in two feeds"
-        return stored
+        held = [
+            (entry_hash, feed.id)
+            for feed in logs
+            if feed.signed == FEED
+            for entry_hash in self._hashes_in(feed)
+        ]
+        assert len(held) == len(dict(held)), "an entry is stored in two feeds"
+        self._store_published(dict(held))
+        on_disk = [
+            (entry_hash, batch.feed)
+            for batch in self._stored
+            if batch.signed == FEED
+            for entry_hash in hashes_of(batch)
+        ]
+        assert sorted(held) == sorted(on_disk), "the inventory and the disk differ"
 
-    def _chain_of(self, feed: Feed, segment: Segment) -> list[Batch]:
-        """Check that a segment is one unbroken hash chain, and return its batches."""
-        by_tip = self._batches_by_tip
-        chain = [by_tip[segment.tip]]
-        while chain[-1].first > segment.first:
-            chain.append(by_tip[chain[-1].prev])
-        assert chain[0].last == segment.last
-        assert chain[-1].first == segment.first
-        assert chain[-1].prev == segment.prev, "a segment mixes two branches"
-        assert all(batch.signed == feed.signed for batch in chain)
-        return [batch.with_feed(feed.id) for batch in chain]
+    def _store_published(self, held: dict[bytes, FeedId]) -> None:
+        """Put local entries on the fake disk once the node has accepted them."""
+        for batch in self._published:
+            for seq, entry_hash in enumerate(hashes_of(batch), batch.first):
+                if entry_hash in held and entry_hash not in self._ever_accepted:
+                    self._ever_accepted.add(entry_hash)
+                    excerpt = batch.excerpt(seq, seq)
+                    self._stored.append(excerpt.with_feed(held[entry_hash]))
+
+    def _hashes_in(self, feed: Feed) -> list[bytes]:
+        """Check that each segment is one unbroken hash chain, and list its entries."""
+        for earlier, later in pairwise(feed.segments):
+            assert earlier.last + 1 < later.first, "segments touch or overlap"
+        hashes = []
+        for segment in feed.segments:
+            assert segment.first > feed.floor, "a segment is below the floor"
+            chain = self._tree.chain_to(segment.tip)
+            assert len(chain) == segment.last + 1
+            assert chain[segment.first - 1] == segment.prev, "a segment mixes branches"
+            hashes += chain[segment.first :]
+        return hashes
 
 
 @pytest.mark.parametrize("seed", SEEDS)
@@ -251,12 +319,12 @@ def test_fuzzer_reaches_forks_and_every_reason_for_dropping_a_batch() -> None:
     """Guard against changes that stop the fuzzer from reaching these code paths."""
     expected = {
         "forks",
+        "excerpts",
         "batches.accepted",
         "batches.duplicate",
         "dropped.branches",
         "dropped.busy",
         "dropped.feed_limit",
-        "dropped.fork",
         "dropped.not_compared",
         "dropped.register_limit",
         "dropped.scattered",

@@ -31,6 +31,7 @@ from tests.unit.replication.builders import (
     batches_frame,
     have,
     key,
+    lack,
     make_batches,
     next_batch,
     want,
@@ -117,8 +118,8 @@ def test_entries_below_the_retention_floor_are_neither_served_nor_fetched() -> N
     assert node.core.holds(EntryId(FEED.author, FEED.epoch, seq=1))
 
     node.receive(1, want(1, 5))
-    floor_only = Have((FeedRanges.of(FEED, (), floor=3),))
-    assert node.drain_all() == [(1, floor_only), (1, batches_frame(*BATCHES[3:]))]
+    responses = [frame for _link, frame in node.drain_all()]
+    assert responses == [lack(1, 3), batches_frame(*BATCHES[3:])]
 
     # Deleted entries do not change the digest, but entries that never arrived do.
     assert digest(node) == digest(node_with(BATCHES))
@@ -155,7 +156,8 @@ def make_fork(trunk_length: int, *branch_lengths: int) -> list[list[Batch]]:
 
 
 def branch_id(first_batch: Batch) -> FeedId:
-    return branch_of(FEED, first_batch.first, first_batch.tip)
+    first = first_batch.first
+    return branch_of(FEED, first, first_batch.hash_at(first))
 
 
 @given(st.data())
@@ -189,9 +191,8 @@ def test_batch_that_overlaps_uncached_entries_is_compared_with_the_copy_on_disk(
     (load,) = node.effects_of(Load)
     node.handle(Loaded(load.link, load.feed, load.first, load.last, batches=(stored,)))
 
-    rename = Rename(
-        old=FEED, new=branch_id(stored), first=3, prev=stored.prev, tip=stored.tip
-    )
+    moved = Segment(first=3, last=8, prev=stored.prev, tip=ours[-1].tip)
+    rename = Rename(FEED, branch_id(stored), moved, first_hash=stored.hash_at(3))
     assert node.effects_of(Rename) == ([rename] if is_fork else [])
     assert node.effects_of(Notify) == ([Notify(ForkSeen(FEED, 3))] if is_fork else [])
     assert node.core.entries == (10 if is_fork else 8)
@@ -202,7 +203,7 @@ def test_fork_that_starts_before_the_stored_entries_is_reported_once() -> None:
 
     node = node_with([BATCHES[2], BATCHES[4], conflicting, conflicting])
 
-    assert node.effects_of(Notify).count(Notify(ForkSeen(FEED, seq=3))) == 1
+    assert node.effects_of(Notify) == [Notify(ForkSeen(FEED, seq=6))]
     assert node.core.entries == 8
 
 
@@ -279,7 +280,8 @@ def test_batch_below_the_floor_of_its_branch_is_dropped_as_a_duplicate() -> None
 
     node.handle(FloorRaised(branch_id(ours), floor=2, tip=ours.tip))
 
-    assert node.receive_batches(1, ours) == [Count("batches.duplicate")]
+    assert Count("batches.duplicate") in node.receive_batches(1, ours)
+    assert node.core.entries == 2
 
 
 def test_node_starts_a_new_epoch_when_another_process_writes_to_its_feed() -> None:

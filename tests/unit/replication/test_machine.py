@@ -26,6 +26,7 @@ from tests.unit.replication.builders import (
     batches_frame,
     have,
     key,
+    lack,
     make_batches,
     want,
 )
@@ -142,7 +143,7 @@ def test_batch_that_could_not_be_persisted_is_forgotten_until_it_is_resent() -> 
     node.receive(1, want(1, 1))
 
     assert node.core.entries == 0
-    assert node.frames_sent(1) == []
+    assert node.frames_sent(1) == [lack(1, 1)]
     assert BatchesArrived((BATCHES[0],)) in node.receive_batches(1, BATCHES[0])
 
 

@@ -90,10 +90,10 @@ def test_backfill_request_makes_the_newest_missing_entries_urgent_only_once() ->
 def test_forked_feed_is_requested_in_order_from_a_single_neighbor() -> None:
     """A batch that arrives before its predecessor could belong to any branch."""
     node = node_with_offers(10, newest_first=5)
-    conflicting = next_batch(author(1), entries=2)
+    conflicting = next_batch(author(1), entries=2, size=1)
     node.receive_batches(1, BATCHES[0], conflicting)
     node.drain_all()
-    branch = branch_of(FEED, 1, BATCHES[0].tip)
+    branch = branch_of(FEED, 1, BATCHES[0].hash_at(1))
 
     node.receive(1, have(1, 100, feed=branch))
     node.receive(2, have(1, 200, feed=branch))

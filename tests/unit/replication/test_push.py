@@ -242,12 +242,12 @@ def test_local_stall_does_not_cause_a_graft() -> None:
 
 
 def test_batch_announced_by_the_parent_is_requested_immediately() -> None:
-    """The parent has not received our graft yet, so it will not push the batch."""
+    """The parent has not acted on our graft, so the graft is repeated as well."""
     node = node_in_tree()
 
     node.receive(1, have(1, 2, fresh=True))
 
-    assert take_requests(node) == [(1, want(2, 2))]
+    assert take_requests(node) == [(1, want(2, 2)), (1, Graft((FEED.author,)))]
 
 
 def test_large_announced_range_is_backfilled_without_a_graft() -> None:

@@ -5,13 +5,14 @@ from msgspec.structs import replace
 
 from gossipchat.effects import BatchesArrived, Rename
 from gossipchat.errors import UsageError
-from gossipchat.log.batch import Batch
-from gossipchat.log.feed import branch_of
+from gossipchat.log.batch import Batch, sign_batch
+from gossipchat.log.feed import Segment, branch_of
 from gossipchat.replication.events import Load, Loaded
 from gossipchat.store.repair import verify_batches
 from gossipchat.types import EntryId, FeedId, Reference
 from tests.unit.replication.builders import ReplicationHarness
 from tests.unit.store.builders import (
+    ANN,
     BOB,
     DUE,
     BlockingStore,
@@ -40,13 +41,8 @@ def branch_id(batch: Batch) -> FeedId:
 
 def move_to_branch(store: BlockingStore, batch: Batch, **overrides: object) -> None:
     """Move a batch and its successors to the branch that starts with that batch."""
-    rename = Rename(
-        old=FEED,
-        new=branch_id(batch),
-        first=batch.first,
-        prev=batch.prev,
-        tip=batch.tip,
-    )
+    part = Segment(first=batch.first, last=3, prev=batch.prev, tip=LEFT_NEXT.tip)
+    rename = Rename(old=FEED, new=branch_id(batch), part=part, first_hash=batch.tip)
     store.raw.rename(replace(rename, **overrides))
     store.flush()
 
@@ -96,8 +92,9 @@ def test_rename_that_does_not_match_the_stored_batches_is_ignored(
 ) -> None:
     store.put(TRUNK, LEFT)
 
-    move_to_branch(store, LEFT, tip=bytes(32))
-    move_to_branch(store, LEFT, prev=b"p" * 32, tip=None)
+    move_to_branch(store, LEFT, first_hash=bytes(32))
+    other_chain = replace(Segment.of(LEFT), prev=b"p" * 32)
+    move_to_branch(store, LEFT, part=other_chain, first_hash=None)
     move_to_branch(store, LEFT, old=branch_id(RIGHT))
 
     assert {message.id.feed for message in store.messages()} == {FEED}
@@ -108,7 +105,9 @@ def test_branch_can_be_merged_back_into_its_feed(store: BlockingStore) -> None:
     move_to_branch(store, LEFT_NEXT)
     store.put(LEFT)
 
-    move_to_branch(store, LEFT_NEXT, old=branch_id(LEFT_NEXT), new=FEED, tip=None)
+    move_to_branch(
+        store, LEFT_NEXT, old=branch_id(LEFT_NEXT), new=FEED, first_hash=None
+    )
 
     feeds = [(message.id.feed, message.fork) for message in store.messages()]
     assert feeds == [(FEED, False)] * 3
@@ -188,3 +187,38 @@ def test_fork_at_a_corrupt_batch_shows_each_message_once(
     assert store.texts() == expected
     assert {message.fork for message in store.messages()[1:]} == {has_forked}
     assert replication.core.entries == 2 + len(incoming)
+
+
+def test_fork_inside_a_stored_batch_splits_it_into_valid_excerpts(
+    store: BlockingStore,
+) -> None:
+    contents = TRUNK.contents + LEFT.contents + LEFT_NEXT.contents
+    store.put(sign_batch(ANN, FEED, 1, TRUNK.prev, contents))
+    replication = ReplicationHarness(1, feeds=store.restart().feeds.values())
+
+    deliver(replication, store, [RIGHT])
+
+    feeds = store.restart().feeds
+    assert {feed.id: feed.ranges for feed in feeds.values()} == {
+        FEED: ((1, 1),),
+        branch_id(LEFT): ((2, 3),),
+        branch_id(RIGHT): ((2, 2),),
+    }
+    assert store.texts() == ["trunk", "left", "left next", "right"]
+    assert not any(verify_batches(store.reader, last_n=9))
+
+
+def test_corrupt_batch_is_repaired_from_smaller_batches(store: BlockingStore) -> None:
+    contents = TRUNK.contents + LEFT.contents + LEFT_NEXT.contents
+    whole = sign_batch(ANN, FEED, 1, TRUNK.prev, contents)
+    store.put(whole)
+    corrupt = whole.encoded.replace(b"left", b"lift").hex()
+    state = store.restart(f"UPDATE runs SET encoded = x'{corrupt}'")
+    replication = ReplicationHarness(1, feeds=state.feeds.values())
+    report_corruption(replication, store)
+
+    deliver(replication, store, [LEFT_NEXT, LEFT, TRUNK])
+
+    assert store.reader.batches(FEED, 1, 3, 1 << 20) == [TRUNK, LEFT, LEFT_NEXT]
+    assert not any(verify_batches(store.reader, last_n=9))
+    assert store.texts() == ["trunk", "left", "left next"]

@@ -12,6 +12,7 @@ import pytest
 from gossipchat.chat.events import Persist, Persisted, Revealed
 from gossipchat.effects import Rename
 from gossipchat.errors import StoreError
+from gossipchat.log.feed import Segment
 from gossipchat.store.store import MAX_QUEUED_JOBS, MAX_WAL_BYTES, Store
 from gossipchat.types import EntryId
 from tests.unit.store.builders import (
@@ -159,7 +160,7 @@ def test_store_recovers_from_a_lock_and_retries_a_failed_rename(
     """The caller never repeats a rename, so the store has to retry it."""
     batch = store.write("0", by=make_author(BOB))
     branch = make_author(BOB, epoch=8).feed
-    rename = Rename(old=batch.feed, new=branch, first=1, prev=batch.prev, tip=batch.tip)
+    rename = Rename(old=batch.feed, new=branch, part=Segment.of(batch))
 
     with closing(sqlite3.connect(store.path)) as other_program:
         other_program.execute("BEGIN IMMEDIATE")

@@ -1,0 +1,146 @@
+"""
+Move stored entries between the branches of a forked feed.
+
+Replication decides where entries belong (``gossipchat.replication.forks``). The store
+follows later, in its own thread, so retention may have deleted some of the entries in
+the meantime. All functions must be called inside a transaction.
+"""
+
+import sqlite3
+from typing import NamedTuple
+
+from gossipchat.effects import Rename
+from gossipchat.errors import DecodeError
+from gossipchat.log.batch import MAX_BATCH_ENTRIES, Batch
+from gossipchat.log.feed import Root, Segment
+
+
+class _BatchRow(NamedTuple):
+    n: int
+    first: int
+    last: int
+    tip: bytes
+    encoded: bytes
+
+    def parse(self) -> Batch | None:
+        """Return the batch, or None if it is corrupt."""
+        try:
+            batch = Batch.parse(self.encoded)
+        except DecodeError:
+            return None
+        is_intact = (batch.first, batch.tip) == (self.first, self.tip)
+        return batch if is_intact else None
+
+
+def has_other_entry(
+    database: sqlite3.Connection, feed_row: int, change: Rename
+) -> bool:
+    """Return whether the entry at the start of a move is not the expected one."""
+    first = change.part.first
+    row = _find_batch(database, feed_row, first)
+    batch = row.parse() if row else None
+    if batch is None:
+        return False
+    if change.first_hash is not None:
+        return batch.hash_at(first) != change.first_hash
+    return batch.hash_at(first - 1) != change.part.prev
+
+
+def move_entries(
+    database: sqlite3.Connection, old_row: int, new_row: int, part: Segment
+) -> int:
+    """Move a range of entries to another feed, and return the number of batches."""
+    split_batch(database, old_row, part.root)
+    split_batch(database, old_row, Root(first=part.last + 1, prev=part.tip))
+    names = {"old": old_row, "new": new_row, "first": part.first, "last": part.last}
+    moved = database.execute(
+        "UPDATE OR IGNORE runs SET feed = :new"
+        " WHERE feed = :old AND first BETWEEN :first AND :last",
+        names,
+    )
+    for table in ("entries", "future"):
+        database.execute(
+            f"UPDATE {table} SET feed = :new"
+            " WHERE feed = :old AND seq BETWEEN :first AND :last",
+            names,
+        )
+    _move_floor(database, old_row, new_row, part)
+    # An author can make a node create any number of provisional branches in turn.
+    database.execute(
+        "DELETE FROM feeds WHERE id = :old AND signed != epoch AND floor = 0"
+        " AND NOT EXISTS (SELECT 1 FROM runs WHERE feed = :old)",
+        names,
+    )
+    return moved.rowcount
+
+
+def split_batch(database: sqlite3.Connection, feed_row: int, at: Root) -> None:
+    """Ensure that a row starts at the given entry, by making two excerpts of one."""
+    row = _find_batch(database, feed_row, at.first - 1)
+    if row is None or row.last < at.first:
+        return
+    # Both halves of a corrupt batch stay corrupt, and are repaired separately.
+    head = row.encoded
+    tail = row.encoded
+    batch = row.parse()
+    if batch is not None:
+        head = batch.excerpt(row.first, at.first - 1).encoded
+        tail = batch.excerpt(at.first, row.last).encoded
+    tip = at.prev if batch is None else batch.hash_at(at.first - 1)
+    database.execute(
+        "UPDATE runs SET last = ?, tip = ?, encoded = ? WHERE n = ?",
+        (at.first - 1, tip, head, row.n),
+    )
+    # Each entry of the batch took an arrival number, so this one is not in use.
+    n = row.n + at.first - row.first
+    database.execute(
+        "INSERT INTO runs (n, feed, first, last, tip, encoded)"
+        " VALUES (?, ?, ?, ?, ?, ?)",
+        (n, feed_row, at.first, row.last, row.tip, tail),
+    )
+
+
+def _find_batch(
+    database: sqlite3.Connection, feed_row: int, seq: int
+) -> _BatchRow | None:
+    row = database.execute(
+        "SELECT n, first, last, tip, encoded FROM runs"
+        " WHERE feed = ? AND first BETWEEN ? AND ? AND last >= ?",
+        (feed_row, seq - MAX_BATCH_ENTRIES + 1, seq, seq),
+    ).fetchone()
+    return _BatchRow._make(row) if row else None
+
+
+def _move_floor(
+    database: sqlite3.Connection, old_row: int, new_row: int, part: Segment
+) -> None:
+    """
+    Move the floor along with the entries, if retention has just deleted some of them.
+
+    If it stayed behind, the deleted entries would be fetched again under the new ID,
+    and the old ID would refuse entries that it never had.
+    """
+    floor, floor_tip, root_first = database.execute(
+        "SELECT floor, floor_tip, root_first FROM feeds WHERE id = ?", (old_row,)
+    ).fetchone()
+    if floor < part.first:
+        return
+    set_floor = "UPDATE feeds SET floor = ?1, floor_tip = ?2 WHERE id = ?3"
+    raise_floor = f"{set_floor} AND floor < ?1"
+    if floor > part.last:
+        database.execute(raise_floor, (part.last, part.tip, new_row))
+    else:
+        database.execute(raise_floor, (floor, floor_tip, new_row))
+        if root_first == part.first:
+            database.execute(
+                "UPDATE feeds SET floor = 0, floor_tip = NULL, root_first = NULL"
+                " WHERE id = ?",
+                (old_row,),
+            )
+        else:
+            database.execute(set_floor, (part.first - 1, part.prev, old_row))
+    database.execute(
+        "UPDATE feeds SET root_first = ?1, root_prev = ?2"
+        " WHERE id = ?3 AND coalesce(root_first > ?1, TRUE) AND signed != epoch",
+        (part.first, part.prev, new_row),
+    )

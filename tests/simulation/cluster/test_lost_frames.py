@@ -1,0 +1,110 @@
+"""
+Test that no exchange on a link depends on a particular frame being delivered.
+
+TCP does not lose frames, but a peer can drop one when it reaches a limit or hits a bug.
+The test iterates over the table of frames, so a new kind of frame makes it fail until
+the scenario uses that frame.
+"""
+
+from typing import get_args
+
+import pytest
+
+from gossipchat.wire import frames
+from simulator.cluster import SimulatedCluster
+from tests.simulation.builders import delivered_texts, start_cluster
+from tests.simulation.cluster.test_forks import fork_feed, wait_for_convergence
+
+NOT_SIMULATED = (frames.Hello, frames.Close, frames.Clock, frames.UnknownFrame)
+"""``gossipchat.net.links`` handles these frames. It times out the handshake, treats a
+missing ``Close`` as a broken link and sends ``Clock`` periodically."""
+
+MEMBERSHIP_KINDS = get_args(frames.MembershipFrame)
+OTHER_KINDS = [
+    kind
+    for kind in get_args(frames.Frame)
+    if kind not in (*NOT_SIMULATED, *MEMBERSHIP_KINDS)
+]
+
+
+class FrameDropper:
+    """Drop the first frame of one kind between each pair of hosts, until reset."""
+
+    def __init__(self, kind: type) -> None:
+        self._kind = kind
+        self._pairs: set[tuple[str, str]] = set()
+        self.count = 0
+
+    def __call__(
+        self, source: str, target: str, frame: frames.Frame
+    ) -> frames.Frame | None:
+        if not isinstance(frame, self._kind) or (source, target) in self._pairs:
+            return frame
+        self._pairs.add((source, target))
+        self.count += 1
+        return None
+
+    def reset(self) -> None:
+        self._pairs.clear()
+
+
+def assert_converges(cluster: SimulatedCluster, message_count: int) -> None:
+    """Wait until all inventories, which include presence, are equal and complete."""
+
+    def inventories_match() -> bool:
+        states = [node.running_peer.replication.state for node in cluster.running_nodes]
+        if any(node.disk.corrupt_batches for node in cluster.running_nodes):
+            return False
+        return len({state.inventory.digest() for state in states}) == 1
+
+    wait_for_convergence(cluster)
+    assert cluster.run_until(inventories_match, timeout=120)
+    for node in cluster.running_nodes:
+        assert len(node.history()) == message_count
+
+
+@pytest.mark.parametrize("kind", OTHER_KINDS, ids=lambda kind: kind.__name__)
+def test_cluster_converges_if_the_first_frame_of_a_kind_is_lost(kind: type) -> None:
+    cluster = start_cluster(seed=1, size=4)
+    dropper = FrameDropper(kind)
+    cluster.links.tamper = dropper
+
+    fork_feed(cluster, trunk=2, left=6, right=9, after_branch=lambda _: dropper.reset())
+    assert_converges(cluster, message_count=17)
+
+    # From here on nobody writes, so only a retry can make up for a lost frame.
+    cluster.run(60)
+    dropper.reset()
+    node = cluster.nodes["n1"]
+    node.handle(node.disk.corrupt_random_batch(cluster.scheduler.rng))
+    assert_converges(cluster, message_count=17)
+
+    dropper.reset()
+    cluster.crash("n3")
+    cluster.start("n4", seeds=["n2"])
+    assert_converges(cluster, message_count=17)
+
+    assert dropper.count > 0, "the scenario does not use this kind of frame"
+    # n0 is left out, because restoring its snapshot made it forget some messages.
+    for name in ("n1", "n2", "n4"):
+        assert len(delivered_texts(cluster.nodes[name])) == 17
+
+
+@pytest.mark.parametrize("kind", MEMBERSHIP_KINDS, ids=lambda kind: kind.__name__)
+def test_membership_converges_if_the_first_frame_of_a_kind_is_lost(kind: type) -> None:
+    cluster = start_cluster(seed=1, size=12)
+    dropper = FrameDropper(kind)
+    cluster.links.tamper = dropper
+    names = list(cluster.nodes)
+    cluster.run(2)
+
+    cluster.crash(names.pop())
+    assert cluster.run_until(cluster.membership_converged, timeout=60)
+
+    cluster.partition(names[:5], names[5:])
+    cluster.run(30)
+    dropper.reset()
+    cluster.heal()
+
+    assert cluster.run_until(cluster.membership_converged, timeout=60)
+    assert dropper.count > 0, "the scenario does not use this kind of frame"
