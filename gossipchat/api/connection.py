@@ -16,7 +16,6 @@ from twisted.internet.defer import Deferred, maybeDeferred
 from twisted.internet.interfaces import (
     IHalfCloseableProtocol,
     IPushProducer,
-    IReactorTime,
     IWriteDescriptor,
 )
 from twisted.internet.protocol import connectionDone
@@ -27,6 +26,7 @@ from zope.interface import implementer
 
 from gossipchat import __version__
 from gossipchat.api.fields import MAX_NUMBER, is_integer
+from gossipchat.api.pacing import Pacer
 from gossipchat.api.protocol import API_VERSION, ERROR_KINDS, JsonObject
 from gossipchat.api.requests import ClientRequests
 from gossipchat.api.streams import ItemStream
@@ -44,10 +44,6 @@ MAX_PENDING_REQUESTS = 512
 MAX_STREAMS = 16
 """Maximum number of open streams per connection."""
 
-ITEMS_PER_TURN = 64
-"""Maximum number of items that a stream sends in one turn of the reactor. This limits
-a turn to a few milliseconds."""
-
 
 @implementer(IHalfCloseableProtocol)
 class ApiConnection(LineReceiver):
@@ -57,7 +53,7 @@ class ApiConnection(LineReceiver):
     Args:
         node: The node that carries out the requests.
         wall_ms: Returns the wall-clock time in milliseconds since the Unix epoch.
-        reactor: Schedules the next part of a long stream.
+        pacer: Spreads pipelined requests and long streams over turns of the reactor.
         allowed_requests: The names of the requests that the client may send, or None
             to allow all of them.
     """
@@ -70,13 +66,13 @@ class ApiConnection(LineReceiver):
         self,
         node: ChatNode,
         wall_ms: Callable[[], int],
-        reactor: IReactorTime,
+        pacer: Pacer,
         allowed_requests: frozenset[str] | None = None,
     ) -> None:
         self.closed: Deferred[None] = Deferred()
         """Fires when the connection has closed."""
         self._node = node
-        self._reactor = reactor
+        self._pacer = pacer
         self._wall_ms = wall_ms
         self._requests = ClientRequests(
             node, wall_ms, self._stop_stream, allowed_requests
@@ -88,6 +84,8 @@ class ApiConnection(LineReceiver):
         self._failed_chain: int | None = None
         self._output_paused = False
         """True while the write buffer is full because the client is not reading."""
+        self._is_waiting_for_turn = False
+        """True while requests are paused because this reactor turn is used up."""
         self._input_closed = False
         self._disconnected = False
         self._last_flush_ms = 0
@@ -114,6 +112,11 @@ class ApiConnection(LineReceiver):
             self._start_request(request_id, request)
         except UsageError:
             self._send_error(Failure(), request_id)
+        if not self._is_waiting_for_turn and not self._pacer.has_time():
+            self._set_waiting_for_turn(is_waiting=True)
+            self._pacer.wait().addCallback(
+                lambda _: self._set_waiting_for_turn(is_waiting=False)
+            )
 
     def lineLengthExceeded(self, line: bytes) -> None:
         """Reject an oversized request and close the connection."""
@@ -207,10 +210,14 @@ class ApiConnection(LineReceiver):
         self._apply_backpressure()
         self._close_if_done()
 
+    def _set_waiting_for_turn(self, *, is_waiting: bool) -> None:
+        self._is_waiting_for_turn = is_waiting
+        self._apply_backpressure()
+
     def _apply_backpressure(self) -> None:
         """Stop reading requests while the node or the client cannot keep up."""
         at_limit = len(self._pending_requests) >= MAX_PENDING_REQUESTS
-        should_pause = self._output_paused or at_limit
+        should_pause = self._output_paused or at_limit or self._is_waiting_for_turn
         if self._disconnected or should_pause == self.paused:
             return
         if should_pause:
@@ -231,7 +238,7 @@ class ApiConnection(LineReceiver):
         if stream is None or request_id in self._sending_streams:
             return
         self._sending_streams.add(request_id)
-        for _ in range(ITEMS_PER_TURN):
+        while self._pacer.has_time():
             item = None if self._output_paused else _take_item(stream)
             if item is None:
                 self._sending_streams.discard(request_id)
@@ -239,7 +246,7 @@ class ApiConnection(LineReceiver):
                     self._end_stream(request_id, stream.failure)
                 return
             self._send({"id": request_id, "item": item})
-        self._reactor.callLater(0, self._continue_stream, request_id)
+        self._pacer.wait().addCallback(lambda _: self._continue_stream(request_id))
 
     def _continue_stream(self, request_id: int) -> None:
         self._sending_streams.discard(request_id)

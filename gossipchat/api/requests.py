@@ -37,7 +37,6 @@ from gossipchat.api.objects import (
     displayed_message_object,
     event_object,
     id_object,
-    iso_time,
     keys_object,
     member_object,
     message_object,
@@ -52,7 +51,7 @@ from gossipchat.api.objects import (
     user_object,
 )
 from gossipchat.api.protocol import API_VERSION, JsonObject
-from gossipchat.api.streams import ItemStream, Listing, Tail
+from gossipchat.api.streams import ItemStream, Listing, MessagePage, Tail
 from gossipchat.errors import UnsupportedError
 from gossipchat.node.api import (
     ChatMessage,
@@ -491,14 +490,13 @@ class ClientRequests:
         async def fetch() -> list[ChatMessage]:
             messages: list[ChatMessage] = []
             for name in conversations:
-                messages += await self._node.history(name, before, limit, all, after)
-            if extra_rooms:
-                unique = {(message.hlc, message.id): message for message in messages}
-                messages = [unique[key] for key in sorted(unique)]
-            return messages[:limit] if after else messages[-limit:]
+                page = await self._node.history(name, before, limit, all, after)
+                messages = _merge(messages, page) if extra_rooms else page
+                messages = messages[:limit] if after else messages[-limit:]
+            return messages
 
         render = self._message_renderer(display=display)
-        return Listing(lambda: Deferred.fromCoroutine(fetch()), render)
+        return MessagePage(self._node, lambda: Deferred.fromCoroutine(fetch()), render)
 
     def do_search(
         self,
@@ -513,7 +511,7 @@ class ClientRequests:
             found = self._node.search(words, room, limit)
             return found.addCallback(lambda messages: self._only_readable(messages))
 
-        return Listing(fetch, self._message_renderer(display=display))
+        return MessagePage(self._node, fetch, self._message_renderer(display=display))
 
     def do_rooms(self) -> ItemStream:
         """List the rooms that the user can read."""
@@ -637,7 +635,7 @@ class ClientRequests:
 
         def render_change(user: User) -> JsonObject:
             presence = {"online": user.here, "reason": user.reason}
-            return self._with_timestamp(render(user) | presence)
+            return render(user) | presence
 
         def key(user: User) -> Hashable:
             return user.author, user.account
@@ -647,6 +645,7 @@ class ClientRequests:
             render,
             watch=partial(self._node.watch, User) if follow else None,
             render_change=render_change,
+            wall_ms=self._wall_ms,
             key=key,
         )
 
@@ -671,9 +670,6 @@ class ClientRequests:
         update(self._session)
         return {"nick": self._session.nick}
 
-    def _with_timestamp(self, item: JsonObject) -> JsonObject:
-        return {**item, "time": iso_time(self._wall_ms())}
-
     # --- The node and the cluster -----------------------------------------------------
 
     def do_members(self, follow: Flag = False) -> ItemStream:
@@ -689,7 +685,7 @@ class ClientRequests:
             fetch,
             render,
             watch=self._node.watch_members if follow else None,
-            render_change=lambda member: self._with_timestamp(render(member)),
+            wall_ms=self._wall_ms,
             key=lambda member: member.name,
         )
 
@@ -834,6 +830,12 @@ class ClientRequests:
     def do_stop(self, stream: Number) -> Response:
         """Stop the stream with the given request ID."""
         return {"stopped": self._stop_stream(stream)}
+
+
+def _merge(first: list[ChatMessage], second: list[ChatMessage]) -> list[ChatMessage]:
+    """Combine two pages of history in the agreed order, without duplicates."""
+    unique = {(message.hlc, message.id): message for message in (*first, *second)}
+    return [unique[key] for key in sorted(unique)]
 
 
 def _no_items() -> list[Any]:

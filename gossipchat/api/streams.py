@@ -7,15 +7,17 @@ A stream calls its ``wake`` callback when it may have an item. The connection ca
 
 from __future__ import annotations
 
+import sys
 from abc import ABC, abstractmethod
 from collections import deque
 from collections.abc import Callable, Hashable, Iterable, Iterator
+from functools import partial
 from typing import Any, Generic, TypeVar
 
 from twisted.internet.defer import Deferred, maybeDeferred
 from twisted.python.failure import Failure
 
-from gossipchat.api.objects import tail_object
+from gossipchat.api.objects import iso_time, tail_object
 from gossipchat.api.protocol import JsonObject
 from gossipchat.node.api import ChatMessage, ChatNode, Unsubscribe
 from gossipchat.types import BoundedDict
@@ -29,8 +31,66 @@ MAX_QUEUED_MESSAGES = 512
 """Maximum number of new messages that a ``Tail`` queues for a slow client. Later
 messages are read back from the store when the client catches up."""
 
+MAX_QUEUED_BYTES = 256 * 1024
+"""Maximum size of the messages that a stream holds for a slow client. Members choose
+the size of their messages, so a limit on the count is not enough."""
+
+REACTION_BYTES = 100
+"""The approximate memory that the nick of one reaction takes."""
+
 MAX_QUEUED_CHANGES = 16_384
 """Default limit on the changes that a ``Listing`` queues for a slow client."""
+
+
+class MessageQueue:
+    """
+    Stored messages that are waiting for a client, in a bounded amount of memory.
+
+    Beyond ``MAX_QUEUED_BYTES``, the queue holds only a message's arrival number, and
+    reads the message from the store again when its turn comes.
+
+    Args:
+        node: The node whose store has the messages.
+        messages: The initial contents.
+    """
+
+    def __init__(self, node: ChatNode, messages: Iterable[ChatMessage] = ()) -> None:
+        self._node = node
+        self._items: deque[ChatMessage | int] = deque()
+        self.size = 0
+        """The approximate size in bytes of the messages that are in memory."""
+        self.extend(messages)
+
+    def __len__(self) -> int:
+        """Return the number of messages, whether or not they are in memory."""
+        return len(self._items)
+
+    def extend(self, messages: Iterable[ChatMessage]) -> None:
+        """Add messages to the end of the queue."""
+        for message in messages:
+            if self.size < MAX_QUEUED_BYTES:
+                self._items.append(message)
+                self.size += _size_of(message)
+            else:
+                self._items.append(message.n)
+
+    def pop(self) -> ChatMessage | Deferred[ChatMessage | None]:
+        """
+        Remove the first message.
+
+        Returns:
+            The message, or a Deferred if it has to be read from the store. The Deferred
+            fires with None if the message has been deleted in the meantime.
+        """
+        item = self._items.popleft()
+        if isinstance(item, int):
+            return Deferred.fromCoroutine(self._read(item))
+        self.size -= _size_of(item)
+        return item
+
+    async def _read(self, n: int) -> ChatMessage | None:
+        messages = await self._node.messages(None, since=n - 1, limit=1)
+        return messages[0] if messages and messages[0].n == n else None
 
 
 class ItemStream(ABC):
@@ -71,9 +131,8 @@ class Listing(ItemStream, Generic[Item]):
     """
     Stream a list of items, optionally followed by changes to them.
 
-    Listed items are rendered as they are taken, because rendering a long list in one go
-    would block the reactor. Changes are rendered as they happen, and are queued until
-    the client reads them.
+    Items are rendered as they are taken. Rendering a long list in one go would block
+    the reactor, and the items themselves are shared with the node and other streams.
 
     Args:
         fetch: Returns the initial items.
@@ -81,6 +140,7 @@ class Listing(ItemStream, Generic[Item]):
         watch: Subscribes a callback to changes. Without it, the stream ends after the
             initial items.
         render_change: Converts a changed item to JSON. The default is ``render``.
+        wall_ms: If given, each change gets a ``time`` field from this clock.
         key: Identifies an item. Only the latest change for each key stays in the
             queue. By default, every change is distinct.
         max_queued: The size of the queue. The oldest change is dropped when it is full.
@@ -93,6 +153,7 @@ class Listing(ItemStream, Generic[Item]):
         *,
         watch: Callable[[Callable[[Item], None]], Unsubscribe] | None = None,
         render_change: Callable[[Item], JsonObject] | None = None,
+        wall_ms: Callable[[], int] | None = None,
         key: Callable[[Item], Hashable] = lambda _: object(),
         max_queued: int = MAX_QUEUED_CHANGES,
     ) -> None:
@@ -101,25 +162,28 @@ class Listing(ItemStream, Generic[Item]):
         self._render = render
         self._watch = watch
         self._render_change = render_change or render
+        self._wall_ms = wall_ms
         self._key = key
         self._initial_items: Iterator[Item] = iter(())
-        self._changes: BoundedDict[Hashable, JsonObject] = BoundedDict(max_queued)
+        self._changes = BoundedDict[Hashable, tuple[Item, int | None]](max_queued)
 
     def queue_change(self, item: Item) -> None:
         """Queue an item that is new or has changed."""
         if self.finished:
             return
-        self._changes.put(self._key(item), self._render_change(item))
+        changed_ms = None if self._wall_ms is None else self._wall_ms()
+        self._changes.put(self._key(item), (item, changed_ms))
         self._wake()
 
     def take(self) -> JsonObject | None:
         """Return the next initial item, or else the oldest queued change."""
         for item in self._initial_items:
             return self._render(item)
-        if self._changes:
-            oldest_key = next(iter(self._changes))
-            return self._changes.pop(oldest_key)
-        return None
+        if not self._changes:
+            return None
+        _, (item, changed_ms) = self._changes.pop_oldest()
+        change = self._render_change(item)
+        return change if changed_ms is None else change | {"time": iso_time(changed_ms)}
 
     def _start(self) -> None:
         if self._watch is not None:
@@ -133,7 +197,79 @@ class Listing(ItemStream, Generic[Item]):
         self._wake()
 
 
-class Tail(ItemStream):
+class _MessageStream(ItemStream):
+    """A stream of chat messages that wait in a ``MessageQueue``."""
+
+    def __init__(
+        self, node: ChatNode, render: Callable[[ChatMessage], JsonObject]
+    ) -> None:
+        self._render = render
+        self._queue = MessageQueue(node)
+        self._is_complete = False
+        """True if no more messages will be added to the queue."""
+        self._is_reloading = False
+        self._reloaded: ChatMessage | None = None
+
+    def take(self) -> JsonObject | None:
+        """Return the next message as JSON, or None if none is available right now."""
+        message = self.take_message()
+        return None if message is None else self._render(message)
+
+    def take_message(self) -> ChatMessage | None:
+        """Return the next message, or None if none is available right now."""
+        while self._reloaded is None and not self._is_reloading:
+            self._refill()
+            if not self._queue:
+                self.finished = self.finished or self._is_complete
+                return None
+            message = self._queue.pop()
+            if isinstance(message, ChatMessage):
+                return message
+            self._is_reloading = True
+            message.addCallback(self._handle_reloaded).addErrback(self._fail)
+        reloaded = self._reloaded
+        self._reloaded = None
+        return reloaded
+
+    def _refill(self) -> None:
+        """Start reading more messages from the store, if the stream needs them."""
+
+    def _handle_reloaded(self, message: ChatMessage | None) -> None:
+        self._is_reloading = False
+        self._reloaded = message
+        self._wake()
+
+
+class MessagePage(_MessageStream):
+    """
+    Stream a page of stored messages.
+
+    Args:
+        node: The node to read from.
+        fetch: Reads the page.
+        render: Converts a message to JSON.
+    """
+
+    def __init__(
+        self,
+        node: ChatNode,
+        fetch: Callable[[], Deferred[list[ChatMessage]]],
+        render: Callable[[ChatMessage], JsonObject],
+    ) -> None:
+        super().__init__(node, render)
+        self._fetch = fetch
+
+    def _start(self) -> None:
+        fetched: Deferred[Any] = maybeDeferred(self._fetch)
+        fetched.addCallback(self._handle_fetched).addErrback(self._fail)
+
+    def _handle_fetched(self, messages: list[ChatMessage]) -> None:
+        self._queue.extend(messages)
+        self._is_complete = True
+        self._wake()
+
+
+class Tail(_MessageStream):
     """
     Stream chat messages in arrival order, without gaps or duplicates.
 
@@ -160,6 +296,7 @@ class Tail(ItemStream):
         follow: bool,
         may_read: Callable[[str | None], bool] = lambda room: True,
     ) -> None:
+        super().__init__(node, partial(tail_object, node))
         self.follows = follow
         self._node = node
         self._room = room
@@ -171,25 +308,25 @@ class Tail(ItemStream):
         self._is_reading = False
         self._missed_message = False
         """True if a message has arrived since the latest read was started."""
-        self._queue: deque[ChatMessage] = deque()
 
     @property
     def queued_count(self) -> int:
-        """The number of messages in memory that have not been sent to the client."""
+        """The number of queued messages that have not been sent to the client."""
         return len(self._queue)
 
-    def take(self) -> JsonObject | None:
-        """Return the next message, reading a page from the store if necessary."""
+    @property
+    def is_behind(self) -> bool:
+        """Whether the store has messages that the stream has not queued yet."""
+        return self._is_behind
+
+    def _refill(self) -> None:
         if self._is_behind and not self._queue and not self._is_reading:
             self._read_page()
-        if not self._queue:
-            return None
-        return tail_object(self._node, self._queue.popleft())
 
     def _start(self) -> None:
         if self.follows:
             self._unsubscribe = self._node.watch(ChatMessage, self._handle_message)
-        self.finished = not (self.follows or self._is_behind)
+        self._is_complete = not (self.follows or self._is_behind)
         self._wake()
 
     def _handle_message(self, message: ChatMessage) -> None:
@@ -200,13 +337,19 @@ class Tail(ItemStream):
         # A late message or an edit may already have been redacted. Only the store
         # knows, so these are always read back from there.
         may_be_redacted = message.late or message.kind == "edit"
-        queue_is_full = len(self._queue) >= MAX_QUEUED_MESSAGES
+        queue_is_full = (
+            len(self._queue) >= MAX_QUEUED_MESSAGES
+            or self._queue.size >= MAX_QUEUED_BYTES
+        )
         if self._is_behind or may_be_redacted or queue_is_full:
+            if not self._is_behind:
+                # The cursor is still 0 if this is the stream's first message.
+                self._cursor = message.n - 1
             self._is_behind = True
             self._missed_message = True
         else:
             self._cursor = message.n
-            self._queue.append(message)
+            self._queue.extend([message])
         self._wake()
 
     def _read_page(self) -> None:
@@ -229,5 +372,12 @@ class Tail(ItemStream):
         )
         reached_end = is_latest or len(messages) < PAGE_SIZE
         self._is_behind = self._missed_message or not reached_end
-        self.finished = not (self.follows or self._is_behind)
+        self._is_complete = not (self.follows or self._is_behind)
         self._wake()
+
+
+def _size_of(message: ChatMessage) -> int:
+    """Estimate the memory that a message's variable parts take, in bytes."""
+    texts = (message.text, message.edited or "", message.tags)
+    reaction_count = sum(len(nicks) for _, nicks in message.reactions)
+    return sum(map(sys.getsizeof, texts)) + reaction_count * REACTION_BYTES

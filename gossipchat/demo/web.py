@@ -20,8 +20,6 @@ from pathlib import Path
 from typing import Any
 
 from twisted.internet.defer import Deferred, maybeDeferred
-from twisted.web.resource import Resource
-from twisted.web.server import Request, Site
 
 from gossipchat.client.formatting import escape_controls
 from gossipchat.demo.experiment import (
@@ -32,13 +30,20 @@ from gossipchat.demo.experiment import (
 )
 from gossipchat.demo.layout import STATE_LABELS
 from gossipchat.demo.nodes import DemoNode
+from gossipchat.frontends.admission import SlotLimits
+from gossipchat.frontends.http import (
+    INVALID_HOST,
+    AnonymousHttpFactory,
+    host_headers,
+    is_local_host,
+    send_response,
+    send_text,
+)
 
 MAX_MESSAGES = 12
 MAX_TIMELINE_ENTRIES = 4
-MAX_BODY_BYTES = 200
 
-IDLE_TIMEOUT = 10
-"""Seconds after which an idle HTTP connection is closed."""
+DEMO_LIMITS = SlotLimits(anonymous=32, deadline=10.0)
 
 
 class DemoWebServer:
@@ -56,13 +61,10 @@ class DemoWebServer:
         self.state: dict[str, Any] = {}
         self.presses: deque[tuple[str, str]] = deque()
         self.token = secrets.token_urlsafe(16)
-        site = Site(
-            _DemoResource(self),
-            requestFactory=_SizeLimitedRequest,
-            timeout=IDLE_TIMEOUT,
-            reactor=reactor,
+        self._factory = AnonymousHttpFactory(
+            "demo", _DemoSite(self).handle, DEMO_LIMITS, reactor
         )
-        self._port = reactor.listenTCP(0, site, interface="127.0.0.1")
+        self._port = reactor.listenTCP(0, self._factory, interface="127.0.0.1")
         self.url = f"http://127.0.0.1:{self._port.getHost().port}/#{self.token}"
 
     def publish(
@@ -99,7 +101,8 @@ class DemoWebServer:
             )
 
     def stop(self) -> Deferred[None]:
-        """Stop listening for connections."""
+        """Close the open connections and stop listening."""
+        self._factory.slots.abort_all()
         stopped: Deferred[None] = maybeDeferred(self._port.stopListening)
         return stopped
 
@@ -124,22 +127,8 @@ def _node_state(experiment: Experiment, node: DemoNode) -> dict[str, Any]:
     return column
 
 
-class _SizeLimitedRequest(Request):
-    """An HTTP request that truncates its body, which Twisted would buffer in full."""
-
-    _body_size = 0
-
-    def handleContentChunk(self, data: bytes) -> None:
-        chunk = data[: MAX_BODY_BYTES - self._body_size]
-        self._body_size += len(chunk)
-        super().handleContentChunk(chunk)  # type: ignore[no-untyped-call]
-
-
-class _DemoResource(Resource):
-    isLeaf = True  # noqa: N815
-
+class _DemoSite:
     def __init__(self, server: DemoWebServer) -> None:
-        super().__init__()  # type: ignore[no-untyped-call]
         self._server = server
         nonce = secrets.token_urlsafe(16)
         template = Path(__file__).with_name("web.html").read_text(encoding="utf-8")
@@ -149,37 +138,38 @@ class _DemoResource(Resource):
             f" script-src 'nonce-{nonce}'; style-src 'nonce-{nonce}'"
         )
 
-    def render(self, request: Any) -> bytes:
+    def handle(self, request: Any) -> None:
         request.setHeader("Content-Security-Policy", self._content_security_policy)
         request.setHeader("X-Content-Type-Options", "nosniff")
         request.setHeader("Cache-Control", "no-store")
-        request.setHeader("Content-Type", "text/plain")
         route = (request.method, request.path)
-        if route == (b"GET", b"/"):
-            request.setHeader("Content-Type", "text/html; charset=utf-8")
-            return self._html
-        if not self._has_valid_token(request):
-            request.setResponseCode(HTTPStatus.FORBIDDEN)
-            return b"Access denied. Use the link that the demo shows in the terminal."
-        if route == (b"GET", b"/state"):
-            request.setHeader("Content-Type", "application/json")
-            return json.dumps(self._server.state).encode()
-        if route == (b"POST", b"/press"):
-            return self._handle_press(request)
-        request.setResponseCode(HTTPStatus.NOT_FOUND)
-        return b"Not found."
+        if not all(map(is_local_host, host_headers(request))):
+            send_text(request, HTTPStatus.FORBIDDEN, INVALID_HOST)
+        elif route == (b"GET", b"/"):
+            send_response(request, b"text/html; charset=utf-8", self._html)
+        elif not self._has_valid_token(request):
+            text = "Access denied. Use the link that the demo shows in the terminal."
+            send_text(request, HTTPStatus.FORBIDDEN, text)
+        elif route == (b"GET", b"/state"):
+            state = json.dumps(self._server.state).encode()
+            send_response(request, b"application/json", state)
+        elif route == (b"POST", b"/press"):
+            self._handle_press(request)
+        else:
+            send_text(request, HTTPStatus.NOT_FOUND, "Not found.")
 
     def _has_valid_token(self, request: Any) -> bool:
         token: bytes = request.getHeader(b"X-Demo-Token") or b""
         return secrets.compare_digest(token, self._server.token.encode())
 
-    def _handle_press(self, request: Any) -> bytes:
+    def _handle_press(self, request: Any) -> None:
         try:
             body = json.loads(request.content.read())
             press = (str(body["key"]), str(body["node"]))
-        except (ValueError, TypeError, KeyError):
-            request.setResponseCode(HTTPStatus.BAD_REQUEST)
-            return b'Expected a JSON object with the fields "key" and "node".'
+        except (ValueError, TypeError, KeyError, RecursionError):
+            text = 'Expected a JSON object with the fields "key" and "node".'
+            send_text(request, HTTPStatus.BAD_REQUEST, text)
+            return
         self._server.presses.append(press)
         request.setResponseCode(HTTPStatus.NO_CONTENT)
-        return b""
+        request.finish()

@@ -23,6 +23,7 @@ from twisted.internet.protocol import Factory, Protocol
 from twisted.internet.task import LoopingCall
 
 from gossipchat.api.connection import ApiConnection
+from gossipchat.api.pacing import Pacer
 from gossipchat.node.api import ChatNode, StoreError, wall_ms
 
 MAX_CONNECTIONS = 128
@@ -74,6 +75,7 @@ class SocketFrontend(Service):
         if reactor is None:
             from twisted.internet import reactor
         self._reactor: Any = reactor
+        self._pacer = Pacer(self._reactor)
         self._node = node
         self._path = path
         self._group = group
@@ -120,14 +122,14 @@ class SocketFrontend(Service):
             closing.append(self._stop_listening(self._port))
         for connection in list(self._connections):
             closing.append(self._close_connection(connection))
-        return DeferredList(closing).addCallback(lambda _: None)
+        return DeferredList(closing).addCallback(lambda _: self._pacer.cancel())
 
     def connect(self) -> Protocol:
         """Create the protocol for a new client, applying the connection limits."""
         existing_count = len(self._connections)
         if existing_count >= MAX_CONNECTIONS + MAX_OVERFLOW_CONNECTIONS:
             return _RejectedConnection()
-        connection = ApiConnection(self._node, self._wall_ms, self._reactor)
+        connection = ApiConnection(self._node, self._wall_ms, self._pacer)
         self._connections.add(connection)
         connection.closed.addCallback(lambda _: self._connections.discard(connection))
         if existing_count >= MAX_CONNECTIONS:

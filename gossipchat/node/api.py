@@ -30,6 +30,7 @@ from gossipchat.chat.rules import parse_mode_command as parse_mode_command
 from gossipchat.chat.rules import parse_mode_entry as parse_mode_entry
 from gossipchat.chat.rules import parse_target as parse_target
 from gossipchat.chat.users import UserId as UserId
+from gossipchat.chat.users import escape_spaces as escape_spaces
 from gossipchat.errors import RefusedError as RefusedError
 from gossipchat.errors import StoreError as StoreError
 from gossipchat.errors import UsageError as UsageError

@@ -226,7 +226,11 @@ class Accounts:
     def check(self, name: str, password: str) -> Account | None:
         """Return the account if the name and password are correct, otherwise None."""
         account = self._read().get(casefold_name(name))
-        if account is None or len(password.encode()) > MAX_PASSWORD_BYTES:
+        if len(password.encode()) > MAX_PASSWORD_BYTES:
+            return None
+        if account is None:
+            # A quick rejection would tell strangers which accounts exist.
+            _hash_password(password, bytes(16))
             return None
         password_hash = _hash_password(password, account.salt)
         return account if compare_digest(password_hash, account.hash) else None

@@ -40,12 +40,15 @@ SHARED = (
 )
 """Modules that every component may import."""
 
+SHARED_BY_SERVERS = ("gossipchat.frontends.admission", "gossipchat.frontends.http")
+"""The limits on anonymous clients, which every server for clients applies."""
+
 RESTRICTED_IMPORTS = {
     "api": ("gossipchat.node.api",),
-    "frontends": ("gossipchat.node.api", "gossipchat.api"),
+    "frontends": ("gossipchat.node.api", "gossipchat.api", *SHARED_BY_SERVERS),
     "client": ("gossipchat.api.protocol", "gossipchat.locks"),
     "tui": ("gossipchat.client",),
-    "demo": ("gossipchat.client",),
+    "demo": ("gossipchat.client", *SHARED_BY_SERVERS),
     "cli": (
         "gossipchat.client",
         "gossipchat.tui",

@@ -13,12 +13,12 @@ from twisted.internet.defer import Deferred
 from twisted.internet.threads import deferToThread
 from twisted.trial.unittest import TestCase
 
+from gossipchat.frontends.http import MAX_HTTP_REQUEST_BYTES
 from gossipchat.frontends.irc.config import IrcSettings
 from gossipchat.frontends.irc.server import IrcFrontend
 from gossipchat.frontends.irc.tls import load_tls_options
 from gossipchat.frontends.metrics import (
-    MAX_CONNECTIONS,
-    MAX_HEADER_BYTES,
+    METRICS_LIMITS,
     MetricsFrontend,
 )
 from gossipchat.frontends.web.server import WebFrontend
@@ -145,8 +145,8 @@ class MetricsTests(FrontendTestCase):
         self,
     ) -> None:
         for headers in (
-            b"X-Padding: " + b"x" * MAX_HEADER_BYTES + b"\r\n",
-            b"X-Padding: %b\r\n" % (b"x" * 1000) * 9,
+            b"X-Padding: " + b"x" * MAX_HTTP_REQUEST_BYTES + b"\r\n",
+            b"X-Padding: %b\r\n" % (b"x" * 1000) * 17,
             b"Content-Length: " + b"9" * 5000 + b"\r\n",
         ):
             request = b"GET /livez HTTP/1.1\r\n" + headers + b"\r\n"
@@ -159,7 +159,7 @@ class MetricsTests(FrontendTestCase):
             with ExitStack() as stack:
                 idle = [
                     stack.enter_context(self.connect("metrics"))
-                    for _ in range(MAX_CONNECTIONS)
+                    for _ in range(METRICS_LIMITS.anonymous)
                 ]
                 assert self.exchange(b"GET /livez HTTP/1.0\r\n\r\n").endswith(b"ok\n")
                 assert read_until_closed(idle[0]) == b""

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Coroutine
-from typing import Any, NamedTuple
+from collections.abc import AsyncIterator, Callable, Coroutine, Iterable
+from typing import Any, NamedTuple, TypeVar
 
 from gossipchat.frontends.irc.client import LocalUser, Response
 from gossipchat.frontends.irc.network import Network
 from gossipchat.frontends.irc.protocol import IrcRequest, Reply
+
+T = TypeVar("T")
 
 
 class Command(NamedTuple):
@@ -52,6 +54,28 @@ class Call:
     def param(self, index: int, default: str = "") -> str:
         """Return an optional parameter, or the default if the client omitted it."""
         return self.params[index] if index < len(self.params) else default
+
+    async def paced(self, items: Iterable[T]) -> AsyncIterator[T]:
+        """
+        Iterate over the items of a long response, only as fast as the client reads.
+
+        Other events are handled between items, so ``items`` must not be a live view of
+        a table. Each item is taken only after the wait, so that it is up to date. The
+        iteration ends early if the client disconnects.
+        """
+        if not await self._wait_to_send():
+            return
+        for item in items:
+            yield item
+            if not await self._wait_to_send():
+                return
+
+    async def _wait_to_send(self) -> bool:
+        """Wait until more replies may be added. Return False if the client is gone."""
+        if self.response.is_requested:
+            await self.client.outbox.wait_for_room()
+        await self.network.pacer.step()
+        return not self.client.outbox.is_closed
 
     def add(self, reply: Reply) -> None:
         """Add a line to the response."""

@@ -10,13 +10,16 @@ See ``dispatcher`` for how the client's own lines are processed.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Hashable, Mapping
 from dataclasses import dataclass, field
 from typing import Protocol
 
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime
 
+from gossipchat.api.pacing import Pacer
+from gossipchat.frontends.admission import Slot
+from gossipchat.frontends.irc.outbox import LineWriter, Outbox, OutputTotals
 from gossipchat.frontends.irc.protocol import Reply
 from gossipchat.node.api import (
     ChatNode,
@@ -27,27 +30,30 @@ from gossipchat.node.api import (
     casefold_name,
 )
 
-MAX_UNSENT_BYTES = 1024 * 1024
-"""Amount of buffered output at which a client that is not reading is disconnected."""
+MAX_BUFFERED_REPLIES = 64
+"""Number of replies above which a labeled response is sent before it is complete."""
+
+SKIP_NOTICE = (
+    "Some messages and membership changes were skipped, because your connection could"
+    " not keep up. Run `gossipchat history` to see the messages."
+)
 
 MAX_REASON_CHARACTERS = 150
 """Maximum length of the reason that other users see for a PART or QUIT."""
 
 
-class ClientTransport(Protocol):
+class ClientTransport(LineWriter, Protocol):
     """The connection to a client, which may use plain TCP, TLS or WebSocket."""
-
-    is_secure: bool
-    """Whether the connection is safe for passwords: it uses TLS or is local."""
 
     is_owner: bool
     """Whether the client runs on this host as the node's OS user or as root."""
 
-    unsent_bytes: int
-    """Bytes written since the transport's buffer became full."""
+    slot: Slot
+    """The connection's place among the anonymous or the authenticated connections."""
 
-    def send_line(self, line: bytes) -> None:
-        """Send a line, which must end in CRLF."""
+    @property
+    def is_secure(self) -> bool:
+        """Whether the connection is safe for passwords: it uses TLS or is local."""
 
     def pause_reading(self) -> None:
         """Stop reading from the client."""
@@ -67,6 +73,8 @@ class IrcClient:
         transport: The connection to the client.
         server_name: The source of the lines that the server itself sends.
         clock: The reactor.
+        pacer: The frontend's pacer.
+        totals: The size of the output that is queued for all clients.
         on_closed: Called once, with the quit reason, when the client is closed.
     """
 
@@ -75,13 +83,15 @@ class IrcClient:
         transport: ClientTransport,
         server_name: str,
         clock: IReactorTime,
+        pacer: Pacer,
+        totals: OutputTotals,
         on_closed: Callable[[str], None],
     ) -> None:
         self.transport = transport
         self.server_name = server_name
         self._clock = clock
         self._on_closed = on_closed
-        self.connected_at = clock.seconds()
+        self.outbox = Outbox(transport, pacer, totals, self._encode_skip_notice)
         self.is_closed = False
 
         self.capabilities: frozenset[str] = frozenset()
@@ -100,6 +110,8 @@ class IrcClient:
         """The ``phone`` in ``USER anna@phone``. Each device gets its own replay."""
         self.real_name = ""
         self.password: str | None = None
+        self.knows_server_password = False
+        """Whether ``password`` has been checked and is correct."""
         self.account: str | None = None
         """The account that the client has logged in to, if any."""
         self.account_created_ms = 0
@@ -128,6 +140,7 @@ class IrcClient:
         self._batch_count = 0
         self._open_batch_type = ""
         self._open_batch_id = ""
+        self._open_batch_sender: Hashable = None
 
     @property
     def nick(self) -> str:
@@ -168,43 +181,62 @@ class IrcClient:
         self._close_batch()
         self._write(reply)
 
-    def send_in_batch(self, batch_type: str | None, reply: Reply) -> None:
+    def relay(
+        self, reply: Reply, sender: Hashable, batch_type: str | None = None
+    ) -> None:
         """
-        Send a line in a ``netsplit`` or ``netjoin`` batch.
+        Send a line about another user, unless the client is too far behind.
 
-        Consecutive lines of the same type share a batch, which stays open until the
-        next reactor turn. If the type is None, the line is sent without a batch.
+        Args:
+            reply: The line.
+            sender: Whoever caused the line, which is normally the key of a node.
+            batch_type: ``netsplit`` or ``netjoin``. Consecutive lines of the same type
+                share a batch, which stays open until the next reactor turn.
         """
-        if batch_type is None or "batch" not in self.capabilities:
-            self.send(reply)
-            return
-        if batch_type != self._open_batch_type:
-            batch_id = self.new_batch_id()
-            params = [f"+{batch_id}", batch_type, "*.net", "*.split"]
-            self.send_now(Reply(self.server_name, "BATCH", params))
-            self._open_batch_type = batch_type
-            self._open_batch_id = batch_id
-            self._clock.callLater(0, self._close_batch)
-        self._write(reply.with_tags(batch=self._open_batch_id))
+        if self.current_response is not None:
+            self.current_response.add(reply)
+        elif batch_type is None or "batch" not in self.capabilities:
+            self.relay_lines(reply.encode(self.capabilities), sender)
+        elif self.outbox.admit(sender):
+            if batch_type != self._open_batch_type:
+                self._open_batch(batch_type, sender)
+            self._write(reply.with_tags(batch=self._open_batch_id), sender)
+
+    def relay_lines(self, data: bytes, sender: Hashable) -> None:
+        """Send encoded lines from another user, all or none of them."""
+        if self.outbox.admit(sender):
+            self._close_batch()
+            self.outbox.put(data, sender)
 
     def new_batch_id(self) -> str:
         """Return a batch reference that has not been used on this connection."""
         self._batch_count += 1
         return f"b{self._batch_count}"
 
+    def _open_batch(self, batch_type: str, sender: Hashable) -> None:
+        self._close_batch()
+        self._open_batch_type = batch_type
+        self._open_batch_id = self.new_batch_id()
+        self._open_batch_sender = sender
+        params = [f"+{self._open_batch_id}", batch_type, "*.net", "*.split"]
+        self._write(Reply(self.server_name, "BATCH", params), sender)
+        self._clock.callLater(0, self._close_batch)
+
     def _close_batch(self) -> None:
         if self._open_batch_type:
             self._open_batch_type = ""
-            self._write(Reply(self.server_name, "BATCH", [f"-{self._open_batch_id}"]))
+            reply = Reply(self.server_name, "BATCH", [f"-{self._open_batch_id}"])
+            self._write(reply, self._open_batch_sender)
 
-    def _write(self, reply: Reply) -> None:
-        if self.is_closed:
-            return
-        if self.transport.unsent_bytes > MAX_UNSENT_BYTES:
-            self.is_unresponsive = True
+    def _write(self, reply: Reply, sender: Hashable = None) -> None:
+        self.outbox.put(reply.encode(self.capabilities), sender)
+        if self.outbox.is_overflowing:
+            self.stop_sending()
             self.disconnect("SendQ exceeded")
-            return
-        self.transport.send_line(reply.encode(self.capabilities))
+
+    def _encode_skip_notice(self) -> bytes:
+        notice = Reply(self.server_name, "NOTICE", [self.nick, SKIP_NOTICE])
+        return notice.encode(self.capabilities)
 
     # --- Tracking the client's own messages -------------------------------------------
 
@@ -238,10 +270,16 @@ class IrcClient:
         """
         if self.is_closed:
             return
-        if self.transport.unsent_bytes <= MAX_UNSENT_BYTES:
-            self.transport.send_line(Reply("", "ERROR", [error]).encode(frozenset()))
+        self.outbox.put(Reply("", "ERROR", [error]).encode(frozenset()))
+        self.stop_sending(flush=True)
         self.mark_closed(error if quit_reason is None else quit_reason)
         self.transport.close()
+
+    def stop_sending(self, *, flush: bool = False) -> None:
+        """Close the outbox. The messages in it are replayed when the client returns."""
+        if self.outbox.has_relayed_lines:
+            self.is_unresponsive = True
+        self.outbox.close(flush=flush)
 
     def mark_closed(self, quit_reason: str) -> None:
         """Stop serving the client, because its connection is closed or closing."""
@@ -256,24 +294,49 @@ class Response:
 
     If the command has no label, each reply is sent immediately. Otherwise the replies
     are buffered until the response is complete, and then sent under the label: as a
-    single line, as a batch, or as an ACK if there are none.
+    single line, as a batch, or as an ACK if there are none. A long response is sent as
+    a batch while it is still being produced.
 
     Completion is reference-counted. The count starts at one, ``hold`` increments it,
     and ``release`` decrements it. The response is complete when it reaches zero.
+
+    Args:
+        client: The recipient.
+        label: The command's label, if it has one.
+        is_requested: False if the command came from another client of the same user.
+            That client does not wait for this one to read, so the replies are relayed
+            lines, which this client may skip.
     """
 
-    def __init__(self, client: IrcClient, label: str | None = None) -> None:
+    def __init__(
+        self, client: IrcClient, label: str | None = None, *, is_requested: bool = True
+    ) -> None:
         self.client = client
+        self.is_requested = is_requested
+        self._batch_id: str | None = None
+        """The reference of the labeled batch, once it has been opened."""
         self._label = label if "labeled-response" in client.capabilities else None
         self._replies: list[Reply] = []
         self._holds = 1
 
     def add(self, reply: Reply) -> None:
         """Add a reply. If the response is already complete, send it without a label."""
-        if self._label is None or self._holds == 0:
+        if not self.is_requested:
+            self.client.relay(reply, sender=self.client.user)
+        elif self._label is None or self._holds == 0:
             self.client.send_now(reply)
         else:
             self._replies.append(reply)
+            if self._batch_id or len(self._replies) > MAX_BUFFERED_REPLIES:
+                self._send_in_batch(self._label)
+
+    def open_batch(self, opening: Reply) -> None:
+        """Add a line that opens a batch, which will contain the entire response."""
+        if self._label is None:
+            self.add(opening)
+        else:
+            self.client.send_now(opening.with_tags(label=self._label))
+            self._label = None
 
     def hold(self) -> None:
         """Keep the response open until a matching call to ``release``."""
@@ -282,30 +345,36 @@ class Response:
     def release(self) -> None:
         """Undo one ``hold``, and send the buffered replies if no holds remain."""
         self._holds -= 1
-        if self._holds == 0 and self._label is not None:
-            first, *rest = self._as_single_reply_or_batch()
-            self.client.send_now(first.with_tags(label=self._label))
-            for reply in rest:
-                self.client.send_now(reply)
-
-    def _as_single_reply_or_batch(self) -> list[Reply]:
+        if self._holds > 0 or self._label is None:
+            return
         server_name = self.client.server_name
-        if not self._replies:
-            return [Reply(server_name, "ACK", [])]
-        if len(self._replies) == 1 or _is_one_batch(self._replies):
-            return self._replies
+        needs_batch = len(self._replies) > 1 and not _is_one_batch(self._replies)
+        if self._batch_id or needs_batch:
+            self._send_in_batch(self._label)
+            self.client.send_now(Reply(server_name, "BATCH", [f"-{self._batch_id}"]))
+            return
+        first, *rest = self._replies or [Reply(server_name, "ACK", [])]
+        self.client.send_now(first.with_tags(label=self._label))
+        for reply in rest:
+            self.client.send_now(reply)
 
-        batch_id = self.client.new_batch_id()
-        # Lines in a nested batch keep the reference to their own batch.
-        contents = [
-            reply if "batch" in reply.tags else reply.with_tags(batch=batch_id)
-            for reply in self._replies
-        ]
-        return [
-            Reply(server_name, "BATCH", [f"+{batch_id}", "labeled-response"]),
-            *contents,
-            Reply(server_name, "BATCH", [f"-{batch_id}"]),
-        ]
+    def _send_in_batch(self, label: str) -> None:
+        """Send the buffered replies in the labeled batch, opening it if necessary."""
+        client = self.client
+        if self._batch_id is None:
+            self._batch_id = client.new_batch_id()
+            params = [f"+{self._batch_id}", "labeled-response"]
+            client.send_now(
+                Reply(client.server_name, "BATCH", params, {"label": label})
+            )
+        replies = self._replies
+        self._replies = []
+        for reply in replies:
+            # Lines in a nested batch keep the reference to their own batch.
+            is_nested = "batch" in reply.tags
+            client.send_now(
+                reply if is_nested else reply.with_tags(batch=self._batch_id)
+            )
 
 
 @dataclass(kw_only=True)
@@ -403,6 +472,11 @@ class LocalUser:
         for client in list(self.clients):
             if capability is None or capability in client.capabilities:
                 client.send(reply)
+
+    def relay(self, reply: Reply, sender: Hashable) -> None:
+        """Send a line about another user to the clients that are not too far behind."""
+        for client in list(self.clients):
+            client.relay(reply, sender)
 
 
 def _is_one_batch(replies: list[Reply]) -> bool:

@@ -9,12 +9,12 @@ import os
 from collections.abc import Callable
 from typing import Any
 
-from twisted.internet.interfaces import ISSLTransport
 from twisted.internet.protocol import Protocol, connectionDone
 from twisted.internet.ssl import CertificateOptions
 from twisted.python.failure import Failure
 
-from gossipchat.frontends.irc.client import MAX_UNSENT_BYTES
+from gossipchat.api.pacing import PacedInput
+from gossipchat.frontends.admission import Slot, uses_tls
 from gossipchat.frontends.irc.commands import (
     accounts,
     history,
@@ -28,9 +28,7 @@ from gossipchat.frontends.irc.commands import (
 )
 from gossipchat.frontends.irc.dispatcher import Dispatcher
 from gossipchat.frontends.irc.network import Network
-from gossipchat.frontends.irc.protocol import MAX_LINE_BYTES, MAX_TAG_BYTES
 from gossipchat.frontends.irc.websocket import IrcWebSocket
-from gossipchat.node.api import connection_uid
 
 COMMANDS = {
     **registration.COMMANDS,
@@ -45,8 +43,9 @@ COMMANDS = {
 }
 """Every supported command, by name."""
 
-MAX_CLIENTS = 600
-"""Maximum number of connections. This is somewhat above a node's limit of 500 users."""
+MAX_UNSENT_BYTES = 128 * 1024
+"""Bytes written to a full transport at which a WebSocket client is disconnected. The
+outbox waits for the client, but the pongs that Twisted sends automatically do not."""
 
 TLS_HANDSHAKE = b"\x16"
 """The first byte of a TLS ClientHello. No IRC line starts with it."""
@@ -56,164 +55,149 @@ HTTP_GET = b"GET "
 
 class IrcConnection(Protocol):
     """
-    Split a client's input into lines for its ``Dispatcher``, and write its output.
+    Pass a client's input to its ``Dispatcher``, and write its output.
 
     The connection implements ``ClientTransport``. It is also registered as a push
     producer, which is how it learns that the client is not keeping up.
 
     Args:
         network: The network that the client connects to.
+        slot: The connection's slot, which the caller releases.
         get_tls_options: Called if the client starts a TLS handshake.
     """
 
     transport: Any
+    _dispatcher: Dispatcher
 
     def __init__(
-        self, network: Network, get_tls_options: Callable[[], CertificateOptions]
+        self,
+        network: Network,
+        slot: Slot,
+        get_tls_options: Callable[[], CertificateOptions],
     ) -> None:
         self._network = network
         self._get_tls_options = get_tls_options
-        self._dispatcher: Dispatcher | None = None
-        """The client's dispatcher, or None if the connection was refused."""
+        self.slot = slot
         self._websocket: IrcWebSocket | None = None
+        self._websocket_input: PacedInput | None = None
         self._is_plain_irc = False
         self._buffer = b""
-        self._is_discarding_line = False
         self._is_producer = False
-        self._is_send_buffer_full = False
-        self.is_secure = False
-        self.is_owner = False
-        self.unsent_bytes = 0
+        self._unsent_bytes = 0
+        """Bytes written since the transport's buffer became full."""
+        self.is_send_buffer_full = False
+        self.is_owner = slot.source.uid in (os.getuid(), 0)
+
+    @property
+    def is_secure(self) -> bool:
+        """Whether the connection is safe for passwords: it uses TLS or is local."""
+        return uses_tls(self.transport) or self.slot.source.uid is not None
 
     def connectionMade(self) -> None:
-        """Identify the client's OS user and start serving it, if there is capacity."""
-        clients = self._network.directory.clients
-        if len(clients) >= MAX_CLIENTS:
-            self._evict_unregistered_client()
-        if len(clients) >= MAX_CLIENTS:
-            self.transport.write(b"ERROR :Too many connections; try again later\r\n")
-            self.transport.loseConnection()
-            return
-
-        peer = self.transport.getPeer()
-        host = self.transport.getHost()
-        if hasattr(peer, "port"):
+        """Start serving the client."""
+        if hasattr(self.transport, "setTcpNoDelay"):
             self.transport.setTcpNoDelay(True)
-            uid = connection_uid((peer.host, peer.port), (host.host, host.port))
-            self.is_secure = uid is not None
-            self.is_owner = uid in (os.getuid(), 0)
+        self._dispatcher = Dispatcher(self._network, self, COMMANDS)
         self.transport.registerProducer(self, streaming=True)
         self._is_producer = True
-        self._dispatcher = Dispatcher(self._network, self, COMMANDS)
 
     def dataReceived(self, data: bytes) -> None:
         """Pass input to the protocol that the client is using."""
-        if self._dispatcher is None:
-            return
         if self._is_plain_irc:
-            self._receive_lines(self._dispatcher, data)
-        elif self._websocket is not None:
-            self._websocket.data_received(data)
-            if self.unsent_bytes > MAX_UNSENT_BYTES:
-                # The client is sending WebSocket pings without reading the pongs.
-                self.close()
+            self._dispatcher.data_received(data)
+        elif self._websocket_input is not None:
+            self._websocket_input.feed(data)
         else:
             self._detect_protocol(data)
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
         """Close the client after processing the lines that it has already sent."""
-        if self._websocket is not None:
+        if self._websocket is not None and self._websocket_input is not None:
             self._websocket.connectionLost(reason)
-        if self._dispatcher is not None:
-            self._dispatcher.connection_lost()
+            self._websocket_input.discard()
+        self._dispatcher.connection_lost()
 
     def line_received(self, line: bytes) -> None:
         """Handle an IRC line that arrived as a WebSocket message."""
-        if self._dispatcher is not None:
-            self._dispatcher.line_received(line)
+        self._dispatcher.data_received(line.replace(b"\n", b" ") + b"\n")
 
-    def send_line(self, line: bytes) -> None:
-        """Send an IRC line, which must end in CRLF."""
+    def send_lines(self, data: bytes) -> None:
+        """Send one or more IRC lines, each of which must end in CRLF."""
         if self._websocket is None:
-            self.write(line)
+            self.write(data)
         else:
-            self._websocket.send_line(line)
+            for line in data.splitlines():
+                self._websocket.send_line(line)
 
     def write(self, data: bytes) -> None:
         """Send bytes, and count them if the transport's buffer is already full."""
-        if self._is_send_buffer_full:
-            self.unsent_bytes += len(data)
+        if self.is_send_buffer_full:
+            self._unsent_bytes += len(data)
         self.transport.write(data)
 
     def pause_reading(self) -> None:
         """Stop reading from the client."""
-        self.transport.pauseProducing()
+        if self._websocket_input is None:
+            self.transport.pauseProducing()
+        else:
+            self._websocket_input.pause()
 
     def resume_reading(self) -> None:
         """Resume reading from the client."""
-        self.transport.resumeProducing()
+        if self._websocket_input is None:
+            self.transport.resumeProducing()
+        else:
+            self._websocket_input.resume()
 
     def close(self) -> None:
-        """Close the connection, flushing the output if the client is still reading."""
+        """Close the connection, giving the client a moment to read the last output."""
         if self._is_producer:
             self._is_producer = False
             self.transport.unregisterProducer()
-        if self.unsent_bytes > MAX_UNSENT_BYTES:
-            self.transport.abortConnection()
-        else:
             self.transport.loseConnection()
+            self.slot.abort_soon()
 
     def pauseProducing(self) -> None:
-        """Start counting unsent bytes. Twisted calls this when its buffer fills up."""
-        self._is_send_buffer_full = True
+        """Start queuing output. Twisted calls this when its buffer fills up."""
+        self.is_send_buffer_full = True
 
     def resumeProducing(self) -> None:
-        """Reset ``unsent_bytes``. Twisted calls this when its buffer has drained."""
-        self._is_send_buffer_full = False
-        self.unsent_bytes = 0
+        """Send the queued output. Twisted calls this when its buffer has drained."""
+        self.is_send_buffer_full = False
+        self._unsent_bytes = 0
+        self._dispatcher.output_drained()
 
     def stopProducing(self) -> None:
         """Do nothing, because ``connectionLost`` follows."""
 
-    def _evict_unregistered_client(self) -> None:
-        """Drop the oldest unregistered client, so idle sockets cannot block users."""
-        clients = self._network.directory.clients
-        unregistered = [client for client in clients if client.user is None]
-        if unregistered:
-            # The owner's connections are evicted last.
-            victim = min(
-                unregistered,
-                key=lambda client: (client.transport.is_owner, client.connected_at),
-            )
-            victim.disconnect("Too many unregistered connections")
-
     def _detect_protocol(self, data: bytes) -> None:
         data = self._buffer + data
         self._buffer = b""
-        uses_tls = ISSLTransport.providedBy(self.transport)
-        if data.startswith(TLS_HANDSHAKE) and not uses_tls:
-            self.is_secure = True
+        if data.startswith(TLS_HANDSHAKE) and not uses_tls(self.transport):
             self.transport.startTLS(self._get_tls_options())
             # The transport's protocol is now the TLS layer, which needs the bytes that
             # have already been read. Detection runs again on the decrypted data.
             self.transport.protocol.dataReceived(data)
         elif data.startswith(HTTP_GET):
-            self._websocket = IrcWebSocket(self, self._network.settings.origins)
-            self.dataReceived(data)
+            self._start_websocket(data)
         elif HTTP_GET.startswith(data):
             self._buffer = data
         else:
             self._is_plain_irc = True
             self.dataReceived(data)
 
-    def _receive_lines(self, dispatcher: Dispatcher, data: bytes) -> None:
-        *lines, self._buffer = (self._buffer + data).split(b"\n")
-        for line in lines:
-            if not self._is_discarding_line:
-                dispatcher.line_received(line.rstrip(b"\r"))
-            self._is_discarding_line = False
-        if len(self._buffer) > MAX_TAG_BYTES + MAX_LINE_BYTES:
-            if not self._is_discarding_line:
-                dispatcher.line_too_long()
-            self._buffer = b""
-            self._is_discarding_line = True
+    def _start_websocket(self, received: bytes) -> None:
+        websocket = IrcWebSocket(self, self._network.settings.origins)
+
+        def parse(data: bytes) -> None:
+            websocket.data_received(data)
+            paced_input.pacer = self._dispatcher.pacer
+            if self._unsent_bytes > MAX_UNSENT_BYTES:
+                # The client is sending WebSocket pings without reading the pongs.
+                paced_input.discard()
+                self.slot.abort()
+
+        paced_input = PacedInput(self.transport, self._dispatcher.pacer, parse)
+        self._websocket = websocket
+        self._websocket_input = paced_input
+        paced_input.feed(received)

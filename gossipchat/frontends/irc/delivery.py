@@ -52,7 +52,7 @@ class DeliveryPositions:
         )
         """The positions, by client identity and then by conversation."""
         self.latest_arrival = 0
-        """The highest arrival number that the node has assigned."""
+        """The highest arrival number that has been relayed to clients."""
         self.arrival_at_start = 0
         """The highest arrival number when the frontend started. This is read from disk
         asynchronously, so it may still be 0 when the first client registers."""
@@ -60,6 +60,10 @@ class DeliveryPositions:
         for identity, positions in saved.items():
             for conversation, position in positions.items():
                 self._set(identity, conversation, position)
+
+    def advance(self, n: int) -> None:
+        """Record that the messages up to an arrival number have been relayed."""
+        self.latest_arrival = max(self.latest_arrival, n)
 
     def record(self, client: IrcClient) -> None:
         """Record the client's position in its rooms and in its direct messages."""

@@ -6,6 +6,7 @@ up users and to find the clients that should receive a line.
 """
 
 from collections import deque
+from collections.abc import Iterator
 
 from gossipchat.frontends.irc.client import MAX_REASON_CHARACTERS, IrcClient, LocalUser
 from gossipchat.frontends.irc.delivery import DeliveryPositions
@@ -52,7 +53,7 @@ class UserDirectory:
     ) -> None:
         self.node = node
         self.server_name = server_name
-        self._delivery = delivery
+        self.delivery = delivery
 
         self.users: dict[UserId, User] = {}
         """The users on all nodes."""
@@ -145,21 +146,37 @@ class UserDirectory:
         if not members:
             self.members.pop(room, None)
 
-    def room_users(self, room: str) -> list[User]:
-        """
-        Return the users in a room.
-
-        For a private room, this includes the members who are offline. The list is empty
-        unless a local user has joined that room.
-        """
-        if not room.startswith("&"):
-            members = self.members.get(room, ())
-            return [self.users[member] for member in members if member in self.users]
+    def _private_room_users(self, room: str) -> list[User]:
         subscribers = self.subscribers(room)
         view = self.private_view(subscribers[0], room) if subscribers else None
         if view is None:
             return []
         return [self.user_for_member(member) for member in view.members]
+
+    def room_user(self, room: str, user: UserId) -> User | None:
+        """Return a user if they are in a room, without scanning a large room."""
+        if room.startswith("&"):
+            users = self._private_room_users(room)
+            return next((other for other in users if user_id(other) == user), None)
+        return self.users.get(user) if self.is_member(room, user) else None
+
+    def room_users(self, room: str) -> Iterator[User]:
+        """
+        Iterate over the users in a room, which may change during the iteration.
+
+        Each user is looked up when their turn comes. A client that has been sent a PART
+        or a NICK in the meantime is therefore never given the outdated name.
+
+        For a private room, this includes the members who are offline. There are none
+        unless a local user has joined that room.
+        """
+        if room.startswith("&"):
+            yield from self._private_room_users(room)
+            return
+        for member in list(self.members.get(room, ())):
+            user = self.room_user(room, member)
+            if user is not None:
+                yield user
 
     def private_view(self, user: LocalUser, room: str) -> PrivateRoom | None:
         """
@@ -219,7 +236,7 @@ class UserDirectory:
         user = client.user
         if user is None or client not in user.clients:
             return
-        self._delivery.record(client)
+        self.delivery.record(client)
         user.clients.remove(client)
         if user.clients:
             return
@@ -236,7 +253,7 @@ class UserDirectory:
     def unsubscribe(self, user: LocalUser, room: str) -> None:
         """Stop sending a room's lines to a user, and save their delivery position."""
         for client in user.clients:
-            self._delivery.record(client)
+            self.delivery.record(client)
         user.rooms.pop(room, None)
         subscribers = self._subscribers.get(room, {})
         subscribers.pop(user, None)
@@ -282,7 +299,10 @@ class UserDirectory:
             include_monitors: Whether to add the clients that follow the user with
                 ``extended-monitor``.
         """
-        clients = [client for room in user.rooms for client in self.room_clients(room)]
+        subscribers: dict[LocalUser, None] = {}
+        for room in user.rooms:
+            subscribers.update(self._subscribers.get(room, {}))
+        clients = [client for other in subscribers for client in other.clients]
         if include_monitors:
             clients += [
                 client
@@ -320,5 +340,9 @@ class UserDirectory:
         if include_self and local is not None:
             clients = local.clients + clients
         for client in clients:
-            if capability is None or capability in client.capabilities:
+            if capability is not None and capability not in client.capabilities:
+                continue
+            if local is not None and client.user is local:
                 client.send(reply)
+            else:
+                client.relay(reply, user.author)

@@ -6,39 +6,54 @@ other command first waits until the client's earlier messages have been persiste
 delivered to the local clients. A PONG therefore confirms everything before its PING.
 
 A client that sends too fast is slowed down by pausing its connection. Its messages are
-never rejected for that reason.
+never rejected for that reason. The same goes for a client that does not read the
+responses to its commands.
+
+Before registration, anything that is not IRC closes the connection. Any website can
+make a browser send an HTTP request to this port, and the lines in its body would
+otherwise run as commands from the node's owner.
 """
 
-from collections import deque
+import re
 from collections.abc import Mapping
 
 from twisted.internet.defer import Deferred
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
+from gossipchat.api.pacing import Pacer
 from gossipchat.errors import DecodeError
+from gossipchat.frontends.admission import LoginAbandonedError
 from gossipchat.frontends.irc.call import Call, Command
 from gossipchat.frontends.irc.client import ClientTransport, IrcClient, Response
 from gossipchat.frontends.irc.network import Network
-from gossipchat.frontends.irc.protocol import Reply, parse_line
+from gossipchat.frontends.irc.protocol import (
+    MAX_LINE_BYTES,
+    MAX_TAG_BYTES,
+    Reply,
+    parse_line,
+)
 
 log = Logger()
 
 MAX_QUEUED_BYTES = 64 * 1024
-"""Size of the queue of unprocessed lines above which the connection is paused."""
+"""Size of the unprocessed input above which the connection is paused."""
 
-LINES_PER_TURN = 20
-"""Number of lines that are processed before yielding to the reactor."""
+MAX_ANONYMOUS_LINES = 100
+"""Maximum number of lines before registration. Real clients need up to about 40, if
+they request each capability separately."""
 
 MAX_PENDING_WRITES = 20
 """Maximum number of one client's messages that can be in flight at the same time."""
 
-REGISTRATION_TIMEOUT = 60.0
-"""Seconds within which a client must complete registration."""
-
 PING_AFTER = 120.0
 """Seconds of silence after which a client is pinged. It is disconnected after twice
 that time."""
+
+NOT_IRC = "This is an IRC server, and that was not an IRC command"
+
+_IRC_COMMAND = re.compile(r"[A-Z]+|[0-9]{3}")
+_HTTP_REQUEST_LINE = re.compile(rb"\S+ \S+ HTTP/[0-9.]+")
 
 
 class Dispatcher:
@@ -60,36 +75,56 @@ class Dispatcher:
         self._network = network
         self._commands = commands
         self.client = IrcClient(
-            transport, network.server_name, network.reactor, self._handle_closed
+            transport,
+            network.server_name,
+            network.reactor,
+            network.pacer,
+            network.output_totals,
+            self._handle_closed,
         )
         network.directory.clients.add(self.client)
 
-        self._queue: deque[bytes] = deque()
-        self._queued_bytes = 0
+        self._input = bytearray()
+        self._is_discarding_line = False
+        self._is_reading_paused = False
+        self._anonymous_lines = 0
         self._is_processing = False
         self._is_connection_lost = False
         self._last_input_at = network.now()
-        self._timer = network.reactor.callLater(REGISTRATION_TIMEOUT, self._check_idle)
+        self._timer = network.reactor.callLater(PING_AFTER / 2, self._check_idle)
+        transport.slot.on_deadline = lambda: self.client.disconnect(
+            "Registration timed out"
+        )
 
-    def line_received(self, line: bytes) -> None:
-        """Queue a line from the client, without its line ending."""
+    @property
+    def pacer(self) -> Pacer:
+        """The pacer for this client's input. Strangers have one of their own."""
+        is_registered = self.client.user is not None
+        return self._network.pacer if is_registered else self._network.anonymous_pacer
+
+    def data_received(self, data: bytes) -> None:
+        """Queue input from the client, which need not end with a complete line."""
         if self.client.is_closed:
             return
         self._last_input_at = self._network.now()
-        self.client.last_active_arrival = self._network.delivery.latest_arrival
-        self._queue.append(line)
-        self._queued_bytes += len(line) + 1
-        if self._queued_bytes > MAX_QUEUED_BYTES:
+        if not self.client.outbox.queued_bytes:
+            self.client.last_active_arrival = self._network.delivery.latest_arrival
+        self._input += data
+        if len(self._input) > MAX_QUEUED_BYTES:
+            self._is_reading_paused = True
             self.client.transport.pause_reading()
         self._start_processing()
 
-    def line_too_long(self) -> None:
-        """Tell the client that one of its lines was discarded for being too long."""
-        self.client.send_now(self.client.numeric("417", "Input line was too long"))
+    def output_drained(self) -> None:
+        """Send more output, because the client has read what was buffered."""
+        # A client that is far behind cannot answer a PING in time, but it is alive.
+        self._last_input_at = self._network.now()
+        self.client.outbox.resume()
 
     def connection_lost(self) -> None:
         """Close the client once the lines that it has already sent are processed."""
         self._is_connection_lost = True
+        self.client.stop_sending()
         self._start_processing()
 
     def _start_processing(self) -> None:
@@ -100,22 +135,56 @@ class Dispatcher:
 
     async def _process_queue(self) -> None:
         client = self.client
-        processed = 0
-        while self._queue and not client.is_closed:
-            line = self._queue.popleft()
-            self._queued_bytes -= len(line) + 1
-            await self._process_line(line)
-            processed += 1
-            if processed % LINES_PER_TURN == 0:
-                await self._network.next_turn()
-            if self._queued_bytes <= MAX_QUEUED_BYTES // 2:
-                client.transport.resume_reading()
+        while not client.is_closed and self._has_line():
+            await client.outbox.wait_for_room()
+            await self.pacer.step()
+            line = self._take_line()
+            if line is not None:
+                try:
+                    await self._process_line(line)
+                except LoginAbandonedError:
+                    client.mark_closed("Connection closed")
         self._is_processing = False
         if self._is_connection_lost:
             await client.wait_for_writes()
             client.mark_closed("Connection closed")
 
+    def _has_line(self) -> bool:
+        """Return whether there is a complete line, or too much of an incomplete one."""
+        is_too_long = len(self._input) > MAX_TAG_BYTES + MAX_LINE_BYTES
+        return is_too_long or b"\n" in self._input
+
+    def _take_line(self) -> bytes | None:
+        """
+        Remove the next line from the input.
+
+        An overlong line is returned as far as it has arrived, so that it is rejected.
+        Its remainder yields None.
+        """
+        end = self._input.find(b"\n")
+        size = len(self._input) if end < 0 else end + 1
+        line = bytes(self._input[:size]).rstrip(b"\r\n")
+        del self._input[:size]
+        is_remainder = self._is_discarding_line
+        self._is_discarding_line = end < 0
+        if self._is_reading_paused and len(self._input) <= MAX_QUEUED_BYTES // 2:
+            self._is_reading_paused = False
+            self.client.transport.resume_reading()
+        return None if is_remainder or self.client.is_closed else line
+
+    def _check_anonymous_line(self, line: bytes) -> bool:
+        """Return whether to process a line before registration. If not, disconnect."""
+        self._anonymous_lines += 1
+        if self._anonymous_lines > MAX_ANONYMOUS_LINES:
+            self.client.disconnect("Too many commands before registration")
+        elif self._is_discarding_line or _HTTP_REQUEST_LINE.fullmatch(line):
+            self.client.disconnect(NOT_IRC)
+        return not self.client.is_closed
+
     async def _process_line(self, line: bytes) -> None:
+        client = self.client
+        if client.user is None and not self._check_anonymous_line(line):
+            return
         try:
             request = parse_line(line)
         except DecodeError as exc:
@@ -123,8 +192,10 @@ class Dispatcher:
             return
         if request is None:
             return
+        if client.user is None and not _IRC_COMMAND.fullmatch(request.command):
+            client.disconnect(NOT_IRC)
+            return
 
-        client = self.client
         command = self._commands.get(request.command)
         is_backed_up = client.is_rate_limited or (
             client.pending_writes >= MAX_PENDING_WRITES
@@ -158,17 +229,16 @@ class Dispatcher:
 
     def _reject_line(self, error: DecodeError) -> None:
         if error.where in ("tags", "length"):
-            self.line_too_long()
+            self.client.send_now(self.client.numeric("417", "Input line was too long"))
         else:
             params = ["*", "INVALID_UTF8", "Text must be UTF-8"]
             self.client.send_now(Reply(self._network.server_name, "FAIL", params))
+        if self.client.user is None:
+            self.client.disconnect(NOT_IRC)
 
     def _check_idle(self) -> None:
         client = self.client
-        if client.user is None:
-            client.disconnect("Registration timed out")
-            return
-        if self._queue:
+        if self._is_processing and client.outbox.has_room:
             # The client is waiting for us, and its connection may be paused.
             self._last_input_at = self._network.now()
 
@@ -184,7 +254,7 @@ class Dispatcher:
     def _handle_closed(self, quit_reason: str) -> None:
         if self._timer.active():
             self._timer.cancel()
-        self._queue.clear()
+        self._input.clear()
         self._network.directory.remove_client(self.client, quit_reason)
 
 

@@ -2,6 +2,7 @@
 
 from collections.abc import Awaitable, Callable
 from pathlib import Path
+from time import perf_counter
 from typing import Any, TypeVar
 
 from twisted.internet.defer import Deferred, DeferredLock
@@ -9,10 +10,14 @@ from twisted.internet.task import deferLater
 from twisted.internet.threads import deferToThreadPool
 from twisted.logger import Logger
 
+from gossipchat.api.pacing import Pacer
 from gossipchat.errors import RateLimitError, StoreError
+from gossipchat.frontends.admission import LoginQueue
 from gossipchat.frontends.irc.config import IrcSettings
 from gossipchat.frontends.irc.delivery import DeliveryPositions
 from gossipchat.frontends.irc.directory import UserDirectory
+from gossipchat.frontends.irc.event_pump import EventPump
+from gossipchat.frontends.irc.outbox import OutputTotals
 from gossipchat.frontends.irc.presence import PartitionNotices, PresenceRelay
 from gossipchat.frontends.irc.private_rooms import PrivateRoomRelay
 from gossipchat.frontends.irc.read_markers import ReadMarkers
@@ -45,6 +50,7 @@ class Network:
             or None to keep them only in memory.
         reactor: The reactor.
         wall_ms: Returns the wall-clock time in milliseconds since the Unix epoch.
+        timer: Measures the time that has been spent in a reactor turn.
     """
 
     def __init__(
@@ -54,6 +60,7 @@ class Network:
         state_path: Path | None,
         reactor: Any,
         wall_ms: Callable[[], int],
+        timer: Callable[[], float] = perf_counter,
     ) -> None:
         self.node = node
         self.settings = settings
@@ -61,6 +68,11 @@ class Network:
         self.reactor = reactor
         self.wall_ms = wall_ms
         self.started_ms = wall_ms()
+        self.pacer = Pacer(reactor, timer)
+        self.anonymous_pacer = Pacer(reactor, timer)
+        """The pacer for clients that have not registered."""
+        self.logins = LoginQueue(reactor)
+        self.output_totals = OutputTotals()
         self._state_path = state_path
         self._thread_lock = DeferredLock()
         self._subscriptions: list[Unsubscribe] = []
@@ -75,6 +87,9 @@ class Network:
         self.relay = MessageRelay(
             self.directory, self._presence, self.private_rooms, reactor
         )
+        self._pump = EventPump(
+            self.directory, self.relay, self.pacer, self._handle_user
+        )
 
     def start(self) -> None:
         """Load the node's current state, and subscribe to its events."""
@@ -86,12 +101,9 @@ class Network:
 
         for member in node.members():
             self.directory.record_node_name(member)
-        for user in node.users():
-            self._handle_user(user)
+        self._pump.start()
         self._subscriptions = [
             node.watch_members(self._handle_member),
-            node.watch(User, self._handle_user),
-            node.watch(ChatMessage, self._handle_message),
             node.watch(PrivateRoomChanged, self._handle_private_room),
             node.read_marks.watch(self.read_markers.handle_read_mark),
         ]
@@ -100,8 +112,12 @@ class Network:
         """Disconnect every client, and unsubscribe from the node's events."""
         for client in list(self.directory.clients):
             client.disconnect("Server shutting down")
+        self._pump.stop()
         for unsubscribe in self._subscriptions:
             unsubscribe()
+        self.logins.cancel()
+        self.pacer.cancel()
+        self.anonymous_pacer.cancel()
 
     def save(self) -> None:
         """Write the delivery positions and read markers to disk."""
@@ -135,7 +151,8 @@ class Network:
         """
         Run a slow function, such as a password check, in the reactor's thread pool.
 
-        Only one such call runs at a time, so password guessing cannot use every CPU.
+        Only one such call runs at a time, so that they cannot use every CPU. A call
+        that an anonymous client can cause must go through ``logins`` first.
         """
         pool = self.reactor.getThreadPool()
         return self._thread_lock.run(
@@ -155,9 +172,7 @@ class Network:
     def _record_last_stored_message(self, messages: list[ChatMessage]) -> None:
         delivery = self.delivery
         delivery.arrival_at_start = max((message.n for message in messages), default=0)
-        delivery.latest_arrival = max(
-            delivery.latest_arrival, delivery.arrival_at_start
-        )
+        delivery.advance(delivery.arrival_at_start)
 
     def _handle_member(self, member: Member) -> None:
         self.directory.record_node_name(member)
@@ -167,10 +182,6 @@ class Network:
         old = self.directory.users.get(user_id(user))
         self.private_rooms.handle_user_changed(old, user)
         self._presence.handle_user_changed(old, user)
-
-    def _handle_message(self, message: ChatMessage) -> None:
-        self.delivery.latest_arrival = max(self.delivery.latest_arrival, message.n)
-        self.relay.handle_message(message)
 
     def _handle_private_room(self, event: PrivateRoomChanged) -> None:
         self.private_rooms.handle_room_changed(event.room)

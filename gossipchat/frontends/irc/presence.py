@@ -8,13 +8,15 @@ update that puts its author in the room. Clients expect a JOIN first, so they ar
 
 from collections.abc import Callable
 
-from twisted.internet.interfaces import IReactorTime
+from msgspec.structs import replace
+from twisted.internet.interfaces import IDelayedCall, IReactorTime
 
 from gossipchat.frontends.irc.client import LocalUser
 from gossipchat.frontends.irc.directory import UserDirectory
 from gossipchat.frontends.irc.protocol import Reply
 from gossipchat.frontends.irc.rendering import render_join
 from gossipchat.node.api import (
+    AuthorKey,
     ChatMessage,
     Member,
     NodeName,
@@ -39,6 +41,10 @@ message may have left the room since."""
 RECENT_LOGIN_MS = 2_000
 """Time after a login during which the user's first rooms may not be known yet."""
 
+MAX_PROVISIONAL_JOINS = 256
+"""Maximum number of provisional JOINs within ``PRESENCE_TIMEOUT``. A member can send
+every message under a new nick. Further messages are relayed without a JOIN."""
+
 MAX_SPLIT_USERS = 20_000
 """Maximum number of users who are remembered as having quit in a netsplit."""
 
@@ -47,6 +53,9 @@ PARTITION_NOTICE_DELAY = 30.0
 its users quit at the same time."""
 
 MAX_NAMES_PER_NOTICE = 8
+
+MAX_UNREACHABLE_NODES = 1_000
+"""Maximum number of dead members that are tracked for the notices."""
 
 
 class PresenceRelay:
@@ -68,6 +77,7 @@ class PresenceRelay:
         self._split_users: BoundedDict[UserId, bool] = BoundedDict(MAX_SPLIT_USERS)
         self._provisional_joins: dict[tuple[str, str], set[LocalUser]] = {}
         """The recipients of each provisional JOIN, by room and casefolded nick."""
+        self._recent_provisional_joins = 0
 
     def handle_user_changed(self, old: User | None, user: User) -> None:
         """
@@ -106,14 +116,22 @@ class PresenceRelay:
         key = (room, casefold_name(nick))
         if user is not None and directory.is_member(room, user_id(user)):
             return
+        if self._recent_provisional_joins >= MAX_PROVISIONAL_JOINS:
+            return
         if key in self._provisional_joins or not self._implies_join(message, user):
             return
 
         self._provisional_joins[key] = set(directory.subscribers(room))
         for client in directory.room_clients(room):
-            client.send(render_join(directory, client, source, user, room))
+            join = render_join(directory, client, source, user, room)
+            client.relay(join, message.id.author)
+        self._recent_provisional_joins += 1
         self._clock.callLater(
-            PRESENCE_TIMEOUT, self._undo_provisional_join, source, room
+            PRESENCE_TIMEOUT,
+            self._expire_provisional_join,
+            source,
+            room,
+            message.id.author,
         )
 
     def handle_kicked(self, kicked: UserId, room: str) -> None:
@@ -128,7 +146,7 @@ class PresenceRelay:
 
     def _handle_quit(self, user: User, reason: str | None) -> None:
         directory = self._directory
-        directory.departed.append(user)
+        directory.departed.append(replace(user, rooms=()))
         batch_type = None
         if not user.reachable:
             batch_type = "netsplit"
@@ -137,19 +155,19 @@ class PresenceRelay:
 
         reply = Reply(directory.source(user), "QUIT", [reason or "Disconnected"])
         for client in directory.observers(user, include_monitors=False):
-            client.send_in_batch(batch_type, reply)
+            client.relay(reply, user.author, batch_type)
         for room in user.rooms:
             directory.remove_member(room, user_id(user))
         del directory.users[user_id(user)]
         if directory.release_nick(user):
-            self._report_offline(user.nick)
+            self._report_offline(user)
 
     def _handle_new_nick(self, old: User | None, user: User) -> None:
         directory = self._directory
         if old is not None:
             # A message under the new nick may have arrived before this update.
             for room in old.rooms:
-                self._undo_provisional_join(directory.source(user), room)
+                self._undo_provisional_join(directory.source(user), room, user.author)
             reply = Reply(directory.source(old), "NICK", [user.nick])
             directory.send_to_observers(
                 old, reply, include_self=True, include_monitors=False
@@ -168,17 +186,19 @@ class PresenceRelay:
         if old is None:
             self._report_online(user)
         elif casefold_name(old.nick) != casefold_name(user.nick):
-            self._report_offline(old.nick)
+            self._report_offline(old)
             self._report_online(user)
 
     def _report_online(self, user: User) -> None:
         source = self._directory.source(user)
         for client in self._directory.monitors(user.nick):
-            client.send_now(client.numeric("730", source))  # RPL_MONONLINE
+            client.relay(client.numeric("730", source), user.author)  # RPL_MONONLINE
 
-    def _report_offline(self, nick: str) -> None:
-        for client in self._directory.monitors(nick):
-            client.send_now(client.numeric("731", nick))  # RPL_MONOFFLINE
+    def _report_offline(self, user: User) -> None:
+        for client in self._directory.monitors(user.nick):
+            client.relay(
+                client.numeric("731", user.nick), user.author
+            )  # RPL_MONOFFLINE
 
     def _report_profile_changes(self, old: User, user: User) -> None:
         directory = self._directory
@@ -226,11 +246,11 @@ class PresenceRelay:
                 continue
             if client.user not in already_notified:
                 join = render_join(directory, client, source, user, room)
-                client.send_in_batch(batch_type, join)
+                client.relay(join, user.author, batch_type)
             if user.away is not None and "away-notify" in client.capabilities:
-                client.send_in_batch(batch_type, away)
+                client.relay(away, user.author, batch_type)
             for reply in mode_replies:
-                client.send_in_batch(batch_type, reply)
+                client.relay(reply, user.author, batch_type)
 
     def _handle_part(self, user: User, room: str) -> None:
         directory = self._directory
@@ -243,7 +263,7 @@ class PresenceRelay:
         local = directory.local_user(user)
         for subscriber in directory.subscribers(room):
             if subscriber is not local:
-                subscriber.send(reply)
+                subscriber.relay(reply, user.author)
 
     def _check_for_rejoin(self, kicked: UserId, room: str) -> None:
         """
@@ -275,11 +295,17 @@ class PresenceRelay:
         members = self._directory.members.get(room, ())
         return all(member.author != message.id.author for member in members)
 
-    def _undo_provisional_join(self, source: str, room: str) -> None:
+    def _expire_provisional_join(
+        self, source: str, room: str, author: AuthorKey
+    ) -> None:
+        self._recent_provisional_joins -= 1
+        self._undo_provisional_join(source, room, author)
+
+    def _undo_provisional_join(self, source: str, room: str, author: AuthorKey) -> None:
         nick = casefold_name(source.partition("!")[0])
         for user in self._provisional_joins.pop((room, nick), ()):
             if room in user.rooms:
-                user.send(Reply(source, "PART", [room]))
+                user.relay(Reply(source, "PART", [room]), author)
 
 
 class PartitionNotices:
@@ -288,7 +314,8 @@ class PartitionNotices:
     def __init__(self, directory: UserDirectory, clock: IReactorTime) -> None:
         self._directory = directory
         self._clock = clock
-        self._unreachable: dict[NodeName, bool] = {}
+        self._timer: IDelayedCall | None = None
+        self._unreachable = BoundedDict[NodeName, bool](MAX_UNREACHABLE_NODES)
         """The dead members, and whether each one has been named in a notice."""
 
     def handle_member_changed(self, member: Member) -> None:
@@ -296,8 +323,12 @@ class PartitionNotices:
         if member.key is None:
             return
         if member.status is Status.DEAD:
-            self._unreachable.setdefault(member.name, False)
-            self._clock.callLater(PARTITION_NOTICE_DELAY, self._report_unreachable)
+            if member.name not in self._unreachable:
+                self._unreachable.put(member.name, False)
+            if self._timer is None or not self._timer.active():
+                self._timer = self._clock.callLater(
+                    PARTITION_NOTICE_DELAY, self._report_unreachable
+                )
             return
         was_reported = self._unreachable.pop(member.name, False)
         if was_reported and not any(self._unreachable.values()):
@@ -307,7 +338,7 @@ class PartitionNotices:
         names = [name for name, reported in self._unreachable.items() if not reported]
         if not names:
             return
-        self._unreachable = dict.fromkeys(self._unreachable, True)
+        self._unreachable.update(dict.fromkeys(names, True))
         listed = ", ".join(names[:MAX_NAMES_PER_NOTICE])
         if len(names) > MAX_NAMES_PER_NOTICE:
             listed += ", ..."

@@ -56,7 +56,8 @@ class PrivateRoomRelay:
         """Send a user an INVITE from the member who invited them."""
         user.announced_invites.add(view.name)
         inviter = self._source(view.invited_by)
-        user.send(Reply(inviter, "INVITE", [user.profile.nick, view.name]))
+        invite = Reply(inviter, "INVITE", [user.profile.nick, view.name])
+        user.relay(invite, view.invited_by.id.author)
 
     def handle_joined(self, user: LocalUser, view: PrivateRoom) -> None:
         """
@@ -154,7 +155,8 @@ class PrivateRoomRelay:
             elif had_quit:
                 self._send_join(observer, room, members[changed_id])
             elif previous.nick != new.nick and not is_notified:
-                observer.send(Reply(self._source(previous), "NICK", [new.nick]))
+                reply = Reply(self._source(previous), "NICK", [new.nick])
+                observer.relay(reply, new.author)
                 is_notified = True
 
     def _send_differences(
@@ -181,7 +183,7 @@ class PrivateRoomRelay:
             if member.joined and not previous.joined and member.id != user.id:
                 self._send_notice(user, room, f"{member.nick} accepted the invite")
         for member in old_members.values():
-            user.send(self._departure(room, member, kick))
+            user.relay(self._departure(room, member, kick), sender=room)
         self._report_void_changes(user, old, new)
 
     def _report_void_changes(
@@ -207,7 +209,8 @@ class PrivateRoomRelay:
         source = self._source(member)
         joining = self._directory.user_for_member(member)
         for client in list(user.clients):
-            client.send(render_join(self._directory, client, source, joining, room))
+            join = render_join(self._directory, client, source, joining, room)
+            client.relay(join, sender=room)
         if member.operator:
             self._send_operator_status(user, room, member)
 
@@ -215,10 +218,11 @@ class PrivateRoomRelay:
         self, user: LocalUser, room: str, member: RoomMember
     ) -> None:
         params = [room, "+o" if member.operator else "-o", member.nick]
-        user.send(Reply(self._directory.server_name, "MODE", params))
+        user.relay(Reply(self._directory.server_name, "MODE", params), sender=room)
 
     def _send_notice(self, user: LocalUser, room: str, text: str) -> None:
-        user.send(Reply(self._directory.server_name, "NOTICE", [room, text]))
+        notice = Reply(self._directory.server_name, "NOTICE", [room, text])
+        user.relay(notice, sender=room)
 
     def _departure(
         self, room: str, member: RoomMember, kick: ChatMessage | None

@@ -162,13 +162,13 @@ def parse_tags(text: str) -> dict[str, str]:
     """
     Parse tags such as ``a=b;+c``. If a name is repeated, the last value wins.
 
-    Names that contain a space are dropped. Tags also arrive from other nodes, and a
-    malicious node could use such a name to forge the rest of the line.
+    Names with a space or a line break are dropped. Tags also arrive from other nodes,
+    and a malicious node could use such a name to forge a line.
     """
     tags = {}
     for tag in text.split(";"):
         name, _, value = tag.partition("=")
-        if name.strip("+") and " " not in name:
+        if name.strip("+") and " " not in name and name.isprintable():
             tags[name] = _TAG_ESCAPE_SEQUENCE.sub(_unescape, value)
     return tags
 

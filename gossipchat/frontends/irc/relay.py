@@ -25,9 +25,9 @@ from gossipchat.node.api import (
     ChatMessage,
     EntryId,
     casefold_name,
+    escape_spaces,
     parse_mode_entry,
     parse_target,
-    user_id,
 )
 from gossipchat.types import BoundedDict
 
@@ -94,6 +94,10 @@ class MessageRelay:
         """
         self._origins.put(message_id, response)
 
+    def expects(self, message_id: EntryId) -> bool:
+        """Return whether a command is waiting for a message to be delivered."""
+        return message_id in self._origins
+
     def handle_message(self, message: ChatMessage) -> None:
         """Deliver a new message from any node or frontend."""
         origin = self._origins.pop(message.id, None)
@@ -136,7 +140,7 @@ class MessageRelay:
             self._presence.send_provisional_join(message, rendered.replies[0].source)
         clients = self._directory.room_clients(room)
         always_echo = message.kind in ("topic", "mode")
-        _deliver(rendered, clients, origin, always_echo=always_echo)
+        _deliver(message, rendered, clients, origin, always_echo=always_echo)
 
     def _effective_modes(self, message: ChatMessage, room: str) -> str:
         """
@@ -156,11 +160,10 @@ class MessageRelay:
                 # ``PrivateRoomRelay`` reports this along with the membership changes.
                 continue
             if change.mode in "ov":
-                changes += [
-                    change._replace(value=user.nick)
-                    for user in self._directory.room_users(room)
-                    if change.value.endswith(f"={user_id(user)}")
-                ]
+                _, target_id, _ = parse_target(escape_spaces(change.value))
+                target = target_id and self._directory.room_user(room, target_id)
+                if target:
+                    changes.append(change._replace(value=target.nick))
             else:
                 changes.append(change)
         return " ".join(map(str, changes))
@@ -179,7 +182,7 @@ class MessageRelay:
         if is_outgoing:
             _, author = directory.identify(local_key, message.nick)
             if (sender := directory.local_user(author)) is not None:
-                _deliver(rendered, list(sender.clients), origin)
+                _deliver(message, rendered, list(sender.clients), origin)
         if recipient_key != local_key:
             return
         is_to_node = casefold_name(message.to) == casefold_name(self._node.name)
@@ -187,7 +190,7 @@ class MessageRelay:
             # A message that is addressed to a node goes to the node's owner.
             recipient = directory.find_user(self._node.nick)
         if (receiver := directory.local_user(recipient)) is not None:
-            _deliver(rendered, list(receiver.clients), origin=None)
+            _deliver(message, rendered, list(receiver.clients), origin=None)
 
     def _deliver_kick(
         self, message: ChatMessage, room: str, origin: Response | None
@@ -204,7 +207,13 @@ class MessageRelay:
         source, tags = source_and_tags(directory, message)
         params = [room, kicked.nick if kicked else nick, reason or message.nick]
         rendered = RenderedMessage((Reply(source, "KICK", params, tags),))
-        _deliver(rendered, directory.room_clients(room), origin, always_echo=True)
+        clients = directory.room_clients(room)
+        local = directory.local_users.get(kicked_id)
+        if origin is None and local is not None and room in local.rooms:
+            # However far behind they are, clients must learn that they have left.
+            local.send(rendered.replies[0])
+            clients = [client for client in clients if client.user is not local]
+        _deliver(message, rendered, clients, origin, always_echo=True)
         self._presence.handle_kicked(kicked_id, room)
 
     def _deliver_invite(self, message: ChatMessage, room: str) -> None:
@@ -216,17 +225,18 @@ class MessageRelay:
         invitee = None if invitee_id is None else directory.local_users.get(invitee_id)
         if invitee is not None:
             for client in list(invitee.clients):
-                client.send_now(reply)
+                client.relay(reply, message.id.author)
 
         _, author = directory.identify(message.id.author, message.nick)
         inviter = directory.local_user(author)
         for client in directory.room_clients(room):
             is_bystander = client.user not in (invitee, inviter)
             if is_bystander and "invite-notify" in client.capabilities:
-                client.send_now(reply)
+                client.relay(reply, message.id.author)
 
 
 def _deliver(
+    message: ChatMessage,
     rendered: RenderedMessage,
     clients: list[IrcClient],
     origin: Response | None,
@@ -237,15 +247,25 @@ def _deliver(
     Send a message to clients.
 
     Args:
-        rendered: The message.
+        message: The message.
+        rendered: The message's lines.
         clients: The recipients, which may include the client that sent the message.
         origin: The response to the command that sent the message, if there is one.
         always_echo: Whether the sender gets the message even without ``echo-message``.
     """
+    # A batch is written in one piece, so all clients can share its reference, and the
+    # lines have to be encoded only once for each set of capabilities.
+    multiline_id = f"m{message.n}"
+    encodings: dict[frozenset[str], bytes] = {}
     for client in clients:
+        capabilities = client.capabilities
         if origin is None or client is not origin.client:
-            for reply in rendered.replies_for(client):
-                client.send_now(reply)
-        elif always_echo or "echo-message" in client.capabilities:
-            for reply in rendered.replies_for(client):
+            if capabilities not in encodings:
+                replies = rendered.replies_for(client, multiline_id)
+                lines = [reply.encode(capabilities) for reply in replies]
+                encodings[capabilities] = b"".join(lines)
+            if encodings[capabilities]:
+                client.relay_lines(encodings[capabilities], message.id.author)
+        elif always_echo or "echo-message" in capabilities:
+            for reply in rendered.replies_for(client, multiline_id):
                 origin.add(reply)

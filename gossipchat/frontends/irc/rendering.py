@@ -4,10 +4,15 @@ Translate chat messages into IRC lines.
 A chat message can be up to 8 KiB long and can contain line breaks, so it may need
 several IRC lines. Clients with ``draft/multiline`` receive those lines as a batch.
 Other clients receive separate lines, of which only the first has the message ID.
+
+Every line repeats the source and the tags, so the number of lines is limited. Otherwise
+8 KiB of line breaks would turn into megabytes of output.
 """
 
+import re
 from collections.abc import Callable, Iterator
 from datetime import UTC, datetime
+from itertools import islice
 from typing import NamedTuple
 
 from gossipchat.frontends.irc.client import IrcClient
@@ -16,6 +21,7 @@ from gossipchat.frontends.irc.protocol import (
     MAX_LINE_BYTES,
     Reply,
     client_only_tags,
+    format_tags,
     is_number,
     parse_tags,
     split_text,
@@ -33,6 +39,19 @@ UNREACT_TAG = "+draft/unreact"
 
 CONCAT_OFFSETS_TAG = "joints"
 """The stored tag that lists the ``MultilineBatch.concat_offsets`` of a message."""
+
+MAX_SEPARATE_LINES = 32
+"""Number of a message's lines that are sent separately. The remaining lines are joined
+with ``LINE_SEPARATOR`` and wrapped, so that no text is lost."""
+
+LINE_SEPARATOR = " | "
+
+MIN_TEXT_BYTES_PER_LINE = 200
+"""Minimum room for text on a line. If the source and the target leave less than this,
+the end of each line is truncated."""
+
+MAX_REPEATED_TAG_BYTES = 256
+"""Maximum size of the client-only tags that are repeated on every line of a message."""
 
 _MAX_TIMESTAMP_MS = 253_402_300_799_999
 """The end of the year 9999, which is the latest time that ``datetime`` can hold."""
@@ -60,13 +79,14 @@ class RenderedMessage(NamedTuple):
     """The contents of the multiline batch, or empty if no batch is needed."""
 
     def replies_for(
-        self, client: IrcClient, batch_id: str | None = None
+        self, client: IrcClient, multiline_id: str, batch_id: str | None = None
     ) -> list[Reply]:
         """
         Return the lines to send to a client, or none if it lacks a needed capability.
 
         Args:
             client: The recipient.
+            multiline_id: The reference for the multiline batch, if one is needed.
             batch_id: The reference of an enclosing batch, if there is one.
         """
         first = self.replies[0]
@@ -74,15 +94,16 @@ class RenderedMessage(NamedTuple):
         if required is not None and required not in client.capabilities:
             return []
         if self.fragments and "draft/multiline" in client.capabilities:
-            return self._multiline_batch(client, batch_id)
+            return self._multiline_batch(client, multiline_id, batch_id)
         if batch_id is None:
             return list(self.replies)
         return [reply.with_tags(batch=batch_id) for reply in self.replies]
 
-    def _multiline_batch(self, client: IrcClient, outer_id: str | None) -> list[Reply]:
+    def _multiline_batch(
+        self, client: IrcClient, batch_id: str, outer_id: str | None
+    ) -> list[Reply]:
         first = self.replies[0]
         target = first.params[0]
-        batch_id = client.new_batch_id()
         params = [f"+{batch_id}", "draft/multiline", target]
         opening = Reply(first.source, "BATCH", params, first.tags)
         replies = [opening if outer_id is None else opening.with_tags(batch=outer_id)]
@@ -198,7 +219,8 @@ class _Envelope(NamedTuple):
 def _render_text(message: ChatMessage, envelope: _Envelope) -> RenderedMessage | None:
     command = "NOTICE" if message.kind == "notice" else "PRIVMSG"
     stored_offsets = parse_tags(message.tags).get(CONCAT_OFFSETS_TAG, "")
-    offsets = {int(word) for word in stored_offsets.split(",") if is_number(word)}
+    words = stored_offsets.split(",")[:MAX_SEPARATE_LINES]
+    offsets = {int(word[:9]) for word in words if is_number(word)}
     lines = _split_lines(_current_text(message), offsets)
     return _render_lines(envelope, command, lines)
 
@@ -285,18 +307,17 @@ def _reply_tags(message: ChatMessage) -> dict[str, str]:
 
 def _split_lines(text: str, concat_offsets: set[int]) -> Iterator[_Fragment]:
     """Split text at its line breaks, and wherever its author's client had split it."""
+    breaks = islice(re.finditer("\n", text), MAX_SEPARATE_LINES)
+    cuts = [(match.start(), True) for match in breaks]
+    cuts += [(offset, False) for offset in concat_offsets if 0 < offset < len(text)]
     start = 0
     continues_previous = False
-    for offset, character in enumerate(text):
-        if offset > 0 and offset in concat_offsets:
-            yield _Fragment(text[start:offset], continues_previous)
-            start = offset
-            continues_previous = True
-        if character == "\n":
-            yield _Fragment(text[start:offset], continues_previous)
-            start = offset + 1
-            continues_previous = False
-    yield _Fragment(text[start:], continues_previous)
+    for offset, is_line_break in sorted(cuts)[: MAX_SEPARATE_LINES - 1]:
+        yield _Fragment(text[start:offset], continues_previous)
+        start = offset + 1 if is_line_break else offset
+        continues_previous = not is_line_break
+    remaining_lines = filter(None, text[start:].split("\n"))
+    yield _Fragment(LINE_SEPARATOR.join(remaining_lines), continues_previous)
 
 
 def _render_lines(
@@ -311,7 +332,9 @@ def _render_lines(
     prefix = ACTION_PREFIX if is_action else ""
     suffix = ACTION_SUFFIX if is_action else ""
     overhead = f":{source} {command} {target} :{prefix}{suffix}\r\n"
-    max_text_bytes = MAX_LINE_BYTES - len(overhead.encode())
+    max_text_bytes = max(
+        MAX_LINE_BYTES - len(overhead.encode()), MIN_TEXT_BYTES_PER_LINE
+    )
     fragments = tuple(
         _Fragment(piece, continues_previous=index > 0 or line.continues_previous)
         for line in lines
@@ -321,13 +344,19 @@ def _render_lines(
     texts = [prefix + piece.text + suffix for piece in fragments if piece.text]
     if not texts:
         return None
-    tags_without_id = {name: value for name, value in tags.items() if name != "msgid"}
+    repeated_tags = _repeated_tags(tags) if len(texts) > 1 else {}
     replies = (
         Reply(source, command, [target, texts[0]], tags),
-        *(
-            Reply(source, command, [target, text], tags_without_id)
-            for text in texts[1:]
-        ),
+        *(Reply(source, command, [target, text], repeated_tags) for text in texts[1:]),
     )
     needs_batch = len(fragments) > 1 and not is_action
     return RenderedMessage(replies, fragments if needs_batch else ())
+
+
+def _repeated_tags(tags: dict[str, str]) -> dict[str, str]:
+    """Return the tags for the lines of a message after the first."""
+    omitted = {"msgid"}
+    client_tags = client_only_tags(tags)
+    if len(format_tags(client_tags).encode()) > MAX_REPEATED_TAG_BYTES:
+        omitted.update(client_tags)
+    return {name: value for name, value in tags.items() if name not in omitted}

@@ -5,8 +5,9 @@ Clients with ``draft/chathistory`` get no replay, because they request history
 themselves. Replayed messages keep their original timestamps.
 """
 
-from collections.abc import Iterable
+from twisted.internet.defer import Deferred
 
+from gossipchat.api.streams import MessageQueue
 from gossipchat.frontends.irc.call import Call
 from gossipchat.frontends.irc.delivery import MissedRange
 from gossipchat.frontends.irc.rendering import TEXT_KINDS, render_message
@@ -24,42 +25,63 @@ async def replay_room(call: Call, room: str, missed: MissedRange) -> None:
     """
     if "draft/chathistory" in call.client.capabilities or "B" in call.user.modes:
         return
+    await send_stored_messages(call, await _read_missed_in_room(call, room, missed))
+
+
+async def replay_direct_messages(call: Call, missed: MissedRange) -> None:
+    """Send the most recent incoming direct messages that a client missed."""
+    if "draft/chathistory" not in call.client.capabilities:
+        await send_stored_messages(call, await _read_missed_direct(call, missed))
+
+
+async def send_stored_messages(
+    call: Call, queue: MessageQueue, batch_id: str | None = None
+) -> None:
+    """Add messages to a response as the client reads, skipping redacted ones."""
+    async for _ in call.paced(range(len(queue))):
+        popped = queue.pop()
+        message = await popped if isinstance(popped, Deferred) else popped
+        if message is None or message.redacted:
+            continue
+        if not _may_still_read(call, message):
+            return
+        rendered = render_message(call.directory, message, _target_of(call, message))
+        if rendered is not None:
+            multiline_id = call.client.new_batch_id()
+            for reply in rendered.replies_for(call.client, multiline_id, batch_id):
+                call.add(reply)
+
+
+def _may_still_read(call: Call, message: ChatMessage) -> bool:
+    """Return False if the user has left the room while its history was being sent."""
+    room = str(message.room)
+    return room.startswith("@") or room in call.user.rooms
+
+
+async def _read_missed_in_room(
+    call: Call, room: str, missed: MissedRange
+) -> MessageQueue:
     messages = await _latest_messages(call.node, room)
     if missed.after:
         # Messages that arrived after a partition can be anywhere in the room's history,
         # so also read in order of arrival.
         limit = 4 * MAX_REPLAYED
         messages += await call.node.messages(room, since=missed.after, limit=limit)
-    _send_missed(call, room, messages, missed)
+    return _queue_missed(call, room, _latest_missed(call, messages, missed), missed)
 
 
-async def replay_direct_messages(call: Call, missed: MissedRange) -> None:
-    """Send the most recent incoming direct messages that a client missed."""
-    if "draft/chathistory" in call.client.capabilities:
-        return
+async def _read_missed_direct(call: Call, missed: MissedRange) -> MessageQueue:
     messages: list[ChatMessage] = []
     conversations = await call.node.direct_conversations(call.user.session.nick)
     for conversation, _ in conversations[-MAX_REPLAYED:]:
-        messages += [
+        incoming = [
             message
             for message in await _latest_messages(call.node, conversation)
             if message.nick != conversation.nick
             and message.wall_ms >= call.client.direct_history_start_ms
         ]
-    _send_missed(call, call.client.nick, messages, missed)
-
-
-def send_stored_messages(
-    call: Call, messages: Iterable[ChatMessage], batch_id: str | None = None
-) -> None:
-    """Add messages from history to a response, skipping those that were redacted."""
-    for message in messages:
-        if message.redacted:
-            continue
-        rendered = render_message(call.directory, message, _target_of(call, message))
-        if rendered is not None:
-            for reply in rendered.replies_for(call.client, batch_id):
-                call.add(reply)
+        messages = _latest_missed(call, messages + incoming, missed)
+    return _queue_missed(call, call.client.nick, messages, missed)
 
 
 async def _latest_messages(
@@ -76,23 +98,30 @@ async def _latest_messages(
     )
 
 
-def _send_missed(
-    call: Call, target: str, candidates: list[ChatMessage], missed: MissedRange
-) -> None:
+def _latest_missed(
+    call: Call, candidates: list[ChatMessage], missed: MissedRange
+) -> list[ChatMessage]:
+    """Select the latest missed messages, with one extra to detect truncation."""
     until = max(missed.until, call.network.delivery.arrival_at_start)
     by_position = {
         (message.hlc, message.id): message
         for message in candidates
         if missed.after < message.n <= until and message.kind in TEXT_KINDS
     }
-    if missed.after and len(by_position) > MAX_REPLAYED:
+    positions = sorted(by_position)[-MAX_REPLAYED - 1 :]
+    return [by_position[position] for position in positions]
+
+
+def _queue_missed(
+    call: Call, target: str, messages: list[ChatMessage], missed: MissedRange
+) -> MessageQueue:
+    if missed.after and len(messages) > MAX_REPLAYED:
         text = (
             f"Showing only the last {MAX_REPLAYED} missed messages."
             " Run `gossipchat history` to see the rest."
         )
         call.add_from_server("NOTICE", target, text)
-    positions = sorted(by_position)[-MAX_REPLAYED:]
-    send_stored_messages(call, [by_position[position] for position in positions])
+    return MessageQueue(call.node, messages[-MAX_REPLAYED:])
 
 
 def _target_of(call: Call, message: ChatMessage) -> str:

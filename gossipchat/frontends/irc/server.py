@@ -21,6 +21,7 @@ from twisted.internet.threads import deferToThreadPool
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
+from gossipchat.frontends.admission import ConnectionSlots, Slot, SlotLimits
 from gossipchat.frontends.irc.config import IrcSettings
 from gossipchat.node.api import ChatNode, RefusedError, listen_for_frontend, wall_ms
 
@@ -32,6 +33,10 @@ if TYPE_CHECKING:
 log = Logger()
 
 DEFAULT_PORT = 6667
+
+IRC_LIMITS = SlotLimits(anonymous=256, authenticated=600, deadline=60.0)
+"""The limits on connections before and after registration. A node has up to 500 users,
+and many of them reconnect at the same time after a restart."""
 
 SAVE_INTERVAL = 60.0
 """Seconds between writes of the delivery positions and read markers to disk."""
@@ -68,6 +73,7 @@ class IrcFrontend(Service):
         self._reactor = reactor
         self._wall_ms = wall_ms
         self._port: IListeningPort | None = None
+        self._slots = ConnectionSlots(IRC_LIMITS, reactor)
         self._network: Network | None = None
         self._waiting: list[_PendingConnection] = []
         """The clients that have connected while the frontend is being imported."""
@@ -107,6 +113,8 @@ class IrcFrontend(Service):
             self._save_loop.stop()
             self._network.stop()
             self._network.save()
+        while self._waiting:
+            self._waiting.pop().slot.abort()
         if self._port is None:
             return succeed(None)
         stopping = maybeDeferred(self._port.stopListening)
@@ -129,6 +137,7 @@ class IrcFrontend(Service):
         return protocol
 
     def _admit(self, pending: _PendingConnection) -> None:
+        pending.slot = self._slots.admit(pending.transport)
         if self._network is not None:
             self._serve(pending, self._network)
             return
@@ -167,12 +176,12 @@ class IrcFrontend(Service):
     def _handle_start_failure(self, failure: Failure) -> None:
         log.failure("could not start serving IRC clients", failure=failure)
         while self._waiting:
-            self._waiting.pop().transport.abortConnection()
+            self._waiting.pop().slot.abort()
 
     def _serve(self, pending: _PendingConnection, network: Network) -> None:
         from gossipchat.frontends.irc.connection import IrcConnection
 
-        pending.start(IrcConnection(network, self._get_tls_options))
+        pending.start(IrcConnection(network, pending.slot, self._get_tls_options))
 
     def _get_tls_options(self) -> CertificateOptions:
         from gossipchat.frontends.irc.tls import load_tls_options
@@ -201,11 +210,13 @@ class _PendingConnection(Protocol):
     Pause a connection until the frontend is ready, and then forward its events.
 
     Args:
-        admit: Called when the connection is made. It must lead to a call to ``start``.
+        admit: Called when the connection is made. It must set ``slot``, and lead to a
+            call to ``start``.
         received: Bytes that have already been read from the connection.
     """
 
     transport: Any
+    slot: Slot
 
     def __init__(
         self, admit: Callable[[_PendingConnection], None], received: bytes = b""
@@ -213,11 +224,10 @@ class _PendingConnection(Protocol):
         self._admit = admit
         self._received = received
         self._protocol: Protocol | None = None
-        self._is_lost = False
 
     def start(self, protocol: Protocol) -> None:
         """Connect the protocol that serves the client, unless the client has left."""
-        if self._is_lost:
+        if self.slot.is_released:
             return
         self._protocol = protocol
         protocol.makeConnection(self.transport)
@@ -238,6 +248,6 @@ class _PendingConnection(Protocol):
             self._protocol.dataReceived(data)
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
-        self._is_lost = True
+        self.slot.release()
         if self._protocol is not None:
             self._protocol.connectionLost(reason)

@@ -8,18 +8,22 @@ limits and the choice of a subprotocol.
 
 from __future__ import annotations
 
-import re
-from collections.abc import Callable, Iterable, Sequence
-from functools import partial
-from io import BytesIO
+from collections.abc import Iterable, Sequence
 from typing import Any, Protocol
 
 from twisted.internet.interfaces import IAddress
 from twisted.python.failure import Failure
-from twisted.web.http import FORBIDDEN, HTTPChannel, Request
+from twisted.web.http import FORBIDDEN, Request
 from twisted.web.http_headers import Headers
-from twisted.web.websocket import WebSocketResource, WebSocketTransport
+from twisted.web.websocket import WebSocketTransport
 from wsproto.utilities import ProtocolError
+
+from gossipchat.frontends.http import (
+    SingleRequestChannel,
+    accept_websocket,
+    is_websocket_handshake,
+    send_text,
+)
 
 MAX_REQUEST_BYTES = 8192
 """Maximum size of the HTTP request that opens a WebSocket."""
@@ -32,8 +36,6 @@ can send without completing a message. Twisted buffers a message of any size."""
 
 TEXT_SUBPROTOCOL = b"text.ircv3.net"
 BINARY_SUBPROTOCOL = b"binary.ircv3.net"
-
-_HANDSHAKE_KEY = re.compile(rb"[A-Za-z0-9+/=]+")
 
 
 class HostConnection(Protocol):
@@ -72,8 +74,7 @@ class IrcWebSocket:
         """The bytes received since the start of the request or the last message."""
 
         self._transport = _ChannelTransport(connection)
-        channel: Any = HTTPChannel()
-        channel.requestFactory = partial(_UpgradeRequest, self._handle_request)
+        channel: Any = SingleRequestChannel(self._handle_request)
         channel.makeConnection(self._transport)
         self._channel = channel
 
@@ -83,19 +84,17 @@ class IrcWebSocket:
             frames = self._feed_request(data)
             if frames and not self._transport.disconnecting:
                 self._feed_frames(frames)
-        except (ProtocolError, ValueError):
-            # HTTPChannel raises ValueError for a Content-Length of thousands of digits.
-            self._abort()
+        except ProtocolError:
+            self._transport.abortConnection()
 
     def send_line(self, line: bytes) -> None:
-        """Send an IRC line as one message, or drop it if the WebSocket is not open."""
+        """Send a line without its CRLF as a message, if the WebSocket is open."""
         if self._socket is None or self._transport.disconnecting:
             return
-        payload = line.rstrip(b"\r\n")
         if self._transport.subprotocol == BINARY_SUBPROTOCOL:
-            self._socket.sendBytesMessage(payload)
+            self._socket.sendBytesMessage(line)
         else:
-            self._socket.sendTextMessage(payload.decode())
+            self._socket.sendTextMessage(line.decode())
 
     def _feed_request(self, data: bytes) -> bytes:
         """
@@ -117,46 +116,24 @@ class IrcWebSocket:
         self._incomplete_bytes += len(data)
         self._channel.dataReceived(data)
         if self._incomplete_bytes > MAX_INCOMPLETE_BYTES:
-            self._abort()
-
-    def _abort(self) -> None:
-        self._transport.disconnecting = True
-        self._connection.transport.abortConnection()
+            self._transport.abortConnection()
 
     def _handle_request(self, request: Any) -> None:
         headers = request.requestHeaders
-        if not _is_handshake(request):
-            self._reject(request, "This port accepts only IRC and IRC over WebSocket.")
+        if not is_websocket_handshake(request):
+            send_text(
+                request, FORBIDDEN, "This port accepts only IRC and IRC over WebSocket."
+            )
             return
         origins = headers.getRawHeaders(b"origin", [])
         if any(origin not in self._allowed_origins for origin in origins):
-            self._reject(request, "This origin is not listed in the [irc] settings.")
+            send_text(
+                request, FORBIDDEN, "This origin is not listed in the [irc] settings."
+            )
             return
 
         self._transport.subprotocol = _choose_subprotocol(headers)
-        # WebSocketResource parses the request again with stricter rules, and logs an
-        # error if that fails. Give it only what has been validated, so that anonymous
-        # clients cannot fill the log.
-        request.path = b"/"
-        request.requestHeaders = Headers(
-            {
-                b"host": [b"localhost"],
-                b"connection": [b"Upgrade"],
-                b"upgrade": [b"websocket"],
-                b"sec-websocket-version": [b"13"],
-                b"sec-websocket-key": [request.getHeader(b"sec-websocket-key")],
-            }
-        )
-        WebSocketResource(self).render_GET(request)
-
-    def _reject(self, request: Any, reason: str) -> None:
-        body = f"{reason}\n".encode()
-        request.setResponseCode(FORBIDDEN)
-        request.setHeader(b"connection", b"close")
-        request.setHeader(b"content-type", b"text/plain; charset=utf-8")
-        request.setHeader(b"content-length", b"%d" % len(body))
-        request.write(body)
-        self._transport.loseConnection()
+        accept_websocket(request, self)
 
     # --- Twisted's WebSocketServerFactory and WebSocketProtocol -----------------------
 
@@ -180,7 +157,7 @@ class IrcWebSocket:
         """Handle a binary message as one IRC line."""
         self._incomplete_bytes = 0
         if len(data) > MAX_MESSAGE_BYTES:
-            self._abort()
+            self._transport.abortConnection()
         elif not self._transport.disconnecting:
             self._connection.line_received(bytes(data).rstrip(b"\r\n"))
 
@@ -190,24 +167,6 @@ class IrcWebSocket:
     def connectionLost(self, reason: Failure) -> None:
         """Stop sending, because the connection is gone."""
         self._transport.disconnecting = True
-
-
-class _UpgradeRequest(Request):
-    """An HTTP request that is passed to a callback instead of a resource."""
-
-    def __init__(
-        self, handle: Callable[[Request], None], channel: HTTPChannel, queued: object
-    ) -> None:
-        super().__init__(channel, queued)
-        self._handle = handle
-
-    def gotLength(self, length: int | None) -> None:
-        """Buffer any body in memory, instead of opening a temporary file for it."""
-        self.content = BytesIO()
-
-    def process(self) -> None:
-        """Handle the complete request."""
-        self._handle(self)
 
 
 class _ChannelTransport:
@@ -238,6 +197,10 @@ class _ChannelTransport:
         self.disconnecting = True
         self._connection.close()
 
+    def abortConnection(self) -> None:
+        self.disconnecting = True
+        self._connection.transport.abortConnection()
+
     def getPeer(self) -> IAddress:
         address: IAddress = self._connection.transport.getPeer()
         return address
@@ -245,17 +208,6 @@ class _ChannelTransport:
     def getHost(self) -> IAddress:
         address: IAddress = self._connection.transport.getHost()
         return address
-
-
-def _is_handshake(request: Any) -> bool:
-    """Return whether a request asks for a WebSocket (RFC 6455, section 4.2.1)."""
-    upgrade = request.getHeader(b"upgrade") or b""
-    key = request.getHeader(b"sec-websocket-key") or b""
-    return (
-        b"websocket" in upgrade.lower()
-        and request.getHeader(b"sec-websocket-version") == b"13"
-        and _HANDSHAKE_KEY.fullmatch(key) is not None
-    )
 
 
 def _choose_subprotocol(headers: Headers) -> bytes | None:

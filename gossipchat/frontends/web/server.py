@@ -19,6 +19,7 @@ from twisted.internet.threads import deferToThreadPool
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
+from gossipchat.frontends.admission import ConnectionSlots, Slot, SlotLimits
 from gossipchat.node.api import (
     ChatNode,
     RefusedError,
@@ -37,9 +38,9 @@ DEFAULT_PORT = 8080
 WILDCARD_ADDRESSES = ("0.0.0.0", "::")  # noqa: S104
 """Addresses that a server can listen on, but that a browser cannot connect to."""
 
-MAX_CONNECTIONS = 128
-"""Maximum number of connections, including those that only fetch a file. Further
-connections are refused."""
+WEB_LIMITS = SlotLimits(anonymous=128, authenticated=32, deadline=30.0)
+"""The limits on connections. Each signed-in tab has one authenticated connection, which
+is its WebSocket. A connection that only fetches a file remains anonymous."""
 
 SHUTDOWN_GRACE_PERIOD = 1.0
 """Seconds that the service waits at shutdown for browsers to read buffered output."""
@@ -83,7 +84,9 @@ class WebFrontend(Service):
         self._wall_ms = wall_ms
         self._static = static
         self._port: IListeningPort | None = None
-        self.factory = BrowserFactory(self._load_site, irc)
+        self.factory = BrowserFactory(
+            self._load_site, irc, ConnectionSlots(WEB_LIMITS, reactor)
+        )
 
     def startService(self) -> None:
         """
@@ -135,7 +138,7 @@ class WebFrontend(Service):
         if self._port is not None:
             stopping.append(maybeDeferred(self._port.stopListening))
             self._port = None
-        return DeferredList(stopping).addCallback(lambda _: None)
+        return DeferredList(stopping).addCallback(lambda _: self.factory.stop_site())
 
     def _load_site(self) -> Deferred[WebSite]:
         """Load the site in a thread, so that the node keeps responding to probes."""
@@ -156,13 +159,18 @@ class BrowserFactory(Factory[Protocol]):
     Args:
         load_site: Creates the site that handles the requests.
         irc: Takes over requests for ``/irc``, or None if IRC is disabled.
+        slots: Limits the connections.
     """
 
     noisy = False
 
     def __init__(
-        self, load_site: Callable[[], Deferred[WebSite]], irc: IrcHandoff | None
+        self,
+        load_site: Callable[[], Deferred[WebSite]],
+        irc: IrcHandoff | None,
+        slots: ConnectionSlots,
     ) -> None:
+        self.slots = slots
         self._load_site = load_site
         self.irc = irc
         self.connections: set[BrowserConnection] = set()
@@ -172,10 +180,10 @@ class BrowserFactory(Factory[Protocol]):
         self._all_closed: Deferred[None] | None = None
 
     def buildProtocol(self, addr: IAddress | None) -> Protocol | None:
-        """Accept a connection, unless there are too many or the service is stopping."""
-        if len(self.connections) >= MAX_CONNECTIONS or self._is_stopping:
+        """Accept a connection, unless the service is stopping."""
+        if self._is_stopping:
             return None
-        return BrowserConnection(self, addr)
+        return BrowserConnection(self)
 
     def logPrefix(self) -> str:
         """Return the name for Twisted's log line "... starting on PORT"."""
@@ -216,6 +224,11 @@ class BrowserFactory(Factory[Protocol]):
         for connection in list(self.connections):
             connection.transport.abortConnection()
 
+    def stop_site(self) -> None:
+        """Stop the site, if it has been loaded. Every connection must be closed."""
+        if self._site is not None:
+            self._site.stop()
+
     def _handle_loaded(self, site: WebSite) -> None:
         self._site = site
         for connection in list(self.connections):
@@ -231,16 +244,16 @@ class BrowserConnection(Protocol):
     """Pause a connection until the site is loaded, and then forward its events."""
 
     transport: Any
+    _slot: Slot
 
-    def __init__(self, factory: BrowserFactory, address: IAddress | None) -> None:
+    def __init__(self, factory: BrowserFactory) -> None:
         self._factory = factory
-        self._address = address
         self._protocol: Protocol | None = None
         self._has_received_data = False
 
     def start(self, site: WebSite) -> None:
         """Connect the site's protocol, and start reading."""
-        self._protocol = site.buildProtocol(self._address)
+        self._protocol = site.create_protocol(self._slot)
         self._protocol.makeConnection(self.transport)
         self.transport.resumeProducing()
 
@@ -251,6 +264,7 @@ class BrowserConnection(Protocol):
 
     def connectionMade(self) -> None:
         """Pause the connection until the factory starts it."""
+        self._slot = self._factory.slots.admit(self.transport)
         self.transport.pauseProducing()
         self._factory.add(self)
 
@@ -270,6 +284,7 @@ class BrowserConnection(Protocol):
         """Forward the event, and stop counting the connection toward the limit."""
         if self._protocol is not None:
             self._protocol.connectionLost(reason)
+        self._slot.release()
         self._factory.remove(self)
 
 

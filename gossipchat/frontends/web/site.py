@@ -15,21 +15,30 @@ from __future__ import annotations
 
 import gzip
 import hashlib
-import re
 from collections.abc import Callable
 from functools import partial
-from io import BytesIO
 from pathlib import Path
 from typing import Any
 
-from twisted.internet.interfaces import IAddress
 from twisted.internet.protocol import Protocol, connectionDone
 from twisted.python.failure import Failure
-from twisted.web.http import CACHED, HTTPChannel, HTTPFactory, Request
-from twisted.web.server import NOT_DONE_YET
-from twisted.web.websocket import WebSocketResource
+from twisted.web.http import CACHED
 
-from gossipchat.frontends.web.websocket import ApiSocket, ApiSocketFactory
+from gossipchat.frontends.admission import Slot, uses_tls
+from gossipchat.frontends.http import (
+    INVALID_HOST,
+    SingleRequestChannel,
+    accept_websocket,
+    host_headers,
+    is_local_host,
+    is_websocket_handshake,
+    send_response,
+    send_text,
+)
+from gossipchat.frontends.web.websocket import (
+    ApiSocket,
+    WebSocketContext,
+)
 from gossipchat.node.api import ChatNode, is_loopback
 
 STATIC_DIR = Path(__file__).with_name("static")
@@ -68,21 +77,10 @@ COMMON_HEADERS = {
 }
 """The headers that are sent with every response."""
 
-LOCAL_HOST = re.compile(r"(localhost|127\.0\.0\.1|\[::1\])(:\d+)?")
-"""The local values of ``Host``. Any port is accepted, to allow for SSH tunnels."""
-
-IDLE_TIMEOUT = 15
-"""Seconds after which an idle HTTP connection is closed."""
-
-MAX_SOCKETS = 32
-"""Maximum number of open WebSockets, which is one per browser tab."""
-
-INVALID_HOST = "Invalid Host header. Use localhost, 127.0.0.1 or [::1]."
 INVALID_ORIGIN = "Cross-origin WebSocket connections are not allowed."
 METHOD_NOT_ALLOWED = "Only GET and HEAD requests are supported."
 NOT_FOUND = "Not found."
 NOT_A_WEBSOCKET = "This endpoint accepts only WebSocket connections."
-TOO_MANY_SOCKETS = f"Too many open tabs (the limit is {MAX_SOCKETS}). Close one first."
 
 
 class WebSite:
@@ -103,9 +101,7 @@ class WebSite:
         wall_ms: Callable[[], int],
         static_dir: Path = STATIC_DIR,
     ) -> None:
-        # This factory is never started, so it never opens an access log.
-        self._http = _ChannelFactory(timeout=IDLE_TIMEOUT, reactor=reactor)
-        self._sockets = ApiSocketFactory(node, reactor, wall_ms)
+        self._context = WebSocketContext(node, reactor, wall_ms)
         self._files = {
             f"/{path.name}".encode(): _StaticFile(path)
             for path in sorted(static_dir.glob("*"))
@@ -114,42 +110,39 @@ class WebSite:
         if b"/index.html" in self._files:
             self._files[b"/"] = self._files[b"/index.html"]
 
-    def buildProtocol(self, addr: IAddress | None) -> Protocol:
+    def create_protocol(self, slot: Slot) -> Protocol:
         """Create the protocol for one connection from a browser."""
-        channel: Any = self._http.buildProtocol(addr)
-        connection = _HttpConnection(channel)
-        channel.requestFactory = partial(_WebRequest, partial(self._handle, connection))
-        return connection
+        return _HttpConnection(self._handle, slot)
+
+    def stop(self) -> None:
+        """Abandon the work that is left over from closed connections."""
+        self._context.pacer.cancel()
+        self._context.anonymous_pacer.cancel()
 
     def _handle(self, connection: _HttpConnection, request: Any) -> None:
         for name, value in COMMON_HEADERS.items():
             request.setHeader(name, value)
         if not _has_valid_host(request):
-            _send_error(request, 403, INVALID_HOST)
+            send_text(request, 403, INVALID_HOST)
         elif request.method not in (b"GET", b"HEAD"):
             request.setHeader(b"allow", b"GET, HEAD")
-            _send_error(request, 405, METHOD_NOT_ALLOWED)
+            send_text(request, 405, METHOD_NOT_ALLOWED)
         elif request.path == b"/socket":
             self._upgrade(connection, request)
         elif request.path in self._files:
             self._files[request.path].serve(request)
         else:
-            _send_error(request, 404, NOT_FOUND)
+            send_text(request, 404, NOT_FOUND)
 
     def _upgrade(self, connection: _HttpConnection, request: Any) -> None:
-        headers = request.requestHeaders
-        scheme = "https" if request.isSecure() else "http"
-        own_origin = f"{scheme}://{request.getHeader('host')}"
-        if headers.getRawHeaders("upgrade", [""])[0].lower() != "websocket":
-            _send_error(request, 400, NOT_A_WEBSOCKET)
-        elif headers.getRawHeaders("origin") != [own_origin]:
-            _send_error(request, 403, INVALID_ORIGIN)
-        elif len(self._sockets.by_transport) >= MAX_SOCKETS:
-            _send_error(request, 503, TOO_MANY_SOCKETS)
-        elif WebSocketResource(self._sockets).render_GET(request) == NOT_DONE_YET:
-            connection.socket = self._sockets.by_transport[request.transport]
+        scheme = b"https" if uses_tls(connection.transport) else b"http"
+        own_origin = b"%b://%b" % (scheme, request.getHeader(b"host"))
+        if not is_websocket_handshake(request):
+            send_text(request, 400, NOT_A_WEBSOCKET)
+        elif request.requestHeaders.getRawHeaders(b"origin") != [own_origin]:
+            send_text(request, 403, INVALID_ORIGIN)
         else:
-            _send_error(request, 400, NOT_A_WEBSOCKET)
+            connection.upgrade(request, self._context)
 
 
 class _StaticFile:
@@ -166,9 +159,9 @@ class _StaticFile:
             request.finish()
         elif b"gzip" in (request.getHeader(b"accept-encoding") or b""):
             request.setHeader(b"content-encoding", b"gzip")
-            _send(request, self._content_type, self._gzipped)
+            send_response(request, self._content_type, self._gzipped)
         else:
-            _send(request, self._content_type, self._body)
+            send_response(request, self._content_type, self._body)
 
 
 class _HttpConnection(Protocol):
@@ -179,52 +172,34 @@ class _HttpConnection(Protocol):
     a subclass of the channel would not see that input.
     """
 
-    def __init__(self, channel: Any) -> None:
-        self._channel = channel
-        self.socket: ApiSocket | None = None
+    def __init__(
+        self, handle: Callable[[_HttpConnection, Any], None], slot: Slot
+    ) -> None:
+        self._channel: Any = SingleRequestChannel(partial(handle, self))
+        self._slot = slot
+        self._socket: ApiSocket | None = None
+
+    def upgrade(self, request: Any, context: WebSocketContext) -> None:
+        self._socket = ApiSocket(
+            context,
+            self.transport,
+            self._slot,
+            # Look the method up late, because the upgrade replaces it.
+            parse=lambda data: self._channel.dataReceived(data),
+        )
+        accept_websocket(request, self._socket)
 
     def connectionMade(self) -> None:
         self._channel.makeConnection(self.transport)
 
     def dataReceived(self, data: bytes) -> None:
-        if self.socket is None:
+        if self._socket is None:
             self._channel.dataReceived(data)
         else:
-            self.socket.receive_frames(data, parse=self._channel.dataReceived)
+            self._socket.receive_frames(data)
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
         self._channel.connectionLost(reason)
-
-
-class _QuietChannel(HTTPChannel):
-    transport: Any
-
-    def timeoutConnection(self) -> None:
-        """Close without logging, because browsers routinely leave connections idle."""
-        self.transport.abortConnection()
-
-
-class _ChannelFactory(HTTPFactory):
-    protocol: Any = _QuietChannel
-
-
-class _WebRequest(Request):
-    """An HTTP request that is passed to a callback, and whose body is discarded."""
-
-    def __init__(
-        self, handle: Callable[[Request], None], channel: HTTPChannel, queued: object
-    ) -> None:
-        super().__init__(channel, queued)
-        self._handle = handle
-
-    def gotLength(self, length: int | None) -> None:
-        self.content = BytesIO()
-
-    def handleContentChunk(self, data: bytes) -> None:
-        pass
-
-    def process(self) -> None:
-        self._handle(self)
 
 
 def _has_valid_host(request: Any) -> bool:
@@ -234,20 +209,8 @@ def _has_valid_host(request: Any) -> bool:
     A request from loopback must use a local host name. A request from another machine
     may use any name, because remote clients always need the sign-in token.
     """
-    hosts = request.requestHeaders.getRawHeaders("host") or []
+    hosts = host_headers(request)
     if len(hosts) != 1:
         return False
     is_local = is_loopback(request.transport.getPeer().host)
-    return not is_local or LOCAL_HOST.fullmatch(hosts[0]) is not None
-
-
-def _send_error(request: Any, status: int, message: str) -> None:
-    request.setResponseCode(status)
-    _send(request, b"text/plain; charset=utf-8", f"{message}\n".encode())
-
-
-def _send(request: Any, content_type: bytes, body: bytes) -> None:
-    request.setHeader(b"content-type", content_type)
-    request.setHeader(b"content-length", b"%d" % len(body))
-    request.write(body)
-    request.finish()
+    return not is_local or is_local_host(hosts[0])

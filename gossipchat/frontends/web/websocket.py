@@ -8,6 +8,9 @@ need no credentials. Everyone else, including anyone on another host, must first
 ``{"key": TOKEN}`` with the token from ``gossipchat web --link``. A cookie would not be
 safe, because browsers send a host's cookies to all of its ports.
 
+The token has 128 random bits and a connection gets one try, so guessing is hopeless.
+Wrong tokens therefore never delay the right one, as a rate limit would.
+
 ``api.requests.WEB_REQUESTS`` lists the requests that the web UI may make.
 """
 
@@ -16,36 +19,27 @@ from __future__ import annotations
 import hmac
 import json
 import os
-from collections import deque
 from collections.abc import Callable
 from typing import Any
 
-from twisted.internet.interfaces import IDelayedCall, IReactorTime
+from twisted.internet.interfaces import IReactorTime
 from twisted.python.failure import Failure
 from twisted.web.websocket import WebSocketTransport
 from wsproto.utilities import ProtocolError
 
 from gossipchat.api.connection import MAX_REQUEST_BYTES, ApiConnection
+from gossipchat.api.pacing import PacedInput, Pacer
 from gossipchat.api.protocol import JsonObject
 from gossipchat.api.requests import OWNER_WEB_REQUESTS, WEB_REQUESTS
-from gossipchat.node.api import ChatNode, connection_uid
+from gossipchat.frontends.admission import Slot
+from gossipchat.node.api import ChatNode
 
-TOKEN_TIMEOUT = 15
-"""Seconds within which a browser that needs a token must send it."""
+MAX_ANONYMOUS_BYTES = 4096
+"""Maximum number of bytes that a browser can send before it has signed in."""
 
 MAX_INCOMPLETE_BYTES = 2 * MAX_REQUEST_BYTES
 """Maximum number of bytes that a browser can send without completing a message. Twisted
 buffers a message of any size."""
-
-MAX_WRONG_TOKENS = 20
-"""Number of different wrong tokens within ``WRONG_TOKEN_WINDOW`` at which every token,
-even the correct one, is rejected."""
-
-WRONG_TOKEN_WINDOW = 60.0
-"""Seconds for which a wrong token counts toward the limit."""
-
-MAX_REMEMBERED_CHARACTERS = 64
-"""Length to which a wrong token is truncated before it is remembered."""
 
 SIGN_IN_REQUIRED = (
     "Sign-in required. Run `gossipchat web --link` on the node's host, and open the"
@@ -55,40 +49,12 @@ INVALID_LINK = (
     "This link is no longer valid. Links expire when the node restarts. Run"
     " `gossipchat web --link` to get a new one."
 )
-TOO_MANY_ATTEMPTS = "Too many failed sign-in attempts. Wait a minute and try again."
+TOO_MANY_TABS = "Too many open tabs. Close one and reload this page."
 
 
-class TokenChecker:
-    """Check sign-in tokens, and rate-limit failed attempts."""
-
-    def __init__(self, token: str, clock: IReactorTime) -> None:
-        self._token = token.encode()
-        self._clock = clock
-        self._wrong: deque[tuple[str, float]] = deque(maxlen=MAX_WRONG_TOKENS)
-        """The most recent wrong tokens, with their times. Each token counts only once,
-        because a forgotten tab with an expired link keeps retrying the same one."""
-
-    def check(self, token: str) -> str | None:
-        """Return None if the token is accepted, and otherwise an error message."""
-        now = self._clock.seconds()
-        recent = [
-            wrong
-            for wrong, tried_at in self._wrong
-            if now - tried_at < WRONG_TOKEN_WINDOW
-        ]
-        if len(recent) == MAX_WRONG_TOKENS:
-            return TOO_MANY_ATTEMPTS
-        if hmac.compare_digest(token.encode(errors="replace"), self._token):
-            return None
-        truncated = token[:MAX_REMEMBERED_CHARACTERS]
-        if truncated not in recent:
-            self._wrong.append((truncated, now))
-        return INVALID_LINK
-
-
-class ApiSocketFactory:
+class WebSocketContext:
     """
-    Create an ``ApiSocket`` for each WebSocket, and hold the state that they share.
+    The state that the WebSockets of all browser tabs share.
 
     Args:
         node: The local node.
@@ -100,15 +66,9 @@ class ApiSocketFactory:
         self, node: ChatNode, clock: IReactorTime, wall_ms: Callable[[], int]
     ) -> None:
         self.node = node
-        self.clock = clock
         self.wall_ms = wall_ms
-        self.tokens = TokenChecker(node.web_token, clock)
-        self.by_transport: dict[object, ApiSocket] = {}
-        """The open sockets, by their underlying TCP or TLS transport."""
-
-    def buildProtocol(self, request: Any) -> ApiSocket:
-        """Create the socket for an accepted upgrade request."""
-        return ApiSocket(self, request.transport)
+        self.pacer = Pacer(clock)
+        self.anonymous_pacer = Pacer(clock)
 
 
 class ApiSocket:
@@ -119,41 +79,61 @@ class ApiSocket:
     also the transport of the ``ApiConnection`` that handles their requests.
 
     Args:
-        factory: The factory that created the socket.
+        context: The state that is shared with the other sockets.
         transport: The underlying TCP or TLS transport.
+        slot: The connection's slot, which also enforces the deadline for signing in.
+        parse: Twisted's WebSocket parser, which calls back into this object.
     """
 
-    def __init__(self, factory: ApiSocketFactory, transport: Any) -> None:
-        self._factory = factory
+    def __init__(
+        self,
+        context: WebSocketContext,
+        transport: Any,
+        slot: Slot,
+        parse: Callable[[bytes], None],
+    ) -> None:
+        self._context = context
         self._tcp = transport
+        self._slot = slot
+        self._parse = parse
+        self._input = PacedInput(transport, context.anonymous_pacer, self._parse_frames)
         self._api: ApiConnection | None = None
-        self._token_timeout: IDelayedCall | None = None
+        self._received_bytes = 0
         self._incomplete_bytes = 0
         self.disconnecting = False
         """Whether the socket is closing, so that nothing more can be sent."""
 
-    def receive_frames(self, data: bytes, parse: Callable[[bytes], None]) -> None:
-        """
-        Pass input to Twisted, and abort the connection if it is too large or invalid.
+    def receive_frames(self, data: bytes) -> None:
+        """Handle bytes from the browser."""
+        self._input.feed(data)
 
-        Args:
-            data: Bytes from the browser.
-            parse: Twisted's WebSocket parser, which calls back into this object.
-        """
+    def _parse_frames(self, data: bytes) -> None:
+        """Pass input to Twisted, or abort the connection if it is large or invalid."""
+        if self.disconnecting:
+            return
+        self._received_bytes += len(data)
         self._incomplete_bytes += len(data)
-        if self._incomplete_bytes > MAX_INCOMPLETE_BYTES:
+        exceeds_anonymous_limit = (
+            self._api is None and self._received_bytes > MAX_ANONYMOUS_BYTES
+        )
+        if exceeds_anonymous_limit or self._incomplete_bytes > MAX_INCOMPLETE_BYTES:
             self.abortConnection()
             return
         try:
-            parse(data)
+            self._parse(data)
         except ProtocolError:
             self.abortConnection()
         # Twisted answers a Close frame itself, and does not report it until the TCP
         # connection has ended. Sending a message in between would raise an exception.
         if self._tcp.disconnecting:
             self.disconnecting = True
+            self._slot.abort_soon()
 
-    # --- Twisted's WebSocketProtocol --------------------------------------------------
+    # --- Twisted's WebSocketServerFactory and WebSocketProtocol -----------------------
+
+    def buildProtocol(self, request: Any) -> ApiSocket:
+        """Return this object, since it serves exactly one WebSocket."""
+        return self
 
     def negotiationStarted(self, transport: WebSocketTransport) -> None:
         """Store the transport for sending messages."""
@@ -161,17 +141,16 @@ class ApiSocket:
 
     def negotiationFinished(self) -> None:
         """Start serving the node's owner, or ask anyone else for the token."""
-        self._factory.by_transport[self._tcp] = self
-        if self._is_owner():
+        if self._slot.source.uid in (0, os.getuid()):
             self._start_api(OWNER_WEB_REQUESTS)
-            return
-        self._send_json({"key": "wanted", "text": SIGN_IN_REQUIRED})
-        clock = self._factory.clock
-        self._token_timeout = clock.callLater(TOKEN_TIMEOUT, self.loseConnection)
+        else:
+            self._send_json({"key": "wanted", "text": SIGN_IN_REQUIRED})
 
     def textMessageReceived(self, message: str) -> None:
         """Handle a token or an API request. Requests are ignored until sign-in."""
         self._incomplete_bytes = 0
+        if self.disconnecting:
+            return
         token = _parse_token(message)
         if self._api is None:
             if token is not None:
@@ -189,10 +168,9 @@ class ApiSocket:
         """Ignore the pong, because the node never sends pings."""
 
     def connectionLost(self, reason: Failure) -> None:
-        """Release the socket's timer and its API connection."""
+        """Release the socket's buffered input and its API connection."""
         self.disconnecting = True
-        self._factory.by_transport.pop(self._tcp, None)
-        self._cancel_token_timeout()
+        self._input.discard()
         if self._api is not None:
             self._api.connectionLost(reason)
 
@@ -214,11 +192,11 @@ class ApiSocket:
 
     def pauseProducing(self) -> None:
         """Stop reading from the browser."""
-        self._tcp.pauseProducing()
+        self._input.pause()
 
     def resumeProducing(self) -> None:
         """Resume reading from the browser."""
-        self._tcp.resumeProducing()
+        self._input.resume()
 
     def loseConnection(self) -> None:
         """Close the connection after flushing the buffered output."""
@@ -226,6 +204,7 @@ class ApiSocket:
             self.disconnecting = True
             self._tcp.unregisterProducer()
             self._socket.loseConnection()
+            self._slot.abort_soon()
 
     def abortConnection(self) -> None:
         """Close the connection immediately."""
@@ -234,31 +213,27 @@ class ApiSocket:
 
     # --- Authentication ---------------------------------------------------------------
 
-    def _is_owner(self) -> bool:
-        peer = self._tcp.getPeer()
-        host = self._tcp.getHost()
-        uid = connection_uid((peer.host, peer.port), (host.host, host.port))
-        return uid in (0, os.getuid())
-
     def _sign_in(self, token: str) -> None:
-        error = self._factory.tokens.check(token)
-        if error is None:
+        expected = self._context.node.web_token.encode()
+        if hmac.compare_digest(token.encode(errors="replace"), expected):
             self._start_api(WEB_REQUESTS)
         else:
-            self._send_json({"id": None, "error": {"kind": "refused", "text": error}})
-            self.loseConnection()
+            self._refuse(INVALID_LINK)
 
     def _start_api(self, allowed_requests: frozenset[str]) -> None:
-        self._cancel_token_timeout()
-        factory = self._factory
+        if not self._slot.authenticate():
+            self._refuse(TOO_MANY_TABS)
+            return
+        context = self._context
+        self._input.pacer = context.pacer
         self._api = ApiConnection(
-            factory.node, factory.wall_ms, factory.clock, allowed_requests
+            context.node, context.wall_ms, context.pacer, allowed_requests
         )
         self._api.makeConnection(self)  # type: ignore[no-untyped-call]
 
-    def _cancel_token_timeout(self) -> None:
-        if self._token_timeout is not None and self._token_timeout.active():
-            self._token_timeout.cancel()
+    def _refuse(self, reason: str) -> None:
+        self._send_json({"id": None, "error": {"kind": "refused", "text": reason}})
+        self.loseConnection()
 
     def _send_json(self, message: JsonObject) -> None:
         self.write(json.dumps(message).encode("ascii"))

@@ -370,7 +370,7 @@ def test_commands_with_unusual_arguments_never_raise_an_exception(lab: Lab) -> N
         f"CHATHISTORY {subcommand} #odd"
         for subcommand in ("BEFORE", "AROUND", "BETWEEN")
     ]
-    commands = sorted(COMMANDS.keys() - {"QUIT", "POST", "OPER"})
+    commands = sorted(COMMANDS.keys() - {"QUIT", "OPER"})
     channel_commands = ("MODE #odd", "MODE #odd +k", "MARKREAD #odd", "REDACT #odd")
     for prefix in (*commands, *history_commands, *channel_commands):
         lines = []

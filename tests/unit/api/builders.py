@@ -1,6 +1,8 @@
 """Helpers for testing the client API without a socket."""
 
 import json
+from collections.abc import Callable
+from itertools import count
 from typing import Any
 
 from twisted.internet.defer import Deferred
@@ -10,9 +12,19 @@ from twisted.internet.testing import StringTransport
 from twisted.python.failure import Failure
 
 from gossipchat.api.connection import ApiConnection
+from gossipchat.api.pacing import TURN_BUDGET, Pacer
 from gossipchat.api.protocol import JsonObject
 from gossipchat.types import EntryId
 from tests.fakes import FakeNode
+
+STEPS_PER_TURN = 64
+"""The approximate number of steps that fit into a turn according to ``step_timer``."""
+
+
+def step_timer() -> Callable[[], float]:
+    """Create a timer for a ``Pacer``, by which every step takes the same time."""
+    steps = count()
+    return lambda: next(steps) * TURN_BUDGET / STEPS_PER_TURN
 
 
 class StalledNode(FakeNode):
@@ -43,7 +55,8 @@ class InMemoryClient:
         self.transport = StringTransport()
         self.now_ms = 1_700_000_000_000
         self.clock = Clock()
-        self.connection = ApiConnection(node, lambda: self.now_ms, self.clock)
+        pacer = Pacer(self.clock, step_timer())
+        self.connection = ApiConnection(node, lambda: self.now_ms, pacer)
         self.connection.makeConnection(self.transport)  # type: ignore[no-untyped-call]
         self.hello = self.receive()[0]
 

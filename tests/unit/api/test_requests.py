@@ -298,15 +298,18 @@ def test_node_stops_reading_while_512_requests_are_pending() -> None:
     lines = [json.dumps({**request, "id": number}) + "\n" for number in range(600)]
 
     client.feed("".join(lines).encode())
+    client.receive()
     assert len(node.pending_sends) == 512
     assert client.transport.producerState == "paused"
 
     node.pending_sends[0].errback(RefusedError("no"))
+    client.receive()
     assert len(node.pending_sends) == 513
 
     for pending in node.pending_sends:
         if not pending.called:
             pending.errback(RefusedError("no"))
+            client.receive()
     assert client.transport.producerState == "producing"
     client.disconnect()
 

@@ -2,11 +2,11 @@
 
 import pytest
 
-from gossipchat.api.connection import ITEMS_PER_TURN
 from gossipchat.api.streams import PAGE_SIZE, Listing
 from gossipchat.membership.events import Status
 from tests.fakes import FakeNode
 from tests.unit.api.builders import (
+    STEPS_PER_TURN,
     InMemoryClient,
     items,
     node_with_messages,
@@ -133,18 +133,19 @@ def test_long_member_list_is_sent_over_several_reactor_turns() -> None:
     member that changes before it has been sent is reported with its new state.
     """
     node = FakeNode("a")
-    names = [f"n{number:03}" for number in range(2 * ITEMS_PER_TURN)]
+    names = [f"n{number:03}" for number in range(2 * STEPS_PER_TURN)]
     for name in names:
         node.update_member(FakeNode.member(name))
     client = InMemoryClient(node)
 
     client.feed(b'{"v":1,"id":1,"do":"members"}\n')
     first_turn = [member["name"] for member in items(client.receive_now())]
-    assert first_turn == ["a", *names[: ITEMS_PER_TURN - 1]]
+    assert 0 < len(first_turn) <= STEPS_PER_TURN
+    assert first_turn == ["a", *names][: len(first_turn)]
 
     node.update_member(FakeNode.member(names[-1], Status.DEAD))
     *remaining, end = client.receive()
     last_member = remaining[-1]["item"]
     assert (last_member["name"], last_member["status"]) == (names[-1], "dead")
-    assert len(remaining) == ITEMS_PER_TURN + 1
+    assert len(first_turn) + len(remaining) == len(names) + 1
     assert end["end"] is True

@@ -10,7 +10,7 @@ from twisted.internet import reactor
 from twisted.web.client import Agent, FileBodyProducer, readBody
 from twisted.web.http_headers import Headers
 
-from gossipchat.demo.web import MAX_BODY_BYTES, DemoWebServer
+from gossipchat.demo.web import DemoWebServer
 
 # readBody() warns because Agent hides the transport behind a proxy.
 pytestmark = pytest.mark.filterwarnings("ignore:Using readBody")
@@ -72,7 +72,6 @@ async def test_request_with_wrong_token_is_forbidden(
         pytest.param({}, id="empty-object"),
         pytest.param({"key": "k"}, id="missing-node"),
         pytest.param(["k", "alice"], id="array"),
-        pytest.param({"key": "k", "node": "a" * MAX_BODY_BYTES}, id="too-large"),
     ],
 )
 async def test_malformed_key_press_is_rejected(

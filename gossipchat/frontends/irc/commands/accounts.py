@@ -4,7 +4,6 @@ from base64 import b64decode
 
 from gossipchat.errors import GossipChatError, RefusedError
 from gossipchat.frontends.irc.call import Call, Command
-from gossipchat.frontends.irc.commands.operators import WRONG_PASSWORD_DELAY
 from gossipchat.frontends.irc.commands.registration import complete_registration
 from gossipchat.frontends.irc.protocol import Reply
 from gossipchat.node.api import casefold_name
@@ -43,7 +42,13 @@ async def register(call: Call) -> None:
     if not _check_may_register(call, name):
         return
     try:
-        await call.network.run_in_thread(call.node.accounts.add, name, password)
+        # The result is None, so each new account counts like a failed login. That
+        # limits the rate at which one source can create accounts.
+        await call.network.logins.attempt(
+            call.client.transport.slot,
+            "REGISTER *",
+            lambda: call.network.run_in_thread(call.node.accounts.add, name, password),
+        )
     except RefusedError as exc:
         call.fail("ACCOUNT_EXISTS", name, str(exc))
     except GossipChatError as exc:
@@ -72,9 +77,13 @@ async def _check_credentials(call: Call, response: str) -> None:
     credentials = _parse_plain_response(response)
     account = None
     if credentials is not None:
-        account = await network.run_in_thread(call.node.accounts.check, *credentials)
+        name, password = credentials
+        account = await network.logins.attempt(
+            call.client.transport.slot,
+            casefold_name(name),
+            lambda: network.run_in_thread(call.node.accounts.check, name, password),
+        )
     if account is None:
-        await network.sleep(WRONG_PASSWORD_DELAY)
         call.reply("904", "SASL authentication failed")
         return
     _log_in(call, account.name, created_ms=account.created_ms)

@@ -2,6 +2,7 @@
 
 from collections.abc import Sequence
 
+from gossipchat.api.streams import MessageQueue
 from gossipchat.errors import UsageError
 from gossipchat.frontends.irc.call import Call, Command
 from gossipchat.frontends.irc.commands.targets import (
@@ -215,8 +216,11 @@ async def _send_history(call: Call, subcommand: str, limit: int) -> None:
     if isinstance(conversation, DirectConversation):
         start_ms = call.client.direct_history_start_ms
         messages = [message for message in messages if message.wall_ms >= start_ms]
+    queue = MessageQueue(call.node, messages)
+    # The client may take long to read, and only the queue's size is limited.
+    del messages
     batch_id = _open_batch(call, ["chathistory", target], tags)
-    send_stored_messages(call, messages, batch_id)
+    await send_stored_messages(call, queue, batch_id)
     _close_batch(call, batch_id)
 
 
@@ -236,7 +240,7 @@ async def _send_targets(call: Call, limit: int) -> None:
     size = _page_size([wall_ms for wall_ms, _ in targets], limit)
     batch_id = _open_batch(call, ["draft/chathistory-targets"], tags={})
     server_name = call.network.server_name
-    for wall_ms, target in targets[:size]:
+    async for wall_ms, target in call.paced(targets[:size]):
         params = ["TARGETS", target, format_time(wall_ms)]
         call.add(Reply(server_name, "CHATHISTORY", params, {"batch": batch_id}))
     _close_batch(call, batch_id)
@@ -245,7 +249,7 @@ async def _send_targets(call: Call, limit: int) -> None:
 async def _latest_activity(call: Call) -> list[tuple[int, str]]:
     """Return the time of the latest message in each of the caller's conversations."""
     activity = []
-    for room in call.user.rooms:
+    for room in list(call.user.rooms):
         message = await latest_message(call, room, TEXT_KINDS)
         if message is not None:
             activity.append((message.wall_ms, room))
@@ -290,7 +294,8 @@ def _open_batch(call: Call, params: list[str], tags: dict[str, str]) -> str:
     batch_id = call.client.new_batch_id()
     if "batch" in call.client.capabilities:
         server_name = call.network.server_name
-        call.add(Reply(server_name, "BATCH", [f"+{batch_id}", *params], tags))
+        opening = Reply(server_name, "BATCH", [f"+{batch_id}", *params], tags)
+        call.response.open_batch(opening)
     return batch_id
 
 

@@ -32,7 +32,12 @@ from gossipchat.frontends.irc.commands.targets import (
 )
 from gossipchat.frontends.irc.commands.writes import write_and_echo
 from gossipchat.frontends.irc.dispatcher import handle_internal_error
-from gossipchat.frontends.irc.protocol import client_only_tags, format_tags, is_channel
+from gossipchat.frontends.irc.protocol import (
+    Reply,
+    client_only_tags,
+    format_tags,
+    is_channel,
+)
 from gossipchat.frontends.irc.rendering import (
     ACTION_PREFIX,
     ACTION_SUFFIX,
@@ -374,10 +379,14 @@ def _check_batch_line(
 
 
 def _abort_batch(call: Call, code: str, *params: str) -> None:
-    call.add_from_server("FAIL", "BATCH", code, *params)
+    """Discard the open batch, if any, and send the error under that batch's label."""
+    failure = Reply(call.network.server_name, "FAIL", ["BATCH", code, *params])
     multiline = call.client.multiline
     call.client.multiline = None
-    if multiline is not None:
+    if multiline is None:
+        call.add(failure)
+    else:
+        multiline.response.add(failure)
         multiline.response.release()
 
 

@@ -1,20 +1,15 @@
 """Commands for IRC operators, whose authority covers only this node's IRC clients."""
 
-from hmac import compare_digest
-
 from gossipchat.frontends.irc.call import Call, Command
+from gossipchat.frontends.irc.commands.passwords import check_password
 from gossipchat.frontends.irc.protocol import Reply
-
-WRONG_PASSWORD_DELAY = 1.0
-"""Seconds by which the reply to a wrong password is delayed, to slow down guessing."""
 
 
 async def oper(call: Call) -> None:
     """Handle ``OPER <name> <password>``."""
     name, password = call.params[:2]
     expected = call.network.settings.operators.get(name)
-    if expected is None or not compare_digest(expected.encode(), password.encode()):
-        await call.network.sleep(WRONG_PASSWORD_DELAY)
+    if not await check_password(call, f"OPER {name}", password, expected):
         call.reply("464" if expected else "491", "Incorrect operator name or password")
         return
     call.user.set_mode("o", enabled=True)
@@ -49,9 +44,9 @@ def wallops(call: Call) -> None:
     if not _require_operator(call):
         return
     reply = Reply(call.source, "WALLOPS", [call.params[0]])
-    for user in call.directory.local_users.values():
+    for user in list(call.directory.local_users.values()):
         if "w" in user.modes:
-            user.send(reply)
+            user.relay(reply, call.node.key)
 
 
 def rehash(call: Call) -> None:

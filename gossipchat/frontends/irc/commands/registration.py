@@ -6,13 +6,12 @@ server password. If no password is configured, the node's owner is admitted inst
 owner is recognized by asking the kernel which OS user opened the connection.
 """
 
-from hmac import compare_digest
-
 from gossipchat.errors import RefusedError, UsageError
 from gossipchat.frontends.irc.call import Call, Command
 from gossipchat.frontends.irc.client import IrcClient, LocalUser
 from gossipchat.frontends.irc.commands import capabilities
 from gossipchat.frontends.irc.commands.info import MAX_NICK_CHARACTERS, send_welcome
+from gossipchat.frontends.irc.commands.passwords import check_password
 from gossipchat.frontends.irc.commands.rooms import send_room_state
 from gossipchat.frontends.irc.commands.targets import MAX_ECHOED_CHARACTERS
 from gossipchat.frontends.irc.commands.users import MAX_REAL_NAME_BYTES
@@ -84,9 +83,11 @@ async def nick(call: Call) -> None:
         echoed = new_nick.replace(" ", "_")[:MAX_ECHOED_CHARACTERS]
         call.reply("432", echoed, "Erroneous nickname")
         return
-    # Clients send NICK before they authenticate, so during negotiation it is too early
-    # to tell whether the nick is theirs. It is checked when registration completes.
-    if not client.is_negotiating and (
+    # Clients send NICK before they authenticate, so it may be too early to tell whether
+    # the nick is theirs. A stranger must also not learn which nicks exist. In both
+    # cases, the nick is checked when registration completes.
+    is_known = client.user is not None or client.transport.is_owner
+    if (is_known and not client.is_negotiating) and (
         await _is_reserved(call, new_nick) or _is_taken(call, new_nick)
     ):
         call.reply("433", new_nick, NICK_IN_USE)
@@ -122,17 +123,6 @@ def pong(call: Call) -> None:
     """Handle ``PONG``. Any line resets the idle timer, so there is nothing to do."""
 
 
-def reject_http_post(call: Call) -> None:
-    """
-    Disconnect a client that sends an HTTP POST request.
-
-    Any website can make a browser submit a form to this port. The lines in the request
-    body would then run as IRC commands from the node's owner. A GET request has no body
-    for the website to fill.
-    """
-    call.client.disconnect("This is an IRC server, not a web server")
-
-
 async def complete_registration(call: Call) -> None:
     """Admit and welcome the client, if it has finished every step of registration."""
     client = call.client
@@ -141,7 +131,7 @@ async def complete_registration(call: Call) -> None:
     if client.sasl_buffer is not None:
         client.sasl_buffer = None
         call.reply("906", "SASL authentication aborted")
-    if not _is_admitted(call):
+    if not await _is_admitted(call):
         call.reply("464", "Password incorrect or missing")
         client.disconnect("Access denied: log in with SASL or send the server password")
         return
@@ -149,6 +139,10 @@ async def complete_registration(call: Call) -> None:
     is_reserved = await _is_reserved(call, client.requested_nick)
     if client.is_closed:
         # Nothing would ever end a session that is created for a closed client.
+        return
+    slot = client.transport.slot
+    if not slot.can_authenticate:
+        client.disconnect("Too many connections; try again later")
         return
     try:
         local_user = _user_with_same_account(call) or _create_user(call, is_reserved)
@@ -159,6 +153,7 @@ async def complete_registration(call: Call) -> None:
         call.reply(number, rejected_nick, str(exc))
         return
 
+    slot.authenticate()
     client.nick_since_ms = call.network.wall_ms()
     for other_client in local_user.clients:
         call.network.delivery.record(other_client)
@@ -183,7 +178,7 @@ async def _catch_up(call: Call) -> None:
         await send_room_state(call, room)
         await replay_room(call, room, missed[room])
     await replay_direct_messages(call, missed[DIRECT_MESSAGES])
-    for view in network.private_rooms.pending_invites(call.user):
+    async for view in call.paced(network.private_rooms.pending_invites(call.user)):
         network.private_rooms.send_invite(call.user, view)
 
 
@@ -194,14 +189,18 @@ def _is_ready_to_register(client: IrcClient) -> bool:
     return bool(client.requested_nick and client.username)
 
 
-def _is_admitted(call: Call) -> bool:
+async def _is_admitted(call: Call) -> bool:
     client = call.client
-    if client.account is not None:
+    if client.account is not None or client.knows_server_password:
         return True
-    password = call.network.settings.password
-    if password:
-        return compare_digest(password.encode(), (client.password or "").encode())
-    return client.transport.is_owner
+    expected = call.network.settings.password
+    if not expected:
+        return client.transport.is_owner
+    if client.password is not None:
+        client.knows_server_password = await check_password(
+            call, "PASS *", client.password, expected
+        )
+    return client.knows_server_password
 
 
 # --- Nicks ----------------------------------------------------------------------------
@@ -332,5 +331,4 @@ COMMANDS = {
     "QUIT": Command(quit_, before_registration=True),
     "PING": Command(ping, before_registration=True),
     "PONG": Command(pong, before_registration=True),
-    "POST": Command(reject_http_post, before_registration=True),
 }

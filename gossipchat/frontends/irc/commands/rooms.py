@@ -5,6 +5,7 @@ The node enforces the rules of a room, so that they apply in every frontend. The
 handlers translate a command into a request to the node, and a refusal into a numeric.
 """
 
+from collections.abc import Iterator
 from itertools import zip_longest
 
 from gossipchat.errors import GossipChatError, NotAdmittedError
@@ -19,7 +20,12 @@ from gossipchat.frontends.irc.commands.targets import (
     require_member,
     room_exists,
 )
-from gossipchat.frontends.irc.commands.writes import change_room, write_entry
+from gossipchat.frontends.irc.commands.writes import (
+    change_room,
+    entry_writer,
+    write_and_echo,
+    write_entry,
+)
 from gossipchat.frontends.irc.protocol import Reply, is_number
 from gossipchat.frontends.irc.read_markers import READ_MARKER_CAPABILITY
 from gossipchat.frontends.irc.rendering import render_join
@@ -28,9 +34,6 @@ from gossipchat.node.api import Room, casefold_name, matches, user_id
 
 MAX_NAMES_BYTES = 380
 """Size at which a list of names is continued on a new line."""
-
-LIST_REPLIES_PER_TURN = 200
-"""Number of rooms that LIST processes before yielding to the reactor."""
 
 JOIN_ERRORS = {"b": "474", "i": "473", "k": "475", "l": "471"}
 """The numeric for each channel mode that can prevent a join."""
@@ -69,7 +72,7 @@ async def send_room_state(call: Call, room: str) -> None:
     if READ_MARKER_CAPABILITY in call.client.capabilities:
         call.add(call.network.read_markers.render(call.user, room, target=room))
     if "no-implicit-names" not in call.client.capabilities:
-        _send_names(call, room)
+        await _send_names(call, room)
         call.reply("366", room, "End of /NAMES list")
 
 
@@ -105,7 +108,7 @@ async def _announce_join(call: Call, room: str) -> None:
     network = call.network
     user = call.user
     calls = [call] + [
-        Call(network, call.request, Response(client))
+        Call(network, call.request, Response(client, is_requested=False))
         for client in user.clients
         if client is not call.client
     ]
@@ -116,7 +119,10 @@ async def _announce_join(call: Call, room: str) -> None:
     for client_call in calls:
         client = client_call.client
         reply = render_join(call.directory, client, call.source, user.profile, room)
-        client_call.add(reply)
+        if client_call is call:
+            call.add(reply)
+        else:
+            client.send_now(reply)
 
     listed_view = None
     for client_call, missed_range in zip(calls, missed, strict=True):
@@ -124,7 +130,7 @@ async def _announce_join(call: Call, room: str) -> None:
         if room.startswith("&") and listed_view is None:
             listed_view = call.directory.private_view(user, room)
         await replay_room(client_call, room, missed_range)
-    if listed_view is not None:
+    if listed_view is not None and room in user.rooms:
         network.private_rooms.handle_joined(user, listed_view)
 
 
@@ -160,13 +166,13 @@ async def _create_public_room(call: Call, room: str) -> None:
     if await latest_message(call, room, ROOM_ACTIVITY_KINDS) is not None:
         return
     try:
-        await write_entry(call, room, "mode", f"+no {nick}")
+        await write_and_echo(call, entry_writer(call, room, "mode", f"+no {nick}"))
     except GossipChatError as exc:
         call.notice(f"Could not make you the operator of {room}: {exc}")
     else:
         # Let the entry be delivered before the caller subscribes, so that they are not
         # sent a MODE line for it.
-        await call.network.next_turn()
+        await call.client.wait_for_writes()
 
 
 def _leave(call: Call, room: str, reason: str) -> None:
@@ -180,16 +186,16 @@ def _leave(call: Call, room: str, reason: str) -> None:
 # --- NAMES, TOPIC and LIST ------------------------------------------------------------
 
 
-def names(call: Call) -> None:
+async def names(call: Call) -> None:
     """Handle ``NAMES [<channels>]``. The default is every visible public room."""
     channels = call.param(0)
     if channels:
         rooms = [parse_room(channel) for channel in channels.split(",")]
     else:
-        rooms = [*sorted(call.directory.members)]
-    for room in rooms:
+        rooms = [*call.directory.members]
+    async for room in call.paced(rooms):
         if room is not None and not is_hidden(call, room):
-            _send_names(call, room)
+            await _send_names(call, room)
     call.reply("366", channels or "*", "End of /NAMES list")
 
 
@@ -208,9 +214,7 @@ async def list_(call: Call) -> None:
     """Handle ``LIST [<filters>]``, with filters like ``#a*``, ``!#a*`` and ``>2``."""
     filters = [text for text in call.param(0).split(",") if text]
     call.reply("321", "Channel", "Users  Name")
-    for count, room in enumerate(await call.node.rooms(), start=1):
-        if count % LIST_REPLIES_PER_TURN == 0:
-            await call.network.next_turn()
+    async for room in call.paced(await call.node.rooms()):
         if room.name.startswith("&"):
             is_visible = room_exists(call, room.name)
             user_count = room.users
@@ -222,11 +226,17 @@ async def list_(call: Call) -> None:
     call.reply("323", "End of /LIST")
 
 
-def _send_names(call: Call, room: str) -> None:
+async def _send_names(call: Call, room: str) -> None:
     """Send the RPL_NAMREPLY lines for a room, without the closing RPL_ENDOFNAMES."""
+    visibility = "@" if call.node.rules(room).has("s") else "="
+    async for line in call.paced(_names_lines(call, room)):
+        call.reply("353", visibility, room, line)
+
+
+def _names_lines(call: Call, room: str) -> Iterator[str]:
+    """Group the names of a room's users into lines."""
     capabilities = call.client.capabilities
     rules = call.node.rules(room)
-    visibility = "@" if rules.has("s") else "="
     line = ""
     for user in call.directory.room_users(room):
         prefixes = rules.ranks(user_id(user))
@@ -234,11 +244,11 @@ def _send_names(call: Call, room: str) -> None:
         with_host = "userhost-in-names" in capabilities
         name += call.directory.source(user) if with_host else user.nick
         if line and len(line.encode()) + len(name.encode()) > MAX_NAMES_BYTES:
-            call.reply("353", visibility, room, line)
+            yield line
             line = ""
         line = f"{line} {name}" if line else name
     if line:
-        call.reply("353", visibility, room, line)
+        yield line
 
 
 async def _send_topic(call: Call, room: str, *, is_requested: bool) -> None:
@@ -314,7 +324,7 @@ async def invite(call: Call) -> None:
     Without parameters, the command lists the caller's pending invites.
     """
     if not call.params:
-        _list_invites(call)
+        await _list_invites(call)
         return
     if len(call.params) < 2:
         call.reply("461", "INVITE", "Not enough parameters")
@@ -329,12 +339,12 @@ async def invite(call: Call) -> None:
         call.reply("341", nick, room)  # RPL_INVITING
 
 
-def _list_invites(call: Call) -> None:
+async def _list_invites(call: Call) -> None:
     rooms = list(call.node.invitations(call.user.id))
     rooms += [
         view.name for view in call.network.private_rooms.pending_invites(call.user)
     ]
-    for room in rooms:
+    async for room in call.paced(rooms):
         call.reply("336", room)  # RPL_INVITELIST
     call.reply("337", "End of /INVITE list")
 

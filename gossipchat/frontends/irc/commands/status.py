@@ -1,8 +1,14 @@
 """The ``*status`` pseudo-user, which reports on the node (``/msg *status help``)."""
 
+from collections.abc import Callable, Collection
+from itertools import islice
+from typing import TypeVar
+
 from gossipchat.frontends.irc.call import Call
 from gossipchat.frontends.irc.protocol import Reply
 from gossipchat.node.api import ChatNode, Member, Status, User
+
+T = TypeVar("T")
 
 STATUS_NICK = "*status"
 
@@ -25,18 +31,23 @@ async def handle_status_query(call: Call, text: str) -> None:
         case "status":
             lines = await _describe_node(call.node)
         case "members":
-            lines = [_describe_member(member) for member in call.node.members()]
+            lines = _describe_some(call.node.members(), _describe_member)
         case "users":
-            lines = [_describe_user(user) for user in call.node.users()]
+            lines = _describe_some(call.directory.users.values(), _describe_user)
         case _:
             lines = list(HELP_LINES)
 
-    omitted = len(lines) - MAX_RESPONSE_LINES
-    if omitted > 0:
-        lines[MAX_RESPONSE_LINES:] = [f"... and {omitted} more"]
     source = f"{STATUS_NICK}!gossipchat@{call.network.server_name}"
-    for line in lines:
+    async for line in call.paced(lines):
         call.add(Reply(source, "PRIVMSG", [call.client.nick, line]))
+
+
+def _describe_some(items: Collection[T], describe: Callable[[T], str]) -> list[str]:
+    """Describe up to ``MAX_RESPONSE_LINES`` items, and count the others."""
+    lines = sorted(map(describe, islice(items, MAX_RESPONSE_LINES)), key=str.casefold)
+    if len(items) > len(lines):
+        lines.append(f"... and {len(items) - len(lines)} more")
+    return lines
 
 
 async def _describe_node(node: ChatNode) -> list[str]:

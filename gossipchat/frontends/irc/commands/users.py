@@ -1,5 +1,7 @@
 """Look up users on any node (WHO, WHOIS, MONITOR), and update the caller's profile."""
 
+from collections.abc import Iterable
+
 from gossipchat.errors import GossipChatError
 from gossipchat.frontends.irc.call import Call, Command
 from gossipchat.frontends.irc.commands.targets import is_hidden, parse_room
@@ -12,9 +14,6 @@ MAX_AWAY_BYTES = 200
 MAX_REAL_NAME_BYTES = 150
 MAX_USERHOST_NICKS = 5
 
-WHO_REPLIES_PER_TURN = 200
-"""Number of WHO replies that are sent before yielding to the reactor."""
-
 
 # --- WHO ------------------------------------------------------------------------------
 
@@ -26,9 +25,9 @@ async def who(call: Call) -> None:
     fields, _, token = whox.partition(",")
     room = parse_room(mask)
 
-    for count, user in enumerate(_matching_users(call, mask, room), start=1):
-        if count % WHO_REPLIES_PER_TURN == 0:
-            await call.network.next_turn()
+    async for user in call.paced(_candidates(call, room)):
+        if room is None and not _matches_mask(call, mask, user):
+            continue
         if fields:
             values = _whox_values(call, user, room, token)
             selected = [value for field, value in values.items() if field in fields]
@@ -38,17 +37,16 @@ async def who(call: Call) -> None:
     call.reply("315", mask, "End of WHO list")
 
 
-def _matching_users(call: Call, mask: str, room: str | None) -> list[User]:
-    if room is not None:
-        return [] if is_hidden(call, room) else call.directory.room_users(room)
-    users = list(call.directory.users.values())
+def _candidates(call: Call, room: str | None) -> Iterable[User]:
+    if room is None:
+        return list(call.directory.users.values())
+    return [] if is_hidden(call, room) else call.directory.room_users(room)
+
+
+def _matches_mask(call: Call, mask: str, user: User) -> bool:
     if mask in ("*", "0"):
-        return users
-    return [
-        user
-        for user in users
-        if matches(mask, user.nick) and (user.nick == mask or _is_visible(call, user))
-    ]
+        return True
+    return matches(mask, user.nick) and (user.nick == mask or _is_visible(call, user))
 
 
 def _is_visible(call: Call, user: User) -> bool:
@@ -130,7 +128,7 @@ def whois(call: Call) -> None:
     call.reply("318", nick, "End of /WHOIS list")
 
 
-def whowas(call: Call) -> None:
+async def whowas(call: Call) -> None:
     """Handle ``WHOWAS <nick> [<count>]``, for users who quit while this node was up."""
     nick = call.param(0)
     if not nick:
@@ -143,7 +141,7 @@ def whowas(call: Call) -> None:
     ]
     count = call.param(1)
     limit = int(count[:6]) if is_number(count) else 0
-    for user in users[: limit or None]:
+    async for user in call.paced(users[: limit or None]):
         _send_identity(call, "314", user)  # RPL_WHOWASUSER
         _send_node_name(call, user)
     if not users:

@@ -17,7 +17,7 @@ async def write_entry(call: Call, room: str, kind: str, text: str = "") -> None:
     Raises:
         GossipChatError: The node rejected the entry.
     """
-    await call.network.retry_if_rate_limited(_writer(call, room, kind, text))
+    await call.network.retry_if_rate_limited(entry_writer(call, room, kind, text))
 
 
 async def write_and_echo(call: Call, write: Callable[[], Deferred[EntryId]]) -> None:
@@ -51,21 +51,23 @@ async def change_room(call: Call, room: str, kind: str, text: str = "") -> bool:
     """
     try:
         if room.startswith("#") or kind == "topic":
-            await write_and_echo(call, _writer(call, room, kind, text))
+            await write_and_echo(call, entry_writer(call, room, kind, text))
+            await call.client.wait_for_writes()
         else:
             # ``PrivateRoomRelay`` reports changes to a private room's membership, so
             # there is no echo to wait for.
             await write_entry(call, room, kind, text)
+            await call.network.next_turn()
     except GossipChatError as exc:
         reason = str(exc).removeprefix(f"{room}: ")
         call.reply("482", room, reason)  # ERR_CHANOPRIVSNEEDED
         return False
-    await call.network.next_turn()
     return True
 
 
-def _writer(
+def entry_writer(
     call: Call, room: str, kind: str, text: str
 ) -> Callable[[], Deferred[EntryId]]:
+    """Return a function that writes an entry to a room as the command's sender."""
     nick = call.user.session.nick
     return partial(call.node.say, room, text, kind=kind, nick=nick, token=None)

@@ -6,16 +6,18 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any
 
-from twisted.internet.address import UNIXAddress
+from twisted.internet.address import IPv4Address, UNIXAddress
 from twisted.internet.defer import Deferred
 from twisted.internet.ssl import CertificateOptions
 from twisted.internet.task import Clock
 from twisted.internet.testing import StringTransport
 
+from gossipchat.frontends.admission import ConnectionSlots
 from gossipchat.frontends.irc.config import IrcSettings
 from gossipchat.frontends.irc.connection import COMMANDS, IrcConnection
 from gossipchat.frontends.irc.dispatcher import Dispatcher
 from gossipchat.frontends.irc.network import Network
+from gossipchat.frontends.irc.server import IRC_LIMITS
 from gossipchat.node.api import (
     ChatMessage,
     DirectConversation,
@@ -24,6 +26,7 @@ from gossipchat.node.api import (
     Unsubscribe,
 )
 from tests.fakes import FakeNode
+from tests.unit.api.builders import step_timer
 
 
 class FakeReactor(Clock):
@@ -131,7 +134,9 @@ class Server:
             state_path=None,
             reactor=self.reactor,
             wall_ms=lambda: self.node.wall_ms,
+            timer=step_timer(),
         )
+        self.slots = ConnectionSlots(IRC_LIMITS, self.reactor)
         self.network.start()
 
     @property
@@ -161,7 +166,10 @@ class Server:
     def connect(self) -> tuple[IrcConnection, StringTransport]:
         """Connect the real Twisted protocol to an in-memory transport."""
         transport = StringTransport(peerAddress=UNIXAddress(None))
-        connection = IrcConnection(self.network, get_tls_options=CertificateOptions)
+        slot = self.slots.admit(transport)
+        connection = IrcConnection(
+            self.network, slot, get_tls_options=CertificateOptions
+        )
         connection.makeConnection(transport)  # type: ignore[no-untyped-call]
         return connection, transport
 
@@ -169,22 +177,42 @@ class Server:
 class FakeClient:
     """A client that exchanges lines with the server, and acts as its own transport."""
 
-    def __init__(self, server: Server, *, is_owner: bool = True) -> None:
+    def __init__(
+        self, server: Server, *, is_owner: bool = True, host: str = "192.0.2.1"
+    ) -> None:
         self.is_owner = is_owner
         self.is_secure = is_owner
-        self.unsent_bytes = 0
+        self.is_send_buffer_full = False
+        self._host = host
         self.is_paused = False
         self.is_closed = False
         self._server = server
         self._received: list[str] = []
+        self.slot = server.slots.admit(self)
         self._dispatcher = Dispatcher(server.network, self, COMMANDS)
         self.state = self._dispatcher.client
         """The server's state for this client."""
 
     def send(self, *lines: str) -> list[str]:
         """Send lines to the server, let it process them, and return ``receive()``."""
-        for line in lines:
-            self._dispatcher.line_received(line.encode())
+        self.feed(*lines)
+        self._server.advance()
+        return self.receive()
+
+    def feed(self, *lines: str) -> None:
+        """Send lines to the server without running the reactor."""
+        self._dispatcher.data_received(
+            "".join(f"{line}\r\n" for line in lines).encode()
+        )
+
+    def stop_reading(self) -> None:
+        """Signal that the send buffer is full, as if the client had stopped reading."""
+        self.is_send_buffer_full = True
+
+    def continue_reading(self) -> list[str]:
+        """Undo ``stop_reading``, and return everything that arrives as a result."""
+        self.is_send_buffer_full = False
+        self._dispatcher.output_drained()
         self._server.advance()
         return self.receive()
 
@@ -194,8 +222,15 @@ class FakeClient:
         self._received = []
         return lines
 
-    def send_line(self, line: bytes) -> None:
-        self._received.append(line.decode().removesuffix("\r\n"))
+    def send_lines(self, data: bytes) -> None:
+        self._received += data.decode().split("\r\n")[:-1]
+
+    def getPeer(self) -> IPv4Address:
+        return IPv4Address("TCP", self._host, 50_000)
+
+    def abortConnection(self) -> None:
+        self.close()
+        self._dispatcher.connection_lost()
 
     def pause_reading(self) -> None:
         self.is_paused = True
@@ -205,6 +240,7 @@ class FakeClient:
 
     def close(self) -> None:
         self.is_closed = True
+        self.slot.release()
 
 
 def commands(lines: list[str]) -> list[str]:

@@ -3,11 +3,9 @@
 from twisted.internet.defer import Deferred
 
 from gossipchat.errors import RateLimitError
-from gossipchat.frontends.irc.client import MAX_UNSENT_BYTES
-from gossipchat.frontends.irc.connection import MAX_CLIENTS
 from gossipchat.frontends.irc.dispatcher import MAX_QUEUED_BYTES, PING_AFTER
 from gossipchat.node.api import ChatMessage, EntryId
-from tests.unit.frontends.irc.builders import FakeClient, Server, commands
+from tests.unit.frontends.irc.builders import Server, commands
 
 
 def test_rate_limited_message_is_retried_before_later_commands_run(
@@ -37,22 +35,6 @@ def test_pong_is_delayed_until_earlier_messages_are_on_disk(server: Server) -> N
     write.callback(message.id)
     server.advance()
     assert commands(anna.receive())[-1] == "PONG"
-
-
-def test_client_that_stops_reading_is_disconnected_without_affecting_others(
-    server: Server,
-) -> None:
-    anna = server.register("anna")
-    bert = server.register("bert")
-    anna.send("JOIN #lobby")
-    bert.send("JOIN #lobby")
-    anna.unsent_bytes = MAX_UNSENT_BYTES + 1
-
-    received = bert.send("PRIVMSG #lobby :hello")
-
-    assert anna.is_closed
-    assert not bert.is_closed
-    assert "QUIT" in commands(received)
 
 
 def test_connection_is_paused_while_its_input_queue_is_full(server: Server) -> None:
@@ -117,16 +99,3 @@ def test_client_that_disconnects_during_join_is_not_added_to_the_room(
     server.advance()
 
     assert not user.rooms
-
-
-def test_new_connection_evicts_one_unregistered_client_when_server_is_full(
-    server: Server,
-) -> None:
-    anna = server.register("anna")
-    idle_clients = [FakeClient(server, is_owner=False) for _ in range(MAX_CLIENTS - 1)]
-
-    _, transport = server.connect()
-
-    assert not transport.disconnecting
-    assert not anna.is_closed
-    assert sum(client.is_closed for client in idle_clients) == 1

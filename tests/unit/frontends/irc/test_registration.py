@@ -1,7 +1,7 @@
 """Tests for which clients are admitted, and which nicks and accounts they can take."""
 
 from gossipchat.frontends.irc.config import IrcSettings
-from gossipchat.frontends.irc.dispatcher import REGISTRATION_TIMEOUT
+from gossipchat.frontends.irc.server import IRC_LIMITS
 from tests.unit.frontends.irc.builders import FakeClient, Server, commands
 
 REGISTER_AS_EVE = ("NICK eve", "USER eve 0 * :Eve")
@@ -13,6 +13,7 @@ def test_guest_is_admitted_only_with_the_correct_server_password() -> None:
     intruder = FakeClient(server, is_owner=False)
     assert commands(intruder.send("PASS wrong", *REGISTER_AS_EVE)) == ["464", "ERROR"]
     assert intruder.is_closed
+    server.advance(1)
 
     guest = FakeClient(server, is_owner=False)
     assert commands(guest.send("PASS sesame", *REGISTER_AS_EVE))[0] == "001"
@@ -40,8 +41,8 @@ def test_guest_cannot_take_the_nick_of_the_nodes_owner() -> None:
     guest = FakeClient(server, is_owner=False)
     guest.send("PASS sesame")
 
-    assert commands(guest.send(f"NICK {server.node.nick}")) == ["433"]
-    assert commands(guest.send("NICK guest", "USER g 0 * :g"))[0] == "001"
+    assert commands(guest.send(f"NICK {server.node.nick}", "USER g 0 * :g")) == ["433"]
+    assert commands(guest.send("NICK guest"))[0] == "001"
 
 
 def test_guest_cannot_register_the_account_name_of_the_nodes_owner() -> None:
@@ -78,7 +79,7 @@ def test_client_that_times_out_during_the_account_lookup_gets_no_session(
     client.state.account = "slow"
 
     client.send("USER slow 0 * :slow", "NICK other")
-    server.advance(REGISTRATION_TIMEOUT)
+    server.advance(IRC_LIMITS.deadline)
     assert client.is_closed
 
     server.reactor.resume_threads()

@@ -5,9 +5,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 from wsproto.frame_protocol import Opcode
 
-from gossipchat.frontends.irc.client import MAX_UNSENT_BYTES
 from gossipchat.frontends.irc.config import IrcSettings
-from gossipchat.frontends.irc.dispatcher import REGISTRATION_TIMEOUT
+from gossipchat.frontends.irc.connection import MAX_UNSENT_BYTES
+from gossipchat.frontends.irc.server import IRC_LIMITS
 from gossipchat.frontends.irc.websocket import (
     MAX_INCOMPLETE_BYTES,
     MAX_MESSAGE_BYTES,
@@ -146,7 +146,7 @@ def test_incomplete_request_is_subject_to_the_registration_timeout(
     browser = Browser(server)
     browser.send(b"GET / HTTP/1.1\r\n")
 
-    server.advance(REGISTRATION_TIMEOUT)
+    server.advance(IRC_LIMITS.deadline)
 
     assert browser.transport.disconnecting
 
@@ -205,7 +205,7 @@ def test_nothing_is_sent_after_the_close_handshake(server: Server) -> None:
     browser = Browser.upgraded(server)
     browser.send(client_frame(b"", Opcode.CLOSE))
 
-    browser.connection.send_line(b"PING :late\r\n")
+    browser.connection.send_lines(b"PING :late\r\n")
 
     assert browser.transport.value() == b""
     assert browser.transport.disconnecting
@@ -222,6 +222,7 @@ def test_client_that_sends_pings_without_reading_is_disconnected(
     for _ in range(2 * MAX_UNSENT_BYTES // len(burst)):
         if not browser.transport.disconnecting:
             browser.connection.dataReceived(burst)
+            server.advance()
 
     assert MAX_UNSENT_BYTES < len(browser.transport.value()) < 1.1 * MAX_UNSENT_BYTES
     assert browser.transport.disconnecting

@@ -15,21 +15,18 @@ import pytest
 import pytest_twisted
 from twisted.internet import reactor
 from twisted.internet.protocol import Protocol
-from twisted.internet.task import Clock, deferLater
+from twisted.internet.task import deferLater
 from twisted.internet.threads import deferToThread
 from twisted.logger import capturedLogs, formatEvent
 
 from gossipchat.api.requests import OWNER_WEB_REQUESTS, WEB_REQUESTS
 from gossipchat.errors import RefusedError
-from gossipchat.frontends.web.server import IrcHandoff, WebFrontend
-from gossipchat.frontends.web.site import INVALID_ORIGIN, MAX_SOCKETS
+from gossipchat.frontends.web.server import WEB_LIMITS, IrcHandoff, WebFrontend
+from gossipchat.frontends.web.site import INVALID_ORIGIN
 from gossipchat.frontends.web.websocket import (
     INVALID_LINK,
-    MAX_WRONG_TOKENS,
     SIGN_IN_REQUIRED,
-    TOO_MANY_ATTEMPTS,
-    WRONG_TOKEN_WINDOW,
-    TokenChecker,
+    TOO_MANY_TABS,
 )
 from gossipchat.net.addresses import source_address_for
 from tests.fakes import FakeNode
@@ -178,25 +175,6 @@ async def test_remote_client_may_use_any_host_name_but_must_send_the_token(
 
     assert first_message == TOKEN_PROMPT
     await frontend.stopService()
-
-
-def test_too_many_different_wrong_tokens_block_sign_in_temporarily() -> None:
-    clock = Clock()
-    tokens = TokenChecker("right", clock)
-    assert tokens.check("right") is None
-    assert tokens.check("\ud800") == INVALID_LINK
-    clock.advance(WRONG_TOKEN_WINDOW)
-
-    # A tab that keeps retrying one expired token does not lock anyone out.
-    assert {tokens.check("expired") for _ in range(100)} == {INVALID_LINK}
-    assert tokens.check("right") is None
-
-    guesses = [str(number) for number in range(1, MAX_WRONG_TOKENS)]
-    assert {tokens.check(guess) for guess in guesses} == {INVALID_LINK}
-    assert tokens.check("right") == TOO_MANY_ATTEMPTS
-
-    clock.advance(WRONG_TOKEN_WINDOW)
-    assert tokens.check("right") is None
 
 
 async def test_sign_in_link_has_the_token_in_its_fragment(web: WebServer) -> None:
@@ -381,16 +359,19 @@ async def test_slow_client_uses_little_buffer_space_and_misses_no_messages(
     client.close()
 
 
-async def test_websocket_beyond_the_limit_is_rejected_with_503(web: WebServer) -> None:
-    def exceed_limit() -> str:
-        clients = [WebSocketClient(web.port) for _ in range(MAX_SOCKETS + 1)]
+async def test_tab_beyond_the_limit_is_told_to_close_another(web: WebServer) -> None:
+    def exceed_limit() -> list[Any]:
+        count = WEB_LIMITS.authenticated + 1
+        clients = [WebSocketClient(web.port) for _ in range(count)]
+        first_messages = [client.receive() for client in clients]
         for client in clients:
             client.close()
-        return clients[-1].rejection
+        return first_messages
 
-    rejection = await deferToThread(exceed_limit)
+    *greetings, refusal = await deferToThread(exceed_limit)
 
-    assert rejection.startswith("503 ")
+    assert all(greeting["name"] == "alice" for greeting in greetings)
+    assert refusal["error"]["text"] == TOO_MANY_TABS
 
 
 async def test_request_for_irc_path_is_handed_off_with_the_bytes_already_read(

@@ -1,0 +1,372 @@
+"""
+Limit what clients can use before they authenticate, separately from signed-in users.
+
+Anyone who can reach a port can connect and guess passwords. Such *anonymous* clients
+never share a limit with authenticated ones, and within their own limits, the source
+that uses the most gives way first.
+
+``ConnectionSlots`` limits the connections to a port and the time to authenticate.
+``LoginQueue`` limits the rate of guesses and the CPU time spent on checking them.
+"""
+
+from __future__ import annotations
+
+import ipaddress
+from collections import Counter
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
+from typing import Any, NamedTuple, TypeVar
+
+from twisted.internet.defer import Deferred
+from twisted.internet.interfaces import IDelayedCall, IReactorTime
+
+from gossipchat.node.api import connection_uid
+from gossipchat.types import BoundedDict
+
+T = TypeVar("T")
+
+CLOSE_TIMEOUT = 5.0
+"""Seconds that a client has to read its remaining output once it is being closed."""
+
+FREE_FAILURES = 5
+"""Number of failed logins that a source can have before it is slowed down."""
+
+SOURCE_FAILURE_INTERVAL = 1.0
+"""Seconds between the failed logins of a source that has used up ``FREE_FAILURES``."""
+
+TOTAL_FAILURE_INTERVAL = 0.05
+"""Seconds after any anonymous client's failed login before the next one may try."""
+
+FAIRNESS_WINDOW = 5.0
+"""Seconds for which a source that has had a turn gives way to the other sources."""
+
+MAX_TRACKED = 4096
+"""Maximum number of sources, and of names, whose recent logins are remembered."""
+
+MAX_NAME_CHARACTERS = 64
+
+
+class ClientSource(NamedTuple):
+    """Where a connection comes from. Clients with the same source share limits."""
+
+    network: str
+    """An IPv4 address, an IPv6 /64 network, or ``local`` for this host."""
+    uid: int | None = None
+    """The OS user of a local client, if the kernel knows it."""
+
+
+def source_of(transport: Any) -> ClientSource:
+    """
+    Identify the source of a connection.
+
+    A host can usually use any address in its IPv6 /64, and a local user can use any
+    loopback address, so the exact address would let one client pose as many.
+    """
+    peer = transport.getPeer()
+    if not hasattr(peer, "port"):
+        return ClientSource("local")
+    address = ipaddress.ip_address(peer.host.partition("%")[0])
+    if isinstance(address, ipaddress.IPv6Address) and address.ipv4_mapped:
+        address = address.ipv4_mapped
+    if address.is_loopback:
+        host = transport.getHost()
+        uid = connection_uid((peer.host, peer.port), (host.host, host.port))
+        return ClientSource("local", uid)
+    if address.version == 6:
+        return ClientSource(str(ipaddress.IPv6Network((address, 64), strict=False)))
+    return ClientSource(str(address))
+
+
+def uses_tls(transport: Any) -> bool:
+    """Return whether a transport is encrypted."""
+    # The transports of ``ssl:`` endpoints do not declare ``ISSLTransport``.
+    return hasattr(transport, "getPeerCertificate")
+
+
+# --- Connections ----------------------------------------------------------------------
+
+
+@dataclass(frozen=True, kw_only=True)
+class SlotLimits:
+    """The limits on the connections to one port."""
+
+    anonymous: int
+    """Maximum number of connections that have not authenticated."""
+    authenticated: int = 0
+    """Maximum number of connections that have authenticated."""
+    deadline: float
+    """Seconds within which a connection must authenticate, however active it is."""
+
+
+class ConnectionSlots:
+    """
+    The connections to one port, in separate pools before and after authentication.
+
+    A new connection is always accepted. If the anonymous pool is full, the source with
+    the most anonymous connections loses its oldest one. Idle connections therefore
+    cannot lock anyone out, and a flood displaces only its own source.
+    """
+
+    def __init__(self, limits: SlotLimits, clock: IReactorTime) -> None:
+        self.limits = limits
+        self.clock = clock
+        self._anonymous: dict[Slot, None] = {}
+        """The anonymous connections, oldest first."""
+        self._authenticated: set[Slot] = set()
+
+    def admit(self, transport: Any) -> Slot:
+        """Give a new connection a slot, which it must release when it is closed."""
+        slot = Slot(self, transport)
+        self._anonymous[slot] = None
+        if len(self._anonymous) > self.limits.anonymous:
+            counts = Counter(other.source for other in self._anonymous)
+            max(self._anonymous, key=lambda other: counts[other.source]).abort()
+        return slot
+
+    def abort_all(self) -> None:
+        """Close every connection immediately."""
+        for slot in [*self._anonymous, *self._authenticated]:
+            slot.abort()
+
+    def can_promote(self, slot: Slot) -> bool:
+        """Return whether a slot is anonymous and fits into the authenticated pool."""
+        has_room = len(self._authenticated) < self.limits.authenticated
+        return has_room and slot in self._anonymous
+
+    def promote(self, slot: Slot) -> None:
+        """Move a slot to the authenticated pool."""
+        del self._anonymous[slot]
+        self._authenticated.add(slot)
+
+    def remove(self, slot: Slot) -> None:
+        """Remove a slot from its pool."""
+        self._anonymous.pop(slot, None)
+        self._authenticated.discard(slot)
+
+
+class Slot:
+    """
+    One connection's place in ``ConnectionSlots``.
+
+    Attributes:
+        source: Where the connection comes from.
+        on_deadline: Called if the connection has not authenticated in time. A frontend
+            can set this to tell the client why it is about to be disconnected.
+    """
+
+    def __init__(self, slots: ConnectionSlots, transport: Any) -> None:
+        self._slots = slots
+        self._transport = transport
+        self.source = source_of(transport)
+        self.is_authenticated = False
+        self.is_released = False
+        self.on_deadline: Callable[[], None] = self.abort
+        self._timer: IDelayedCall = slots.clock.callLater(
+            slots.limits.deadline, self._handle_deadline
+        )
+
+    @property
+    def can_authenticate(self) -> bool:
+        """Whether ``authenticate`` would succeed."""
+        return self.is_authenticated or self._slots.can_promote(self)
+
+    def authenticate(self) -> bool:
+        """
+        Record that the client has signed in, which protects it from eviction.
+
+        Returns:
+            False if there are too many authenticated connections.
+        """
+        if not self.is_authenticated and self.can_authenticate:
+            self._slots.promote(self)
+            self.is_authenticated = True
+            self._cancel_timer()
+        return self.is_authenticated
+
+    def abort_soon(self) -> None:
+        """
+        Abort the connection unless it has closed within ``CLOSE_TIMEOUT``.
+
+        A graceful close never finishes if the client does not read.
+        """
+        self._cancel_timer()
+        if not self.is_released:
+            self._timer = self._slots.clock.callLater(CLOSE_TIMEOUT, self.abort)
+
+    def abort(self) -> None:
+        """Close the connection immediately, and release the slot."""
+        if not self.is_released:
+            self.release()
+            self._transport.abortConnection()
+
+    def release(self) -> None:
+        """Free the slot. This is idempotent."""
+        self.is_released = True
+        self._cancel_timer()
+        self._slots.remove(self)
+
+    def _handle_deadline(self) -> None:
+        self.abort_soon()
+        self.on_deadline()
+
+    def _cancel_timer(self) -> None:
+        if self._timer.active():
+            self._timer.cancel()
+
+
+# --- Logins ---------------------------------------------------------------------------
+
+
+class LoginAbandonedError(Exception):
+    """The connection closed while its login was waiting in the ``LoginQueue``."""
+
+
+@dataclass
+class _SourceRecord:
+    """What a source has done recently. Times are in reactor seconds."""
+
+    served_at: float = float("-inf")
+    has_logged_in: bool = False
+    forgiven_at: float = float("-inf")
+    """When the source's failures stop counting. Each failure postpones this."""
+
+    @property
+    def ready_at(self) -> float:
+        return self.forgiven_at - (FREE_FAILURES - 1) * SOURCE_FAILURE_INTERVAL
+
+
+class _Attempt(NamedTuple):
+    slot: Slot
+    name: str
+    turn: Deferred[None]
+
+
+class LoginQueue:
+    """
+    Check secrets one at a time, and slow down the sources that send wrong ones.
+
+    An attempt waits *before* its secret is checked. Delaying only the rejections would
+    not limit guessing, because silence would be as informative as a rejection. There is
+    no lockout, because strangers could use it to keep the real user out.
+
+    Attempts are served in this order:
+
+    1. Clients that are already authenticated, such as a user who sends ``OPER``. Their
+       failures are also counted apart from those of strangers with the same source.
+    2. Sources that have not had a turn recently, and among those, sources from which
+       someone has logged in before.
+    3. Names for which nobody has recently sent a wrong secret.
+    4. The newest attempt, so that a backlog of guesses does not delay a new login.
+
+    The queue is bounded by ``ConnectionSlots``, provided that each connection makes one
+    attempt at a time. The attempts of closed connections are dropped.
+    """
+
+    def __init__(self, clock: IReactorTime) -> None:
+        self._clock = clock
+        self._waiting: list[_Attempt] = []
+        self._sources = BoundedDict[tuple[ClientSource, bool], _SourceRecord](
+            MAX_TRACKED
+        )
+        self._name_failed_at = BoundedDict[str, float](MAX_TRACKED)
+        self._anonymous_ready_at = float("-inf")
+        self._is_checking = False
+        self._timer: IDelayedCall | None = None
+
+    async def attempt(
+        self, slot: Slot, name: str, check: Callable[[], Awaitable[T]]
+    ) -> T:
+        """
+        Wait for a turn, and then check a secret.
+
+        Args:
+            slot: The connection that sent the secret.
+            name: What the secret is for, such as the name of an account.
+            check: Checks the secret. A false result or an exception counts as a failed
+                login.
+
+        Returns:
+            The result of ``check``.
+
+        Raises:
+            LoginAbandonedError: The connection closed before its turn.
+        """
+        attempt = _Attempt(slot, name[:MAX_NAME_CHARACTERS], Deferred())
+        if self._is_checking or self._waiting or self._delay(attempt) > 0:
+            self._waiting.append(attempt)
+            self._schedule(0)
+            await attempt.turn
+        self._is_checking = True
+        result = None
+        try:
+            result = await check()
+            return result
+        finally:
+            self._record(attempt, has_succeeded=bool(result))
+            self._is_checking = False
+            self._schedule(0)
+
+    def cancel(self) -> None:
+        """Abandon the waiting attempts, because the frontend is stopping."""
+        self._waiting.clear()
+        self._schedule(0)
+
+    def _schedule(self, delay: float) -> None:
+        if self._timer is not None and self._timer.active():
+            self._timer.cancel()
+        if self._waiting:
+            self._timer = self._clock.callLater(delay, self._serve_next)
+
+    def _serve_next(self) -> None:
+        abandoned = [attempt for attempt in self._waiting if attempt.slot.is_released]
+        self._waiting = [
+            attempt for attempt in self._waiting if not attempt.slot.is_released
+        ]
+        for attempt in abandoned:
+            attempt.turn.errback(LoginAbandonedError())
+        if self._is_checking or not self._waiting:
+            return
+
+        ready = [attempt for attempt in self._waiting if self._delay(attempt) <= 0]
+        if not ready:
+            self._schedule(max(0, min(map(self._delay, self._waiting))))
+            return
+        now = self._clock.seconds()
+        chosen = min(reversed(ready), key=lambda attempt: self._priority(attempt, now))
+        self._waiting.remove(chosen)
+        chosen.turn.callback(None)
+
+    def _delay(self, attempt: _Attempt) -> float:
+        """Return the seconds until the rate limits allow an attempt."""
+        ready_at = self._record_of(attempt).ready_at
+        if not attempt.slot.is_authenticated:
+            ready_at = max(ready_at, self._anonymous_ready_at)
+        return ready_at - self._clock.seconds()
+
+    def _priority(
+        self, attempt: _Attempt, now: float
+    ) -> tuple[bool, float, bool, float]:
+        record = self._record_of(attempt)
+        return (
+            not attempt.slot.is_authenticated,
+            max(record.served_at, now - FAIRNESS_WINDOW),
+            not record.has_logged_in,
+            self._name_failed_at.get(attempt.name, float("-inf")),
+        )
+
+    def _record_of(self, attempt: _Attempt) -> _SourceRecord:
+        key = (attempt.slot.source, attempt.slot.is_authenticated)
+        return self._sources.get(key) or _SourceRecord()
+
+    def _record(self, attempt: _Attempt, *, has_succeeded: bool) -> None:
+        now = self._clock.seconds()
+        record = self._record_of(attempt)
+        self._sources.put((attempt.slot.source, attempt.slot.is_authenticated), record)
+        record.served_at = now
+        if has_succeeded:
+            record.has_logged_in = True
+            return
+        record.forgiven_at = max(record.forgiven_at, now) + SOURCE_FAILURE_INTERVAL
+        self._name_failed_at.put(attempt.name, now)
+        if not attempt.slot.is_authenticated:
+            self._anonymous_ready_at = now + TOTAL_FAILURE_INTERVAL

@@ -1,0 +1,196 @@
+"""
+Serve HTTP to clients that have not authenticated, on top of ``twisted.web``.
+
+Twisted's defaults suit trusted clients. It stores a body of any size, answers any
+number of pipelined requests in one reactor turn, and logs what it cannot parse. The web
+UI, the metrics, IRC over WebSocket and the demo use this module instead.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable
+from functools import partial
+from io import BytesIO
+from typing import Any
+
+from twisted.internet.interfaces import IAddress, IReactorTime
+from twisted.internet.protocol import Factory, Protocol, connectionDone
+from twisted.python.failure import Failure
+from twisted.web.http import HTTPChannel, Request
+from twisted.web.http_headers import Headers
+from twisted.web.websocket import WebSocketResource
+
+from gossipchat.frontends.admission import ConnectionSlots, SlotLimits
+
+MAX_HTTP_REQUEST_BYTES = 16 * 1024
+"""Maximum size of a request, including its headers and body. Browsers send the cookies
+of every other program on localhost, which can take several kilobytes."""
+
+INVALID_HOST = "Invalid Host header. Use localhost, 127.0.0.1 or [::1]."
+
+_LOCAL_HOST = re.compile(r"(localhost|127(\.\d{1,3}){3}|\[::1\])(:\d+)?")
+_WEBSOCKET_KEY = re.compile(rb"[A-Za-z0-9+/=]+")
+
+RequestHandler = Callable[[Any], None]
+
+
+class SingleRequestChannel(HTTPChannel):
+    """
+    An HTTP connection that serves one request of limited size.
+
+    Args:
+        handle: Called with the complete request. It must respond or upgrade.
+    """
+
+    transport: Any
+    requestFactory: Any
+
+    def __init__(self, handle: RequestHandler) -> None:
+        super().__init__()  # type: ignore[no-untyped-call]
+        self.requestFactory = partial(_InMemoryRequest, handle)
+        self._received_bytes = 0
+
+    def dataReceived(self, data: bytes) -> None:
+        """Parse the data, or abort the connection if the request is too large."""
+        # After an upgrade to WebSocket, Twisted no longer calls this method.
+        self._received_bytes += len(data)
+        if self._received_bytes > MAX_HTTP_REQUEST_BYTES:
+            self.transport.abortConnection()
+            return
+        try:
+            super().dataReceived(data)  # type: ignore[no-untyped-call]
+        except ValueError:
+            # HTTPChannel raises this for a Content-Length of thousands of digits.
+            self.transport.abortConnection()
+
+    def checkPersistence(self, request: Request, version: bytes) -> bool:
+        """Close the connection after the response, and tell the client so."""
+        request.responseHeaders.setRawHeaders(b"connection", [b"close"])
+        return False
+
+
+class AnonymousHttpFactory(Factory[Protocol]):
+    """
+    Serve HTTP on a port whose connections never authenticate.
+
+    Args:
+        name: The name for Twisted's log line "... starting on PORT".
+        handle: Called with each complete request.
+        limits: The number of connections, and the lifetime of each.
+        clock: The reactor.
+    """
+
+    noisy = False
+
+    def __init__(
+        self, name: str, handle: RequestHandler, limits: SlotLimits, clock: IReactorTime
+    ) -> None:
+        self._name = name
+        self._handle = handle
+        self.slots = ConnectionSlots(limits, clock)
+
+    def buildProtocol(self, addr: IAddress | None) -> Protocol:
+        """Create the protocol for one connection."""
+        return _AnonymousChannel(self._handle, self.slots)
+
+    def logPrefix(self) -> str:
+        """Return the name for Twisted's log line "... starting on PORT"."""
+        return self._name
+
+
+def is_local_host(host: str) -> bool:
+    """
+    Return whether a ``Host`` header names this machine without relying on DNS.
+
+    A website can point its own domain at 127.0.0.1 (DNS rebinding), but its requests
+    then still carry that domain. Any port is accepted, to allow for SSH tunnels.
+    """
+    return _LOCAL_HOST.fullmatch(host) is not None
+
+
+def host_headers(request: Any) -> list[str]:
+    """Return the values of a request's ``Host`` header, which need not be UTF-8."""
+    values = request.requestHeaders.getRawHeaders(b"host", [])
+    return [value.decode("latin-1") for value in values]
+
+
+def is_websocket_handshake(request: Any) -> bool:
+    """Return whether a request asks for a WebSocket (RFC 6455, section 4.2.1)."""
+    upgrade = request.getHeader(b"upgrade") or b""
+    key = request.getHeader(b"sec-websocket-key") or b""
+    return (
+        request.method == b"GET"
+        and b"websocket" in upgrade.lower()
+        and request.getHeader(b"sec-websocket-version") == b"13"
+        and _WEBSOCKET_KEY.fullmatch(key) is not None
+    )
+
+
+def accept_websocket(request: Any, factory: Any) -> None:
+    """
+    Upgrade a request that has passed ``is_websocket_handshake``.
+
+    Args:
+        request: The request.
+        factory: A Twisted ``WebSocketServerFactory``.
+    """
+    # WebSocketResource parses the request again with stricter rules, and logs an error
+    # if that fails. Give it only what has been validated, so that anonymous clients
+    # cannot fill the log.
+    request.path = b"/"
+    request.requestHeaders = Headers(
+        {
+            b"host": [b"localhost"],
+            b"connection": [b"Upgrade"],
+            b"upgrade": [b"websocket"],
+            b"sec-websocket-version": [b"13"],
+            b"sec-websocket-key": [request.getHeader(b"sec-websocket-key")],
+        }
+    )
+    WebSocketResource(factory).render_GET(request)
+
+
+def send_response(request: Any, content_type: bytes, body: bytes) -> None:
+    """Send a complete response, with the status and headers that have been set."""
+    request.setHeader(b"content-type", content_type)
+    request.setHeader(b"content-length", b"%d" % len(body))
+    request.write(body)
+    request.finish()
+
+
+def send_text(request: Any, status: int, message: str) -> None:
+    """Send a response that consists of one line of plain text."""
+    request.setResponseCode(status)
+    send_response(request, b"text/plain; charset=utf-8", f"{message}\n".encode())
+
+
+class _AnonymousChannel(SingleRequestChannel):
+    def __init__(self, handle: RequestHandler, slots: ConnectionSlots) -> None:
+        super().__init__(handle)
+        self._slots = slots
+
+    def connectionMade(self) -> None:
+        super().connectionMade()  # type: ignore[no-untyped-call]
+        self._slot = self._slots.admit(self.transport)
+
+    def connectionLost(self, reason: Failure = connectionDone) -> None:
+        self._slot.release()
+        super().connectionLost(reason)  # type: ignore[no-untyped-call]
+
+
+class _InMemoryRequest(Request):
+    """An HTTP request that is passed to a callback instead of a resource."""
+
+    def __init__(
+        self, handle: RequestHandler, channel: HTTPChannel, queued: object
+    ) -> None:
+        super().__init__(channel, queued, parsePOSTFormSubmission=False)
+        self._handle = handle
+
+    def gotLength(self, length: int | None) -> None:
+        """Buffer the body in memory, instead of opening a temporary file for it."""
+        self.content = BytesIO()
+
+    def process(self) -> None:
+        self._handle(self)

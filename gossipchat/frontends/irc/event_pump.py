@@ -1,0 +1,152 @@
+"""
+Pass the node's messages and presence updates to the frontend, a few in each turn.
+
+The node can report thousands of events at once, after a partition or during a flood,
+and each may go to hundreds of clients. Waiting events take a bounded amount of memory:
+messages are read back from the store, and only the latest update of each user is kept.
+"""
+
+from collections import OrderedDict
+from collections.abc import Callable
+
+from twisted.internet.defer import Deferred
+from twisted.logger import Logger
+
+from gossipchat.api.pacing import Pacer
+from gossipchat.api.streams import Tail
+from gossipchat.frontends.irc.directory import UserDirectory
+from gossipchat.frontends.irc.relay import MAX_EXPECTED_MESSAGES, MessageRelay
+from gossipchat.node.api import ChatMessage, Unsubscribe, User, UserId, user_id
+from gossipchat.types import BoundedDict
+
+log = Logger()
+
+MAX_MESSAGES_AHEAD = 32
+"""Number of waiting messages above which the messages of local IRC clients go first.
+Their senders cannot run another command until they have been delivered."""
+
+
+class EventPump:
+    """
+    Deliver the node's events as fast as the frontend's pacer allows.
+
+    An event is delivered immediately unless the current turn is used up.
+
+    Args:
+        directory: The frontend's view of the users.
+        relay: Receives each message.
+        pacer: The frontend's pacer.
+        handle_user: Receives each presence update.
+    """
+
+    def __init__(
+        self,
+        directory: UserDirectory,
+        relay: MessageRelay,
+        pacer: Pacer,
+        handle_user: Callable[[User], None],
+    ) -> None:
+        self._directory = directory
+        self._node = directory.node
+        self._relay = relay
+        self._pacer = pacer
+        self._handle_user = handle_user
+        self._tail = self._new_tail()
+        self._users: OrderedDict[UserId, User] = OrderedDict()
+        self._awaited: dict[int, ChatMessage] = {}
+        """The undelivered messages of local IRC clients, by arrival number."""
+        self._delivered_early = BoundedDict[int, None](MAX_EXPECTED_MESSAGES)
+        self._subscriptions: list[Unsubscribe] = []
+        self._is_running = False
+        self._is_pumping = False
+        self._has_more = False
+
+    def start(self) -> None:
+        """Report the users who are online, and subscribe to the node's events."""
+        self._is_running = True
+        self._subscriptions = [
+            self._node.watch(User, self._queue_user),
+            self._node.watch(ChatMessage, self._note_if_awaited),
+        ]
+        self._tail.start(self._wake)
+        for user in self._node.users():
+            self._queue_user(user)
+
+    def stop(self) -> None:
+        """Unsubscribe from the node's events, and drop those that are waiting."""
+        self._is_running = False
+        self._tail.stop()
+        for unsubscribe in self._subscriptions:
+            unsubscribe()
+
+    def _new_tail(self) -> Tail:
+        return Tail(self._node, room=None, since=None, last=0, follow=True)
+
+    def _queue_user(self, user: User) -> None:
+        key = user_id(user)
+        if user.author == self._node.key:
+            # Commands such as NICK and JOIN rely on their effect being immediate.
+            self._handle_user(user)
+        elif user.here or key in self._directory.users:
+            self._users[key] = user
+            self._wake()
+        else:
+            # The user came and went before any client was told.
+            self._users.pop(key, None)
+
+    def _note_if_awaited(self, message: ChatMessage) -> None:
+        # This runs before the tail's own subscription, which then wakes the pump.
+        if self._relay.expects(message.id):
+            self._awaited[message.n] = message
+
+    def _wake(self) -> None:
+        self._has_more = True
+        if not self._is_pumping:
+            self._is_pumping = True
+            Deferred.fromCoroutine(self._pump())
+
+    async def _pump(self) -> None:
+        while self._has_more:
+            await self._pacer.step()
+            self._has_more = False
+            if self._is_running:
+                # One event that cannot be handled must not stop all later ones.
+                with log.failuresHandled("could not relay an event to IRC clients"):
+                    self._deliver_next()
+        self._is_pumping = False
+
+    def _deliver_next(self) -> None:
+        """Deliver one presence update and one message, so that neither kind starves."""
+        if self._users:
+            self._has_more = True
+            _, user = self._users.popitem(last=False)
+            self._handle_user(user)
+        message = self._next_message()
+        if message is not None:
+            self._has_more = True
+            is_awaited = self._awaited.pop(message.n, None) is not None
+            if is_awaited or message.n not in self._delivered_early:
+                self._relay.handle_message(message)
+
+    def _next_message(self) -> ChatMessage | None:
+        is_backed_up = (
+            self._tail.is_behind or self._tail.queued_count > MAX_MESSAGES_AHEAD
+        )
+        if not (self._awaited and is_backed_up):
+            message = self._take_in_order()
+            if message is not None or not self._awaited:
+                return message
+        n, awaited = next(iter(self._awaited.items()))
+        self._delivered_early.put(n, None)
+        return awaited
+
+    def _take_in_order(self) -> ChatMessage | None:
+        message = self._tail.take_message()
+        if message is not None:
+            self._directory.delivery.advance(message.n)
+        elif self._tail.failure is not None:
+            # The store cannot be read, which the node reports itself. Skip ahead.
+            self._tail.stop()
+            self._tail = self._new_tail()
+            self._tail.start(self._wake)
+        return message
