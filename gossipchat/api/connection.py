@@ -29,7 +29,7 @@ from gossipchat.api.fields import MAX_NUMBER, is_integer
 from gossipchat.api.pacing import Pacer
 from gossipchat.api.protocol import API_VERSION, ERROR_KINDS, JsonObject
 from gossipchat.api.requests import ClientRequests
-from gossipchat.api.streams import ItemStream
+from gossipchat.api.streams import ItemStream, MessageTotals
 from gossipchat.errors import RateLimitError
 from gossipchat.node.api import ChatNode, RefusedError, UsageError
 
@@ -54,6 +54,7 @@ class ApiConnection(LineReceiver):
         node: The node that carries out the requests.
         wall_ms: Returns the wall-clock time in milliseconds since the Unix epoch.
         pacer: Spreads pipelined requests and long streams over turns of the reactor.
+        totals: Limits the messages that the frontend's streams hold.
         allowed_requests: The names of the requests that the client may send, or None
             to allow all of them.
     """
@@ -67,6 +68,7 @@ class ApiConnection(LineReceiver):
         node: ChatNode,
         wall_ms: Callable[[], int],
         pacer: Pacer,
+        totals: MessageTotals,
         allowed_requests: frozenset[str] | None = None,
     ) -> None:
         self.closed: Deferred[None] = Deferred()
@@ -75,7 +77,7 @@ class ApiConnection(LineReceiver):
         self._pacer = pacer
         self._wall_ms = wall_ms
         self._requests = ClientRequests(
-            node, wall_ms, self._stop_stream, allowed_requests
+            node, wall_ms, totals, self._stop_stream, allowed_requests
         )
         self._pending_requests: set[int] = set()
         self._streams: dict[int, ItemStream] = {}

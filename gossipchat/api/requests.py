@@ -51,7 +51,7 @@ from gossipchat.api.objects import (
     user_object,
 )
 from gossipchat.api.protocol import API_VERSION, JsonObject
-from gossipchat.api.streams import ItemStream, Listing, MessagePage, Tail
+from gossipchat.api.streams import ItemStream, Listing, MessagePage, MessageTotals, Tail
 from gossipchat.errors import UnsupportedError
 from gossipchat.node.api import (
     ChatMessage,
@@ -122,6 +122,7 @@ class ClientRequests:
     Args:
         node: The node that carries out the requests.
         wall_ms: Returns the wall-clock time in milliseconds since the Unix epoch.
+        totals: Limits the messages that the frontend's streams hold.
         stop_stream: Stops the stream with the given request ID, and returns whether it
             existed.
         allowed_requests: The names of the requests that the client may send, or None
@@ -132,11 +133,13 @@ class ClientRequests:
         self,
         node: ChatNode,
         wall_ms: Callable[[], int],
+        totals: MessageTotals,
         stop_stream: Callable[[int], bool],
         allowed_requests: frozenset[str] | None = None,
     ) -> None:
         self._node = node
         self._wall_ms = wall_ms
+        self._totals = totals
         self._stop_stream = stop_stream
         self._allowed_requests = allowed_requests
         self._session: UserSession | None = None
@@ -466,7 +469,7 @@ class ClientRequests:
         """Stream messages in the order in which they arrived at this node."""
         if last is None:
             last = 0 if follow else DEFAULT_TAIL_LENGTH
-        return Tail(self._node, room, since, last, follow, self._may_read)
+        return Tail(self._node, self._totals, room, since, last, follow, self._may_read)
 
     def do_history(
         self,
@@ -496,7 +499,9 @@ class ClientRequests:
             return messages
 
         render = self._message_renderer(display=display)
-        return MessagePage(self._node, lambda: Deferred.fromCoroutine(fetch()), render)
+        return MessagePage(
+            self._node, self._totals, lambda: Deferred.fromCoroutine(fetch()), render
+        )
 
     def do_search(
         self,
@@ -511,7 +516,9 @@ class ClientRequests:
             found = self._node.search(words, room, limit)
             return found.addCallback(lambda messages: self._only_readable(messages))
 
-        return MessagePage(self._node, fetch, self._message_renderer(display=display))
+        return MessagePage(
+            self._node, self._totals, fetch, self._message_renderer(display=display)
+        )
 
     def do_rooms(self) -> ItemStream:
         """List the rooms that the user can read."""

@@ -11,6 +11,7 @@ import sys
 from abc import ABC, abstractmethod
 from collections import deque
 from collections.abc import Callable, Hashable, Iterable, Iterator
+from dataclasses import dataclass
 from functools import partial
 from typing import Any, Generic, TypeVar
 
@@ -19,6 +20,7 @@ from twisted.python.failure import Failure
 
 from gossipchat.api.objects import iso_time, tail_object
 from gossipchat.api.protocol import JsonObject
+from gossipchat.memory import MemoryUsage
 from gossipchat.node.api import ChatMessage, ChatNode, Unsubscribe
 from gossipchat.types import BoundedDict
 
@@ -35,6 +37,12 @@ MAX_QUEUED_BYTES = 256 * 1024
 """Maximum size of the messages that a stream holds for a slow client. Members choose
 the size of their messages, so a limit on the count is not enough."""
 
+MAX_TOTAL_QUEUED_BYTES = 2 * 1024 * 1024
+"""Like ``MAX_QUEUED_BYTES``, for all the streams of one frontend together."""
+
+MIN_QUEUED_BYTES = 4096
+"""Size that a stream can always use, even if stalled clients hold the total."""
+
 REACTION_BYTES = 100
 """The approximate memory that the nick of one reaction takes."""
 
@@ -42,37 +50,71 @@ MAX_QUEUED_CHANGES = 16_384
 """Default limit on the changes that a ``Listing`` queues for a slow client."""
 
 
+@dataclass
+class MessageTotals:
+    """The size of the messages in all the ``MessageQueue``s of one frontend."""
+
+    name: str
+    size: int = 0
+
+    def usage(self) -> MemoryUsage:
+        """Return a snapshot for the status and the metrics."""
+        return MemoryUsage(self.name, self.size, MAX_TOTAL_QUEUED_BYTES, is_cache=True)
+
+
 class MessageQueue:
     """
     Stored messages that are waiting for a client, in a bounded amount of memory.
 
-    Beyond ``MAX_QUEUED_BYTES``, the queue holds only a message's arrival number, and
-    reads the message from the store again when its turn comes.
+    Once the queue is full, it holds only a message's arrival number, and reads the
+    message from the store again when its turn comes. The owner must call ``close``.
 
     Args:
         node: The node whose store has the messages.
+        totals: Shared with the frontend's other queues.
         messages: The initial contents.
     """
 
-    def __init__(self, node: ChatNode, messages: Iterable[ChatMessage] = ()) -> None:
+    def __init__(
+        self,
+        node: ChatNode,
+        totals: MessageTotals,
+        messages: Iterable[ChatMessage] = (),
+    ) -> None:
+        self._totals = totals
+        self._is_closed = False
         self._node = node
         self._items: deque[ChatMessage | int] = deque()
-        self.size = 0
-        """The approximate size in bytes of the messages that are in memory."""
+        self._size = 0
         self.extend(messages)
 
     def __len__(self) -> int:
         """Return the number of messages, whether or not they are in memory."""
         return len(self._items)
 
+    @property
+    def is_full(self) -> bool:
+        """Whether further messages would have to be read from the store again."""
+        is_total_reached = self._totals.size >= MAX_TOTAL_QUEUED_BYTES
+        limit = MIN_QUEUED_BYTES if is_total_reached else MAX_QUEUED_BYTES
+        return self._size >= limit
+
     def extend(self, messages: Iterable[ChatMessage]) -> None:
-        """Add messages to the end of the queue."""
+        """Add messages to the end of the queue, unless it has been closed."""
+        if self._is_closed:
+            return
         for message in messages:
-            if self.size < MAX_QUEUED_BYTES:
-                self._items.append(message)
-                self.size += _size_of(message)
-            else:
+            if self.is_full:
                 self._items.append(message.n)
+            else:
+                self._items.append(message)
+                self._charge(_size_of(message))
+
+    def close(self) -> None:
+        """Drop the remaining messages. This is idempotent."""
+        self._is_closed = True
+        self._items.clear()
+        self._charge(-self._size)
 
     def pop(self) -> ChatMessage | Deferred[ChatMessage | None]:
         """
@@ -85,8 +127,12 @@ class MessageQueue:
         item = self._items.popleft()
         if isinstance(item, int):
             return Deferred.fromCoroutine(self._read(item))
-        self.size -= _size_of(item)
+        self._charge(-_size_of(item))
         return item
+
+    def _charge(self, size: int) -> None:
+        self._size += size
+        self._totals.size += size
 
     async def _read(self, n: int) -> ChatMessage | None:
         messages = await self._node.messages(None, since=n - 1, limit=1)
@@ -201,10 +247,13 @@ class _MessageStream(ItemStream):
     """A stream of chat messages that wait in a ``MessageQueue``."""
 
     def __init__(
-        self, node: ChatNode, render: Callable[[ChatMessage], JsonObject]
+        self,
+        node: ChatNode,
+        totals: MessageTotals,
+        render: Callable[[ChatMessage], JsonObject],
     ) -> None:
         self._render = render
-        self._queue = MessageQueue(node)
+        self._queue = MessageQueue(node, totals)
         self._is_complete = False
         """True if no more messages will be added to the queue."""
         self._is_reloading = False
@@ -231,6 +280,11 @@ class _MessageStream(ItemStream):
         self._reloaded = None
         return reloaded
 
+    def stop(self) -> None:
+        """Stop the stream and drop its queued messages. This is idempotent."""
+        super().stop()
+        self._queue.close()
+
     def _refill(self) -> None:
         """Start reading more messages from the store, if the stream needs them."""
 
@@ -246,6 +300,7 @@ class MessagePage(_MessageStream):
 
     Args:
         node: The node to read from.
+        totals: Shared with the frontend's other streams.
         fetch: Reads the page.
         render: Converts a message to JSON.
     """
@@ -253,10 +308,11 @@ class MessagePage(_MessageStream):
     def __init__(
         self,
         node: ChatNode,
+        totals: MessageTotals,
         fetch: Callable[[], Deferred[list[ChatMessage]]],
         render: Callable[[ChatMessage], JsonObject],
     ) -> None:
-        super().__init__(node, render)
+        super().__init__(node, totals, render)
         self._fetch = fetch
 
     def _start(self) -> None:
@@ -280,6 +336,7 @@ class Tail(_MessageStream):
 
     Args:
         node: The node to read from.
+        totals: Shared with the frontend's other streams.
         room: The conversation to read, or None for all of them.
         since: Start after the message with this arrival number.
         last: If ``since`` is None, start with this many of the latest messages.
@@ -290,13 +347,14 @@ class Tail(_MessageStream):
     def __init__(
         self,
         node: ChatNode,
+        totals: MessageTotals,
         room: str | None,
         since: int | None,
         last: int,
         follow: bool,
         may_read: Callable[[str | None], bool] = lambda room: True,
     ) -> None:
-        super().__init__(node, partial(tail_object, node))
+        super().__init__(node, totals, partial(tail_object, node))
         self.follows = follow
         self._node = node
         self._room = room
@@ -337,10 +395,7 @@ class Tail(_MessageStream):
         # A late message or an edit may already have been redacted. Only the store
         # knows, so these are always read back from there.
         may_be_redacted = message.late or message.kind == "edit"
-        queue_is_full = (
-            len(self._queue) >= MAX_QUEUED_MESSAGES
-            or self._queue.size >= MAX_QUEUED_BYTES
-        )
+        queue_is_full = len(self._queue) >= MAX_QUEUED_MESSAGES or self._queue.is_full
         if self._is_behind or may_be_redacted or queue_is_full:
             if not self._is_behind:
                 # The cursor is still 0 if this is the stream's first message.

@@ -24,6 +24,7 @@ from twisted.internet.task import LoopingCall
 
 from gossipchat.api.connection import ApiConnection
 from gossipchat.api.pacing import Pacer
+from gossipchat.api.streams import MessageTotals
 from gossipchat.node.api import ChatNode, StoreError, wall_ms
 
 MAX_CONNECTIONS = 128
@@ -76,6 +77,8 @@ class SocketFrontend(Service):
             from twisted.internet import reactor
         self._reactor: Any = reactor
         self._pacer = Pacer(self._reactor)
+        self._totals = MessageTotals("socket_streams")
+        node.memory_sources.append(self._totals.usage)
         self._node = node
         self._path = path
         self._group = group
@@ -129,7 +132,7 @@ class SocketFrontend(Service):
         existing_count = len(self._connections)
         if existing_count >= MAX_CONNECTIONS + MAX_OVERFLOW_CONNECTIONS:
             return _RejectedConnection()
-        connection = ApiConnection(self._node, self._wall_ms, self._pacer)
+        connection = ApiConnection(self._node, self._wall_ms, self._pacer, self._totals)
         self._connections.add(connection)
         connection.closed.addCallback(lambda _: self._connections.discard(connection))
         if existing_count >= MAX_CONNECTIONS:

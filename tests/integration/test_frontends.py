@@ -1,8 +1,11 @@
 """Tests for the IRC and metrics frontends on real sockets, with a fake node."""
 
+import contextlib
+import json
 import socket
 import ssl
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
+from http.client import HTTPConnection, HTTPSConnection
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
@@ -11,7 +14,7 @@ from urllib.parse import urlsplit
 from twisted.internet import reactor
 from twisted.internet.defer import Deferred
 from twisted.internet.threads import deferToThread
-from twisted.trial.unittest import TestCase
+from twisted.trial.unittest import SkipTest, TestCase
 
 from gossipchat.frontends.http import MAX_HTTP_REQUEST_BYTES
 from gossipchat.frontends.irc.config import IrcSettings
@@ -21,8 +24,10 @@ from gossipchat.frontends.metrics import (
     METRICS_LIMITS,
     MetricsFrontend,
 )
-from gossipchat.frontends.web.server import WebFrontend
+from gossipchat.frontends.web.server import WEB_LIMITS, WebFrontend
+from gossipchat.net.addresses import source_address_for
 from tests.fakes import FakeNode
+from tests.unit.frontends.web.clients import WebSocketClient, fetch
 
 WEBSOCKET_REQUEST = (
     b"GET /irc HTTP/1.1\r\nHost: localhost\r\nUpgrade: websocket\r\n"
@@ -45,6 +50,13 @@ def read_until_closed(client: socket.socket) -> bytes:
     return received
 
 
+def unverified_context() -> ssl.SSLContext:
+    context = ssl.create_default_context()
+    context.check_hostname = False
+    context.verify_mode = ssl.CERT_NONE
+    return context
+
+
 class FrontendTestCase(TestCase):
     """A fake node with a data directory, and helpers to connect to its frontends."""
 
@@ -59,11 +71,22 @@ class FrontendTestCase(TestCase):
         service.startService()
         self.addCleanup(service.stopService)
 
-    def connect(self, frontend: str) -> socket.socket:
-        """Open a blocking connection to a running frontend."""
+    def port_of(self, frontend: str) -> int:
         location = self.node.frontends[frontend]
         port = urlsplit(location if "//" in location else f"//{location}").port
-        return socket.create_connection(("127.0.0.1", port), timeout=20)
+        assert port is not None
+        return port
+
+    def connect(self, frontend: str, host: str = "127.0.0.1") -> socket.socket:
+        """Open a blocking connection to a running frontend."""
+        return socket.create_connection((host, self.port_of(frontend)), timeout=20)
+
+    def external_address(self) -> str:
+        """Return an address from which connections count as those of another host."""
+        address = source_address_for("192.0.2.1")
+        if address is None:
+            raise SkipTest("this host has only loopback addresses")
+        return address
 
 
 class IrcOverTlsTests(FrontendTestCase):
@@ -81,9 +104,7 @@ class IrcOverTlsTests(FrontendTestCase):
 
     def quit_over_tls(self, frontend: str, *, use_websocket: bool) -> Deferred[bytes]:
         """Send QUIT over TLS, and return the server's response to it."""
-        context = ssl.create_default_context()
-        context.check_hostname = False
-        context.verify_mode = ssl.CERT_NONE
+        context = unverified_context()
 
         def run() -> bytes:
             with context.wrap_socket(self.connect(frontend)) as client:
@@ -120,6 +141,126 @@ class IrcOverTlsTests(FrontendTestCase):
 
         assert response == b"\x81\x0bERROR :Quit"
 
+    async def test_remote_client_on_ssl_endpoint_is_offered_sasl(self) -> None:
+        address = self.external_address()
+        self.start_irc(f"{self.ssl_endpoint()}:interface={address}")
+
+        def list_capabilities() -> bytes:
+            with unverified_context().wrap_socket(
+                self.connect("irc", address)
+            ) as client:
+                client.sendall(b"CAP LS 302\r\nQUIT\r\n")
+                return read_until_closed(client)
+
+        assert b" sasl=PLAIN " in await deferToThread(list_capabilities)
+
+    async def test_web_ui_on_ssl_endpoint_accepts_its_own_https_origin(self) -> None:
+        self.start(WebFrontend(self.node, self.ssl_endpoint(), self.data_dir, reactor))
+        request = WEBSOCKET_REQUEST.replace(b"/irc", b"/socket").replace(
+            b"Upgrade: ", b"Origin: https://localhost\r\nUpgrade: "
+        )
+
+        def upgrade() -> bytes:
+            with unverified_context().wrap_socket(self.connect("web")) as client:
+                client.sendall(request)
+                return client.recv(4096)
+
+        assert (await deferToThread(upgrade)).startswith(b"HTTP/1.1 101")
+
+    async def test_body_of_an_http_or_https_post_is_not_executed(self) -> None:
+        """A path of 600 bytes makes the request line too long to be parsed as IRC."""
+        self.start_irc("tcp:0")
+        port = self.port_of("irc")
+        body = "NICK a\r\nUSER a 0 * :a\r\nJOIN #a\r\nPRIVMSG #a :forged\r\nQUIT\r\n"
+
+        def post(connection: HTTPConnection, path: str) -> bytes:
+            with closing(connection):
+                connection.request("POST", path, body)
+                assert connection.sock is not None
+                return read_until_closed(connection.sock)
+
+        for path in ("/", "/" + "a" * 600):
+            for connection in (
+                HTTPConnection("127.0.0.1", port, timeout=20),
+                HTTPSConnection(
+                    "127.0.0.1", port, timeout=20, context=unverified_context()
+                ),
+            ):
+                assert b" 001 " not in await deferToThread(post, connection, path)
+        assert not self.node.stored_messages
+
+
+class WebStrangerTests(FrontendTestCase):
+    """The tests connect through an external address, so that they need the token."""
+
+    def setUp(self) -> None:
+        super().setUp()
+        self.address = self.external_address()
+        endpoint = f"tcp:0:interface={self.address}"
+        self.start(WebFrontend(self.node, endpoint, self.data_dir, reactor))
+
+    def open_socket(self) -> WebSocketClient:
+        """Open a WebSocket and read the request for the token. This blocks."""
+        client = WebSocketClient(self.port_of("web"), address=self.address)
+        self.addCleanup(client.close)
+        assert client.receive()["key"] == "wanted"
+        return client
+
+    def sign_in(self, token: str) -> tuple[WebSocketClient, Any]:
+        client = self.open_socket()
+        client.send(json.dumps({"key": token}))
+        return client, client.receive()
+
+    def exchange(self, request: bytes) -> bytes:
+        with self.connect("web", self.address) as client:
+            client.sendall(request)
+            return read_until_closed(client)
+
+    async def test_strangers_neither_displace_nor_lock_out_a_user(self) -> None:
+        """The strangers share the user's address, hold sockets and guess tokens."""
+
+        def run() -> None:
+            early_tab, _ = self.sign_in(self.node.web_token)
+            for _ in range(WEB_LIMITS.anonymous + 10):
+                self.open_socket()
+            for number in range(30):
+                assert "error" in self.sign_in(f"guess{number}")[1]
+
+            assert self.sign_in(self.node.web_token)[1]["name"] == "alice"
+            assert "ok" in early_tab.request("version")
+
+        await deferToThread(run)
+
+    async def test_stranger_cannot_send_much_over_a_websocket(self) -> None:
+        def run() -> None:
+            client = self.open_socket()
+            # Trial gives a module-level name `suppress` a meaning of its own.
+            with contextlib.suppress(ConnectionError):
+                for _ in range(10):
+                    client.send("x" * 1000)
+                client.send(json.dumps({"key": self.node.web_token}))
+                assert client.receive() is None
+
+        await deferToThread(run)
+
+    async def test_pipelined_requests_get_a_single_response(self) -> None:
+        request = b"GET /app.js HTTP/1.1\r\nHost: a\r\n\r\n"
+
+        response = await deferToThread(self.exchange, request * 100)
+
+        assert response.count(b"HTTP/1.1 200 OK") == 1
+
+    async def test_invalid_request_is_rejected_without_logging_an_error(self) -> None:
+        """Trial fails a test that logs an error."""
+        upgrade = b"Upgrade: websocket\r\nOrigin: http://a\r\n"
+        for headers in (
+            b"Host: a\r\nContent-Length: " + b"9" * 5000 + b"\r\n",
+            b"Host: a\r\n" + upgrade,
+            b"Host: \xff\r\n" + upgrade,
+        ):
+            request = b"GET /socket HTTP/1.1\r\n" + headers + b"\r\n"
+            assert b" 101 " not in await deferToThread(self.exchange, request)
+
 
 class MetricsTests(FrontendTestCase):
     def setUp(self) -> None:
@@ -140,6 +281,13 @@ class MetricsTests(FrontendTestCase):
         assert response.startswith(b"HTTP/1.1 200 OK\r\n")
         assert response.endswith(b"\r\n\r\nok\n")
         assert response.count(b"HTTP/1.1") == 1
+
+    async def test_request_for_a_rebound_domain_is_forbidden(self) -> None:
+        response, _ = await fetch(
+            self.port_of("metrics"), "/livez", host="evil.example"
+        )
+
+        assert response.status == 403
 
     async def test_oversized_headers_are_rejected_without_logging_an_error(
         self,

@@ -4,9 +4,9 @@ The IRC frontend, which presents the whole cluster to IRC clients as a single se
 The modules are listed here from the bottom up. Each imports only earlier ones.
 
 - ``config`` and ``protocol``: the settings, and the syntax of IRC lines.
-- ``outbox``: the lines that are waiting for one client to read them.
+- ``send_queue``: the lines that are waiting for one client to read them.
 - ``client``: the state and output of one client, and the user it is registered as.
-- ``delivery``: how far each client has received each conversation.
+- ``positions`` and ``delivery``: how far each client has received each conversation.
 - ``directory``: which users exist, and which rooms they are in.
 - ``rendering``: the translation of chat messages into IRC lines.
 - ``private_rooms``, ``read_markers``, ``presence`` and ``relay``: the observers that

@@ -73,9 +73,9 @@ class Call:
     async def _wait_to_send(self) -> bool:
         """Wait until more replies may be added. Return False if the client is gone."""
         if self.response.is_requested:
-            await self.client.outbox.wait_for_room()
+            await self.client.send_queue.wait_for_room()
         await self.network.pacer.step()
-        return not self.client.outbox.is_closed
+        return not self.client.send_queue.is_closed
 
     def add(self, reply: Reply) -> None:
         """Add a line to the response."""

@@ -19,8 +19,8 @@ from twisted.internet.interfaces import IReactorTime
 
 from gossipchat.api.pacing import Pacer
 from gossipchat.frontends.admission import Slot
-from gossipchat.frontends.irc.outbox import LineWriter, Outbox, OutputTotals
 from gossipchat.frontends.irc.protocol import Reply
+from gossipchat.frontends.irc.send_queue import LineWriter, OutputTotals, SendQueue
 from gossipchat.node.api import (
     ChatNode,
     PrivateRoom,
@@ -91,7 +91,7 @@ class IrcClient:
         self.server_name = server_name
         self._clock = clock
         self._on_closed = on_closed
-        self.outbox = Outbox(transport, pacer, totals, self._encode_skip_notice)
+        self.send_queue = SendQueue(transport, pacer, totals, self._encode_skip_notice)
         self.is_closed = False
 
         self.capabilities: frozenset[str] = frozenset()
@@ -197,16 +197,16 @@ class IrcClient:
             self.current_response.add(reply)
         elif batch_type is None or "batch" not in self.capabilities:
             self.relay_lines(reply.encode(self.capabilities), sender)
-        elif self.outbox.admit(sender):
+        elif self.send_queue.admit(sender):
             if batch_type != self._open_batch_type:
                 self._open_batch(batch_type, sender)
             self._write(reply.with_tags(batch=self._open_batch_id), sender)
 
     def relay_lines(self, data: bytes, sender: Hashable) -> None:
         """Send encoded lines from another user, all or none of them."""
-        if self.outbox.admit(sender):
+        if self.send_queue.admit(sender):
             self._close_batch()
-            self.outbox.put(data, sender)
+            self.send_queue.put(data, sender)
 
     def new_batch_id(self) -> str:
         """Return a batch reference that has not been used on this connection."""
@@ -229,8 +229,8 @@ class IrcClient:
             self._write(reply, self._open_batch_sender)
 
     def _write(self, reply: Reply, sender: Hashable = None) -> None:
-        self.outbox.put(reply.encode(self.capabilities), sender)
-        if self.outbox.is_overflowing:
+        self.send_queue.put(reply.encode(self.capabilities), sender)
+        if self.send_queue.is_overflowing:
             self.stop_sending()
             self.disconnect("SendQ exceeded")
 
@@ -270,16 +270,16 @@ class IrcClient:
         """
         if self.is_closed:
             return
-        self.outbox.put(Reply("", "ERROR", [error]).encode(frozenset()))
+        self.send_queue.put(Reply("", "ERROR", [error]).encode(frozenset()))
         self.stop_sending(flush=True)
         self.mark_closed(error if quit_reason is None else quit_reason)
         self.transport.close()
 
     def stop_sending(self, *, flush: bool = False) -> None:
-        """Close the outbox. The messages in it are replayed when the client returns."""
-        if self.outbox.has_relayed_lines:
+        """Close the send queue. Its messages are replayed when the client returns."""
+        if self.send_queue.has_relayed_lines:
             self.is_unresponsive = True
-        self.outbox.close(flush=flush)
+        self.send_queue.close(flush=flush)
 
     def mark_closed(self, quit_reason: str) -> None:
         """Stop serving the client, because its connection is closed or closing."""

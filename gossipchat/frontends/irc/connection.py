@@ -45,7 +45,7 @@ COMMANDS = {
 
 MAX_UNSENT_BYTES = 128 * 1024
 """Bytes written to a full transport at which a WebSocket client is disconnected. The
-outbox waits for the client, but the pongs that Twisted sends automatically do not."""
+send queue waits for the client, but the pongs that Twisted sends by itself do not."""
 
 TLS_HANDSHAKE = b"\x16"
 """The first byte of a TLS ClientHello. No IRC line starts with it."""

@@ -5,12 +5,13 @@ Positions are the node's arrival numbers, not timestamps. A message that arrives
 after a partition, has an old timestamp but a new arrival number, so it is not skipped.
 """
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
 from gossipchat.frontends.irc.client import IrcClient
+from gossipchat.frontends.irc.positions import PositionTable
+from gossipchat.memory import MIB, Budget
 from gossipchat.node.api import casefold_name
-from gossipchat.types import BoundedDict
 
 DIRECT_MESSAGES = "@"
 """The key of the single position that covers all of a user's direct messages."""
@@ -18,7 +19,8 @@ DIRECT_MESSAGES = "@"
 MAX_IDENTITIES = 2_000
 """Maximum number of combinations of user and device whose positions are remembered."""
 
-MAX_POSITIONS_PER_IDENTITY = 256
+MAX_POSITION_BYTES = 4 * MIB
+"""Maximum size of all positions together, which is enough for about 16,000."""
 
 
 class MissedRange(NamedTuple):
@@ -47,8 +49,8 @@ class DeliveryPositions:
     """
 
     def __init__(self, saved: Mapping[str, Mapping[str, int]]) -> None:
-        self.positions: BoundedDict[str, BoundedDict[str, int]] = BoundedDict(
-            MAX_IDENTITIES
+        self.positions = PositionTable(
+            Budget("irc_replay_positions", MAX_POSITION_BYTES), MAX_IDENTITIES, saved
         )
         """The positions, by client identity and then by conversation."""
         self.latest_arrival = 0
@@ -56,10 +58,6 @@ class DeliveryPositions:
         self.arrival_at_start = 0
         """The highest arrival number when the frontend started. This is read from disk
         asynchronously, so it may still be 0 when the first client registers."""
-
-        for identity, positions in saved.items():
-            for conversation, position in positions.items():
-                self._set(identity, conversation, position)
 
     def advance(self, n: int) -> None:
         """Record that the messages up to an arrival number have been relayed."""
@@ -69,12 +67,16 @@ class DeliveryPositions:
         """Record the client's position in its rooms and in its direct messages."""
         if client.user is None:
             return
+        self.record_in(client, (*client.user.rooms, DIRECT_MESSAGES))
+
+    def record_in(self, client: IrcClient, conversations: Sequence[str]) -> None:
+        """Record the client's position in the given conversations."""
         position = self.latest_arrival
         if client.is_unresponsive:
             position = client.last_active_arrival
         for identity in _identities(client):
-            for conversation in (*client.user.rooms, DIRECT_MESSAGES):
-                self._set(identity, conversation, position)
+            for conversation in conversations:
+                self.positions.put(identity, conversation, position)
 
     def missed(self, client: IrcClient, conversation: str) -> MissedRange:
         """
@@ -83,19 +85,10 @@ class DeliveryPositions:
         Call this when the client starts receiving the conversation's messages live.
         """
         last_received = max(
-            self.positions[identity].get(conversation, 0)
-            if identity in self.positions
-            else 0
+            self.positions.get(identity, conversation) or 0
             for identity in _identities(client)
         )
         return MissedRange(after=last_received, until=self.latest_arrival)
-
-    def _set(self, identity: str, conversation: str, position: int) -> None:
-        positions = self.positions.get(identity)
-        if positions is None:
-            positions = BoundedDict(MAX_POSITIONS_PER_IDENTITY)
-        positions.put(conversation, position)
-        self.positions.put(identity, positions)
 
 
 def _identities(client: IrcClient) -> list[str]:
@@ -109,4 +102,4 @@ def _identities(client: IrcClient) -> list[str]:
         names = [client.account]
     else:
         names = [client.requested_nick, client.nick.partition("~")[0]]
-    return [f"{casefold_name(name)}@{client.device}" for name in names]
+    return [f"{casefold_name(name)}@{client.device}" for name in dict.fromkeys(names)]

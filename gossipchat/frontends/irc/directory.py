@@ -11,6 +11,7 @@ from collections.abc import Iterator
 from gossipchat.frontends.irc.client import MAX_REASON_CHARACTERS, IrcClient, LocalUser
 from gossipchat.frontends.irc.delivery import DeliveryPositions
 from gossipchat.frontends.irc.protocol import Reply
+from gossipchat.memory import MIB, Budget
 from gossipchat.node.api import (
     AuthorKey,
     ChatMessage,
@@ -30,6 +31,13 @@ from gossipchat.node.api import (
 from gossipchat.types import BoundedDict
 
 MAX_WHOWAS_ENTRIES = 1_000
+
+MAX_DIRECTORY_BYTES = 8 * MIB
+"""Maximum size of the indexes of other nodes' users, which is enough for 9,000 users in
+three rooms each. The node with the most users and rooms loses its users first."""
+
+USER_BYTES = 300
+MEMBERSHIP_BYTES = 200
 
 MAX_NODE_NAMES = 20_000
 """Maximum number of node names remembered: twice the size limit of a cluster."""
@@ -57,6 +65,7 @@ class UserDirectory:
 
         self.users: dict[UserId, User] = {}
         """The users on all nodes."""
+        self.budget = Budget[AuthorKey, UserId]("irc_directory", MAX_DIRECTORY_BYTES)
         self.peak_user_count = 0
         self.departed: deque[User] = deque(maxlen=MAX_WHOWAS_ENTRIES)
         """The users who have quit most recently, for WHOWAS."""
@@ -111,6 +120,15 @@ class UserDirectory:
             return self.source(user), user
         username = login_of(casefold_name(nick))
         return f"{display_nick}!{username}@{self.host(author)}", None
+
+    def charge(self, user: User) -> list[User]:
+        """Account for a user's update, and return the users who no longer fit."""
+        if not user.here:
+            self.budget.release(user.author, user_id(user))
+        elif user.author != self.node.key:
+            size = USER_BYTES + MEMBERSHIP_BYTES * len(user.rooms)
+            self.budget.charge(user.author, user_id(user), size)
+        return [self.users[evicted] for _, evicted in self.budget.evict()]
 
     def claim_nick(self, user: User) -> None:
         """Index a user under their current nick."""
@@ -253,7 +271,7 @@ class UserDirectory:
     def unsubscribe(self, user: LocalUser, room: str) -> None:
         """Stop sending a room's lines to a user, and save their delivery position."""
         for client in user.clients:
-            self.delivery.record(client)
+            self.delivery.record_in(client, [room])
         user.rooms.pop(room, None)
         subscribers = self._subscribers.get(room, {})
         subscribers.pop(user, None)

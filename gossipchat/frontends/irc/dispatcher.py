@@ -107,7 +107,7 @@ class Dispatcher:
         if self.client.is_closed:
             return
         self._last_input_at = self._network.now()
-        if not self.client.outbox.queued_bytes:
+        if not self.client.send_queue.queued_bytes:
             self.client.last_active_arrival = self._network.delivery.latest_arrival
         self._input += data
         if len(self._input) > MAX_QUEUED_BYTES:
@@ -119,7 +119,7 @@ class Dispatcher:
         """Send more output, because the client has read what was buffered."""
         # A client that is far behind cannot answer a PING in time, but it is alive.
         self._last_input_at = self._network.now()
-        self.client.outbox.resume()
+        self.client.send_queue.resume()
 
     def connection_lost(self) -> None:
         """Close the client once the lines that it has already sent are processed."""
@@ -136,7 +136,7 @@ class Dispatcher:
     async def _process_queue(self) -> None:
         client = self.client
         while not client.is_closed and self._has_line():
-            await client.outbox.wait_for_room()
+            await client.send_queue.wait_for_room()
             await self.pacer.step()
             line = self._take_line()
             if line is not None:
@@ -238,7 +238,7 @@ class Dispatcher:
 
     def _check_idle(self) -> None:
         client = self.client
-        if self._is_processing and client.outbox.has_room:
+        if self._is_processing and client.send_queue.has_room:
             # The client is waiting for us, and its connection may be paused.
             self._last_input_at = self._network.now()
 

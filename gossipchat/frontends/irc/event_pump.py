@@ -13,7 +13,7 @@ from twisted.internet.defer import Deferred
 from twisted.logger import Logger
 
 from gossipchat.api.pacing import Pacer
-from gossipchat.api.streams import Tail
+from gossipchat.api.streams import MessageTotals, Tail
 from gossipchat.frontends.irc.directory import UserDirectory
 from gossipchat.frontends.irc.relay import MAX_EXPECTED_MESSAGES, MessageRelay
 from gossipchat.node.api import ChatMessage, Unsubscribe, User, UserId, user_id
@@ -80,7 +80,9 @@ class EventPump:
             unsubscribe()
 
     def _new_tail(self) -> Tail:
-        return Tail(self._node, room=None, since=None, last=0, follow=True)
+        # The pump has totals of its own, so that slow clients cannot hold it up.
+        totals = MessageTotals("irc_relay")
+        return Tail(self._node, totals, room=None, since=None, last=0, follow=True)
 
     def _queue_user(self, user: User) -> None:
         key = user_id(user)

@@ -5,23 +5,25 @@ from pathlib import Path
 from time import perf_counter
 from typing import Any, TypeVar
 
+from msgspec.structs import replace
 from twisted.internet.defer import Deferred, DeferredLock
 from twisted.internet.task import deferLater
 from twisted.internet.threads import deferToThreadPool
 from twisted.logger import Logger
 
 from gossipchat.api.pacing import Pacer
+from gossipchat.api.streams import MessageTotals
 from gossipchat.errors import RateLimitError, StoreError
 from gossipchat.frontends.admission import LoginQueue
 from gossipchat.frontends.irc.config import IrcSettings
 from gossipchat.frontends.irc.delivery import DeliveryPositions
 from gossipchat.frontends.irc.directory import UserDirectory
 from gossipchat.frontends.irc.event_pump import EventPump
-from gossipchat.frontends.irc.outbox import OutputTotals
 from gossipchat.frontends.irc.presence import PartitionNotices, PresenceRelay
 from gossipchat.frontends.irc.private_rooms import PrivateRoomRelay
 from gossipchat.frontends.irc.read_markers import ReadMarkers
 from gossipchat.frontends.irc.relay import MessageRelay
+from gossipchat.frontends.irc.send_queue import OutputTotals
 from gossipchat.node.api import (
     ChatMessage,
     ChatNode,
@@ -73,6 +75,7 @@ class Network:
         """The pacer for clients that have not registered."""
         self.logins = LoginQueue(reactor)
         self.output_totals = OutputTotals()
+        self.message_totals = MessageTotals("irc_history")
         self._state_path = state_path
         self._thread_lock = DeferredLock()
         self._subscriptions: list[Unsubscribe] = []
@@ -102,6 +105,13 @@ class Network:
         for member in node.members():
             self.directory.record_node_name(member)
         self._pump.start()
+        node.memory_sources += [
+            self.directory.budget.usage,
+            self.delivery.positions.budget.usage,
+            self.read_markers.times.budget.usage,
+            self.output_totals.usage,
+            self.message_totals.usage,
+        ]
         self._subscriptions = [
             node.watch_members(self._handle_member),
             node.watch(PrivateRoomChanged, self._handle_private_room),
@@ -127,7 +137,10 @@ class Network:
                 self.delivery.record(client)
         if self._state_path is None:
             return
-        state = {"seen": self.delivery.positions, "read": self.read_markers.times}
+        state = {
+            "seen": self.delivery.positions.rows,
+            "read": self.read_markers.times.rows,
+        }
         try:
             write_json(self._state_path, state)
         except StoreError as exc:
@@ -179,6 +192,11 @@ class Network:
         self._partition_notices.handle_member_changed(member)
 
     def _handle_user(self, user: User) -> None:
+        self._apply_user(user)
+        for evicted in self.directory.charge(user):
+            self._apply_user(replace(evicted, here=False, reason="Too many users"))
+
+    def _apply_user(self, user: User) -> None:
         old = self.directory.users.get(user_id(user))
         self.private_rooms.handle_user_changed(old, user)
         self._presence.handle_user_changed(old, user)

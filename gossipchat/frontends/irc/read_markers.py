@@ -12,15 +12,18 @@ from twisted.internet.defer import Deferred
 
 from gossipchat.frontends.irc.client import LocalUser
 from gossipchat.frontends.irc.directory import UserDirectory
+from gossipchat.frontends.irc.positions import PositionTable
 from gossipchat.frontends.irc.protocol import Reply
 from gossipchat.frontends.irc.rendering import format_time
+from gossipchat.memory import MIB, Budget
 from gossipchat.node.api import ReadMark
-from gossipchat.types import BoundedDict
 
 READ_MARKER_CAPABILITY = "draft/read-marker"
 
 MAX_ACCOUNTS = 1_000
-MAX_MARKERS_PER_ACCOUNT = 1_000
+
+MAX_MARKER_BYTES = 2 * MIB
+"""Maximum size of all markers together, which is enough for about 8,000."""
 
 
 class ReadMarkers:
@@ -36,27 +39,22 @@ class ReadMarkers:
         self, directory: UserDirectory, saved: Mapping[str, Mapping[str, int]]
     ) -> None:
         self._directory = directory
-        self.times: BoundedDict[str, BoundedDict[str, int]] = BoundedDict(MAX_ACCOUNTS)
+        self.times = PositionTable(
+            Budget("irc_read_markers", MAX_MARKER_BYTES), MAX_ACCOUNTS, saved
+        )
         """Wall-clock times in milliseconds, by account and then by room or nick."""
-        for account, markers in saved.items():
-            for conversation, wall_ms in markers.items():
-                self.advance(account, conversation, wall_ms)
 
     def advance(self, account: str, conversation: str, wall_ms: int) -> bool:
         """Move a marker forward. Return False if it is already at or past that time."""
-        markers = self.times.get(account)
-        if markers is None:
-            markers = BoundedDict(MAX_MARKERS_PER_ACCOUNT)
-        self.times.put(account, markers)
-        if markers.get(conversation, -1) >= wall_ms:
+        previous = self.times.get(account, conversation)
+        if wall_ms < 0 or (previous is not None and previous >= wall_ms):
             return False
-        markers.put(conversation, wall_ms)
+        self.times.put(account, conversation, wall_ms)
         return True
 
     def render(self, user: LocalUser, conversation: str, target: str) -> Reply:
         """Build the MARKREAD line for a conversation, addressed to the given target."""
-        markers = self.times.get(user.id.account)
-        wall_ms = None if markers is None else markers.get(conversation)
+        wall_ms = self.times.get(user.id.account, conversation)
         value = "*" if wall_ms is None else f"timestamp={format_time(wall_ms)}"
         return Reply(self._directory.server_name, "MARKREAD", [target, value])
 

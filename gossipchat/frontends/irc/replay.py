@@ -5,6 +5,8 @@ Clients with ``draft/chathistory`` get no replay, because they request history
 themselves. Replayed messages keep their original timestamps.
 """
 
+from contextlib import closing
+
 from twisted.internet.defer import Deferred
 
 from gossipchat.api.streams import MessageQueue
@@ -38,18 +40,22 @@ async def send_stored_messages(
     call: Call, queue: MessageQueue, batch_id: str | None = None
 ) -> None:
     """Add messages to a response as the client reads, skipping redacted ones."""
-    async for _ in call.paced(range(len(queue))):
-        popped = queue.pop()
-        message = await popped if isinstance(popped, Deferred) else popped
-        if message is None or message.redacted:
-            continue
-        if not _may_still_read(call, message):
-            return
-        rendered = render_message(call.directory, message, _target_of(call, message))
-        if rendered is not None:
-            multiline_id = call.client.new_batch_id()
-            for reply in rendered.replies_for(call.client, multiline_id, batch_id):
-                call.add(reply)
+    with closing(queue):
+        async for _ in call.paced(range(len(queue))):
+            popped = queue.pop()
+            message = await popped if isinstance(popped, Deferred) else popped
+            if message and not message.redacted and _may_still_read(call, message):
+                _send_stored_message(call, message, batch_id)
+
+
+def _send_stored_message(
+    call: Call, message: ChatMessage, batch_id: str | None
+) -> None:
+    rendered = render_message(call.directory, message, _target_of(call, message))
+    if rendered is not None:
+        multiline_id = call.client.new_batch_id()
+        for reply in rendered.replies_for(call.client, multiline_id, batch_id):
+            call.add(reply)
 
 
 def _may_still_read(call: Call, message: ChatMessage) -> bool:
@@ -121,7 +127,9 @@ def _queue_missed(
             " Run `gossipchat history` to see the rest."
         )
         call.add_from_server("NOTICE", target, text)
-    return MessageQueue(call.node, messages[-MAX_REPLAYED:])
+    return MessageQueue(
+        call.node, call.network.message_totals, messages[-MAX_REPLAYED:]
+    )
 
 
 def _target_of(call: Call, message: ChatMessage) -> str:

@@ -31,6 +31,7 @@ from gossipchat.api.connection import MAX_REQUEST_BYTES, ApiConnection
 from gossipchat.api.pacing import PacedInput, Pacer
 from gossipchat.api.protocol import JsonObject
 from gossipchat.api.requests import OWNER_WEB_REQUESTS, WEB_REQUESTS
+from gossipchat.api.streams import MessageTotals
 from gossipchat.frontends.admission import Slot
 from gossipchat.node.api import ChatNode
 
@@ -67,6 +68,8 @@ class WebSocketContext:
     ) -> None:
         self.node = node
         self.wall_ms = wall_ms
+        self.totals = MessageTotals("web_streams")
+        node.memory_sources.append(self.totals.usage)
         self.pacer = Pacer(clock)
         self.anonymous_pacer = Pacer(clock)
 
@@ -227,7 +230,11 @@ class ApiSocket:
         context = self._context
         self._input.pacer = context.pacer
         self._api = ApiConnection(
-            context.node, context.wall_ms, context.pacer, allowed_requests
+            context.node,
+            context.wall_ms,
+            context.pacer,
+            context.totals,
+            allowed_requests,
         )
         self._api.makeConnection(self)  # type: ignore[no-untyped-call]
 

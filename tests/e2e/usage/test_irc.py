@@ -12,6 +12,7 @@ from random import Random
 
 import pytest
 
+from gossipchat.client.connection import connect
 from gossipchat.frontends.irc.connection import COMMANDS
 from tests.e2e.harness import Lab, NodeProcess
 from tests.e2e.harness.browser import WEB_UI_OPTIONS, open_browsers
@@ -239,6 +240,27 @@ def test_500_users_on_one_node_are_visible_on_another(
             lambda: len(nodes[1].run_json("users")) == 500, "all users are visible"
         )
     lab.wait_for(lambda: nodes[1].run_json("users") == [], "all users are offline")
+
+
+def test_flood_of_line_breaks_disconnects_neither_present_nor_joining_clients(
+    lab: Lab,
+) -> None:
+    """Each message would be 4,000 lines of IRC if its expansion were not limited."""
+    options = ("--irc", "tcp:0", *lab.config_option("chat.say_rate = 0"))
+    first, second = lab.cluster("one", "two", options=options)
+    present = Irc(first, "present")
+    present.send("JOIN #lobby")
+
+    with connect(second.data_dir) as client:
+        for number in range(60):
+            text = f"number {number}\n" + "a\n" * 4000
+            client.request("say", room="lobby", text=text, nick="e" * 32)
+    present.hears("number 59")
+    replayed = Irc(first, "later").send("JOIN #lobby")
+
+    for lines, start in ((present.heard, 0), (replayed, 10)):
+        numbered = [text for text in channel_messages(lines) if "number" in text]
+        assert numbered == [f"number {number}" for number in range(start, 60)]
 
 
 # The tests marked below share a single node.

@@ -14,6 +14,7 @@ from twisted.python.failure import Failure
 from gossipchat.api.connection import ApiConnection
 from gossipchat.api.pacing import TURN_BUDGET, Pacer
 from gossipchat.api.protocol import JsonObject
+from gossipchat.api.streams import MessageTotals
 from gossipchat.types import EntryId
 from tests.fakes import FakeNode
 
@@ -48,15 +49,29 @@ class StalledNode(FakeNode):
         return pending
 
 
+class FillingTransport(StringTransport):
+    """A transport whose buffer can be made to fill up with the next write."""
+
+    producer: Any
+    fills_on_next_write = False
+
+    def write(self, data: bytes) -> None:
+        super().write(data)
+        if self.fills_on_next_write:
+            self.fills_on_next_write = False
+            self.producer.pauseProducing()
+
+
 class InMemoryClient:
     """An API client that is connected to a node through an in-memory transport."""
 
-    def __init__(self, node: FakeNode) -> None:
-        self.transport = StringTransport()
+    def __init__(self, node: FakeNode, totals: MessageTotals | None = None) -> None:
+        self.totals = totals or MessageTotals("test")
+        self.transport = FillingTransport()
         self.now_ms = 1_700_000_000_000
         self.clock = Clock()
         pacer = Pacer(self.clock, step_timer())
-        self.connection = ApiConnection(node, lambda: self.now_ms, pacer)
+        self.connection = ApiConnection(node, lambda: self.now_ms, pacer, self.totals)
         self.connection.makeConnection(self.transport)  # type: ignore[no-untyped-call]
         self.hello = self.receive()[0]
 

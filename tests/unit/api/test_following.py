@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from twisted.internet.defer import Deferred
 
 from gossipchat.api.connection import MAX_STREAMS
-from gossipchat.api.streams import MAX_QUEUED_MESSAGES, PAGE_SIZE, Tail
+from gossipchat.api.streams import MAX_QUEUED_MESSAGES, PAGE_SIZE, MessageTotals, Tail
 from gossipchat.chat.events import ChatMessage
 from gossipchat.errors import StoreError
 from gossipchat.membership.events import Status
@@ -234,7 +234,7 @@ def test_tail_delivers_each_message_exactly_once_and_in_order(
     """Arrivals, store reads and client pauses may be interleaved in any order."""
     node = SlowStoreNode()
     node.receive_messages(stored_count)
-    tail = Tail(node, None, since, last, follow=True)
+    tail = Tail(node, MessageTotals("test"), None, since, last, follow=True)
     reader = TailReader(tail)
 
     for step in steps:

@@ -3,6 +3,7 @@
 import json
 from collections.abc import AsyncIterator
 from io import BytesIO
+from urllib.parse import urlsplit
 
 import pytest
 import pytest_twisted
@@ -11,6 +12,7 @@ from twisted.web.client import Agent, FileBodyProducer, readBody
 from twisted.web.http_headers import Headers
 
 from gossipchat.demo.web import DemoWebServer
+from tests.unit.frontends.web import clients
 
 # readBody() warns because Agent hides the transport behind a proxy.
 pytestmark = pytest.mark.filterwarnings("ignore:Using readBody")
@@ -81,3 +83,12 @@ async def test_malformed_key_press_is_rejected(
 
     assert status == 400
     assert not server.presses
+
+
+async def test_request_for_a_rebound_domain_is_forbidden(server: DemoWebServer) -> None:
+    port = urlsplit(server.url).port
+    assert port is not None
+
+    response, _ = await clients.fetch(port, host="rebound.example")
+
+    assert response.status == 403

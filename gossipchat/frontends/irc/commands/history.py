@@ -216,7 +216,7 @@ async def _send_history(call: Call, subcommand: str, limit: int) -> None:
     if isinstance(conversation, DirectConversation):
         start_ms = call.client.direct_history_start_ms
         messages = [message for message in messages if message.wall_ms >= start_ms]
-    queue = MessageQueue(call.node, messages)
+    queue = MessageQueue(call.node, call.network.message_totals, messages)
     # The client may take long to read, and only the queue's size is limited.
     del messages
     batch_id = _open_batch(call, ["chathistory", target], tags)

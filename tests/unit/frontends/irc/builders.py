@@ -150,6 +150,15 @@ class Server:
         for _ in range(20):
             self.reactor.advance(0)
 
+    def run_one_turn(self) -> None:
+        """Run the calls that are due, but not those that they schedule in turn."""
+        now = self.reactor.seconds()
+        for call in [call for call in self.reactor.calls if call.getTime() <= now]:
+            if call.active():
+                function, args, kwargs = call.func, call.args, call.kw
+                call.cancel()
+                function(*args, **kwargs)
+
     def receive_remote(self, nick: str, text: str) -> None:
         """Deliver a message to #lobby from a user on another node."""
         self.node.receive_message("#lobby", nick, text)

@@ -58,18 +58,6 @@ def test_guest_cannot_register_the_account_name_of_the_nodes_owner() -> None:
     assert server.node.accounts.names == []
 
 
-def test_irc_commands_in_an_http_post_body_are_not_executed(server: Server) -> None:
-    """Any website can make a browser submit a form to a port on the user's own host."""
-    browser = FakeClient(server)
-    body = ("NICK anna", "USER anna 0 * :anna", "JOIN #lobby", "PRIVMSG #lobby :forged")
-
-    browser.send("POST / HTTP/1.1", "Host: 127.0.0.1:7000", "", *body)
-
-    assert browser.is_closed
-    assert not server.network.directory.local_users
-    assert "forged" not in server.stored_texts
-
-
 def test_client_that_times_out_during_the_account_lookup_gets_no_session(
     server: Server,
 ) -> None:

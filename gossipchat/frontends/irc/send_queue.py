@@ -16,12 +16,13 @@ from typing import NamedTuple, Protocol
 from twisted.internet.defer import Deferred
 
 from gossipchat.api.pacing import Pacer
+from gossipchat.memory import MemoryUsage
 
 BACKLOG_BYTES = 1024 * 1024
 """Size of a client's queue above which it skips the lines of heavy senders. At twice
 this size, it skips all relayed lines."""
 
-TOTAL_BACKLOG_BYTES = 16 * 1024 * 1024
+TOTAL_BACKLOG_BYTES = 4 * 1024 * 1024
 """Like ``BACKLOG_BYTES``, for the queues of all clients together."""
 
 FAIR_SHARE_BYTES = 16 * 1024
@@ -54,6 +55,17 @@ class OutputTotals:
     """The output of all clients together."""
 
     queued_bytes: int = 0
+    skipped: int = 0
+    """The number of times that a client has skipped a message or another event."""
+
+    def usage(self) -> MemoryUsage:
+        """Return a snapshot for the status and the metrics."""
+        return MemoryUsage(
+            name="irc_output",
+            used=self.queued_bytes,
+            limit=2 * TOTAL_BACKLOG_BYTES,
+            overflows=self.skipped,
+        )
 
 
 class _Chunk(NamedTuple):
@@ -66,14 +78,14 @@ class _Chunk(NamedTuple):
         return len(self.data) + CHUNK_OVERHEAD_BYTES
 
 
-class Outbox:
+class SendQueue:
     """
     The lines that are waiting for one client.
 
     Args:
         writer: The client's connection. It must call ``resume`` when it has drained.
         pacer: Spreads a long queue over turns of the reactor.
-        totals: Shared by all outboxes.
+        totals: Shared by all send queues.
         skip_notice: Returns the line that tells the client that it has missed lines.
     """
 
@@ -115,7 +127,7 @@ class Outbox:
         return self._bytes_by_sender[None] > limit
 
     async def wait_for_room(self) -> None:
-        """Wait until ``has_room`` is true, which includes the outbox being closed."""
+        """Wait until ``has_room`` is true, or the queue is closed."""
         while not self.has_room:
             waiter: Deferred[None] = Deferred()
             self._room_waiters.append(waiter)
@@ -132,6 +144,7 @@ class Outbox:
         is_light = self._bytes_by_sender[sender] < FAIR_SHARE_BYTES
         if fullness < (2 if is_light else 1):
             return True
+        self._totals.skipped += 1
         if self._queued_notice is None:
             self._queued_notice = _Chunk(self._skip_notice(), sender=None)
             self._enqueue(self._queued_notice)

@@ -1,0 +1,61 @@
+"""A bounded table of the position of each reader in each conversation."""
+
+from collections.abc import Mapping
+from sys import getsizeof
+
+from gossipchat.memory import Budget
+
+ENTRY_BYTES = 200
+"""The approximate memory that a position takes, apart from the conversation's name."""
+
+
+class PositionTable:
+    """
+    Integer positions by reader and then by conversation, with a limit on their total.
+
+    If the budget is exceeded, the reader with the most positions loses one.
+
+    Args:
+        budget: Limits the size of the table.
+        max_readers: The number of readers at which the least recently active one is
+            forgotten. Otherwise, past guests would eventually displace regular users.
+        saved: The ``rows`` from the previous run of the node.
+    """
+
+    def __init__(
+        self,
+        budget: Budget[str, str],
+        max_readers: int,
+        saved: Mapping[str, Mapping[str, int]],
+    ) -> None:
+        self.budget = budget
+        self._max_readers = max_readers
+        self.rows: dict[str, dict[str, int]] = {}
+        for reader, row in saved.items():
+            for conversation, position in row.items():
+                self.put(reader, conversation, position)
+
+    def get(self, reader: str, conversation: str) -> int | None:
+        """Return a position, or None if it is not known."""
+        return self.rows.get(reader, {}).get(conversation)
+
+    def put(self, reader: str, conversation: str, position: int) -> None:
+        """Set a position, and make its reader the most recently active."""
+        row = self.rows.pop(reader, {})
+        self.rows[reader] = row
+        is_new = conversation not in row
+        row[conversation] = position
+        if is_new:
+            size = ENTRY_BYTES + getsizeof(conversation)
+            self.budget.charge(reader, conversation, size)
+            self._enforce_limits()
+
+    def _enforce_limits(self) -> None:
+        if len(self.rows) > self._max_readers:
+            oldest = next(iter(self.rows))
+            for conversation in self.rows.pop(oldest):
+                self.budget.release(oldest, conversation)
+        for reader, conversation in self.budget.evict():
+            del self.rows[reader][conversation]
+            if not self.rows[reader]:
+                del self.rows[reader]

@@ -1,0 +1,100 @@
+"""Tests for the time and memory that API clients can use."""
+
+import json
+
+import pytest
+
+from gossipchat.api.streams import (
+    MAX_QUEUED_BYTES,
+    MAX_TOTAL_QUEUED_BYTES,
+    MessageTotals,
+)
+from tests.unit.api.builders import (
+    STEPS_PER_TURN,
+    InMemoryClient,
+    node_with_messages,
+    texts,
+)
+
+LARGE_TEXTS = [f"{number} {'x' * 8000}" for number in range(300)]
+MESSAGE_BYTES = 8500
+
+
+def request_line(request_id: int, do: str, **fields: object) -> bytes:
+    return json.dumps({"v": 1, "id": request_id, "do": do, **fields}).encode() + b"\n"
+
+
+def test_pipelined_requests_are_answered_in_order_over_several_turns() -> None:
+    client = InMemoryClient(node_with_messages())
+
+    client.feed(b"".join(request_line(number, "version") for number in range(1000)))
+    first_turn = client.receive_now()
+
+    assert 0 < len(first_turn) <= STEPS_PER_TURN + 1
+    assert client.transport.producerState == "paused"
+    responses = first_turn + client.receive()
+    assert [response["id"] for response in responses] == list(range(1000))
+    assert client.transport.producerState == "producing"
+
+
+@pytest.mark.parametrize(
+    ("do", "fields"),
+    [
+        ("history", {"room": "lobby", "limit": 1000}),
+        ("search", {"words": "x", "limit": 1000}),
+        ("tail", {"last": 1000}),
+        ("tail", {"since": 0}),
+    ],
+)
+def test_large_page_is_complete_but_is_not_held_in_memory(
+    do: str, fields: dict[str, object]
+) -> None:
+    client = InMemoryClient(node_with_messages(*LARGE_TEXTS))
+
+    client.transport.fills_on_next_write = True
+    client.feed(request_line(1, do, **fields))
+    assert 0 < client.totals.size < MAX_QUEUED_BYTES + MESSAGE_BYTES
+
+    *messages, end = client.resume_reading()
+    assert texts(messages) == LARGE_TEXTS
+    assert end == {"id": 1, "end": True}
+    assert client.totals.size == 0
+
+
+def test_message_that_is_deleted_while_its_page_waits_is_skipped() -> None:
+    node = node_with_messages(*LARGE_TEXTS)
+    client = InMemoryClient(node)
+    client.transport.fills_on_next_write = True
+    client.feed(request_line(1, "history", room="lobby", limit=1000))
+
+    del node.stored_messages[-2]
+
+    assert texts(client.resume_reading()) == LARGE_TEXTS[:-2] + LARGE_TEXTS[-1:]
+
+
+def test_stalled_clients_share_one_limit_and_miss_nothing() -> None:
+    node = node_with_messages()
+    totals = MessageTotals("test")
+    clients = [InMemoryClient(node, totals) for _ in range(30)]
+    for client in clients:
+        client.request(1, "tail", follow=True)
+        client.pause_reading()
+
+    for text in LARGE_TEXTS:
+        node.receive_message("lobby", "eve", text)
+
+    assert totals.size < MAX_TOTAL_QUEUED_BYTES + len(clients) * MESSAGE_BYTES
+    assert texts(clients[0].resume_reading()) == LARGE_TEXTS
+    for client in clients:
+        client.disconnect()
+    assert totals.size == 0
+
+
+def test_late_first_message_does_not_make_a_follower_replay_the_whole_store() -> None:
+    node = node_with_messages("old")
+    client = InMemoryClient(node)
+    client.request(1, "tail", follow=True)
+
+    node.receive_message("lobby", "bob", "late", late=True)
+
+    assert texts(client.receive()) == ["late"]

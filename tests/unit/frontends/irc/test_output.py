@@ -1,0 +1,317 @@
+"""Tests that output is bounded, is spread over turns and waits for slow clients."""
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+from msgspec.structs import replace
+
+from gossipchat.frontends.irc.client import SKIP_NOTICE
+from gossipchat.frontends.irc.directory import MAX_DIRECTORY_BYTES
+from gossipchat.frontends.irc.dispatcher import PING_AFTER
+from gossipchat.frontends.irc.positions import PositionTable
+from gossipchat.frontends.irc.rendering import MAX_SEPARATE_LINES, render_message
+from gossipchat.frontends.irc.send_queue import (
+    BACKLOG_BYTES,
+    TOTAL_BACKLOG_BYTES,
+    WINDOW_BYTES,
+)
+from gossipchat.memory import Budget
+from tests.unit.api.builders import STEPS_PER_TURN
+from tests.unit.frontends.irc.builders import FakeClient, Server, commands
+
+MANY_LINES = "a\n" * 4000
+LONG_TEXT = "x" * 8000
+
+RENDERING_SERVER = Server()
+
+
+def in_lobby(server: Server, nick: str, *capabilities: str) -> FakeClient:
+    client = server.register(nick, *capabilities)
+    client.send("JOIN #lobby")
+    return client
+
+
+def texts(lines: list[str]) -> list[str]:
+    """Extract the text of each PRIVMSG to #lobby."""
+    parts = [line.partition(" PRIVMSG #lobby :") for line in lines]
+    return [text for _, found, text in parts if found]
+
+
+@given(
+    piece=st.text(alphabet="a \né🙂", min_size=1, max_size=300).filter(str.strip),
+    offsets=st.lists(st.integers(0, 8000), max_size=500),
+    tag_size=st.sampled_from([0, 200, 4000]),
+    kind=st.sampled_from(["say", "emote", "edit"]),
+)
+def test_message_expands_to_a_bounded_number_of_lines_and_bytes(
+    piece: str, offsets: list[int], tag_size: int, kind: str
+) -> None:
+    text = piece * (8192 // len(piece.encode()))
+    tags = f"+a={'x' * tag_size};joints={','.join(map(str, offsets))}"
+    message = RENDERING_SERVER.node.receive_message("lobby", "e" * 32, "", kind)
+    message = replace(message, text=text, tags=tags)
+
+    rendered = render_message(RENDERING_SERVER.network.directory, message, "#lobby")
+
+    assert rendered is not None
+    lines = [reply.encode(frozenset({"message-tags"})) for reply in rendered.replies]
+    assert len(lines) <= 160
+    assert len(rendered.fragments) <= 160
+    assert sum(map(len, lines)) <= 64 * 1024
+    assert sum(reply.params[-1].count("é") for reply in rendered.replies) == text.count(
+        "é"
+    )
+
+
+def test_lines_beyond_the_limit_are_joined_so_that_no_text_is_lost(
+    server: Server,
+) -> None:
+    anna = in_lobby(server, "anna")
+    numbers = [str(number) for number in range(50)]
+
+    server.receive_remote("eve", "\n".join(numbers))
+
+    *separate, joined = texts(anna.receive())
+    assert separate == numbers[: MAX_SEPARATE_LINES - 1]
+    assert joined == " | ".join(numbers[MAX_SEPARATE_LINES - 1 :])
+
+
+def test_line_break_in_a_tag_name_cannot_forge_a_line(server: Server) -> None:
+    anna = in_lobby(server, "anna", "message-tags")
+    message = server.node.receive_message("other", "eve", "hello")
+    forged = replace(message, room="#lobby", tags="+a\r\nKILL\r\nb=c")  # type: ignore[arg-type]
+
+    server.network.relay.handle_message(forged)
+
+    assert not [line for line in anna.receive() if "KILL" in line]
+
+
+def test_burst_of_messages_is_relayed_completely_over_several_turns(
+    server: Server,
+) -> None:
+    """The burst exceeds what is held in memory, so most is read from the store."""
+    anna = in_lobby(server, "anna")
+    sent = [str(number) for number in range(1000)]
+    for text in sent:
+        server.node.receive_message("lobby", "eve", text)
+
+    server.run_one_turn()
+    first_turn = texts(anna.receive())
+    server.advance()
+
+    assert 0 < len(first_turn) <= STEPS_PER_TURN
+    assert first_turn + texts(anna.receive()) == sent
+
+
+def test_local_message_overtakes_a_flood_and_is_delivered_once(server: Server) -> None:
+    anna = in_lobby(server, "anna")
+    bert = in_lobby(server, "bert")
+    for number in range(1000):
+        server.node.receive_message("lobby", "eve", str(number))
+    server.run_one_turn()
+
+    bert.send("PRIVMSG #lobby :hello")
+
+    received = texts(anna.receive())
+    assert received.count("hello") == 1
+    assert received.index("hello") < 500
+    assert len(received) == 1001
+
+
+def test_slow_client_skips_only_the_flood_and_stays_connected(server: Server) -> None:
+    anna = in_lobby(server, "anna")
+    bert = in_lobby(server, "bert")
+    anna.stop_reading()
+
+    for number in range(300):
+        server.receive_remote("eve", LONG_TEXT)
+        if number % 100 == 99:
+            server.receive_remote("carl", f"honest {number}")
+    assert anna.state.send_queue.queued_bytes < 1.1 * BACKLOG_BYTES
+    received = anna.continue_reading()
+
+    assert not anna.is_closed
+    honest = [text for text in texts(received) if text.startswith("honest")]
+    assert honest == ["honest 99", "honest 199", "honest 299"]
+    assert sum(SKIP_NOTICE in line for line in received) == 1
+    assert "".join(texts(bert.receive())).count("x") == 300 * len(LONG_TEXT)
+
+
+def test_queues_of_all_clients_together_are_bounded(server: Server) -> None:
+    """Each message has a new author, so no sender counts as heavy."""
+    clients = [in_lobby(server, f"u{number}") for number in range(20)]
+    for client in clients:
+        client.stop_reading()
+
+    for number in range(200):
+        server.receive_remote(f"eve{number}", LONG_TEXT)
+
+    assert server.network.output_totals.queued_bytes < 2.1 * TOTAL_BACKLOG_BYTES
+    assert not any(client.is_closed for client in clients)
+
+
+def test_client_that_never_reads_its_responses_times_out(server: Server) -> None:
+    anna = server.register("anna")
+    anna.stop_reading()
+
+    anna.send(*["HELP"] * 1000)
+    assert anna.state.send_queue.queued_bytes < 2 * WINDOW_BYTES
+
+    for _ in range(5):
+        server.advance(PING_AFTER / 2)
+    assert anna.is_closed
+    assert server.network.output_totals.queued_bytes == 0
+
+
+@pytest.mark.parametrize(
+    ("command", "last"),
+    [
+        ("JOIN #crowd", "PRIVMSG #crowd"),
+        ("CHATHISTORY LATEST #lobby * 100", "BATCH -"),
+        ("NAMES #crowd", " 366 "),
+        ("NAMES", " 366 "),
+        ("WHO #crowd", " 315 "),
+        ("WHO u*", " 315 "),
+        ("LIST", " 323 "),
+    ],
+)
+@pytest.mark.parametrize("label", ["", "@label=1 "])
+def test_long_response_is_produced_only_as_the_client_reads(
+    server: Server, command: str, last: str, label: str
+) -> None:
+    node = server.node
+    anna = in_lobby(server, "anna", "batch", "labeled-response", "userhost-in-names")
+    for number in range(1200):
+        node.add_user(f"u{number:025}", "north", "crowd")
+    for number in range(400 if command == "LIST" else 0):
+        node.receive_message(f"room{number}", "eve", "x" * 300, kind="topic")
+    for _ in range(20):
+        node.receive_message("lobby", "eve", MANY_LINES)
+        node.receive_message("crowd", "eve", MANY_LINES)
+    anna.send("CAP REQ draft/chathistory" if "HISTORY" in command else "PING x")
+    anna.stop_reading()
+
+    anna.send(label + command, "PING done")
+    queued_bytes = anna.state.send_queue.queued_bytes
+    *response, pong = anna.continue_reading()
+
+    assert 0 < queued_bytes < 4 * WINDOW_BYTES < sum(map(len, response))
+    assert last in "".join(response[-2:])
+    assert pong.endswith("done")
+    if label:
+        opening, *contents, closing = response
+        assert "label=1 :irc.test BATCH +" in opening
+        assert all(line.startswith("@batch=") for line in contents)
+        assert closing == f":irc.test BATCH -{opening.split()[3][1:]}"
+
+
+def test_names_omits_a_user_who_left_while_the_client_was_not_reading(
+    server: Server,
+) -> None:
+    users = [server.node.add_user(f"u{n:020}", "north", "crowd") for n in range(2000)]
+    anna = server.register("anna")
+    anna.stop_reading()
+    anna.send("NAMES #crowd")
+
+    server.node.update_user(replace(users[-1], here=False))
+    names = " ".join(anna.continue_reading())
+
+    assert users[-2].nick in names
+    assert users[-1].nick not in names
+
+
+def test_stalled_client_does_not_block_a_join_by_its_users_other_client(
+    server: Server,
+) -> None:
+    phone, desk = FakeClient(server), FakeClient(server)
+    for client in (phone, desk):
+        client.state.account = "anna"
+        client.send("NICK anna", "USER anna 0 * :anna")
+    for _ in range(50):
+        server.receive_remote("eve", MANY_LINES)
+    phone.stop_reading()
+
+    assert commands(desk.send("JOIN #lobby", "PING x"))[-1] == "PONG"
+    assert commands(phone.continue_reading())[0] == "JOIN"
+
+
+def test_netsplit_of_thousands_of_users_is_spread_over_turns(server: Server) -> None:
+    anna = in_lobby(server, "anna", "batch")
+    users = [server.node.add_user(f"u{n}", "north", "lobby") for n in range(2000)]
+    for user in users:
+        server.node.update_user(replace(user, reachable=False))
+    anna.send()
+
+    for user in users:
+        server.node.update_user(replace(user, here=False, reachable=False))
+    first_turn = anna.receive()
+    lines = first_turn + anna.send()
+
+    assert len(first_turn) <= STEPS_PER_TURN + 1
+    assert (
+        sum(" QUIT " in line and line.startswith("@batch=") for line in lines) == 2000
+    )
+    assert sum("BATCH +" in line for line in lines) == sum(
+        "BATCH -" in line for line in lines
+    )
+
+
+def test_pipelining_clients_share_one_budget_for_each_turn(server: Server) -> None:
+    clients = [server.register(f"u{number}") for number in range(20)]
+
+    for client in clients:
+        client.feed(*["TIME"] * 100)
+
+    assert sum(len(client.receive()) for client in clients) <= STEPS_PER_TURN
+    server.advance()
+    assert all(client.receive() for client in clients)
+
+
+def test_node_with_too_many_users_loses_only_its_own_from_the_directory(
+    server: Server,
+) -> None:
+    directory = server.network.directory
+    server.node.add_user("carl", "south", "lobby")
+    for number in range(400):
+        rooms = [f"r{number}-{room}" for room in range(128)]
+        server.node.add_user(f"eve{number}", "north", *rooms)
+    server.advance()
+
+    assert directory.find_user("carl") is not None
+    assert 100 < len(directory.users) < 400
+    assert len(directory.members) == 1 + 128 * (len(directory.users) - 1)
+    (usage,) = [
+        source()
+        for source in server.node.memory_sources
+        if source().name == "irc_directory"
+    ]
+    assert usage.is_exhausted
+    assert usage.used <= MAX_DIRECTORY_BYTES
+
+
+def test_reader_with_the_most_positions_loses_them_first() -> None:
+    table = PositionTable(Budget("test", 100_000), max_readers=3, saved={})
+    table.put("anna", "#lobby", 7)
+
+    for number in range(2000):
+        table.put("eve", f"#room{number}", number)
+
+    assert table.get("anna", "#lobby") == 7
+    assert 0 < len(table.rows["eve"]) < 500
+
+    for reader in ("anna", "bert", "carl"):
+        table.put(reader, "#lobby", 8)
+    assert list(table.rows) == ["anna", "bert", "carl"]
+    assert table.budget.used_by("eve") == 0
+
+
+@pytest.mark.parametrize("next_line", ["BATCH +b draft/multiline #lobby", "BATCH -b"])
+def test_abandoned_multiline_batch_fails_under_its_own_label(
+    server: Server, next_line: str
+) -> None:
+    anna = in_lobby(server, "anna", "batch", "labeled-response", "draft/multiline")
+    anna.send("@label=1 BATCH +a draft/multiline #lobby", "@batch=a PRIVMSG #lobby :x")
+
+    (reply,) = anna.send(next_line)
+
+    assert reply.startswith("@label=1 :irc.test FAIL BATCH MULTILINE_INVALID ")

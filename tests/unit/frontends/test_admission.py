@@ -1,0 +1,216 @@
+"""Tests for the limits on connections and logins before authentication."""
+
+import pytest
+from twisted.internet.address import IPv4Address, IPv6Address
+from twisted.internet.defer import Deferred
+from twisted.internet.task import Clock, deferLater
+from twisted.internet.testing import StringTransport
+
+from gossipchat.frontends.admission import (
+    CLOSE_TIMEOUT,
+    FREE_FAILURES,
+    SOURCE_FAILURE_INTERVAL,
+    TOTAL_FAILURE_INTERVAL,
+    ConnectionSlots,
+    LoginAbandonedError,
+    LoginQueue,
+    Slot,
+    SlotLimits,
+    source_of,
+)
+
+ATTACKER = "203.0.113.1"
+COLLEAGUE = "198.51.100.1"
+
+HASH_SECONDS = 0.05
+
+
+def transport_from(host: str) -> StringTransport:
+    address_type = IPv6Address if ":" in host else IPv4Address
+    return StringTransport(peerAddress=address_type("TCP", host, 50_000))
+
+
+class Port:
+    """A port with a login queue, on which each password check takes 50 ms."""
+
+    def __init__(self, anonymous: int = 1000) -> None:
+        self.clock = Clock()
+        limits = SlotLimits(anonymous=anonymous, authenticated=2, deadline=60.0)
+        self.slots = ConnectionSlots(limits, self.clock)
+        self.logins = LoginQueue(self.clock)
+        self.checked: list[str] = []
+        """The name of each attempt whose password has been checked."""
+
+    def connect(self, host: str) -> Slot:
+        return self.slots.admit(transport_from(host))
+
+    def log_in(self, slot: Slot, name: str, *, is_correct: bool) -> Deferred[bool]:
+        async def check() -> bool:
+            self.checked.append(name)
+            await deferLater(self.clock, HASH_SECONDS)
+            return is_correct
+
+        return Deferred.fromCoroutine(self.logins.attempt(slot, name, check))
+
+    def keep_guessing(self, host: str, name: str) -> None:
+        """Guess on a new connection whenever the previous guess has been rejected."""
+        slot = self.connect(host)
+
+        def guess_again(_: bool) -> None:
+            slot.release()
+            self.keep_guessing(host, name)
+
+        self.log_in(slot, name, is_correct=False).addCallback(guess_again)
+
+    def run(self, seconds: float) -> None:
+        self.clock.pump([0.01] * round(seconds * 100))
+
+    def is_served_within(self, seconds: float, slot: Slot, name: str) -> bool:
+        results: list[bool] = []
+        self.log_in(slot, name, is_correct=True).addCallback(results.append)
+        self.run(seconds)
+        return results == [True]
+
+
+@pytest.mark.parametrize(
+    ("first", "second", "is_same"),
+    [
+        ("2001:db8::1", "2001:db8::ffff:2", True),
+        ("2001:db8::1", "2001:db8:0:1::1", False),
+        ("::ffff:192.0.2.1", "192.0.2.1", True),
+        ("::ffff:192.0.2.1", "::ffff:192.0.2.2", False),
+        ("127.0.0.2", "127.9.9.9", True),
+    ],
+)
+def test_addresses_that_one_host_can_choose_freely_are_one_source(
+    first: str, second: str, is_same: bool
+) -> None:
+    sources = {source_of(transport_from(host)) for host in (first, second)}
+
+    assert (len(sources) == 1) is is_same
+
+
+def test_connection_flood_evicts_only_its_own_anonymous_connections() -> None:
+    port = Port(anonymous=4)
+    signed_in = port.connect(ATTACKER)
+    assert signed_in.authenticate()
+    colleague = port.connect(COLLEAGUE)
+
+    flood = [port.connect(ATTACKER) for _ in range(100)]
+
+    assert not signed_in.is_released
+    assert not colleague.is_released
+    assert [slot for slot in flood if not slot.is_released] == flood[-3:]
+
+
+def test_authenticated_connections_have_a_limit_of_their_own() -> None:
+    port = Port()
+    first, second, third = (port.connect(COLLEAGUE) for _ in range(3))
+
+    assert first.authenticate()
+    assert second.authenticate()
+    assert not third.authenticate()
+
+    first.release()
+    assert third.authenticate()
+
+
+def test_only_anonymous_connections_are_closed_at_the_deadline() -> None:
+    """The connection is aborted even if the frontend's graceful close never ends."""
+    port = Port()
+    signed_in = port.connect(COLLEAGUE)
+    signed_in.authenticate()
+    transport = transport_from(ATTACKER)
+    port.slots.admit(transport).on_deadline = lambda: None
+
+    port.clock.pump([port.slots.limits.deadline, CLOSE_TIMEOUT])
+
+    assert transport.disconnecting
+    assert not signed_in.is_released
+
+
+def test_guess_rate_of_a_source_does_not_grow_with_its_connections() -> None:
+    port = Port()
+    for _ in range(50):
+        port.keep_guessing(ATTACKER, "carl")
+
+    port.run(10)
+
+    assert 10 <= len(port.checked) <= FREE_FAILURES + 10 / SOURCE_FAILURE_INTERVAL
+
+
+def test_total_guess_rate_does_not_grow_with_the_number_of_sources() -> None:
+    port = Port()
+    for number in range(100):
+        port.keep_guessing(f"203.0.113.{number}", "carl")
+
+    port.run(3)
+
+    assert 10 <= len(port.checked) <= 1 + 3 / (HASH_SECONDS + TOTAL_FAILURE_INTERVAL)
+
+
+@pytest.mark.parametrize(
+    ("host", "name", "seconds"),
+    [
+        pytest.param(COLLEAGUE, "carl", 0.2, id="other-source-same-account"),
+        pytest.param(ATTACKER, "dora", 1.2, id="same-source-other-account"),
+    ],
+)
+def test_continuous_guessing_barely_delays_an_honest_login(
+    host: str, name: str, seconds: float
+) -> None:
+    port = Port()
+    for _ in range(200):
+        port.keep_guessing(ATTACKER, "carl")
+
+    for _ in range(5):
+        port.run(0.73)
+        assert port.is_served_within(seconds, port.connect(host), name)
+
+
+def test_backlog_of_guesses_barely_delays_the_same_source_and_account() -> None:
+    port = Port()
+    for _ in range(500):
+        port.log_in(port.connect(ATTACKER), "carl", is_correct=False)
+    port.run(2)
+
+    assert port.is_served_within(1.2, port.connect(ATTACKER), "carl")
+
+
+def test_source_that_has_logged_in_before_overtakes_a_flood_of_new_sources() -> None:
+    port = Port()
+    assert port.is_served_within(10, port.connect(COLLEAGUE), "carl")
+    port.log_in(port.connect(ATTACKER), "carl", is_correct=False)
+
+    honest = port.log_in(port.connect(COLLEAGUE), "carl", is_correct=True)
+    for number in range(200):
+        port.log_in(port.connect(f"192.0.2.{number}"), f"u{number}", is_correct=False)
+    port.run(0.3)
+
+    assert honest.called
+
+
+def test_strangers_do_not_use_up_the_attempts_of_a_signed_in_user() -> None:
+    port = Port()
+    user = port.connect(ATTACKER)
+    user.authenticate()
+    for _ in range(50):
+        port.keep_guessing(ATTACKER, "carl")
+    port.run(2)
+
+    assert port.is_served_within(0.2, user, "carl")
+
+
+def test_password_of_a_closed_connection_is_never_checked() -> None:
+    port = Port()
+    port.log_in(port.connect(COLLEAGUE), "first", is_correct=True)
+    slot = port.connect(ATTACKER)
+    errors: list[type] = []
+    attempt = port.log_in(slot, "second", is_correct=False)
+    attempt.addErrback(lambda failure: errors.append(failure.type))
+
+    slot.release()
+    port.run(1)
+
+    assert port.checked == ["first"]
+    assert errors == [LoginAbandonedError]
