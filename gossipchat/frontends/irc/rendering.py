@@ -25,6 +25,7 @@ from gossipchat.frontends.irc.protocol import (
     is_number,
     parse_tags,
     split_text,
+    truncate,
 )
 from gossipchat.node.api import ChatMessage, User, parse_mode_entry, parse_target
 
@@ -45,6 +46,10 @@ MAX_SEPARATE_LINES = 32
 with ``LINE_SEPARATOR`` and wrapped, so that no text is lost."""
 
 LINE_SEPARATOR = " | "
+
+MAX_TEXT_BYTES = 16 * 1024
+"""Size at which a message's text is truncated. This is the highest value of the
+``max_text_bytes`` setting, but a modified node can send twice as much."""
 
 MIN_TEXT_BYTES_PER_LINE = 200
 """Minimum room for text on a line. If the source and the target leave less than this,
@@ -294,7 +299,8 @@ _RENDERERS: dict[str, Callable[[ChatMessage, _Envelope], RenderedMessage | None]
 
 
 def _current_text(message: ChatMessage) -> str:
-    return message.text if message.edited is None else message.edited
+    text = message.text if message.edited is None else message.edited
+    return truncate(text, MAX_TEXT_BYTES)
 
 
 def _target_id(message: ChatMessage) -> str:

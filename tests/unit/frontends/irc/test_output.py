@@ -9,7 +9,11 @@ from gossipchat.frontends.irc.client import SKIP_NOTICE
 from gossipchat.frontends.irc.directory import MAX_DIRECTORY_BYTES
 from gossipchat.frontends.irc.dispatcher import PING_AFTER
 from gossipchat.frontends.irc.positions import PositionTable
-from gossipchat.frontends.irc.rendering import MAX_SEPARATE_LINES, render_message
+from gossipchat.frontends.irc.rendering import (
+    MAX_SEPARATE_LINES,
+    MAX_TEXT_BYTES,
+    render_message,
+)
 from gossipchat.frontends.irc.send_queue import (
     BACKLOG_BYTES,
     TOTAL_BACKLOG_BYTES,
@@ -40,13 +44,14 @@ def texts(lines: list[str]) -> list[str]:
 @given(
     piece=st.text(alphabet="a \né🙂", min_size=1, max_size=300).filter(str.strip),
     offsets=st.lists(st.integers(0, 8000), max_size=500),
+    size=st.sampled_from([8192, 32_000]),
     tag_size=st.sampled_from([0, 200, 4000]),
     kind=st.sampled_from(["say", "emote", "edit"]),
 )
 def test_message_expands_to_a_bounded_number_of_lines_and_bytes(
-    piece: str, offsets: list[int], tag_size: int, kind: str
+    piece: str, offsets: list[int], size: int, tag_size: int, kind: str
 ) -> None:
-    text = piece * (8192 // len(piece.encode()))
+    text = piece * (size // len(piece.encode()))
     tags = f"+a={'x' * tag_size};joints={','.join(map(str, offsets))}"
     message = RENDERING_SERVER.node.receive_message("lobby", "e" * 32, "", kind)
     message = replace(message, text=text, tags=tags)
@@ -55,12 +60,12 @@ def test_message_expands_to_a_bounded_number_of_lines_and_bytes(
 
     assert rendered is not None
     lines = [reply.encode(frozenset({"message-tags"})) for reply in rendered.replies]
-    assert len(lines) <= 160
-    assert len(rendered.fragments) <= 160
-    assert sum(map(len, lines)) <= 64 * 1024
-    assert sum(reply.params[-1].count("é") for reply in rendered.replies) == text.count(
-        "é"
-    )
+    assert len(lines) <= 200
+    assert len(rendered.fragments) <= 200
+    assert sum(map(len, lines)) <= 128 * 1024
+    if size <= MAX_TEXT_BYTES:
+        sent = "".join(reply.params[-1] for reply in rendered.replies)
+        assert sent.count("é") == text.count("é")
 
 
 def test_lines_beyond_the_limit_are_joined_so_that_no_text_is_lost(
