@@ -120,6 +120,7 @@ class FullScreenSession(ChatSession):
         return ClusterSummary(
             member_count=len(self._members.names),
             offline_names=self._members.dead_names,
+            suspect_names=self._members.suspect_names,
             missing_count=count_missing_entries(self._node_status),
         )
 

@@ -67,6 +67,7 @@ class ClusterSummary(NamedTuple):
     member_count: int
     """The number of members, including dead ones but not those that have left."""
     offline_names: list[str]
+    suspect_names: list[str]
     missing_count: int
     """The number of log entries that the node knows of but has not received."""
 
@@ -339,15 +340,11 @@ def status_bar(conversations: ConversationList, status: Row, columns: int) -> Ro
 
 def cluster_status(summary: ClusterSummary, columns: int) -> Row:
     """Render the number of members online, or the most important problem."""
-    offline = summary.offline_names
-    if offline:
-        names = ", ".join(map(escape_invisible, offline[:MAX_LISTED_OFFLINE]))
-        if len(offline) > MAX_LISTED_OFFLINE:
-            names += f" and {len(offline) - MAX_LISTED_OFFLINE} more"
-        text = f"Offline: {names} "
-        if display_width(text) > columns // 2:
-            text = f"{len(offline)} offline "
-        return [("bar error", text)]
+    if summary.offline_names:
+        return [("bar error", _list_members("offline", summary.offline_names, columns))]
+    if summary.suspect_names:
+        text = _list_members("not responding", summary.suspect_names, columns)
+        return [("bar unread", text)]
     if summary.missing_count:
         return [
             ("bar unread", f"Syncing {pluralize(summary.missing_count, 'message')}… ")
@@ -355,6 +352,17 @@ def cluster_status(summary: ClusterSummary, columns: int) -> Row:
     if summary.member_count > 1:
         return [("bar", f"{summary.member_count} online ")]
     return [("bar", "Only you ")]
+
+
+def _list_members(problem: str, members: list[str], columns: int) -> str:
+    """Name the members that have a problem, or count them if the names do not fit."""
+    names = ", ".join(map(escape_invisible, members[:MAX_LISTED_OFFLINE]))
+    if len(members) > MAX_LISTED_OFFLINE:
+        names += f" and {len(members) - MAX_LISTED_OFFLINE} more"
+    text = f"{problem.capitalize()}: {names} "
+    if display_width(text) > columns // 2:
+        return f"{len(members)} {problem} "
+    return text
 
 
 def _tab(conversation: OpenConversation, *, is_current: bool) -> Row:
@@ -438,8 +446,12 @@ def member_table_title(members: Iterable[JsonObject], status: JsonObject) -> str
     if len(statuses) == 1:
         return INVITE_HINT
     member_count = pluralize(len(statuses) - statuses.count(LEFT), "member")
-    offline_count = statuses.count(DEAD)
-    availability = f"{offline_count} offline" if offline_count else "all online"
+    problems = [
+        f"{statuses.count(problem)} {label}"
+        for problem, label in ((DEAD, "offline"), (SUSPECT, "not responding"))
+        if problem in statuses
+    ]
+    availability = ", ".join(problems) or "all online"
     links = pluralize(status.get("links", 0), "link")
     missing_count = count_missing_entries(status)
     if missing_count:

@@ -333,6 +333,12 @@ class MembersView:
         )
 
     @property
+    def suspect_names(self) -> list[str]:
+        """The sorted names of the members that are not responding but not yet dead."""
+        members = self.by_name.items()
+        return sorted(name for name, member in members if member["status"] == SUSPECT)
+
+    @property
     def dead_names(self) -> list[str]:
         """The sorted names of the dead members."""
         return sorted(

@@ -478,6 +478,19 @@ def test_join_notice_is_placed_before_a_message_that_overtook_it() -> None:
 # --- Panels ---------------------------------------------------------------------------
 
 
+def test_status_bar_names_a_member_while_it_is_not_responding() -> None:
+    node = FakeNode()
+    ui = ScreenDriver(node)
+
+    node.update_member(node.member("bob", Status.SUSPECT))
+    ui.refresh()
+    assert ui.status_bar == "1 #lobby Not responding: bob"
+
+    node.update_member(node.member("bob", Status.ALIVE))
+    ui.refresh()
+    assert ui.status_bar == "1 #lobby 2 online"
+
+
 def test_member_panel_lists_unhealthy_members_first() -> None:
     """Pressing Enter on a member opens a direct conversation with that member."""
     node = FakeNode()
