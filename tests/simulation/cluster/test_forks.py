@@ -12,11 +12,12 @@ from pathlib import Path
 import pytest
 
 from gossipchat.chat import events as chat
-from gossipchat.replication.events import ForkSeen
+from gossipchat.replication.events import ForkSeen, FrameReceived
 from gossipchat.types import Reference
 from simulator.cluster import SimulatedCluster, SimulatedNode
 from simulator.scenarios import LOSSY_NETWORK
 from tests.simulation.builders import (
+    delivered_texts,
     no_duplicate_deliveries,
     nodes_notified_of,
     owns_its_name,
@@ -24,7 +25,8 @@ from tests.simulation.builders import (
     start_cluster,
     stored_texts,
 )
-from tests.unit.store.builders import open_store
+from tests.unit.replication.builders import EntryTree, author, batches_frame
+from tests.unit.store.builders import make_entry, open_store
 
 
 def numbered(prefix: str, count: int) -> list[str]:
@@ -129,6 +131,43 @@ def test_all_nodes_store_both_branches_of_a_fork_under_the_same_ids(
     newcomer = cluster.start("n4", seeds=["n2"])
     wait_for_convergence(cluster)
     assert newcomer.history() == history
+
+
+@seeds(2)
+def test_messages_that_are_signed_in_different_batches_are_delivered_once(
+    seed: int,
+) -> None:
+    """Each node gets different batches, both before and after it has restarted."""
+    cluster = start_cluster(seed, size=3)
+    cluster.run(2)
+    texts = numbered("pay invoice", 8)
+    entries = [make_entry(text, wall_ms=1000) for text in texts]
+    whole = author(1).compose(entries)
+    tree = EntryTree([whole])
+
+    def inject(name: str, first: int, last: int) -> None:
+        node = cluster.nodes[name]
+        link = next(iter(node.running_peer.replication.state.links))
+        node.handle(
+            FrameReceived(link, batches_frame(tree.sign(whole.tip, first, last)))
+        )
+
+    inject("n0", 1, 4)
+    inject("n1", 3, 6)
+    inject("n2", 5, 5)
+    cluster.run(5)
+    cluster.crash("n1")
+    cluster.start("n1")
+    cluster.run(5)
+    for last in range(8, 0, -1):
+        inject(f"n{last % 3}", 1, last)
+        cluster.run(0.5)
+    wait_for_convergence(cluster)
+
+    for node in cluster.running_nodes:
+        assert sorted(delivered_texts(node)) == texts
+        assert {entry_id.feed for entry_id, _ in node.history()} == {whole.feed}
+    assert nodes_notified_of(cluster, ForkSeen) == set()
 
 
 def react_to_latest_message(node: SimulatedNode) -> None:
