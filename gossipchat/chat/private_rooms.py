@@ -827,7 +827,7 @@ def _decrypt_message(
             continue
         spans = seat.spans_in(batch.signed.epoch)
         retained = [
-            room_members.is_in_spans(batch, tip, removal_spans, chains)
+            room_members.is_in_spans(batch, seq, tip, removal_spans, chains)
             for removal_spans in spans
         ]
         is_allowed = seat.was_operator or body.kind not in OPERATOR_KINDS

@@ -303,20 +303,24 @@ def chain_of(span: HeldSpan, batches: Iterable[tuple[int, bytes, bytes]]) -> Has
 
 
 def is_in_spans(
-    batch: Batch, tip: bytes, spans: Iterable[HeldSpan], chains: Chains
+    batch: Batch, seq: int, tip: bytes, spans: Iterable[HeldSpan], chains: Chains
 ) -> bool | None:
     """
-    Return whether a batch, whose last hash is ``tip``, is covered by the spans.
+    Return whether the spans cover entry ``seq`` of a batch whose last hash is ``tip``.
 
     Returns None if that cannot be decided until more of the feed arrives.
     """
     found: bool | None = False
     for span in spans:
-        if span.epoch == batch.signed.epoch and span.first <= batch.last <= span.last:
+        if span.epoch == batch.signed.epoch and span.first <= seq <= span.last:
+            # A span can end inside the batch, if the node that wrote the span had the
+            # same entries in other batches.
+            end = min(batch.last, span.last)
+            end_hash = tip if end == batch.last else batch.hash_at(end)
             chain = chains.get(span)
             is_trimmed = not span.tip and batch.feed == batch.signed
-            if is_trimmed or (chain and tip in chain.tips):
+            if is_trimmed or (chain and end_hash in chain.tips):
                 return True
-            if chain is None or batch.last < chain.first:
+            if chain is None or end < chain.first:
                 found = None
     return found

@@ -388,17 +388,29 @@ class LogTables:
         """
         Rebuild the hash chain for each sequence range in the request, newest first.
         """
-        chains = {}
-        for held in request.spans:
-            links = self._select_signed_batches(
-                f"first, {PREV_HASH}, tip",
-                request.feed,
-                held.first,
-                held.last,
-                "ORDER BY first DESC",
-            )
-            chains[held] = chain_of(held, links)
-        return chains
+        return {
+            held: chain_of(held, self._links_in(request.feed, held))
+            for held in request.spans
+        }
+
+    def _links_in(
+        self, signed: FeedId, held: HeldSpan
+    ) -> Iterator[tuple[int, bytes, bytes]]:
+        """Yield the start and the hashes at both ends of each batch within a span."""
+        rows = self._select_signed_batches(
+            f"first, {PREV_HASH}, tip, iif(last > {held.last}, encoded, NULL)",
+            signed,
+            held.first - MAX_BATCH_ENTRIES + 1,
+            held.last,
+            f"AND last >= {held.first} ORDER BY first DESC",
+        )
+        for first, prev, tip, straddling in rows:
+            if straddling is None:
+                yield first, prev, tip
+                continue
+            # A corrupt batch can be skipped, because it will be fetched again.
+            with suppress(DecodeError, IndexError):
+                yield first, prev, Batch.parse(straddling).hash_at(held.last)
 
     def _decode_again(
         self,

@@ -480,6 +480,22 @@ def test_members_and_messages_are_independent_of_arrival_order(orders: int) -> N
         )
 
 
+def test_removal_keeps_the_same_messages_however_they_were_batched() -> None:
+    """Ann removes Bob after his first message. Cat has both in one batch."""
+    ann, bob, cat, *_ = family("bob say hello; sync")
+    kept = bob.forge(*bob.encrypted("kept"))
+    late = bob.forge(*bob.encrypted("late"))
+    contents = kept.contents + late.contents
+    both = sign_batch(bob.signing_key, kept.feed, kept.first, kept.prev, contents)
+    ann.receive([kept])
+    cat.receive([both])
+
+    ann.perform("kick", "bob")
+    sync(ann, cat)
+
+    assert ann.texts() == cat.texts() == ["kept", "hello"]
+
+
 def test_guest_promoted_by_the_founder_survives_removal_of_the_inviter() -> None:
     ann, bob, cat, *_ = nodes = family("ann mode +o cat; sync; bob invite dan")
     play("bob invite eve; sync; ann mode +o dan", ann, bob)
