@@ -105,6 +105,8 @@ class Cluster:
             requires ``data``.
         advertise: The HOST:PORT at which other members reach this one, if it differs
             from ``listen``.
+        reachable: Whether other members can connect to this one: ``yes``, ``no``, or
+            ``auto`` to test it. If they cannot, it uses two of them as relays.
         discover: Whether to find members on the LAN by multicast. This requires a key.
         label: The memberlist label, which must be the same on all members.
         profile: The timing profile: ``lan``, ``wan`` or ``local``.
@@ -132,6 +134,7 @@ class Cluster:
         *,
         chat: bool = False,
         advertise: str | None = None,
+        reachable: str = "auto",
         discover: bool = False,
         label: str = "",
         profile: str = "lan",
@@ -157,6 +160,7 @@ class Cluster:
             data=Path(os.path.expanduser(data or NO_DATA_DIR)).absolute(),
             listen=split_host_port(listen),
             advertise=None if advertise is None else split_host_port(advertise),
+            reachable=reachable,
             name=name,
             seeds=tuple(split_host_port(seed) for seed in seeds),
             keyring=keyring.absolute() if isinstance(keyring, Path) else None,

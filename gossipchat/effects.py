@@ -183,6 +183,22 @@ class SendOverLinks(Struct, frozen=True):
     """A peer to skip, usually the one that the frame came from."""
 
 
+# --- Messages from routing ------------------------------------------------------------
+
+
+class KeepLinks(Struct, frozen=True):
+    """Never close the links to these peers as spare. This replaces the previous set."""
+
+    peers: frozenset[AuthorKey]
+
+
+class CloseLink(Struct, frozen=True):
+    """Close the link to a peer, if there is one."""
+
+    peer: AuthorKey
+    reason: str
+
+
 # --- Messages from replication --------------------------------------------------------
 
 

@@ -1,5 +1,5 @@
 """
-Combine membership, replication and chat into one state machine without I/O.
+Combine membership, replication, chat and routing into one state machine without I/O.
 
 ``Peer`` routes each event to the state machine that handles it. Effects that are meant
 for another state machine are delivered immediately, and the rest are returned for the
@@ -16,6 +16,9 @@ driver to carry out. This is the path of a chat message from one node to another
     Persisted         chat          displays the message       Deliver, BatchesPersisted
     BatchesPersisted  replication   may request more batches   SendFrames
 
+Routing lies between these three and the network. Their network effects pass through it
+on the way to the driver, and it passes network events up to them.
+
 Elsewhere in the code, a lowercase *peer* is the node at the other end of a link.
 """
 
@@ -23,7 +26,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, get_args
 
 from gossipchat import effects
 from gossipchat.chat import events as chat
@@ -36,10 +39,12 @@ from gossipchat.memory import MemoryUsage
 from gossipchat.replication import events as replication
 from gossipchat.replication.events import FrameReceived, FramesReceived
 from gossipchat.replication.machine import Replication
+from gossipchat.routing import events as routing
+from gossipchat.routing.machine import Routing
 from gossipchat.types import AuthorKey, NodeName
 from gossipchat.wire import datagrams
 from gossipchat.wire.datagrams import DatagramMessage, SendDatagram
-from gossipchat.wire.frames import MembershipFrame
+from gossipchat.wire.frames import HopMessage, MembershipFrame, RoutingFrame
 from gossipchat.wire.memberlist import encode
 
 if TYPE_CHECKING:
@@ -47,11 +52,15 @@ if TYPE_CHECKING:
     from gossipchat.chat.machine import Chat
 
 Event = membership.Event | replication.Event | chat.Event
-Effect = membership.Effect | replication.Effect | chat.Effect
+Effect = membership.Effect | replication.Effect | chat.Effect | routing.SendIfRoom
+
+RoutingEffect = routing.Effect
+"""The effects of routing, some of which never leave ``Peer``."""
 
 MEMBERSHIP = "membership"
 REPLICATION = "replication"
 CHAT = "chat"
+ROUTING = "routing"
 
 ROUTES: dict[type, str] = {
     # Effects of chat.
@@ -74,6 +83,9 @@ ROUTES: dict[type, str] = {
 }
 """The state machine that handles each type of internal message and datagram."""
 
+OUTGOING = frozenset(get_args(routing.Outgoing))
+INCOMING = frozenset(get_args(routing.Incoming))
+
 REACHABLE = (Status.ALIVE, Status.SUSPECT)
 """The statuses in which a member may be reachable, most promising first."""
 
@@ -86,9 +98,22 @@ class Peer:
     """
 
     def __init__(
-        self, membership: Membership, replication: Replication, chat: Chat | None
+        self,
+        membership: Membership,
+        replication: Replication,
+        chat: Chat | None,
+        routing: Routing | None = None,
     ) -> None:
-        """Combine the state machines. Pass None for a node that runs without chat."""
+        """
+        Combine the state machines.
+
+        Args:
+            membership: The membership state machine.
+            replication: The replication state machine.
+            chat: The chat state machine, or None for a node that runs without chat.
+            routing: The routing state machine, or None to use the network directly.
+        """
+        self._routing = routing
         self.membership = membership
         self.replication = replication
         self._chat = chat
@@ -103,6 +128,13 @@ class Peer:
         if self._chat is None:
             raise RuntimeError("chat is not enabled on this node")
         return self._chat
+
+    @property
+    def routing(self) -> Routing:
+        """The routing state machine. Accessing it raises an error if there is none."""
+        if self._routing is None:
+            raise RuntimeError("this peer has no routing")
+        return self._routing
 
     def name_of(self, key: AuthorKey) -> NodeName | None:
         """Return the name of the local or remote member with this key, or None."""
@@ -122,6 +154,11 @@ class Peer:
 
     def handle(self, event: Event, moment: Moment) -> list[Effect]:
         """Handle an event, and return the resulting effects in execution order."""
+        if self._routing is not None and type(event) in INCOMING:
+            return self._deliver(event, moment, ROUTING)
+        return self._dispatch(event, moment)
+
+    def _dispatch(self, event: Event, moment: Moment) -> list[Effect]:
         match event:
             case PacketReceived():
                 return self._receive_packet(event, moment)
@@ -133,9 +170,10 @@ class Peer:
                 return self._deliver(effects.TimerFired(key), moment, machine)
             case effects.Started():
                 started = self._deliver(event, moment, MEMBERSHIP, REPLICATION, CHAT)
-                return started + self._report_remembered_members(moment)
+                started += self._report_remembered_members(moment)
+                return started + self._start_routing(moment)
             case effects.Stalled():
-                return self._deliver(event, moment, MEMBERSHIP, REPLICATION)
+                return self._deliver(event, moment, MEMBERSHIP, REPLICATION, ROUTING)
             case effects.LeaveRequest():
                 # Replication gets the request later, in _route_notification.
                 return self._deliver(event, moment, CHAT, MEMBERSHIP)
@@ -146,29 +184,38 @@ class Peer:
     def _deliver(self, event: Any, moment: Moment, *machines: str) -> list[Effect]:
         """Pass an event to each state machine in turn, and route their effects."""
         result: list[Effect] = []
-        produced: Sequence[Effect]
+        produced: Sequence[Effect | RoutingEffect]
         for machine in machines:
             if machine == MEMBERSHIP:
                 produced = self.membership.handle(event, moment.now)
             elif machine == REPLICATION:
                 produced = self.replication.handle(event, moment.now)
+            elif machine == ROUTING:
+                router = self._routing
+                produced = router.handle(event, moment.now) if router else []
             else:
                 produced = self._chat.handle(event, moment) if self._chat else []
             for effect in produced:
                 result += self._route(machine, effect, moment)
         return result
 
-    def _route(self, source: str, effect: Effect, moment: Moment) -> list[Effect]:
+    def _route(
+        self, source: str, effect: Effect | RoutingEffect, moment: Moment
+    ) -> list[Effect]:
         """Route an effect to other state machines, and return the driver's effects."""
         destination = ROUTES.get(type(effect))
         if destination is not None:
             return self._deliver(effect, moment, destination)
+        if source != ROUTING and self._routing and type(effect) in OUTGOING:
+            return self._deliver(effect, moment, ROUTING)
         match effect:
+            case routing.PassUp(event):
+                return self._dispatch(event, moment)
             case effects.StartTimer(key, delay):
                 # Tag the timer, so that it returns to the state machine that set it.
                 return [effects.StartTimer(key=(source, key), delay=delay)]
             case SendDatagram():
-                return [self._address_datagram(effect)]
+                return self._route(source, self._address_datagram(effect), moment)
             case effects.Rename():
                 return [effect, *self._deliver(effect, moment, CHAT)]
             case Notify():
@@ -178,8 +225,13 @@ class Peer:
     def _route_notification(self, notify: Notify, moment: Moment) -> list[Effect]:
         event = notify.event
         match event:
-            case effects.LinkMade() | effects.LinkLost():
+            case effects.LinkMade():
+                # Routing goes first, because membership may use the link immediately.
+                return [notify, *self._deliver(event, moment, ROUTING, MEMBERSHIP)]
+            case effects.LinkLost():
                 return [notify, *self._deliver(event, moment, MEMBERSHIP)]
+            case effects.WarningRaised():
+                return [notify, *self._deliver(event, moment, ROUTING)]
             case membership.NameChanged(name):
                 local = self.membership.state.local_node
                 renamed = MemberIdentified(name, key=local.key, address=local.address)
@@ -188,37 +240,40 @@ class Peer:
                 return [notify, *self.report_member(member, moment)]
             case effects.MemberForgotten(name):
                 self._forget_name(name)
-                return [notify, *self._deliver(event, moment, CHAT)]
+                return [notify, *self._deliver(event, moment, ROUTING, CHAT)]
             case membership.LeaveDone():
                 # Close the links last, so that the final messages are still replicated.
-                closing = self._deliver(effects.LeaveRequest(), moment, REPLICATION)
+                leave = effects.LeaveRequest()
+                closing = self._deliver(leave, moment, ROUTING, REPLICATION)
                 return [*closing, notify]
         return [notify]
 
     # --- Frames and datagrams ---------------------------------------------------------
 
     def _receive_frame(self, event: FrameReceived, moment: Moment) -> list[Effect]:
-        if not isinstance(event.frame, MembershipFrame):
+        if not isinstance(event.frame, MembershipFrame | RoutingFrame):
             return self._deliver(event, moment, REPLICATION)
         peer = self.replication.peer_on(event.link)
         if peer is None:
             # The link closed after the frame was read.
             return []
+        if isinstance(event.frame, RoutingFrame):
+            routed = routing.RoutingFrameReceived(peer=peer, frame=event.frame)
+            return self._deliver(routed, moment, ROUTING)
         received = membership.MembershipFrameReceived(peer, event.frame)
         return self._deliver(received, moment, MEMBERSHIP)
 
     def _receive_frames(self, event: FramesReceived, moment: Moment) -> list[Effect]:
         """
-        Dispatch received frames to the membership and replication state machines.
+        Dispatch received frames to membership, routing and replication.
 
-        Membership frames are delivered one at a time, and replication frames as a
-        single event. If one frame causes an exception, the effects of the others are
-        preserved.
+        Replication's frames are delivered as a single event, and the others one at a
+        time. If one frame causes an exception, the effects of the others are preserved.
         """
         result: list[Effect] = []
         for_replication: list[FrameReceived] = []
         for received in event.frames:
-            if isinstance(received.frame, MembershipFrame):
+            if isinstance(received.frame, MembershipFrame | RoutingFrame):
                 handler = partial(self._receive_frame, received, moment)
                 result += guarded(received, handler)
             else:
@@ -249,6 +304,8 @@ class Peer:
     def _receive_datagram(
         self, message: DatagramMessage, moment: Moment
     ) -> list[Effect]:
+        if isinstance(message.datagram, HopMessage):
+            return self._deliver(message, moment, ROUTING)
         destination = ROUTES.get(type(message.datagram))
         if destination is None:
             return [Count("dropped.datagram_unknown_type")]
@@ -268,10 +325,11 @@ class Peer:
     # --- Mapping names (used by membership) to keys (used by replication and chat) ----
 
     def report_member(self, member: Member, moment: Moment) -> list[Effect]:
-        """Update the name tables, and notify chat and replication of the change."""
+        """Update the name tables, and notify the other state machines."""
         if member.name == self.membership.name:
             return []
-        result: list[Effect] = []
+        change = membership.MemberChanged(member=member, previous_status=None)
+        result = self._deliver(change, moment, ROUTING)
         key = member.key
         old_key = self._forget_name(member.name)
         if old_key and old_key != key and old_key not in self._members_by_key:
@@ -326,6 +384,16 @@ class Peer:
             if member.key and self._chat.directory.has_chat(member.key):
                 result += self.report_member(member, moment)
         return result
+
+    def _start_routing(self, moment: Moment) -> list[Effect]:
+        """Tell routing about every member that was restored from disk, and start it."""
+        if self._routing is None:
+            return []
+        result: list[Effect] = []
+        for member in sorted(self.membership.members(), key=lambda m: m.changed_at):
+            change = membership.MemberChanged(member=member, previous_status=None)
+            result += self._deliver(change, moment, ROUTING)
+        return result + self._deliver(effects.Started(), moment, ROUTING)
 
     def _member_with_key(self, key: AuthorKey) -> Member | None:
         """

@@ -65,6 +65,7 @@ HELP_SECTIONS = {
         "seed HOST[:PORT]",
         "listen HOST[:PORT]",
         "advertise HOST[:PORT]",
+        "reachable auto|yes|no",
         "discover yes|no",
         "label TEXT",
         "profile lan|wan|local",
@@ -172,7 +173,10 @@ class Options(usage.Options):
          " picks a free port. Default: 127.0.0.1:7946, or 0.0.0.0:7946 if a seed is on"
          " another host. With a seed, a free port is used if 7946 is taken."],
         ["advertise", None, None, "Address at which other members can reach this node,"
-         " for example behind NAT. Default: derived from the listen address."],
+         " such as a forwarded port. Default: derived from the listen address."],
+        ["reachable", None, None, "Whether other members can connect to this node. If"
+         " not, it uses two of them as relays. Default: auto, which tests this, unless"
+         " --advertise is given."],
         ["discover", None, None, "Find members with the same key on the LAN. Default:"
          " yes if the node has a key and listens on the network."],
         ["name", None, None, "Name of this node, unique in the cluster. Default: the"

@@ -41,8 +41,6 @@ RELAYED_PREFIX = "fd67:6f73:"
 
 RELAYED_PREFIX_BYTES = bytes.fromhex(RELAYED_PREFIX.replace(":", ""))
 
-RELAYED_PORT = 7946
-"""The port in the address of a relayed member. Nothing listens on it."""
 
 DEFAULT_PORT = 7946
 """The cluster port of an address that does not specify one, as in Serf."""
@@ -113,7 +111,7 @@ def relayed_address(key: AuthorKey) -> Address:
     of network. It is only a name: packets for it are delivered by ``routing``.
     """
     packed = RELAYED_PREFIX_BYTES + sha256(key).digest()[:12]
-    return Address(str(ipaddress.IPv6Address(packed)), RELAYED_PORT)
+    return Address(str(ipaddress.IPv6Address(packed)), DEFAULT_PORT)
 
 
 _ADDRESS_PATTERN = re.compile(

@@ -48,6 +48,7 @@ from gossipchat.node.invites import InviteManager
 from gossipchat.node.log_events import LogOutput
 from gossipchat.node.settings import NO_DATA_DIR, NodeSettings
 from gossipchat.node.user_files import Accounts, MutedConversations, ReadMarks
+from gossipchat.routing.events import Route, RouteKind
 from gossipchat.tap import build_settings
 from gossipchat.types import (
     Address,
@@ -498,6 +499,9 @@ class FakeNode(ChatNode):
 
     def watch_members(self, watcher: Callable[[Member], None]) -> Unsubscribe:
         return self._member_watchers.add(watcher)
+
+    def route_to(self, member: Member) -> Route:
+        return Route(RouteKind.DIRECT)
 
     def changed_ms(self, member: Member) -> int:
         """Interpret ``member.changed_at`` as seconds relative to ``wall_ms``."""

@@ -103,10 +103,14 @@ def member_object(node: ChatNode, member: Member) -> JsonObject:
     cause = None
     if member.status is Status.DEAD:
         cause = "crashed" if member.crash_confirmed else "unresponsive"
+    route = node.route_to(member)
     return {
         "name": member.name,
         "id": None if member.key is None else member.key.hex(),
         "address": str(member.address),
+        "relayed": member.address.is_relayed,
+        "route": route.kind.value,
+        "via": list(route.via),
         "status": member.status.value,
         "incarnation": member.incarnation,
         "rtt_ms": None if member.rtt is None else round(member.rtt * 1000, 3),
@@ -215,6 +219,9 @@ def status_object(node: ChatNode, status: NodeStatus) -> JsonObject:
         "healthy": status.healthy,
         "unreachable": list(status.unreachable),
         "reachable": status.is_reachable,
+        "relayed": status.is_relayed,
+        "relays": list(status.relays),
+        "relay_clients": status.relay_clients,
         "silent_seeds": list(status.silent_seeds),
         "links": len(status.linked),
         "linked": list(status.linked),

@@ -45,8 +45,8 @@ STATUS_LABELS = {"suspect": "not responding"}
 LOCK = "🔒"
 """The symbol that marks a private room."""
 
-IDENTITY_TAG = "gc"
-"""The Serf tag that carries a node's identity. It is hidden from people."""
+HIDDEN_TAGS = ("gc", "gc-route")
+"""The Serf tags that carry a node's identity and route. They are hidden from people."""
 
 USER_ID_SUFFIX = re.compile("=[0-9a-f]{64}/[^ ]*")
 """The user ID that follows a nick in the text of a mode change, invite or kick."""
@@ -346,7 +346,7 @@ def members_table(members: list[JsonObject]) -> list[str]:
         (
             escape_invisible(member["name"]),
             _status_label(member["status"]),
-            member["address"],
+            format_location(member),
             "-" if member["rtt_ms"] is None else f"{member['rtt_ms']:.1f} ms",
             format_tags(member["tags"]),
         )
@@ -359,9 +359,28 @@ def format_member_change(member: JsonObject) -> str:
     """Format one update from ``members --follow``."""
     name = escape_invisible(member["name"])
     status = _status_label(member["status"])
-    line = f"{_time_prefix(member)}{name} at {member['address']}: {status}"
+    location = "(relayed)" if member["relayed"] else f"at {member['address']}"
+    line = f"{_time_prefix(member)}{name} {location}: {status}"
     tags = format_tags(member["tags"])
     return f"{line} ({escape_controls(tags)})" if tags else line
+
+
+def format_location(member: JsonObject) -> str:
+    """Format a member's address, and how it is reached if that is not by plain UDP."""
+    # The address of a relayed member is only a name, so it would tell people nothing.
+    address = "relayed" if member["relayed"] else str(member["address"])
+    if member["status"] in ("dead", "left"):
+        return address
+    match member["route"]:
+        case "relay":
+            return f"{address} via {', '.join(map(escape_invisible, member['via']))}"
+        case "link":
+            return f"{address}, direct link"
+        case "lan":
+            return f"{address}, same LAN"
+        case "none":
+            return f"{address}, no route"
+    return address
 
 
 def _status_label(status: str) -> str:
@@ -369,8 +388,8 @@ def _status_label(status: str) -> str:
 
 
 def format_tags(tags: dict[str, str]) -> str:
-    """Format a member's tags as ``key=value`` pairs, omitting the identity tag."""
-    pairs = (f"{key}={tags[key]}" for key in sorted(tags) if key != IDENTITY_TAG)
+    """Format a member's tags as ``key=value`` pairs, omitting the internal ones."""
+    pairs = (f"{key}={tags[key]}" for key in sorted(tags) if key not in HIDDEN_TAGS)
     return " ".join(map(escape_invisible, pairs))
 
 
@@ -396,6 +415,7 @@ def format_status(status: JsonObject) -> list[str]:
     rows = [
         ("id", status["id"]),
         ("members", ", ".join(member_counts)),
+        ("network", _format_reachability(status)),
         ("links", str(status["links"])),
         ("entries", f"{status['entries']} stored, {missing_count} missing"),
         ("disk", f"{disk_state}, {_format_size(status['store']['bytes'])}"),
@@ -416,6 +436,18 @@ def format_status(status: JsonObject) -> list[str]:
     uptime = _format_duration(status["uptime_s"])
     heading = f"{escape_controls(status['name'])} has been up for {uptime}"
     return [heading, *(f"{label:<12} {escape_controls(text)}" for label, text in rows)]
+
+
+def _format_reachability(status: JsonObject) -> str:
+    if status["relayed"]:
+        relays = " and ".join(map(escape_invisible, status["relays"]))
+        return (
+            f"relayed via {relays}" if relays else "relayed, but no relay is connected"
+        )
+    count = status["relay_clients"]
+    if not count:
+        return "direct"
+    return f"direct, and a relay for {count} {'member' if count == 1 else 'members'}"
 
 
 def _format_memory(budgets: JsonObject) -> str:

@@ -121,6 +121,14 @@ class AddressChanged(Struct, frozen=True):
     """The host's address has changed, so this node must advertise the new one."""
 
     address: Address
+    route: str = ""
+    """The value of the ``gc-route`` tag, or "" if the address is not a relayed one."""
+
+
+class SyncRequest(Struct, frozen=True):
+    """Start a push/pull with a member that cannot start one with this node."""
+
+    address: Address
 
 
 class IdentityChecked(Struct, frozen=True):
@@ -278,6 +286,8 @@ class PersistMember(Struct, frozen=True):
     """When the member was last seen, in Unix milliseconds. The driver fills this in."""
     left: bool = False
     """Whether the member left gracefully, in which case we do not try to reconnect."""
+    route: str = ""
+    """The member's ``gc-route`` tag, which includes its address on its own LAN."""
 
 
 class ForgetMember(Struct, frozen=True):
@@ -505,6 +515,7 @@ Event = (
     | LinkEvent
     | AddressEvent
     | JoinClusterRequest
+    | SyncRequest
     | ForgetMemberRequest
     | SerfRequest
 )

@@ -13,11 +13,11 @@ from functools import lru_cache
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
-from gossipchat.errors import DecodeError
+from gossipchat.errors import DecodeError, UsageError
 from gossipchat.log.batch import is_valid_signature
 from gossipchat.memory import cache_small, text_size
 from gossipchat.types import AuthorKey, NodeName
-from gossipchat.wire.serf import decode_tags
+from gossipchat.wire.serf import decode_tags, encode_tags
 
 IDENTITY_TAG = "gc"
 
@@ -30,7 +30,10 @@ GUEST_KIND = "guest"
 """The kind of a node with no configured name and no data directory. A guest has a new
 identity each time it starts, so it never returns after it stops."""
 
-RESERVED_TAGS = (IDENTITY_TAG, KIND_TAG)
+ROUTE_TAG = "gc-route"
+"""The tag in which a relayed member says how to reach it. See ``routing.directory``."""
+
+RESERVED_TAGS = (IDENTITY_TAG, KIND_TAG, ROUTE_TAG)
 """The tags that gossipchat sets itself and that users cannot change."""
 
 MAX_NAME_BYTES = 128
@@ -59,6 +62,24 @@ def fallback_name(name: str, key: AuthorKey) -> NodeName:
     suffix = "-" + digits[:digit_count]
     prefix = name.encode()[: MAX_NAME_BYTES - len(suffix)]
     return NodeName(prefix.decode(errors="ignore") + suffix)
+
+
+def with_route(tags: Mapping[str, str], route: str) -> dict[str, str]:
+    """
+    Return a copy of the tags in which ``gc-route`` is set, or removed if it is empty.
+
+    The tag is omitted if the user's tags leave no room for it. Members then learn the
+    route from the packets that they receive.
+    """
+    others = {name: value for name, value in tags.items() if name != ROUTE_TAG}
+    if not route:
+        return others
+    combined = {**others, ROUTE_TAG: route}
+    try:
+        encode_tags(combined)
+    except UsageError:
+        return others
+    return combined
 
 
 # The cache is small because 512 bytes of short tags take 15 kB once they are decoded.

@@ -27,6 +27,7 @@ from gossipchat.membership import (
 )
 from gossipchat.membership.config import MembershipConfig
 from gossipchat.membership.events import Effect, Event, Member, Status
+from gossipchat.membership.identity import ROUTE_TAG
 from gossipchat.membership.members import LocalNode, MemberRecord, SerfStatus
 from gossipchat.membership.pacing import WorkDue
 from gossipchat.membership.push_pull import Purpose, PushPullStream
@@ -206,6 +207,8 @@ class Membership:
             return self._handle_stream_event(event, now)
         if isinstance(event, events.LinkEvent):
             return self._handle_link_event(event, now)
+        if isinstance(event, events.AddressEvent):
+            return self._handle_address_event(event, now)
         if isinstance(event, events.SerfRequest):
             return serf.handle_request(self.state, event, now)
         return self._handle_node_event(event, now)
@@ -375,17 +378,24 @@ class Membership:
                 return death.restart_checks(state, now)
             case events.JoinClusterRequest(address):
                 return [push_pull.start_push_pull(state, address, Purpose.JOIN, now)]
+            case events.SyncRequest(address):
+                return [push_pull.start_push_pull(state, address, Purpose.ROUTINE, now)]
             case shared.LeaveRequest():
                 return intents.start_leave(state, now)
             case events.ForgetMemberRequest(name):
                 return self._forget(name)
             case events.PacketRejected(source, unknown_key=True):
                 return diagnosis.record_unknown_key(state, source, now)
-            case events.AddressChanged(address):
-                return refutation.change_address(state, address)
-            case events.IdentityChecked():
-                return names.handle_identity_checked(state, event, now)
         return []
+
+    def _handle_address_event(
+        self, event: events.AddressEvent, now: float
+    ) -> list[Effect]:
+        match event:
+            case events.AddressChanged(address, route):
+                return refutation.change_address(self.state, address, route)
+            case events.IdentityChecked():
+                return names.handle_identity_checked(self.state, event, now)
 
     def _start(self, now: float) -> list[Effect]:
         """Restore the stored members, announce this node and start the timers."""
@@ -426,6 +436,7 @@ class Membership:
                 name=stored.name,
                 address=stored.address,
                 key=stored.key,
+                tags={ROUTE_TAG: stored.route} if stored.route else {},
                 changed_at=last_seen_at,
                 persisted_at=last_seen_at,
                 serf_status=SerfStatus.LEFT if stored.left else SerfStatus.FAILED,

@@ -458,7 +458,7 @@ class Members:
         for name in list(self._extra_probes):
             del self._extra_probes[name]
             member = self._by_name.get(name)
-            if member is not None and member.is_live:
+            if member is not None and member.is_live and self.can_reach(member):
                 return member
 
         # This is enough steps to finish the current pass and complete another one.
@@ -467,9 +467,13 @@ class Members:
                 self._start_new_pass(died_by)
             member = self._table[self._probe_index]
             self._probe_index += 1
-            if member.is_live and member is not self.local:
+            if member.is_live and member is not self.local and self.can_reach(member):
                 return member
         return None
+
+    def can_reach(self, member: MemberRecord) -> bool:
+        """Return False for a Serf agent if this node is relayed, and else True."""
+        return member.key is not None or not self.local.address.is_relayed
 
     def ring_neighbor(self, step: int) -> MemberRecord | None:
         """Return our successor (+1) or predecessor (-1) on the ring, if any."""
@@ -526,14 +530,15 @@ class Members:
             chosen: list[MemberRecord] = []
             for _ in range(MAX_RANDOM_DRAWS):
                 member = self._rng.choice(table)
-                if member is not self.local and member not in chosen and where(member):
+                is_new = member is not self.local and member not in chosen
+                if is_new and self.can_reach(member) and where(member):
                     chosen.append(member)
                     if len(chosen) == count:
                         return chosen
         matching = [
             member
             for member in candidates
-            if member is not self.local and where(member)
+            if member is not self.local and self.can_reach(member) and where(member)
         ]
         return self._rng.sample(matching, min(count, len(matching)))
 

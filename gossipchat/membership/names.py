@@ -91,7 +91,9 @@ def handle_name_claimed(
 
     has_same_key = member.key is not None and _key_of(state, claim) == member.key
     is_returning = has_same_key and not member.is_live
-    if is_returning or member.address == claim.address:
+    # Nothing but the member itself can be at its relayed address.
+    is_now_reachable = has_same_key and member.address.is_relayed
+    if is_returning or is_now_reachable or member.address == claim.address:
         return _check_identity(state, claim, now)
     reason = NameCheckReason.MEMBER_MOVED
     return _start_name_check(state, reason, claim, member.address, now)

@@ -202,7 +202,7 @@ def _choose_target(state: MembershipState, now: float) -> MemberRecord | None:
     probing.turns += 1
     if state.config.ring_probing and probing.turns % 2 == 1:
         successor = state.members.ring_neighbor(+1)
-        if successor is not None:
+        if successor is not None and state.members.can_reach(successor):
             return successor
     return state.members.next_to_probe(died_by=now - state.config.gossip_to_the_dead)
 

@@ -12,7 +12,7 @@ from gossipchat.effects import Count
 from gossipchat.errors import UsageError
 from gossipchat.membership import diagnosis
 from gossipchat.membership.events import Effect, NameClaimed, PersistCounter
-from gossipchat.membership.identity import RESERVED_TAGS
+from gossipchat.membership.identity import RESERVED_TAGS, with_route
 from gossipchat.membership.members import MAX_FIRST_INCARNATION, SerfStatus
 from gossipchat.membership.state import MembershipState
 from gossipchat.types import Address, NodeName
@@ -112,14 +112,20 @@ def change_tags(
     return effects
 
 
-def change_address(state: MembershipState, address: Address) -> list[Effect]:
-    """Announce this node's new address, which other nodes verify before accepting."""
+def change_address(
+    state: MembershipState, address: Address, route: str
+) -> list[Effect]:
+    """Announce this node's new address or route. Other nodes verify a new address."""
     local = state.local
-    if address == local.address or state.has_left:
+    tags = with_route(local.tags, route)
+    if (address, tags) == (local.address, local.tags) or state.has_left:
         return []
+    reason = "route changed" if address == local.address else "moved"
     local.address = address
+    local.tags = tags
+    local.meta = encode_tags(tags)
     effects = raise_incarnation(state)
-    effects.append(local.notify_changed(local.status, "moved"))
+    effects.append(local.notify_changed(local.status, reason))
     return effects
 
 

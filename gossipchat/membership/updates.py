@@ -19,6 +19,7 @@ from gossipchat.membership.identity import (
     GUEST_KIND,
     IDENTITY_TAG,
     KIND_TAG,
+    ROUTE_TAG,
     read_tags,
     verified_key,
 )
@@ -241,7 +242,8 @@ def _mark_alive(
     key = verified_key(claim.meta, claim.node, state.label)
     moved = member.address != claim.address
     refuted = previous_status is Status.SUSPECT
-    should_persist = moved or member.key != key or not member.is_live
+    rerouted = member.tags.get(ROUTE_TAG) != tags.get(ROUTE_TAG)
+    should_persist = moved or rerouted or member.key != key or not member.is_live
     should_notify = should_persist or refuted or member.tags != tags
 
     if not member.is_live:
@@ -478,4 +480,5 @@ def _persist(member: MemberRecord, now: float) -> Effect:
         address=member.address,
         key=member.key,
         left=member.status is Status.LEFT,
+        route=member.tags.get(ROUTE_TAG, ""),
     )

@@ -164,7 +164,7 @@ class NetContext:
         )
 
     def record_member_address(self, source: Address) -> None:
-        """Record that a member uses this address, because it sent a valid packet."""
+        """Record that a member uses this address, because it has the cluster key."""
         site = site_of(source)
         if site not in self.member_sites:
             self.member_sites.put(site, None)

@@ -20,6 +20,7 @@ import hmac
 import socket
 import struct
 import sys
+from collections import Counter
 from collections.abc import Iterable
 from contextlib import suppress
 from datetime import UTC, datetime
@@ -114,6 +115,13 @@ READ_PAUSE = 0.05
 """Seconds for which a busy node pauses reading. A longer pause would save more CPU
 time, but each hop delays a message by half the pause on average."""
 
+MAX_ROUTED_BACKLOG = 65_536
+"""Bytes of routing frames that may be added to one link's write buffer once it is full.
+The allowance lets pings through while history is being transferred."""
+
+MAX_TOTAL_ROUTED_BACKLOG = 4 << 20
+"""The limit on such frames for all links together."""
+
 KEY_MISMATCH = "has a different cluster key, or none: both nodes need the same key"
 
 
@@ -141,6 +149,7 @@ class LinkManager:
         self.numbers = count(1)
         self.open: dict[int, Link] = {}
         self.scheduler = ReadScheduler(net, self.open.values())
+        self.routed_backlog: Counter[Link] = Counter()
         self._dials: dict[AuthorKey, Link] = {}
         self._awaiting_acks: dict[Link, None] = {}
         self._tls_context = make_tls_context(net.identity)
@@ -205,6 +214,25 @@ class LinkManager:
             return False
         self._watch_delivery(link)
         return link.send(frames)
+
+    def send_if_room(self, number: int, frame: Frame) -> None:
+        """Write a frame immediately, or drop it if the link is too far behind."""
+        link = self.open.get(number)
+        if link is None or link.is_ended:
+            return
+        backlog = self.routed_backlog
+        if link.is_buffer_full and (
+            backlog[link] >= MAX_ROUTED_BACKLOG
+            or backlog.total() >= MAX_TOTAL_ROUTED_BACKLOG
+        ):
+            self.net.counters["routed_frames.dropped"] += 1
+            return
+        self._watch_delivery(link)
+        size = link.write(frame)
+        self.net.counters["routed_frames.sent"] += 1
+        self.net.counters["routed_bytes.sent"] += size
+        if link.is_buffer_full:
+            backlog[link] += size
 
     def end(self, number: int, reason: str) -> None:
         """Send a ``Close`` frame and close the link, without emitting ``LinkEnded``."""
@@ -291,7 +319,7 @@ class Link(TcpConnection):
 
         self._last_write_at = -inf
         # This is set while Twisted's write buffer holds more than 64 KiB.
-        self._is_buffer_full = False
+        self.is_buffer_full = False
         self._is_drained_event_due = False
 
         self._clock_request = Clock(request_id=0, wall_ms=0)
@@ -437,6 +465,7 @@ class Link(TcpConnection):
     def _open(self, hello: Hello) -> None:
         """Put the link into service now that the peer is authenticated."""
         self.release_quotas()
+        self.net.record_member_address(self.address)
         if not self.dialed:
             self._send_hello()
         self.settle(None)
@@ -482,7 +511,7 @@ class Link(TcpConnection):
         is_rapid = now - self._last_write_at < WRITE_INTERVAL
         self._last_write_at = now
 
-        should_wait = is_large or is_rapid or self._is_buffer_full
+        should_wait = is_large or is_rapid or self.is_buffer_full
         if should_wait and not self._is_drained_event_due:
             self._is_drained_event_due = True
             self.net.call_later(0 if is_large else WRITE_INTERVAL, self._emit_drained)
@@ -502,18 +531,19 @@ class Link(TcpConnection):
 
     def pauseProducing(self) -> None:
         """Record that the write buffer is full."""
-        self._is_buffer_full = True
+        self.is_buffer_full = True
 
     def resumeProducing(self) -> None:
         """Record that the write buffer has been drained."""
-        self._is_buffer_full = False
+        self.is_buffer_full = False
+        self._manager.routed_backlog.pop(self, None)
         self.net.call_later(0, self._emit_drained)
 
     def stopProducing(self) -> None:
         """Do nothing, because Twisted calls ``connectionLost`` next."""
 
     def _emit_drained(self) -> None:
-        if self._is_buffer_full or self.is_ended:
+        if self.is_buffer_full or self.is_ended:
             return
         if self._is_drained_event_due:
             self._is_drained_event_due = False
@@ -532,6 +562,7 @@ class Link(TcpConnection):
     def connectionLost(self, reason: Failure = connectionDone) -> None:
         """Fail the handshake if it is incomplete, or process the remaining frames."""
         self.unregister()
+        self._manager.routed_backlog.pop(self, None)
         if not self.outcome.called:
             message = f"{self.address} closed the connection during the handshake"
             self.abort(UnreachableError(message))
@@ -583,7 +614,7 @@ class Link(TcpConnection):
         """
         if self.is_ended:
             return
-        is_stalled = self._is_buffer_full or self.tcp_info().retransmits > 0
+        is_stalled = self.is_buffer_full or self.tcp_info().retransmits > 0
         is_replaced = reason in ("replaced", "silent")
         self._close(
             reason,

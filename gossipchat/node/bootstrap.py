@@ -17,6 +17,7 @@ from gossipchat.net.transport import Transport
 from gossipchat.node.settings import NO_DATA_DIR, NodeSettings
 from gossipchat.peer import Peer
 from gossipchat.replication.machine import Replication
+from gossipchat.routing.machine import Routing
 from gossipchat.store.startup import StoredState
 from gossipchat.types import Address, AuthorKey, NodeName
 
@@ -25,16 +26,24 @@ def make_peer(
     settings: NodeSettings, transport: Transport, address: Address, stored: StoredState
 ) -> Peer:
     """
-    Create the membership, replication and chat state machines.
+    Create the membership, replication, chat and routing state machines.
 
     Args:
         settings: The node's settings.
         transport: Supplies the node's identity, label and packet size limit.
-        address: The address to advertise.
+        address: The address to advertise if other members can connect to it.
         stored: The state that was persisted by earlier runs.
     """
     rng = Random(secrets.randbits(64))
-    local_node = _make_local_node(settings, transport, address, stored)
+    routing = Routing(
+        key=transport.key,
+        local_address=address,
+        setting=settings.reachability,
+        rng=rng,
+        counters=stored.counters,
+        has_log=not settings.no_chat,
+    )
+    local_node = _make_local_node(settings, transport, routing, stored)
     membership = Membership(
         local_node,
         settings.config_for("membership"),
@@ -48,7 +57,7 @@ def make_peer(
         replication = Replication(
             transport.key, replication_config, rng, feeds={}, has_log=False
         )
-        return Peer(membership, replication, chat=None)
+        return Peer(membership, replication, chat=None, routing=routing)
 
     # A member without chat never loads this package.
     from gossipchat.chat.machine import Chat
@@ -73,11 +82,11 @@ def make_peer(
         random_bytes=os.urandom,
         log=replication,
     )
-    return Peer(membership, replication, chat)
+    return Peer(membership, replication, chat, routing)
 
 
 def _make_local_node(
-    settings: NodeSettings, transport: Transport, address: Address, stored: StoredState
+    settings: NodeSettings, transport: Transport, routing: Routing, stored: StoredState
 ) -> LocalNode:
     def identity_tag(name: NodeName) -> str:
         return identity.identity_tag(transport.identity, name, transport.label)
@@ -92,9 +101,9 @@ def _make_local_node(
     fallback_name = identity.fallback_name(name, transport.key)
     return LocalNode(
         name=name,
-        address=address,
+        address=routing.address,
         key=transport.key,
-        tags=tags,
+        tags=identity.with_route(tags, routing.route_tag),
         counters=stored.counters,
         fallback=(fallback_name, identity_tag(fallback_name)),
         started_ms=wall_ms(),

@@ -209,6 +209,7 @@ class _SavedMember(Struct):
     key: AuthorKey | None
     wall_ms: int
     left: bool
+    route: str = ""
 
 
 class _SavedMembership(Struct):
@@ -252,6 +253,7 @@ class MemberFile(DelayedFile):
                 key=saved.key,
                 wall_ms=saved.wall_ms,
                 left=saved.left,
+                route=saved.route,
             )
             for name, saved in self._members.items()
         ]
@@ -265,7 +267,7 @@ class MemberFile(DelayedFile):
         for change in changes:
             self.schedule(WRITE_DELAY)
             match change:
-                case events.PersistMember(name, address, key, wall_ms, left):
+                case events.PersistMember(name, address, key, wall_ms, left, route):
                     self._members[name] = _SavedMember(
                         name=name.encode(errors="surrogateescape"),
                         host=address.host,
@@ -273,6 +275,7 @@ class MemberFile(DelayedFile):
                         key=key,
                         wall_ms=wall_ms,
                         left=left,
+                        route=route,
                     )
                 case events.ForgetMember(name):
                     self._members.pop(name, None)

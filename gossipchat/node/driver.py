@@ -33,6 +33,7 @@ from gossipchat.net.transport import Transport
 from gossipchat.node.data_dir import KeyringManager
 from gossipchat.peer import Effect, Event, Peer
 from gossipchat.replication import events as replication
+from gossipchat.routing.events import SendIfRoom
 from gossipchat.types import DurationHistogram
 
 if TYPE_CHECKING:
@@ -78,6 +79,7 @@ BEST_EFFORT_EFFECTS = (
     membership.RespondOnStream,
     replication.SendFrames,
     replication.EndLink,
+    SendIfRoom,
     chat.Deliver,
     Notify,
     Count,
@@ -288,6 +290,7 @@ class Driver:
             replication.Dial: self._dial,
             replication.SendFrames: self._send_frames,
             replication.EndLink: self._end_link,
+            SendIfRoom: self._send_if_room,
             # Disk
             chat.Persist: self._persist,
             chat.Reveal: self._reveal,
@@ -402,6 +405,9 @@ class Driver:
         has_room_for_more = self._links.send(send.link, send.frames)
         if has_room_for_more:
             self.feed(replication.Drained(send.link))
+
+    def _send_if_room(self, send: SendIfRoom) -> None:
+        self._links.send_if_room(send.link, send.frame)
 
     def _end_link(self, end: replication.EndLink) -> None:
         self._links.end(end.link, end.reason)

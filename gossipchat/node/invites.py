@@ -39,6 +39,12 @@ MAX_ADDRESSES = 3
 """Maximum number of seeds in an invite code. There are several because the inviter's
 host may be offline by the time the code is used."""
 
+NO_REACHABLE_MEMBER = (
+    "cannot invite anyone right now, because no member that accepts connections is"
+    " online. Start one on a host with a public address, or forward a port to this node"
+    " and restart it with --advertise HOST:PORT"
+)
+
 
 class InviteManager(Struct):
     """
@@ -63,13 +69,14 @@ class InviteManager(Struct):
 
     def create(self, local_name: str) -> str:
         """
-        Return an invite code whose first seed is this node.
+        Return an invite code whose seeds are reachable members, this node first.
 
         Args:
             local_name: This node's name in the member list.
 
         Raises:
-            RefusedError: The node is not open to other hosts. See ``open``.
+            RefusedError: The node is not open to other hosts. See ``open``. Or it is
+                relayed, and no reachable member is alive.
         """
         if self.keyring is None or not self.is_open:
             raise RefusedError(
@@ -83,7 +90,10 @@ class InviteManager(Struct):
             if member.status is Status.ALIVE
             and member.key
             and not is_loopback(member.address.host)
+            and not member.address.is_relayed
         ]
+        if not nodes and any(member.address.is_relayed for member in self.members()):
+            raise RefusedError(NO_REACHABLE_MEMBER)
         nodes.sort(key=lambda member: member.name != local_name)
         addresses = list(dict.fromkeys(str(member.address) for member in nodes))
 

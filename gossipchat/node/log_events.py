@@ -32,6 +32,7 @@ from gossipchat.membership import events
 from gossipchat.membership.events import Joined, JoinFailed, MemberChanged, Status
 from gossipchat.node.async_utils import Unsubscribe, Watchers
 from gossipchat.replication.events import ForkSeen
+from gossipchat.routing.events import ReachabilityChanged
 from gossipchat.types import LOG_LEVELS, Address, AuthorKey
 
 log = Logger("gossipchat")
@@ -97,6 +98,8 @@ class EventLog:
                 self._log_join(address)
             case JoinFailed(address, reason):
                 self._warn_once(_join_subject(address), f"{reason}; retrying")
+            case ReachabilityChanged():
+                self._write(LogLevel.info, _describe_reachability(event))
             case WarningRaised(name, message):
                 self._warn_once(f"member {str(name)!r}", message)
             case events.PacketRejected(source, reason):
@@ -121,7 +124,8 @@ class EventLog:
         member = change.member
         level = LogLevel.warn if member.status is Status.DEAD else LogLevel.info
         phrase = STATUS_PHRASES[member.status]
-        text = f"member {member.name!r} at {member.address} {phrase}"
+        location = "(relayed)" if member.address.is_relayed else f"at {member.address}"
+        text = f"member {member.name!r} {location} {phrase}"
         if change.reason:
             text += f" ({change.reason})"
         self._write(level, text)
@@ -340,6 +344,12 @@ class LogOutput:
 
     def _write_to_journal(self, priority: int, row: str) -> None:
         self._write_to_file(priority, f"<{priority}>{row}")
+
+
+def _describe_reachability(change: ReachabilityChanged) -> str:
+    if change.is_relayed:
+        return f"members cannot connect to {change.address}, so this node uses relays"
+    return f"members can connect to {change.address}, so this node needs no relays"
 
 
 def _join_subject(address: Address) -> str:

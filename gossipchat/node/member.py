@@ -37,6 +37,7 @@ from gossipchat.errors import (
 from gossipchat.log.feed import MAX_BRANCHES
 from gossipchat.membership import events
 from gossipchat.membership.events import KeysResult, Member, QueryReply, Status
+from gossipchat.membership.identity import KIND_TAG
 from gossipchat.membership.serf.queries import MAX_RESPONSE_BYTES
 from gossipchat.membership.serf.serf import estimate_rtt
 from gossipchat.memory import MemoryUsage
@@ -73,6 +74,7 @@ from gossipchat.node.status import (
 )
 from gossipchat.peer import Event
 from gossipchat.replication.events import LinkOpened
+from gossipchat.routing.events import Route
 from gossipchat.store.reader import Reader
 from gossipchat.store.startup import StoredState
 from gossipchat.types import Address, AuthorKey, NodeName, split_host_port
@@ -105,6 +107,17 @@ FEEDS_PER_TURN = 256
 
 MAX_BLOCKED_AUTHOR_WARNINGS = 8
 """Maximum number of blocked authors that are listed in the status."""
+
+NO_RELAY_WARNING = (
+    "this node cannot accept connections and has no relay, so it reaches only members"
+    " on its own LAN; check its internet connection, and that a member with a public"
+    " address or a forwarded port is running"
+)
+
+RELAY_WITHOUT_CHAT_WARNING = (
+    "this node's relays run with --no-chat, so its messages do not leave its own LAN;"
+    " run a reachable member with chat"
+)
 
 OLDER_VERSION_WARNING = (
     "is running an older version of gossipchat and may miss some messages; upgrade it"
@@ -419,6 +432,10 @@ class RunningMember:
         """Call a watcher with each member whose status, address or tags change."""
         return self._member_watchers.add(watcher)
 
+    def route_to(self, member: Member) -> Route:
+        """Describe how this member's packets reach another one."""
+        return self.peer.routing.route_to(member, self._reactor.seconds())
+
     def changed_ms(self, member: Member) -> int:
         """Return the time of a member's last status change, in Unix milliseconds."""
         age = self._reactor.seconds() - member.changed_at
@@ -646,6 +663,9 @@ class RunningMember:
             is_leaving=self._is_leaving,
             silent_seeds=tuple(sorted(self._seeds.unreached)),
             is_reachable=self._inbound.is_reachable,
+            is_relayed=self.peer.routing.is_relayed,
+            relays=self.peer.routing.relay_names(),
+            relay_clients=self.peer.routing.client_count(),
         )
 
     @deferred
@@ -685,13 +705,25 @@ class RunningMember:
             await deferLater(self._reactor, FIRST_CONTACT_POLL_INTERVAL)
 
     def _reachability_warnings(self) -> list[str]:
-        if self._inbound.is_reachable or self._is_leaving:
+        if self._is_leaving:
+            return []
+        if self.peer.routing.is_relayed:
+            return self._relay_warnings()
+        if self._inbound.is_reachable:
             return []
         return [
             f"other members are not reaching this node at {self.address} and may"
             " consider it dead; if they are running, allow UDP and TCP to that port, or"
             " restart the node with a --listen or --advertise address they can reach"
         ]
+
+    def _relay_warnings(self) -> list[str]:
+        relays = [self.member_named(name) for name in self.peer.routing.relay_names()]
+        if not relays:
+            return [NO_RELAY_WARNING]
+        if self.has_chat and all(relay and KIND_TAG in relay.tags for relay in relays):
+            return [RELAY_WITHOUT_CHAT_WARNING]
+        return []
 
     async def _count_missing_entries(self) -> dict[AuthorKey, int]:
         replication = self.peer.replication
@@ -809,7 +841,9 @@ class RunningMember:
         for host, port in self.settings.seeds:
             self._add_job(self._seeds.keep_trying, host, port)
         remembered = [
-            member.address for member in stored.members if member.name != self.name
+            member.address
+            for member in stored.members
+            if member.name != self.name and not member.address.is_relayed
         ]
         self._add_job(self._seeds.try_remembered, remembered)
 

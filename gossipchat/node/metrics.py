@@ -136,6 +136,26 @@ class NodeMetrics(Struct, frozen=True, kw_only=True):
             len(self.status.linked),
         )
         yield _single(
+            "relayed",
+            "1 if this node cannot accept connections and uses relays, otherwise 0.",
+            self.status.is_relayed,
+        )
+        yield _single(
+            "relays",
+            "Number of relays to which this node has a link.",
+            len(self.status.relays),
+        )
+        yield _single(
+            "relay_clients",
+            "Number of relayed members that have a link to this node.",
+            self.status.relay_clients,
+        )
+        yield _single(
+            "relay_forwarded_total",
+            "Packets that this node forwarded as a relay.",
+            self._count("routing.forwarded"),
+        )
+        yield _single(
             "heals_total", "Heals started after a partition.", self._count("heals")
         )
 
@@ -208,6 +228,8 @@ class NodeMetrics(Struct, frozen=True, kw_only=True):
         drops["undecodable"] = sum(
             self.traffic[f"{kind}.dropped"] for kind in ("packets", "streams", "frames")
         )
+        if self.traffic["routed_frames.dropped"]:
+            drops["routed_link_full"] = self.traffic["routed_frames.dropped"]
         return drops
 
 

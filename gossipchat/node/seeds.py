@@ -37,7 +37,7 @@ once the node has joined."""
 REMEMBERED_PER_ATTEMPT = 3
 """Number of members from the previous run that are contacted in each attempt."""
 
-ADDRESS_CHECK_INTERVAL = 5.0
+ADDRESS_CHECK_INTERVAL = 2.0
 """Seconds between checks that this host still has the node's address."""
 
 FIRST_ATTEMPT_POLL_INTERVAL = 0.02

@@ -17,6 +17,7 @@ from typing import Any, NamedTuple, Self
 from gossipchat.chat.messages import validate_nick
 from gossipchat.errors import ConfigError, RefusedError, UsageError
 from gossipchat.membership.identity import MAX_NAME_BYTES, RESERVED_TAGS
+from gossipchat.routing.events import Reachable
 from gossipchat.types import DEFAULT_PORT, escape_invisible
 
 ALL_INTERFACES = "0.0.0.0"  # noqa: S104
@@ -108,6 +109,7 @@ class NodeSettings:
     """Whether ``listen`` is only the default, which the service may replace. See
     ``gossipchat.node.auto_listen``."""
     advertise: HostPort | None = None
+    reachable: str = "auto"
     name: str | None = None
     seeds: tuple[HostPort, ...] = ()
     discover: bool | None = None
@@ -136,6 +138,8 @@ class NodeSettings:
         _check_path("keyring", self.keyring)
         if self.profile not in ("lan", "wan", "local"):
             raise ConfigError("profile", self.profile, "must be lan, wan or local")
+        if self.reachable not in ("auto", "yes", "no"):
+            raise ConfigError("reachable", self.reachable, "must be auto, yes or no")
         if self.log_format not in ("text", "json"):
             raise ConfigError("log-format", self.log_format, "must be text or json")
         if self.name is not None:
@@ -168,6 +172,13 @@ class NodeSettings:
         # A config class has a constructor for each profile that changes its defaults.
         make_defaults = getattr(config_class, self.profile, config_class)
         return replace(make_defaults(), **overrides)
+
+    @property
+    def reachability(self) -> Reachable:
+        """The effective ``--reachable``. An explicit ``--advertise`` is trusted."""
+        if self.reachable == "auto" and self.advertise is not None:
+            return Reachable.YES
+        return Reachable(self.reachable)
 
     @property
     def socket(self) -> Path:

@@ -19,8 +19,14 @@ from gossipchat.memory import MIB, MemoryUsage
 from gossipchat.net.connections import ClockOffsetMeasured
 from gossipchat.node.async_utils import CoalescedCall, Unsubscribe, Watchers, deferred
 from gossipchat.node.log_events import COPIED_KEY_WARNING
-from gossipchat.replication.events import ForkSeen, LinkOpened
+from gossipchat.replication.events import (
+    ForkSeen,
+    FrameReceived,
+    FramesReceived,
+    LinkOpened,
+)
 from gossipchat.types import AuthorKey, NodeName, escape_invisible
+from gossipchat.wire.frames import Routed
 from gossipchat.wire.memberlist import Ping
 
 MAX_WARNINGS = 100
@@ -100,6 +106,12 @@ class NodeStatus(Struct, frozen=True):
     is_reachable: bool = True
     """False if there are live members, but they do not seem able to reach this node.
     They are then likely to consider it dead."""
+    is_relayed: bool = False
+    """Whether this node cannot accept connections, and therefore uses relays."""
+    relays: tuple[NodeName, ...] = ()
+    """The relays to which this node has a link."""
+    relay_clients: int = 0
+    """The number of relayed members that have a link to this reachable node."""
 
     @property
     def healthy(self) -> bool:
@@ -276,6 +288,16 @@ class InboundMonitor:
                 self._record_contact([ping], local_name)
             case LinkOpened(dialed=False):
                 self._record_contact([], local_name)
+            case FrameReceived():
+                self._record_routed([event])
+            case FramesReceived(frames):
+                self._record_routed(frames)
+
+    def _record_routed(self, frames: Iterable[FrameReceived]) -> None:
+        # Relayed members, and their relays, may never receive anything over UDP.
+        if any(isinstance(received.frame, Routed) for received in frames):
+            self._contacted_at = self._now()
+            self._probed_at = self._contacted_at
 
     def _record_contact(self, messages: Iterable[object], local_name: NodeName) -> None:
         self._contacted_at = self._now()
@@ -433,4 +455,6 @@ def _significant_fields(status: NodeStatus) -> tuple[object, ...]:
         status.is_leaving,
         status.silent_seeds,
         status.is_reachable,
+        status.is_relayed,
+        status.relays,
     )

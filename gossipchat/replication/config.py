@@ -32,6 +32,10 @@ class ReplicationConfig:
     """Minimum number of links that a node maintains in a cluster of more than five
     members. With n members, it maintains log2(n) links if that is more."""
 
+    max_relay_links: int = field(default=256, metadata={"least": 1})
+    """Maximum number of links that a node accepts from members behind NAT. These do not
+    count toward any other limit on links."""
+
     dial_delay: float = 0.1
     """Seconds for which new members are collected before the node dials any of them."""
 

@@ -146,9 +146,16 @@ ChatEvent = (
 MembershipEvent = (
     shared.MemberIdentified | shared.RoundTrip | shared.WantLink | shared.SendOverLinks
 )
+RoutingEvent = shared.KeepLinks | shared.CloseLink
 DriverEvent = shared.Started | shared.LeaveRequest | shared.TimerFired | shared.Stalled
 Event = (
-    LinkEvent | NetworkInput | StoreEvent | ChatEvent | MembershipEvent | DriverEvent
+    LinkEvent
+    | NetworkInput
+    | StoreEvent
+    | ChatEvent
+    | MembershipEvent
+    | RoutingEvent
+    | DriverEvent
 )
 
 # --- Effects --------------------------------------------------------------------------

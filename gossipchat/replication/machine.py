@@ -259,6 +259,8 @@ class Replication:
             return self._handle_chat_event(event, now)
         if isinstance(event, events.MembershipEvent):
             return self._handle_membership_event(event)
+        if isinstance(event, events.RoutingEvent):
+            return self._overlay.handle_routing_event(event, now)
         if isinstance(event, events.StoreEvent):
             return self._handle_store_event(event, now)
         return self._handle_driver_event(event, now)
@@ -298,7 +300,7 @@ class Replication:
 
     def _handle_membership_event(self, event: events.MembershipEvent) -> list[Effect]:
         match event:
-            case shared.RoundTrip(peer, seconds) if peer in self._overlay.members:
+            case shared.RoundTrip(peer, seconds) if self._overlay.is_live(peer):
                 self.state.round_trips[peer] = seconds
             case shared.MemberIdentified():
                 return self._update_member(event)
@@ -317,6 +319,7 @@ class Replication:
         # A node that stores logs dials only other such nodes, so that they form a
         # connected overlay of their own. A node without logs can dial any member.
         is_suitable = member.has_log or not self.state.has_log
+        self._overlay.classify(member)
         if member.reachable and is_suitable:
             self._inventory.member_up(member.key)
             return self._overlay.member_up(member.key, member.address)

@@ -8,22 +8,38 @@ few random members, which keeps paths short.
 There is at most one link per peer, and the number of inbound links is limited. A link
 stays open when its peer is declared dead, because a working connection is better
 evidence than gossip.
+
+The overlay consists of the members that accept connections. A relayed member is never
+dialed. It dials others in the usual way, and its links have a limit of their own.
 """
 
 from msgspec import Struct
 
-from gossipchat.effects import Count, LinkLost, LinkMade, Notify, StartTimer
+from gossipchat.effects import (
+    CloseLink,
+    Count,
+    KeepLinks,
+    LinkLost,
+    LinkMade,
+    MemberIdentified,
+    Notify,
+    StartTimer,
+)
 from gossipchat.replication import pull, push
 from gossipchat.replication.digests import DigestExchange
 from gossipchat.replication.events import Dial, Effect, EndLink, LinkOpened
 from gossipchat.replication.outbox import Outbox
 from gossipchat.replication.state import Neighbor, ReplicationState, TimerKey
-from gossipchat.types import Address, AuthorKey
+from gossipchat.types import Address, AuthorKey, BoundedDict
 from gossipchat.wire.datagrams import DialBack, DigestDatagram, SendDatagram
 
 MAX_DIAL_BACKS = 64
 """Number of dials in progress at which ``DialBack`` requests are ignored. Anyone with
 the cluster key could invent thousands of members and make us dial arbitrary hosts."""
+
+MAX_RELAYED_MEMBERS = 10_000
+"""Number of members that are remembered as being relayed. This matches the default
+limit on the number of members."""
 
 RETRYABLE_REASONS = (None, "replaced", "silent", "spare")
 """Reasons for closing a link after which the peer can be redialed without a long wait.
@@ -93,6 +109,11 @@ class Overlay:
         # The peers whose links count toward our target. The value is True if we chose
         # to open the link, which means that we may also close it as a spare.
         self._linked: dict[AuthorKey, bool] = {}
+        # The relayed members, and whether each is live. A dead one keeps its place, so
+        # that it can open a link when it returns.
+        self._relayed = BoundedDict[AuthorKey, bool](MAX_RELAYED_MEMBERS)
+        # The peers whose links routing depends on.
+        self._kept: frozenset[AuthorKey] = frozenset()
         self._dialing: set[AuthorKey] = set()
         # The peers that must not be dialed until the timer with this serial fires.
         self._backing_off: dict[AuthorKey, int] = {}
@@ -103,10 +124,38 @@ class Overlay:
 
     # --- Choosing members to dial -----------------------------------------------------
 
+    def is_live(self, peer: AuthorKey) -> bool:
+        """Return whether a peer is a live member, whether or not we may dial it."""
+        return peer in self.members or self._relayed.get(peer, False)
+
+    def classify(self, member: MemberIdentified) -> None:
+        """Record whether a member is relayed. Call this whenever a member changes."""
+        if member.address.is_relayed:
+            self._relayed.put(member.key, member.reachable)
+            self._linked.pop(member.key, None)
+        elif self._relayed.pop(member.key, None) is not None:
+            neighbor = self._link_to(member.key)
+            if neighbor is not None and self._counts_toward_target(neighbor):
+                self._linked[member.key] = False
+
+    def handle_routing_event(
+        self, event: KeepLinks | CloseLink, now: float
+    ) -> list[Effect]:
+        """Keep or close links as routing asks."""
+        if isinstance(event, KeepLinks):
+            self._kept = event.peers
+            return []
+        neighbor = self._link_to(event.peer)
+        return self.close(neighbor, event.reason, now) if neighbor else []
+
     def member_up(self, peer: AuthorKey, address: Address) -> list[Effect]:
         """Make a live member available for dialing, and reset its backoff."""
         if peer == self._state.local_key:
             return []
+        if address.is_relayed:
+            self._backing_off.pop(peer, None)
+            self.members.pop(peer, None)
+            return self._schedule_dial()
         self.members[peer] = Candidate(address)
         self._backing_off.pop(peer, None)
         return self._schedule_dial()
@@ -295,8 +344,9 @@ class Overlay:
         return [*effects, Notify(LinkMade(new.peer))]
 
     def _counts_toward_target(self, neighbor: Neighbor) -> bool:
-        """Return False if we store logs but the link cannot replicate them."""
-        return neighbor.has_log == self._state.has_log
+        """Return False if the peer is relayed, or cannot replicate our logs."""
+        is_relayed = neighbor.peer in self._relayed
+        return neighbor.has_log == self._state.has_log and not is_relayed
 
     def _choose_link_to_close(self, new: Neighbor) -> tuple[Neighbor | None, str]:
         """
@@ -314,12 +364,18 @@ class Overlay:
         if new.dialed or (self._is_full_mesh() and new.peer in self.members):
             return None, ""
 
+        is_relayed = new.peer in self._relayed
         inbound = [
             neighbor
             for neighbor in self._state.links.values()
-            if neighbor.has_log == new.has_log and not neighbor.dialed
+            if not neighbor.dialed and (neighbor.peer in self._relayed) == is_relayed
         ]
-        if self._has_inbound_slot(new, inbound):
+        if is_relayed:
+            has_slot = len(inbound) < self._config.max_relay_links
+        else:
+            inbound = [other for other in inbound if other.has_log == new.has_log]
+            has_slot = self._has_inbound_slot(new, inbound)
+        if has_slot:
             return None, ""
         return self._least_trusted([new, *inbound]), "full"
 
@@ -362,7 +418,7 @@ class Overlay:
         seniority = {author: index for index, author in enumerate(authors)}
 
         def distrust(neighbor: Neighbor) -> tuple[bool, int]:
-            is_stranger = neighbor.peer not in self.members
+            is_stranger = not self.is_live(neighbor.peer)
             return is_stranger, seniority.get(neighbor.peer, len(seniority))
 
         return max(neighbors, key=distrust)
@@ -450,7 +506,7 @@ class Overlay:
         candidates = [
             self._link_to(peer)
             for peer, is_our_choice in self._linked.items()
-            if is_our_choice and peer != successor
+            if is_our_choice and peer != successor and peer not in self._kept
         ]
         spare = self._rng.choice(candidates or [None])
         is_fetching = any(neighbor.requests for neighbor in self._state.neighbors)

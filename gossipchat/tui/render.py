@@ -19,6 +19,7 @@ from gossipchat.client.formatting import (
     LOCK,
     display_width,
     escape_controls,
+    format_location,
     format_message,
     format_table,
     format_time,
@@ -427,7 +428,7 @@ def member_table(
         name = member["name"]
         rtt = "-" if member["rtt_ms"] is None else f"{member['rtt_ms']:.1f} ms"
         cells = [escape_invisible(name), _member_status(member, status), rtt]
-        cells.append(member["address"])
+        cells.append(format_location(member))
         if delivered_to is not None:
             cells.append("Delivered" if name in delivered_to else "Pending")
         table.append(cells)

@@ -15,20 +15,28 @@ To add a message, define a class with an unused tag, add it to ``Datagram``, and
 it to a state machine in ``gossipchat.peer.ROUTES``.
 """
 
-from typing import get_args
+from typing import Annotated, get_args
 
-from msgspec import Struct
+from msgspec import Meta, Struct
 
 from gossipchat.errors import DecodeError
 from gossipchat.types import AuthorKey, FeedId
 from gossipchat.wire import frames
-from gossipchat.wire.frames import ArrayMessage, Hash, Key, Seq, UnknownFrame
+from gossipchat.wire.frames import (
+    ArrayMessage,
+    Hash,
+    HopMessage,
+    Key,
+    Seq,
+    UnknownFrame,
+)
 
 MAGIC = b"gc"
 VERSION = b"\x02"
 
-MAX_PAYLOAD_BYTES = 1024
-"""Maximum size of a payload. It fits into one packet with a label and encryption."""
+MAX_PAYLOAD_BYTES = 1600
+"""Maximum size of a payload, which is enough for a ``Routed`` frame with a whole packet
+in it. Every other datagram is far smaller."""
 
 
 class DigestDatagram(ArrayMessage, frozen=True, tag=0):
@@ -66,8 +74,25 @@ class ReceiptQueryDatagram(_FeedDatagram, frozen=True, tag=3):
     seq: Seq
 
 
+class ReachabilityReply(ArrayMessage, frozen=True, tag=4):
+    """The response to a request for a reachability test. It is sent only over TCP."""
+
+    observed_host: Annotated[str, Meta(max_length=64)]
+    """The IP address from which the request came."""
+    is_connecting: bool
+    """Whether the sender is now connecting to the address in the request."""
+    is_relayed: bool
+    """Whether the sender itself depends on relays."""
+
+
 Datagram = (
-    DigestDatagram | DialBack | ReceiptDatagram | ReceiptQueryDatagram | UnknownFrame
+    DigestDatagram
+    | DialBack
+    | ReceiptDatagram
+    | ReceiptQueryDatagram
+    | ReachabilityReply
+    | HopMessage
+    | UnknownFrame
 )
 _CLASSES_BY_TAG = {cls.__struct_config__.tag: cls for cls in get_args(Datagram)}
 

@@ -11,7 +11,8 @@ both when they are encoded and when they are decoded, so other code can rely on 
 limits declared here.
 
 To add a frame, define a class with an unused tag and add it to ``Frame``. Membership
-handles the frames in ``MembershipFrame``, and replication receives the rest.
+handles the frames in ``MembershipFrame``, routing handles those in ``RoutingFrame``,
+and replication receives the rest.
 """
 
 from itertools import chain, count
@@ -54,6 +55,12 @@ MAX_HEAL_MEMBERS = 64
 
 MAX_CLAIMS = 128
 """Maximum number of messages in a ``Claims`` frame."""
+
+MAX_ROUTED_PARTS = 32
+"""Maximum number of messages in a ``Routed`` frame."""
+
+MAX_ROUTED_BYTES = 1400
+"""Maximum total size of the messages in a ``Routed`` frame, which is one packet's."""
 
 MAX_ITEMS = 4_096
 """Maximum length of an array, and maximum number of arrays and maps in a frame. One
@@ -282,6 +289,55 @@ class Verified(ArrayMessage, frozen=True, tag=37):
     """Whether the member's address refuses connections and does not respond."""
 
 
+# --- Routing --------------------------------------------------------------------------
+
+
+class Routed(ArrayMessage, frozen=True, tag=40):
+    """A packet for or from a member that UDP does not reach."""
+
+    origin: Key
+    target: Key
+    serial: _U32
+    """A number chosen by the origin, by which the target recognizes a second copy."""
+    parts: Annotated[
+        tuple[_Message, ...], Meta(min_length=1, max_length=MAX_ROUTED_PARTS)
+    ]
+    """The messages, each encoded as in a memberlist packet."""
+    is_to_relayed: bool
+    """Whether the packet was sent to the target's relayed address."""
+    reply_by_link: bool = False
+    """Whether the origin has found that UDP between it and the target is blocked."""
+
+    def is_valid(self) -> bool:
+        """Check that the messages would fit in a packet."""
+        return sum(map(len, self.parts)) <= MAX_ROUTED_BYTES
+
+
+class LinkQuery(ArrayMessage, frozen=True, tag=41):
+    """Ask a relay about the state of its link to a member."""
+
+    nonce: _U32
+    target: Key
+
+
+class LinkReport(ArrayMessage, frozen=True, tag=42):
+    """The response to the ``LinkQuery`` with the same nonce."""
+
+    nonce: _U32
+    is_acknowledged: bool
+    """Whether the link is open and the member's host is acknowledging its data."""
+
+
+class Keepalive(ArrayMessage, frozen=True, tag=43):
+    """A request or response that keeps a link's NAT mapping alive, and tests it."""
+
+    is_response: bool = False
+
+
+class StartPushPull(ArrayMessage, frozen=True, tag=44):
+    """Ask a relayed member to start a push/pull, because the sender cannot."""
+
+
 class UnknownFrame(Struct, frozen=True):
     """A placeholder for a frame or datagram whose type this version does not know."""
 
@@ -290,7 +346,11 @@ class UnknownFrame(Struct, frozen=True):
 
 MembershipFrame = Heal | Claims | Verify | Verified
 _ReplicationFrame = Have | Want | Lack | Batches | Graft | Prune | Digest
-Frame = Hello | Close | Clock | _ReplicationFrame | MembershipFrame | UnknownFrame
+HopMessage = Routed | LinkQuery | LinkReport
+"""The routing frames that can also be sent as datagrams."""
+RoutingFrame = HopMessage | Keepalive | StartPushPull
+_LinkFrame = Hello | Close | Clock
+Frame = _LinkFrame | _ReplicationFrame | MembershipFrame | RoutingFrame | UnknownFrame
 _CLASSES_BY_TAG = {cls.__struct_config__.tag: cls for cls in get_args(Frame)}
 
 

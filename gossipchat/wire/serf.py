@@ -54,6 +54,7 @@ _TAGS = go.mapping(TEXT, TEXT, max_items=256)
 _LTIMES_BY_NAME = go.mapping(NAME, go.type_of(U64), max_items=MAX_NODES)
 _NAMES = go.array(NAME)
 _EVENT = go.struct(Name=TEXT, Payload=go.type_of(Payload))
+_FLAG = replace(go.BOOL, omitempty=True)
 _UDP_ADDRESS = go.struct(IP_Port=go.ADDRESS, Zone=TEXT)
 _RELAY_HEADER = go.struct(DestAddr=_UDP_ADDRESS, DestName=NAME)
 _VERSIONS = "ProtocolMin_ProtocolMax_ProtocolCur_DelegateMin_DelegateMax_DelegateCur"
@@ -150,6 +151,8 @@ class SerfState(GoStruct, frozen=True, tag=2):
     events: Annotated[tuple[EventsAt, ...], _RING] = ()
     """The occupied slots of the ring buffer of recent events."""
     query_ltime: U64 = 0
+    is_gossipchat: Annotated[bool, _FLAG] = field(default=False, name="gc")
+    """Whether the sender is a gossipchat node. Serf agents ignore this extension."""
 
 
 # --- Queries --------------------------------------------------------------------------

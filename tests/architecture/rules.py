@@ -19,6 +19,7 @@ LAYERS = (
     ("wire", "log"),
     ("effects",),
     ("membership", "replication", "chat"),
+    ("routing",),
     ("peer",),
     ("store", "locks", "signals"),
     ("net",),

@@ -264,6 +264,7 @@ def local_state(state: MembershipState, now: float) -> bytes:
         event_ltime=state.serf.event_clock.value,
         events=_event_slots(state, now),
         query_ltime=state.serf.query_clock.value,
+        is_gossipchat=True,
     )
     return wire.encode_serf(serf_state)
 

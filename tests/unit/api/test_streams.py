@@ -15,7 +15,9 @@ from tests.unit.api.builders import (
 )
 
 MESSAGE_FIELDS = "n id author epoch seq room nick kind text time arrived late order"
-MEMBER_FIELDS = "name id address status incarnation rtt_ms tags since cause"
+MEMBER_FIELDS = (
+    "name id address relayed route via status incarnation rtt_ms tags since cause"
+)
 
 
 def test_tail_returns_the_last_20_messages_by_default() -> None:

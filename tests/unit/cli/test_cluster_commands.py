@@ -29,6 +29,7 @@ async def test_status_prints_the_documented_fields(served: ServedNode) -> None:
     fields = (
         "name refused_name id members healthy unreachable silent_seeds links linked"
         " reachable entries behind store memory warnings frontends uptime_s counts"
+        " relayed relays relay_clients"
     )
     assert set(status) == set(fields.split())
     assert set(status["members"]) == {"alive", "suspect", "dead", "left"}
@@ -47,7 +48,9 @@ async def test_members_prints_a_table_without_the_identity_tag(
         "bartholomew  alive   127.0.0.1:2212  12.5 ms  role=web",
     ]
     members = (await run_on(served, "members", "--json")).rows
-    fields = "name id address status incarnation rtt_ms tags since cause"
+    fields = (
+        "name id address relayed route via status incarnation rtt_ms tags since cause"
+    )
     assert [set(member) for member in members] == [set(fields.split())] * 2
 
 

@@ -77,7 +77,7 @@ def serf_state_of(node: Harness) -> SerfState:
     state = wire.decode_serf(response_in(node.receive_push_pull()).user_state)
     assert isinstance(state, SerfState)
     slots = tuple(replace(slot, age_ms=0) for slot in state.events if slot.events)
-    return replace(state, events=slots)
+    return replace(state, events=slots, is_gossipchat=False)
 
 
 def test_join_is_followed_by_push_pulls_until_no_new_members_appear() -> None:

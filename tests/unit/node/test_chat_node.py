@@ -67,6 +67,7 @@ class MockedNode(ChatNode):
         self.peer = MagicMock()
         self.peer.replication = MagicMock(gaps=lambda: self.gaps, limit_reached=False)
         self.peer.membership.state.members.live_count = 1
+        self.peer.routing = MagicMock(is_relayed=False, relay_names=tuple)
         self.peer.chat.presence.validate_session = lambda session: session
         self.driver = MagicMock(feed=self.fed.append, counts=Counter())
         self.store = MagicMock(failure="", read=self._run_query)

@@ -67,6 +67,7 @@ gossipchat_datagrams = (
     st.builds(datagrams.ReceiptDatagram, feeds, u63)
     | st.builds(datagrams.ReceiptQueryDatagram, feeds, u63)
     | st.builds(datagrams.DigestDatagram, hashes, st.booleans())
+    | st.builds(frames.Routed, keys, keys, u32, st.tuples(bodies), st.booleans())
     | st.builds(datagrams.DialBack, keys, keys)
 )
 packet_or_stream_messages = instances_of(
@@ -113,6 +114,7 @@ serf_messages = instances_of(
     events=tuples_of(event_slots).map(as_ring),
     filters=tuples_of(filters),
     timeout_ns=u63,
+    is_gossipchat=st.booleans(),
     tags=tags,
     vsn=vsns,
     keys=st.none() | tuples_of(texts),
@@ -152,6 +154,11 @@ link_frames = (
     | st.builds(frames.Have, tuples_of(feed_ranges), st.booleans())
     | st.builds(frames.Want, tuples_of(feed_ranges), st.booleans())
     | st.builds(frames.Batches, tuples_of(bodies))
+    | st.builds(frames.Routed, keys, keys, u32, st.tuples(bodies), st.booleans())
+    | st.builds(frames.LinkQuery, u32, keys)
+    | st.builds(frames.LinkReport, u32, st.booleans())
+    | st.builds(frames.Keepalive, st.booleans())
+    | st.builds(frames.StartPushPull)
     | st.builds(frames.Graft, tuples_of(keys))
     | st.builds(frames.Prune, tuples_of(keys))
     | st.builds(frames.Digest, hashes, st.booleans())

@@ -201,15 +201,25 @@ function Table({ app, cluster, receipt }) {
   `;
 }
 
+/** Tags that gossipchat sets for its own use. */
+const HIDDEN_TAGS = ["gc", "gc-route"];
+
+/** Return a member's address, and the relays through which it is reached. */
+function locationOf({ address, relayed, route, via }) {
+  const location = relayed ? "Relayed" : address;
+  if (route === "relay") return `${location} via ${via.map(nameOf).join(", ")}`;
+  return route === "lan" ? `${location}, on this LAN` : location;
+}
+
 /** The expanded details of a member. */
 function Member({ app, member, isMe }) {
-  const { name, id, address, tags, status } = member;
-  const visibleTags = Object.entries(tags).filter(([tag]) => tag !== "gc");
+  const { name, id, tags, status } = member;
+  const visibleTags = Object.entries(tags).filter(([tag]) => !HIDDEN_TAGS.includes(tag));
   const isGone = status === "dead";
   const person = app.chat.people.find(({ user }) => user?.node === name);
   return html`
     <p class="soft">
-      ${address}${app.cluster.status.linked.includes(name) && ", directly linked"}
+      ${locationOf(member)}${app.cluster.status.linked.includes(name) && ", directly linked"}
       ${visibleTags.map(([tag, value]) => html`<br />${nameOf(`${tag} = ${value}`)}`)}
     </p>
     ${id && !isMe && button("Message", () => app.go(person?.name ?? `@${name}`), "act")}

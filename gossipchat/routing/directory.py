@@ -1,0 +1,205 @@
+"""
+The member list as routing sees it, and the tag in which a member publishes its route.
+
+A relayed member has a Serf tag named ``gc-route``, with three fields that are separated
+by spaces: its relays, its address on its own LAN, and its site. For example::
+
+    3fa1c2d4e5b60718,91c0aa3b5d7e9f02 192.168.1.10:7946 5be1c0de
+
+The tag is not signed, so its contents are only hints about where to send packets.
+"""
+
+import ipaddress
+from collections.abc import Iterable, Iterator
+from hashlib import sha256
+from typing import Self
+
+from msgspec import Struct
+
+from gossipchat.errors import UsageError
+from gossipchat.membership.events import Member, Status
+from gossipchat.membership.identity import KIND_TAG, ROUTE_TAG
+from gossipchat.types import Address, AuthorKey, NodeName, split_host_port
+
+RELAY_COUNT = 2
+"""Number of relays that a member uses. Packets travel through both of them."""
+
+RELAY_ID_BYTES = 8
+"""Length of the key prefix that identifies a relay. Tags are limited to 512 bytes."""
+
+UNKNOWN_SITE = 0
+
+_EMPTY_FIELD = "-"
+
+
+class RouteTag(Struct, frozen=True):
+    """The contents of a ``gc-route`` tag."""
+
+    relays: tuple[bytes, ...] = ()
+    """The key prefixes of the member's relays."""
+    lan: Address | None = None
+    site: int = UNKNOWN_SITE
+    """A hash of the member's public IP address. Many homes use the same private
+    addresses, but members with the same site are behind the same router."""
+
+    def encode(self) -> str:
+        """Return the value of the tag."""
+        relays = ",".join(relay.hex() for relay in self.relays)
+        return f"{relays or _EMPTY_FIELD} {self.lan or _EMPTY_FIELD} {self.site:x}"
+
+    @classmethod
+    def parse(cls, text: str) -> Self:
+        """Parse the value of a tag. A missing or malformed tag has no hints."""
+        try:
+            relays, lan, site = text.split(" ")[:3]
+            return cls(
+                relays=_parse_relays(relays), lan=_parse_lan(lan), site=int(site, 16)
+            )
+        except (ValueError, UsageError):
+            return cls()
+
+
+class KnownNode(Struct, frozen=True):
+    """What routing knows about one gossipchat node."""
+
+    key: AuthorKey
+    name: NodeName
+    address: Address
+    status: Status
+    has_log: bool
+    route: RouteTag
+
+    @property
+    def is_live(self) -> bool:
+        """Whether the member is alive or suspect."""
+        return self.status in (Status.ALIVE, Status.SUSPECT)
+
+    @property
+    def can_relay(self) -> bool:
+        """Whether the member accepts connections and has not left. It may be dead."""
+        return not self.address.is_relayed and self.status is not Status.LEFT
+
+
+class RouteDirectory:
+    """
+    The other members, indexed by key and by address.
+
+    A key can have several names, and an address can be reused. In both cases a live
+    member takes precedence over a dead one, and otherwise the latest update wins.
+
+    Attributes:
+        relayed: The members that advertise a relayed address, including dead ones.
+    """
+
+    def __init__(self) -> None:
+        self.relayed: dict[AuthorKey, KnownNode] = {}
+        self._by_name: dict[NodeName, Member] = {}
+        self._by_address: dict[Address, Member] = {}
+        self._by_key: dict[AuthorKey, KnownNode] = {}
+        self._by_relay_id: dict[bytes, KnownNode] = {}
+
+    def __iter__(self) -> Iterator[KnownNode]:
+        """Iterate over the gossipchat nodes."""
+        return iter(self._by_key.values())
+
+    def get(self, key: AuthorKey) -> KnownNode | None:
+        """Return the gossipchat node with a key, or None if it is not a member."""
+        return self._by_key.get(key)
+
+    def key_of(self, name: NodeName) -> AuthorKey | None:
+        """Return the key of the named member, if it is a gossipchat node."""
+        member = self._by_name.get(name)
+        return member.key if member else None
+
+    def key_at(self, address: Address) -> AuthorKey | None:
+        """Return the key of the gossipchat node that advertises an address, if any."""
+        member = self._by_address.get(address)
+        return member.key if member else None
+
+    def is_serf_agent(self, address: Address) -> bool:
+        """Return whether an address belongs to a member without an identity key."""
+        member = self._by_address.get(address)
+        return member is not None and member.key is None
+
+    def relays_in(self, route: RouteTag) -> list[KnownNode]:
+        """Return the members that a tag names, if they are able to act as relays."""
+        entries = map(self._by_relay_id.get, route.relays)
+        return [entry for entry in entries if entry and entry.can_relay]
+
+    def names_of(self, keys: Iterable[AuthorKey]) -> tuple[NodeName, ...]:
+        """Return the names of the members with the given keys, skipping strangers."""
+        return tuple(self._by_key[key].name for key in keys if key in self._by_key)
+
+    def update(self, member: Member) -> None:
+        """Add a member, or replace what is known about it."""
+        self.forget(member.name)
+        self._by_name[member.name] = member
+        is_live = _is_live(member)
+        occupant = self._by_address.get(member.address)
+        if is_live or occupant is None or not _is_live(occupant):
+            self._by_address[member.address] = member
+        if member.key is None:
+            return
+        existing = self._by_key.get(member.key)
+        if is_live or existing is None or not existing.is_live:
+            self._index(member.key, member)
+
+    def forget(self, name: NodeName) -> None:
+        """Remove a member. Unknown names are ignored."""
+        member = self._by_name.pop(name, None)
+        if member is None:
+            return
+        if self._by_address.get(member.address) is member:
+            del self._by_address[member.address]
+        entry = self._by_key.get(member.key) if member.key else None
+        if entry is not None and entry.name == name:
+            del self._by_key[entry.key]
+            self._by_relay_id.pop(relay_id(entry.key), None)
+            self.relayed.pop(entry.key, None)
+
+    def _index(self, key: AuthorKey, member: Member) -> None:
+        entry = KnownNode(
+            key=key,
+            name=member.name,
+            address=member.address,
+            status=member.status,
+            has_log=KIND_TAG not in member.tags,
+            route=RouteTag.parse(member.tags.get(ROUTE_TAG, "")),
+        )
+        self._by_key[key] = entry
+        self._by_relay_id[relay_id(key)] = entry
+        if entry.address.is_relayed:
+            self.relayed[key] = entry
+        else:
+            self.relayed.pop(key, None)
+
+
+def relay_id(key: AuthorKey) -> bytes:
+    """Return the prefix of a key by which a tag refers to a relay."""
+    return key[:RELAY_ID_BYTES]
+
+
+def site_of(public_host: str) -> int:
+    """Hash a public IP address to a site, which is never ``UNKNOWN_SITE``."""
+    digest = sha256(public_host.encode(errors="replace")).digest()
+    return int.from_bytes(digest[:4]) or 1
+
+
+def _is_live(member: Member) -> bool:
+    return member.status in (Status.ALIVE, Status.SUSPECT)
+
+
+def _parse_relays(text: str) -> tuple[bytes, ...]:
+    if text == _EMPTY_FIELD:
+        return ()
+    return tuple(map(bytes.fromhex, text.split(",")[:RELAY_COUNT]))
+
+
+def _parse_lan(text: str) -> Address | None:
+    if text == _EMPTY_FIELD:
+        return None
+    host, port = split_host_port(text)
+    # Rebuilding the address from its bytes rejects host names and drops any scope ID.
+    packed = ipaddress.ip_address(host).packed
+    address = Address(str(ipaddress.ip_address(packed)), port)
+    return None if address.is_relayed or not port else address

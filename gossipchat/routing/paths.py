@@ -1,0 +1,276 @@
+"""
+Carry packets to and from relayed members, and forward them as a relay.
+
+A packet for a relayed member, or from one, is wrapped in a ``Routed`` frame and sent
+along two paths at once: directly if possible, and through the member's relays. The
+receiver drops the second copy. Membership sends only a few packets per second, so this
+is cheap, and it means that nothing has to be detected when a relay crashes, stalls or
+silently discards packets. The other copy is already on its way.
+
+Each hop uses a link if there is one. Otherwise two reachable members use UDP, so that a
+large cluster does not need a link from every member to every relay.
+"""
+
+from collections.abc import Iterator, Sequence
+
+from msgspec.structs import replace
+
+from gossipchat.effects import Count
+from gossipchat.errors import DecodeError
+from gossipchat.membership.events import PacketReceived, SendPacket
+from gossipchat.routing.directory import RELAY_COUNT, KnownNode
+from gossipchat.routing.events import Effect, PassUp, Route, RouteKind, SendIfRoom
+from gossipchat.routing.state import RoutingState
+from gossipchat.types import Address, AuthorKey, relayed_address
+from gossipchat.wire import memberlist
+from gossipchat.wire.datagrams import DatagramMessage
+from gossipchat.wire.frames import MAX_ROUTED_PARTS, HopMessage, Routed
+from gossipchat.wire.memberlist import IndirectPing, Message, Ping
+
+TARGET_ROUTED_BYTES = 1100
+"""Size at which a packet is split, so that it still fits the MTU once it is wrapped."""
+
+LINK_REPLY_PERIOD = 10.0
+"""Seconds for which a member that has found UDP to be blocked gets replies by link."""
+
+MAX_SERIAL = 2**32 - 1
+
+
+# --- Sending --------------------------------------------------------------------------
+
+
+def needs_route(state: RoutingState, to: Address, now: float) -> bool:
+    """Return whether a packet for an address cannot simply be sent over UDP."""
+    if state.is_relayed or to.is_relayed:
+        return True
+    if not state.udp_blocked and not state.link_replies:
+        return False
+    key = state.members.key_at(to)
+    return key is not None and _avoids_udp(state, key, now)
+
+
+def send_packet(state: RoutingState, packet: SendPacket, now: float) -> list[Effect]:
+    """Send a packet along the best paths to the member that has its address."""
+    target = key_at(state, packet.to)
+    if target is None:
+        return [Count("routing.no_route")]
+    effects: list[Effect] = []
+    for parts in _split(packet.parts):
+        state.last_serial = state.last_serial % MAX_SERIAL + 1
+        routed = Routed(
+            origin=state.key,
+            target=target,
+            serial=state.last_serial,
+            parts=parts,
+            is_to_relayed=packet.to.is_relayed,
+            reply_by_link=now < state.udp_blocked.get(target, now),
+        )
+        effects += _send_routed(state, routed, now)
+    if not state.is_relayed and not packet.to.is_relayed and not effects:
+        # UDP seems to be blocked, but there is nothing better yet.
+        return [packet]
+    return effects or [Count("routing.no_route")]
+
+
+def key_at(state: RoutingState, address: Address) -> AuthorKey | None:
+    """Return the key of the node that uses an address, if it is known."""
+    return state.members.key_at(address) or state.reply_addresses.get(address)
+
+
+def describe(state: RoutingState, member: KnownNode, now: float) -> Route:
+    """Describe the first path that a packet for a member would take."""
+    if not needs_route(state, member.address, now):
+        return Route(RouteKind.DIRECT)
+    if state.has_working_link(member.key, now):
+        is_lan = state.is_relayed and member.address.is_relayed
+        return Route(RouteKind.LAN if is_lan else RouteKind.LINK)
+    if state.lan_address_of(member, now) is not None:
+        return Route(RouteKind.LAN)
+    via = state.members.names_of(choose_hops(state, member.key, now))
+    return Route(RouteKind.RELAY, via=via) if via else Route(RouteKind.NONE)
+
+
+def choose_hops(state: RoutingState, target: AuthorKey, now: float) -> list[AuthorKey]:
+    """Return the members that are most likely to get a packet to the target."""
+    member = state.members.get(target)
+    named = state.members.relays_in(member.route) if member else []
+    candidates = [relay.key for relay in named]
+    last_hop = state.last_hops.get(target)
+    if last_hop is not None and last_hop not in candidates:
+        # The member may have changed its relays since we last heard about its tag.
+        candidates.insert(1, last_hop)
+    # Our own relays reach every reachable member, and most members share their relays.
+    candidates += state.relays
+
+    ranks = {
+        hop: _rank_hop(state, hop, now)
+        for hop in candidates
+        if hop != target and _can_send_to(state, hop)
+    }
+    return sorted(ranks, key=lambda hop: ranks[hop])[:RELAY_COUNT]
+
+
+def send_to_hop(
+    state: RoutingState, hop: AuthorKey, message: HopMessage, now: float
+) -> list[Effect]:
+    """Send a message to a peer without a relay: over a link, or else over UDP."""
+    link = state.links.get(hop)
+    member = state.members.get(hop)
+    if member and _can_use_udp(state, member) and not state.has_working_link(hop, now):
+        return [_datagram(state, member.address, message)]
+    return [SendIfRoom(link=link.number, frame=message)] if link else []
+
+
+def _send_routed(state: RoutingState, routed: Routed, now: float) -> list[Effect]:
+    target = routed.target
+    effects: list[Effect] = []
+    link = state.links.get(target)
+    if link is not None:
+        effects.append(SendIfRoom(link=link.number, frame=routed))
+
+    hops = choose_hops(state, target, now)
+    if state.has_working_link(target, now):
+        hops = hops[: RELAY_COUNT - 1]
+    else:
+        member = state.members.get(target)
+        lan_address = state.lan_address_of(member, now) if member else None
+        if lan_address is not None:
+            effects.append(_datagram(state, lan_address, routed))
+    for hop in hops:
+        effects += send_to_hop(state, hop, routed, now)
+    return effects
+
+
+def _split(parts: Sequence[bytes]) -> Iterator[tuple[bytes, ...]]:
+    group: list[bytes] = []
+    size = 0
+    for part in parts:
+        is_full = len(group) == MAX_ROUTED_PARTS
+        if group and (is_full or size + len(part) > TARGET_ROUTED_BYTES):
+            yield tuple(group)
+            group = []
+            size = 0
+        group.append(part)
+        size += len(part)
+    yield tuple(group)
+
+
+def _rank_hop(state: RoutingState, hop: AuthorKey, now: float) -> int:
+    """Return a sort key that puts the hops that are probably broken last."""
+    if state.has_working_link(hop, now):
+        return 0
+    member = state.members.get(hop)
+    if member is not None and member.is_live and _can_use_udp(state, member):
+        return 0
+    return 1
+
+
+def _can_send_to(state: RoutingState, hop: AuthorKey) -> bool:
+    member = state.members.get(hop)
+    return hop in state.links or (member is not None and _can_use_udp(state, member))
+
+
+def _can_use_udp(state: RoutingState, member: KnownNode) -> bool:
+    return not state.is_relayed and not member.address.is_relayed
+
+
+def _avoids_udp(state: RoutingState, key: AuthorKey, now: float) -> bool:
+    until = max(state.udp_blocked.get(key, now), state.link_replies.get(key, now))
+    return now < until
+
+
+def _datagram(state: RoutingState, to: Address, message: HopMessage) -> SendPacket:
+    wrapped = DatagramMessage(sender=state.key, datagram=message)
+    return SendPacket(to=to, parts=(memberlist.encode(wrapped),))
+
+
+# --- Receiving and forwarding ---------------------------------------------------------
+
+
+def handle_routed(
+    state: RoutingState, hop: AuthorKey, routed: Routed, now: float, *, by_link: bool
+) -> list[Effect]:
+    """
+    Deliver a routed packet that is for this node, or forward one that is not.
+
+    Args:
+        state: The routing state.
+        hop: The peer that sent the packet to this node.
+        routed: The packet.
+        now: The current time in seconds.
+        by_link: Whether the packet came over a link, which authenticates ``hop``.
+    """
+    if routed.target != state.key:
+        return _forward(state, hop, routed, now, by_link=by_link)
+    if routed.is_to_relayed != state.is_relayed:
+        # This node no longer uses the address. Other members accept a move only after
+        # the old address has stopped responding (see ``membership.names``).
+        return [Count("dropped.routed_old_address")]
+    identity = (routed.origin, routed.serial)
+    if identity in state.seen:
+        return []
+    state.seen.put(identity, None)
+
+    if hop != routed.origin:
+        state.last_hops.put(routed.origin, hop)
+    elif by_link and routed.reply_by_link:
+        state.link_replies.put(hop, now + LINK_REPLY_PERIOD)
+    return _deliver(state, routed)
+
+
+def _forward(
+    state: RoutingState, hop: AuthorKey, routed: Routed, now: float, *, by_link: bool
+) -> list[Effect]:
+    # Only the origin itself can ask for forwarding. A peer therefore cannot pose as
+    # another member, and no packet is forwarded twice.
+    if routed.origin != hop:
+        return [Count("dropped.routed_forged_origin")]
+    target = state.members.get(routed.target)
+    if state.is_relayed or target is None:
+        return [Count("dropped.routed_unknown_target")]
+    # The sender of a datagram is not authenticated, so it must not be able to make
+    # this node send datagrams elsewhere.
+    if not by_link and (target.key not in state.links or not state.members.get(hop)):
+        return [Count("routing.no_route")]
+
+    routed = replace(routed, reply_by_link=False)
+    if by_link:
+        effects = send_to_hop(state, target.key, routed, now)
+    else:
+        effects = [SendIfRoom(link=state.links[target.key].number, frame=routed)]
+    return [*effects, Count("routing.forwarded" if effects else "routing.no_route")]
+
+
+def _deliver(state: RoutingState, routed: Routed) -> list[Effect]:
+    effects: list[Effect] = []
+    messages: list[Message] = []
+    for part in routed.parts:
+        try:
+            messages.append(memberlist.decode(part))
+        except DecodeError:
+            effects.append(Count("dropped.routed_malformed"))
+
+    # A routed packet inside another one would get around the check of its origin.
+    messages = [message for message in messages if not _is_hop_message(message)]
+    # A member can ping us before we have heard of it, or of its new address.
+    for message in messages:
+        if isinstance(message, Ping | IndirectPing) and message.source is not None:
+            _remember_reply_address(state, message.source, routed.origin)
+
+    origin = state.members.get(routed.origin)
+    source = origin.address if origin else relayed_address(routed.origin)
+    return [*effects, PassUp(PacketReceived(source=source, messages=tuple(messages)))]
+
+
+def _is_hop_message(message: Message) -> bool:
+    return isinstance(message, DatagramMessage) and isinstance(
+        message.datagram, HopMessage
+    )
+
+
+def _remember_reply_address(
+    state: RoutingState, address: Address, origin: AuthorKey
+) -> None:
+    is_plausible = not address.is_relayed or address == relayed_address(origin)
+    if is_plausible and state.members.key_at(address) is None:
+        state.reply_addresses.put(address, origin)

@@ -1,0 +1,470 @@
+"""
+Find out whether other members can connect to this node.
+
+The node asks another member, the *tester*, to connect to its address over TCP. UDP
+would prove nothing, because it can slip through the mapping that the node's own packets
+have just opened in its router. Both the request and the tester's connection are
+ordinary TCP pings, so the request is harmless to a Serf agent, which just acks it.
+
+The first test precedes the join, so that the cluster never sees an unusable address. On
+a LAN it takes three round trips. A test whose request fails has no result, so a
+partition does not turn anyone into a relayed member.
+"""
+
+import ipaddress
+from functools import lru_cache
+from math import inf
+
+from msgspec import Struct
+
+from gossipchat.effects import Count, Notify
+from gossipchat.errors import DecodeError
+from gossipchat.membership import events as membership
+from gossipchat.membership.events import OpenStream, PersistCounter, Status
+from gossipchat.routing import relays
+from gossipchat.routing.directory import UNKNOWN_SITE, KnownNode, site_of
+from gossipchat.routing.events import Effect, PassUp, ReachabilityChanged, Reachable
+from gossipchat.routing.state import (
+    ReachabilityTest,
+    ReplyFromTester,
+    RoutingState,
+    after,
+)
+from gossipchat.types import Address, AuthorKey, NodeName
+from gossipchat.wire.datagrams import (
+    DatagramMessage,
+    ReachabilityReply,
+    decode_datagram,
+    encode_datagram,
+)
+from gossipchat.wire.memberlist import NO_NAME, Ack, Message, Ping
+
+RELAYED_COUNTER = "relayed"
+SITE_COUNTER = "site"
+"""The names under which the result of the last test is persisted."""
+
+REQUEST_MARKER = NodeName("\0reachability")
+"""The sender's name in a ping that requests a test. No member can have this name."""
+
+JOIN_TIMEOUT = 10.0
+"""Seconds that a seed has to respond to the request that precedes a join."""
+
+REQUEST_TIMEOUT = 3.0
+"""Seconds that any other tester has to respond, and that a tester tries to connect."""
+
+WAIT_BEHIND_NAT = 0.3
+"""Seconds to wait for the tester's connection, in addition to a few round trips, if the
+tester saw our request come from another address. A later connection still counts."""
+
+WAIT_WITHOUT_NAT = 1.2
+"""The wait if there is no sign of NAT. It allows for one retransmitted SYN."""
+
+ATTEMPTS_WITHOUT_NAT = 3
+"""Number of tests that must fail if there is no sign of NAT. A firewall is then less
+likely than packet loss or a busy tester."""
+
+MAX_DIAL_BACKS = 64
+"""Maximum number of connections that this node opens at a time as a tester."""
+
+FIRST_INTERVAL = 1.0
+"""Seconds until a test without a result is repeated. The interval then doubles."""
+
+MAX_DIRECT_INTERVAL = 8.0
+
+FIRST_RELAYED_INTERVAL = 15.0
+"""Seconds until a node that has become relayed tests again. This also doubles."""
+
+MAX_RELAYED_INTERVAL = 300.0
+
+_PRIVATE_NETWORKS = tuple(
+    ipaddress.ip_network(network)
+    for network in (
+        *("10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16"),
+        *("100.64.0.0/10", "169.254.0.0/16", "fc00::/7"),
+    )
+)
+
+
+class DialBackStream(Struct, frozen=True, eq=False):
+    """The handle for a stream that this node opens as a tester."""
+
+
+# --- Acting as the tester -------------------------------------------------------------
+
+
+def handle_ping(
+    state: RoutingState, event: membership.StreamReceived, ping: Ping, now: float
+) -> list[Effect] | None:
+    """Handle a TCP ping if it is part of a test. Return None for any other ping."""
+    if ping.source_node == REQUEST_MARKER:
+        return _handle_request(state, event, ping)
+    test = state.tests.get(ping.seq_no)
+    if ping.node or test is None:
+        return None
+    ack = membership.RespondOnStream(event.stream, Ack(seq_no=ping.seq_no))
+    if test.was_reached:
+        return [ack]
+    test.was_reached = True
+    # The connection can overtake the response, which says who the tester is.
+    return [ack, *_conclude(state, test, test.reply, now)] if test.reply else [ack]
+
+
+def _handle_request(
+    state: RoutingState, event: membership.StreamReceived, request: Ping
+) -> list[Effect]:
+    effects: list[Effect] = []
+    address = request.source
+    if address and not address.is_relayed and state.dial_backs < MAX_DIAL_BACKS:
+        state.dial_backs += 1
+        # The ping has no name, so that no other node at the address logs an error.
+        ping = Ping(seq_no=request.seq_no, node=NO_NAME)
+        effects.append(
+            OpenStream(
+                stream=DialBackStream(),
+                to=address,
+                message=ping,
+                timeout=REQUEST_TIMEOUT,
+            )
+        )
+    reply = ReachabilityReply(
+        observed_host=event.source.host,
+        is_connecting=bool(effects),
+        is_relayed=state.is_relayed and any(m.can_relay for m in state.members),
+    )
+    payload = encode_datagram(DatagramMessage(sender=state.key, datagram=reply))
+    ack = Ack(seq_no=request.seq_no, payload=payload)
+    return [*effects, membership.RespondOnStream(event.stream, ack)]
+
+
+# --- Being tested ---------------------------------------------------------------------
+
+
+def handle_join_request(
+    state: RoutingState, request: membership.JoinClusterRequest, now: float
+) -> list[Effect]:
+    """Test this node's reachability with a seed, and then join through it."""
+    seed = request.address
+    if seed.is_relayed or not (state.is_relayed or _is_testable(state, seed)):
+        return [PassUp(request)]
+    return _start(state, seed, now, is_join=True)
+
+
+def handle_response(
+    state: RoutingState, test: ReachabilityTest, response: Message, now: float
+) -> list[Effect]:
+    """Handle the tester's response, and wait for its connection if it promises one."""
+    reply = _decode_reply(response)
+    if reply is None or reply.key == state.key:
+        # The tester is a Serf agent, or this node itself.
+        return _join_untested(state, test, is_serf_agent=reply is None)
+    test.reply = reply
+    if test.was_reached or not reply.is_connecting:
+        return _conclude(state, test, reply, now)
+    wait = WAIT_BEHIND_NAT if _shows_nat(test) else WAIT_WITHOUT_NAT
+    # The request took two round trips, and the tester's connection takes about as long.
+    wait += 2 * (now - test.started_at)
+    return [after(wait, _handle_timeout, test, reply)]
+
+
+def handle_failure(
+    state: RoutingState, test: ReachabilityTest, reason: str
+) -> list[Effect]:
+    """Discard a test whose request failed."""
+    state.tests.pop(test.nonce, None)
+    if not test.is_join:
+        return []
+    return [Notify(membership.JoinFailed(address=test.tester, reason=reason))]
+
+
+def _start(
+    state: RoutingState, tester: Address, now: float, *, is_join: bool, attempt: int = 1
+) -> list[Effect]:
+    test = ReachabilityTest(
+        tester=tester,
+        address=state.local_address,
+        nonce=state.rng.randrange(2**31, 2**32),
+        started_at=now,
+        is_join=is_join,
+        attempt=attempt,
+    )
+    state.tests.put(test.nonce, test)
+    state.tested_networks.put(_network_of(tester), None)
+    # With ``--reachable no``, the request only finds out the tester's key and our site.
+    source = test.address if state.setting is Reachable.AUTO else None
+    ping = Ping(
+        seq_no=test.nonce, node=NO_NAME, source=source, source_node=REQUEST_MARKER
+    )
+    timeout = JOIN_TIMEOUT if is_join else REQUEST_TIMEOUT
+    return [
+        Count("routing.reachability_tests"),
+        OpenStream(stream=test, to=tester, message=ping, timeout=timeout),
+    ]
+
+
+def _decode_reply(response: Message) -> ReplyFromTester | None:
+    if not isinstance(response, Ack) or not response.payload:
+        return None
+    try:
+        message = decode_datagram(response.payload)
+    except DecodeError:
+        return None
+    if message is None or not isinstance(message.datagram, ReachabilityReply):
+        return None
+    return ReplyFromTester(
+        key=message.sender,
+        observed_host=message.datagram.observed_host,
+        is_connecting=message.datagram.is_connecting,
+        is_relayed=message.datagram.is_relayed,
+    )
+
+
+def _join_untested(
+    state: RoutingState, test: ReachabilityTest, *, is_serf_agent: bool
+) -> list[Effect]:
+    if state.is_relayed and is_serf_agent:
+        reason = (
+            f"{test.tester} is a Serf agent, which cannot relay for this node; use a"
+            " gossipchat node as the seed, or pass --reachable yes"
+        )
+        return handle_failure(state, test, reason)
+    state.tests.pop(test.nonce, None)
+    return [PassUp(membership.JoinClusterRequest(test.tester))] if test.is_join else []
+
+
+def _handle_timeout(
+    state: RoutingState, test: ReachabilityTest, reply: ReplyFromTester, now: float
+) -> list[Effect]:
+    if test.was_reached:
+        return []
+    # After a stall, the connection may be waiting in the accept queue.
+    is_doubtful = state.stalled_at > test.started_at or not _shows_nat(test)
+    if is_doubtful and not state.is_relayed and test.attempt < ATTEMPTS_WITHOUT_NAT:
+        is_join = test.is_join
+        test.is_join = False
+        return _start(
+            state, test.tester, now, is_join=is_join, attempt=test.attempt + 1
+        )
+    return _conclude(state, test, reply, now)
+
+
+def _conclude(
+    state: RoutingState, test: ReachabilityTest, reply: ReplyFromTester, now: float
+) -> list[Effect]:
+    """Act on the result of a test, and continue the join that was waiting for it."""
+    effects: list[Effect] = []
+    if test.address == state.local_address and not state.is_leaving:
+        effects += _apply_result(state, test, reply, now)
+    if not test.is_join:
+        return effects
+    test.is_join = False
+    if state.is_relayed:
+        return effects + relays.link_then_join(state, reply.key, test.tester, now)
+    return [*effects, PassUp(membership.JoinClusterRequest(test.tester))]
+
+
+def _apply_result(
+    state: RoutingState, test: ReachabilityTest, reply: ReplyFromTester, now: float
+) -> list[Effect]:
+    effects: list[Effect] = []
+    is_relayed = _should_be_relayed(state, test, reply)
+    if not reply.is_relayed:
+        effects += _record_evidence(state, test, reply, is_relayed=is_relayed)
+    if is_relayed != state.is_relayed:
+        effects += _switch(state, test, now, is_relayed=is_relayed)
+    if is_relayed and not reply.is_relayed:
+        # Name a relay in the very first announcement, so that it can be answered.
+        state.relays = state.relays or (reply.key,)
+        if test.is_join:
+            state.seed_addresses.put(reply.key, test.tester)
+    return [*effects, *state.announce(), *relays.schedule_review(state, now)]
+
+
+def _record_evidence(
+    state: RoutingState,
+    test: ReachabilityTest,
+    reply: ReplyFromTester,
+    *,
+    is_relayed: bool,
+) -> list[Effect]:
+    """Remember what a test by a reachable member has shown."""
+    schedule = state.schedule
+    if reply.is_connecting or state.setting is Reachable.NO:
+        schedule.is_outdated = False
+    if test.was_reached:
+        schedule.is_confirmed = True
+        return []
+    if not is_relayed:
+        return []
+    if reply.is_connecting:
+        schedule.witness = reply.key
+    site = site_of(reply.observed_host) if _shows_nat(test) else UNKNOWN_SITE
+    if site == state.site:
+        return []
+    state.site = site
+    return [PersistCounter(what=SITE_COUNTER, value=site)]
+
+
+def _should_be_relayed(
+    state: RoutingState, test: ReachabilityTest, reply: ReplyFromTester
+) -> bool:
+    if state.setting is not Reachable.AUTO or not reply.is_connecting:
+        return state.is_relayed
+    schedule = state.schedule
+    if reply.is_relayed:
+        # A neighbor behind the same router can always connect to us. Assume that we
+        # need relays as it does, until a reachable member shows otherwise.
+        return state.is_relayed or not any(
+            member.can_relay and member.is_live for member in state.members
+        )
+    if test.was_reached:
+        # The tester may be inside our network, unlike the member that failed.
+        witness = state.members.get(schedule.witness) if schedule.witness else None
+        is_contested = witness is not None and witness.can_relay
+        return state.is_relayed and is_contested and schedule.witness != reply.key
+    if state.is_relayed or not schedule.is_confirmed:
+        return True
+    # Other members can connect to us, so this one may be broken or lying. Believe it
+    # only if it is evidently on the far side of a NAT.
+    is_outside = _is_private(test.address) and not _is_private(test.tester)
+    return _shows_nat(test) and (test.is_join or is_outside)
+
+
+def _switch(
+    state: RoutingState, test: ReachabilityTest, now: float, *, is_relayed: bool
+) -> list[Effect]:
+    state.is_relayed = is_relayed
+    state.had_relay_at = now
+    state.udp_blocked.clear()
+    schedule = state.schedule
+    schedule.is_confirmed = not is_relayed
+    if not is_relayed:
+        schedule.witness = None
+        state.relays = ()
+        state.seed_addresses.clear()
+    # A node that has only taken a neighbor's word for it should soon find out more.
+    has_evidence = schedule.witness is not None
+    schedule.interval = FIRST_RELAYED_INTERVAL if has_evidence else FIRST_INTERVAL
+    change = ReachabilityChanged(
+        is_relayed=is_relayed, address=test.address, tester=test.tester
+    )
+    return [
+        PersistCounter(what=RELAYED_COUNTER, value=int(is_relayed)),
+        Notify(change),
+        *_schedule(state, schedule.interval, now),
+    ]
+
+
+# --- Deciding when to test again ------------------------------------------------------
+
+
+def suspect_move(state: RoutingState, now: float) -> list[Effect]:
+    """Test until there is a result, because this host may be on another network."""
+    if state.setting is Reachable.YES:
+        return []
+    schedule = state.schedule
+    schedule.is_outdated = True
+    schedule.is_confirmed = False
+    schedule.witness = None
+    schedule.interval = FIRST_INTERVAL
+    return _schedule(state, 0.0, now)
+
+
+def consider_tester(state: RoutingState, member: KnownNode, now: float) -> list[Effect]:
+    """
+    Request a test from a member if it is the first on a network other than ours.
+
+    The members of an office can all reach each other. They find out that they are
+    behind NAT only when a member appears outside it.
+    """
+    if member.status is not Status.ALIVE or not member.can_relay:
+        return []
+    network = _network_of(member.address)
+    if network == _network_of(state.local_address) or network in state.tested_networks:
+        return []
+    state.tested_networks.put(network, None)
+    return request_test(state, member, now)
+
+
+def request_test(state: RoutingState, member: KnownNode, now: float) -> list[Effect]:
+    """Have a particular member test this node, unless it is already relayed."""
+    if state.is_relayed or not _is_testable(state, member.address):
+        return []
+    state.next_testers.put(member.key, None)
+    # In a large cluster, many nodes learn of the same member at the same time.
+    return _schedule(state, state.rng.uniform(0, FIRST_INTERVAL / 2), now)
+
+
+def _schedule(state: RoutingState, delay: float, now: float) -> list[Effect]:
+    if state.schedule.due <= now + delay:
+        return []
+    state.schedule.due = now + delay
+    return [after(delay, _run_scheduled_test, state.schedule.due)]
+
+
+def _run_scheduled_test(state: RoutingState, due: float, now: float) -> list[Effect]:
+    schedule = state.schedule
+    if due != schedule.due or state.is_leaving:
+        return []
+    schedule.due = inf
+    is_periodic = state.is_relayed and state.setting is Reachable.AUTO
+    if not (is_periodic or schedule.is_outdated or state.next_testers):
+        return []
+
+    effects: list[Effect] = []
+    tester = _choose_tester(state, now)
+    address = relays.address_to_dial(state, tester, now) if tester else None
+    if address is not None and (state.is_relayed or _is_testable(state, address)):
+        effects += _start(state, address, now, is_join=False)
+    elif not state.is_relayed and not state.next_testers:
+        # There is nobody to ask. The next join will include a test.
+        return []
+    delay = max(0.0 if state.next_testers else schedule.interval, FIRST_INTERVAL)
+    is_settled = is_periodic and not schedule.is_outdated
+    limit = MAX_RELAYED_INTERVAL if is_settled else MAX_DIRECT_INTERVAL
+    schedule.interval = min(2 * delay, limit)
+    return effects + _schedule(state, delay, now)
+
+
+def _choose_tester(state: RoutingState, now: float) -> AuthorKey | None:
+    schedule = state.schedule
+    schedule.turn += 1
+    if state.next_testers:
+        return state.next_testers.pop_oldest()[0]
+    if state.is_relayed:
+        witness = state.members.get(schedule.witness) if schedule.witness else None
+        if witness is not None and witness.can_relay and witness.is_live:
+            return witness.key
+        candidates = state.linked_relays()
+    else:
+        reachable = [member for member in state.members if member.can_relay]
+        live = [member for member in reachable if member.status is Status.ALIVE]
+        # After a move, the members that we can still reach are probably public ones.
+        public = [member for member in reachable if not _is_private(member.address)]
+        preferred = (public or live) if schedule.turn % 2 == 1 else live
+        candidates = [member.key for member in preferred or reachable]
+    return state.rng.choice(candidates) if candidates else None
+
+
+def _is_testable(state: RoutingState, tester: Address) -> bool:
+    is_local = _is_loopback(tester) or _is_loopback(state.local_address)
+    return state.setting is Reachable.AUTO and not is_local
+
+
+def _shows_nat(test: ReachabilityTest) -> bool:
+    return test.reply is not None and test.reply.observed_host != test.address.host
+
+
+def _is_loopback(address: Address) -> bool:
+    return address.host.startswith("127.") or address.host == "::1"
+
+
+@lru_cache(maxsize=4096)
+def _is_private(address: Address) -> bool:
+    host = ipaddress.ip_address(address.packed)
+    return any(host in network for network in _PRIVATE_NETWORKS)
+
+
+def _network_of(address: Address) -> bytes:
+    """Return a prefix that rarely spans a NAT: an IPv4 /16 or an IPv6 /48."""
+    packed = address.packed
+    return packed[:2] if len(packed) == 4 else packed[:6]

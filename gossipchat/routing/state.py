@@ -1,0 +1,246 @@
+"""The state of routing, which the other modules of this package update in place."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from math import inf
+from random import Random
+from typing import TypeVarTuple
+
+from msgspec import Struct
+
+from gossipchat.effects import StartTimer
+from gossipchat.membership.events import AddressChanged, OpenStream
+from gossipchat.replication.events import Link, LinkOpened
+from gossipchat.routing.directory import (
+    UNKNOWN_SITE,
+    KnownNode,
+    RouteDirectory,
+    RouteTag,
+    relay_id,
+)
+from gossipchat.routing.events import Effect, PassUp, Reachable
+from gossipchat.types import Address, AuthorKey, BoundedDict, relayed_address
+
+Args = TypeVarTuple("Args")
+
+SILENCE_TTL = 1.0
+"""Seconds for which a link counts as silent after a ``LinkSilent`` event. The event
+repeats every half second for as long as it applies."""
+
+MAX_SEEN_PACKETS = 4096
+"""Number of recent packets whose second copy is recognized. A duplicate that arrives
+later than that is delivered again, which the protocols tolerate."""
+
+MAX_PENDING = 256
+"""Maximum number of concurrent reachability tests, and also of link queries."""
+
+
+class RoutingTimer(Struct, frozen=True):
+    """The key of a timer that calls ``function(state, *args, now)``."""
+
+    function: Callable[..., list[Effect]]
+    args: tuple[object, ...]
+
+    def __repr__(self) -> str:
+        """Format the callback like a function call."""
+        return f"{self.function.__name__}{self.args}"
+
+
+def after(
+    seconds: float,
+    function: Callable[[RoutingState, *Args, float], list[Effect]],
+    *args: *Args,
+) -> StartTimer:
+    """Return an effect that calls ``function(state, *args, now)`` after a delay."""
+    return StartTimer(key=RoutingTimer(function=function, args=args), delay=seconds)
+
+
+class OpenLink(Struct):
+    """An open link to a peer."""
+
+    number: Link
+    opened_at: float
+    heard_at: float
+    """When the link opened, or last delivered a routing frame."""
+    silent_at: float = -inf
+    """When TCP last reported that the peer's host is not acknowledging data."""
+
+    def is_silent(self, now: float) -> bool:
+        """Return whether data that is written to the link is currently stuck."""
+        return now - self.silent_at < SILENCE_TTL
+
+
+class DialHistory(Struct):
+    """The recent failures to open, or keep open, a link to one member."""
+
+    failures: int = 0
+    retry_at: float = -inf
+
+
+class LinkQuestion(Struct, eq=False):
+    """A TCP ping to a relayed member, which its relays answer (see ``streams``)."""
+
+    request: OpenStream
+    target: AuthorKey
+    nonce: int
+    has_report: bool = False
+    is_acknowledged: bool = False
+
+
+class ReplyFromTester(Struct, frozen=True):
+    """A tester's response to the request for a test. See ``ReachabilityReply``."""
+
+    key: AuthorKey
+    observed_host: str
+    is_connecting: bool
+    is_relayed: bool
+
+
+class ReachabilityTest(Struct, eq=False):
+    """One attempt to have another member connect to this node."""
+
+    tester: Address
+    address: Address
+    """The address of this host that is being tested."""
+    nonce: int
+    started_at: float
+    is_join: bool
+    """Whether this node will join the cluster through the tester afterward."""
+    attempt: int = 1
+    reply: ReplyFromTester | None = None
+    was_reached: bool = False
+
+
+class ReachabilitySchedule(Struct):
+    """What earlier reachability tests found, and when the next one is due."""
+
+    due: float = inf
+    interval: float = 0.0
+    turn: int = 0
+    is_confirmed: bool = False
+    """Whether a member has connected to this node at its current address."""
+    is_outdated: bool = False
+    """Whether this node may have moved since the last conclusive test."""
+    witness: AuthorKey | None = None
+    """The member that could not connect to this node, while it is relayed."""
+
+
+@dataclass(slots=True)
+class RoutingState:
+    """The mutable state behind ``Routing``."""
+
+    key: AuthorKey
+    local_address: Address
+    """The address of this host, which it advertises unless it is relayed."""
+    setting: Reachable
+    rng: Random
+    has_log: bool
+    is_relayed: bool
+    site: int
+
+    members: RouteDirectory = field(default_factory=RouteDirectory)
+    links: dict[AuthorKey, OpenLink] = field(default_factory=dict)
+    peers_by_link: dict[Link, AuthorKey] = field(default_factory=dict)
+    opening: LinkOpened | None = None
+    """The newest link, which the overlay may have refused."""
+    is_leaving: bool = False
+    stalled_at: float = -inf
+
+    # Used by ``paths`` and ``streams``.
+    last_serial: int = 0
+    seen: BoundedDict[tuple[AuthorKey, int], None] = field(
+        default_factory=lambda: BoundedDict(MAX_SEEN_PACKETS)
+    )
+    last_hops: BoundedDict[AuthorKey, AuthorKey] = field(default_factory=BoundedDict)
+    """The relay through which each member's most recent packet arrived."""
+    reply_addresses: BoundedDict[Address, AuthorKey] = field(
+        default_factory=BoundedDict
+    )
+    """Addresses from routed pings whose senders are not in the member list yet."""
+    udp_blocked: BoundedDict[AuthorKey, float] = field(default_factory=BoundedDict)
+    """Reachable members that UDP does not reach, and when to stop using links."""
+    link_replies: BoundedDict[AuthorKey, float] = field(default_factory=BoundedDict)
+    """Members that have found UDP to be blocked, and when to stop replying by link."""
+    questions: dict[int, LinkQuestion] = field(default_factory=dict)
+    synced_at: float = -inf
+
+    # Used by ``relays``.
+    relays: tuple[AuthorKey, ...] = ()
+    """The relays that this node's tag names. They may be unreachable at the moment."""
+    wanted: dict[AuthorKey, None] = field(default_factory=dict)
+    """The peers to which routing keeps links, as an ordered set."""
+    dialing: set[AuthorKey] = field(default_factory=set)
+    dial_history: BoundedDict[AuthorKey, DialHistory] = field(
+        default_factory=BoundedDict
+    )
+    seed_addresses: BoundedDict[AuthorKey, Address] = field(default_factory=BoundedDict)
+    """The address at which each seed responded, which it may not be advertising."""
+    pending_joins: dict[AuthorKey, list[Address]] = field(default_factory=dict)
+    """The seeds that this node will join through once it has dialed them."""
+    review_due: float = inf
+    keepalive_due: float = inf
+    had_relay_at: float = 0.0
+    announced: AddressChanged | None = None
+
+    # Used by ``reachability``.
+    tests: BoundedDict[int, ReachabilityTest] = field(
+        default_factory=lambda: BoundedDict(MAX_PENDING)
+    )
+    schedule: ReachabilitySchedule = field(default_factory=ReachabilitySchedule)
+    tested_networks: BoundedDict[bytes, None] = field(default_factory=BoundedDict)
+    next_testers: BoundedDict[AuthorKey, None] = field(default_factory=BoundedDict)
+    dial_backs: int = 0
+    """Number of connections that this node is opening for other members' tests."""
+
+    @property
+    def address(self) -> Address:
+        """The address that this node advertises."""
+        return relayed_address(self.key) if self.is_relayed else self.local_address
+
+    @property
+    def route_tag(self) -> str:
+        """The value of this node's ``gc-route`` tag, or "" if it needs none."""
+        if not self.is_relayed:
+            return ""
+        relays = tuple(map(relay_id, self.relays))
+        return RouteTag(relays=relays, lan=self.local_address, site=self.site).encode()
+
+    def announce(self) -> list[Effect]:
+        """Tell membership about this node's address and route, if they have changed."""
+        change = AddressChanged(address=self.address, route=self.route_tag)
+        if change == self.announced:
+            return []
+        self.announced = change
+        return [PassUp(change)]
+
+    def has_working_link(self, peer: AuthorKey, now: float) -> bool:
+        """Return whether there is a link to a peer whose data is getting through."""
+        link = self.links.get(peer)
+        return link is not None and not link.is_silent(now)
+
+    def linked_relays(self) -> list[AuthorKey]:
+        """Return those of this node's relays to which it has a link."""
+        return [relay for relay in self.relays if relay in self.links]
+
+    def lan_address_of(self, member: KnownNode, now: float) -> Address | None:
+        """Return a relayed member's own address, if it seems to be on our network."""
+        lan = member.route.lan
+        if not self.is_relayed or lan is None or lan == self.local_address:
+            return None
+        sites = {self.site, member.route.site}
+        if UNKNOWN_SITE not in sites:
+            if len(sites) == 1:
+                return lan
+            # One router can have several public addresses. That matters only when the
+            # LAN is the last way to reach the member.
+            if any(self.has_working_link(relay, now) for relay in self.relays):
+                return None
+        return lan if _subnet_of(lan) == _subnet_of(self.local_address) else None
+
+
+def _subnet_of(address: Address) -> bytes:
+    """Return the prefix of the most common size of LAN: an IPv4 /24 or an IPv6 /64."""
+    packed = address.packed
+    return packed[:3] if len(packed) == 4 else packed[:8]
