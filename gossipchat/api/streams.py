@@ -7,7 +7,6 @@ A stream calls its ``wake`` callback when it may have an item. The connection ca
 
 from __future__ import annotations
 
-import sys
 from abc import ABC, abstractmethod
 from collections import deque
 from collections.abc import Callable, Hashable, Iterable, Iterator
@@ -43,8 +42,8 @@ MAX_TOTAL_QUEUED_BYTES = 2 * 1024 * 1024
 MIN_QUEUED_BYTES = 4096
 """Size that a stream can always use, even if stalled clients hold the total."""
 
-REACTION_BYTES = 100
-"""The approximate memory that the nick of one reaction takes."""
+MESSAGE_OVERHEAD_BYTES = 200
+"""The memory that a message is charged in addition to its content."""
 
 MAX_QUEUED_CHANGES = 16_384
 """Default limit on the changes that a ``Listing`` queues for a slow client."""
@@ -104,7 +103,7 @@ class MessageQueue:
         if self._is_closed:
             return
         for message in messages:
-            if self.is_full:
+            if self.is_full or message.is_elided:
                 self._items.append(message.n)
             else:
                 self._items.append(message)
@@ -432,7 +431,4 @@ class Tail(_MessageStream):
 
 
 def _size_of(message: ChatMessage) -> int:
-    """Estimate the memory that a message's variable parts take, in bytes."""
-    texts = (message.text, message.edited or "", message.tags)
-    reaction_count = sum(len(nicks) for _, nicks in message.reactions)
-    return sum(map(sys.getsizeof, texts)) + reaction_count * REACTION_BYTES
+    return message.content_size + MESSAGE_OVERHEAD_BYTES

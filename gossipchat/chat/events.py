@@ -78,6 +78,17 @@ class ChatMessage(Struct, frozen=True):
     """See ``SayRequest``. Set only until the message is persisted."""
     due_ms: int | None = None
     """The time before which the message is hidden. Set only until it is persisted."""
+    is_elided: bool = False
+    """Whether the content was left out because the page that was read had grown too
+    large. The message can be read again by its arrival number."""
+
+    @property
+    def content_size(self) -> int:
+        """The approximate memory in bytes that the text, tags and reactions take."""
+        texts = (self.text, self.edited or "", self.tags)
+        # A string takes four bytes per character if it contains an emoji.
+        text_size = sum(len(text) * (1 if text.isascii() else 4) for text in texts)
+        return text_size + 100 * sum(len(nicks) for _, nicks in self.reactions)
 
     @classmethod
     def from_entry(

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import sqlite3
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from itertools import chain
+from itertools import chain, islice
 from math import inf
 from pathlib import Path
 from typing import Any, Literal, NamedTuple
@@ -42,6 +42,15 @@ create hundreds of thousands per day."""
 
 MAX_TARGETS_PER_QUERY = 500
 """Maximum number of references that one query looks up amendments for."""
+
+MAX_LISTED_TOPIC_CHARACTERS = 500
+"""Length at which topics are truncated in the list of rooms, which has all of them."""
+
+MAX_PAGE_BYTES = 4 * 1024 * 1024
+"""Size of a page's content beyond which its remaining messages are elided."""
+
+MESSAGES_PER_STEP = 128
+"""Number of a page's messages that are in memory before they can be elided."""
 
 MAX_EMOJI = 32
 """Maximum number of different reactions that are reported for a message."""
@@ -96,6 +105,27 @@ class DirectConversation(NamedTuple):
     other_nick: str
 
 
+class PageLimiter:
+    """
+    Limit the memory that one page of messages takes.
+
+    Shortening the page would make it look like the end of the history. The page keeps
+    all of its messages instead, but those beyond the limit have no content.
+    """
+
+    def __init__(self) -> None:
+        self._size = 0
+
+    def fit(self, message: ChatMessage) -> ChatMessage:
+        """Return the page's next message, with ``is_elided`` if the page is full."""
+        if self._size >= MAX_PAGE_BYTES:
+            return replace(
+                message, text="", edited=None, tags="", reactions=(), is_elided=True
+            )
+        self._size += message.content_size
+        return message
+
+
 class Reader:
     """
     Queries on a read-only connection. Each query sees everything committed before it.
@@ -131,7 +161,7 @@ class Reader:
         """
         where = conversation_filter(room, peer)
         where += " ORDER BY n DESC" if since is None else " AND n > :since ORDER BY n"
-        page = self.apply_amendments(
+        page = self._read_page(
             self.select(where, limit, room=room, peer=peer, since=since)
         )
         return page[::-1] if since is None else page
@@ -182,8 +212,15 @@ class Reader:
 
         order = OLDEST_FIRST if from_oldest else NEWEST_FIRST
         where = f"{' AND '.join(conditions)} {order}"
-        page = self.apply_amendments(self.select(where, limit, **parameters))
+        page = self._read_page(self.select(where, limit, **parameters))
         return page if from_oldest else page[::-1]
+
+    def _read_page(self, entries: Iterator[ChatMessage]) -> list[ChatMessage]:
+        limiter = PageLimiter()
+        page: list[ChatMessage] = []
+        while step := list(islice(entries, MESSAGES_PER_STEP)):
+            page += map(limiter.fit, self.apply_amendments(step))
+        return page
 
     def _bound_condition(
         self, operator: Literal["<", ">"], bound: EntryId | int
@@ -294,7 +331,8 @@ class Reader:
         rows = self.database.execute(
             f"""
             SELECT name,
-                (SELECT text FROM entries CROSS JOIN feeds ON feeds.id = feed
+                (SELECT substr(text, 1, {MAX_LISTED_TOPIC_CHARACTERS})
+                 FROM entries CROSS JOIN feeds ON feeds.id = feed
                  WHERE room = rooms.id AND kind = 'topic' {NEWEST_FIRST} LIMIT 1),
                 (SELECT wall FROM entries CROSS JOIN feeds ON feeds.id = feed
                  WHERE room = rooms.id AND kind IN {HISTORY_KINDS}

@@ -20,6 +20,7 @@ from gossipchat.errors import UsageError
 from gossipchat.store.database import SEARCH_INDEX, fetch_value, get_mark, set_mark
 from gossipchat.store.reader import (
     NEWEST_FIRST,
+    PageLimiter,
     Reader,
     conversation_filter,
     in_display_order,
@@ -87,6 +88,7 @@ def search(
         peer=peer,
     )
 
+    limiter = PageLimiter()
     results: dict[EntryId, ChatMessage] = {}
     while len(results) < limit:
         page = list(islice(candidates, CANDIDATES_PER_PAGE))
@@ -95,7 +97,7 @@ def search(
         for original, amended in zip(page, reader.apply_amendments(page), strict=True):
             message = _message_showing(reader, original.text, amended)
             if message is not None:
-                results[message.id] = message
+                results[message.id] = limiter.fit(message)
     return in_display_order(list(results.values())[:limit])
 
 

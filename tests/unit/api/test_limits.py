@@ -3,10 +3,13 @@
 import json
 
 import pytest
+from msgspec.structs import replace
+from twisted.internet.defer import Deferred
 
 from gossipchat.api.streams import (
     MAX_QUEUED_BYTES,
     MAX_TOTAL_QUEUED_BYTES,
+    MessageQueue,
     MessageTotals,
 )
 from tests.unit.api.builders import (
@@ -70,6 +73,17 @@ def test_message_that_is_deleted_while_its_page_waits_is_skipped() -> None:
     del node.stored_messages[-2]
 
     assert texts(client.resume_reading()) == LARGE_TEXTS[:-2] + LARGE_TEXTS[-1:]
+
+
+def test_elided_message_is_read_again_although_the_queue_has_room() -> None:
+    node = node_with_messages("hello")
+    (stored,) = node.stored_messages
+    elided = replace(stored, text="", is_elided=True)
+
+    reading = MessageQueue(node, MessageTotals("test"), [elided]).pop()
+
+    assert isinstance(reading, Deferred)
+    assert reading.result == stored
 
 
 def test_stalled_clients_share_one_limit_and_miss_nothing() -> None:

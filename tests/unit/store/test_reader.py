@@ -13,8 +13,12 @@ from gossipchat.chat.messages import TEXT_KINDS
 from gossipchat.effects import Gap
 from gossipchat.errors import StoreError, UsageError
 from gossipchat.log.entry import Entry
-from gossipchat.store.reader import MAX_REACTIONS
-from gossipchat.store.search import INDEX_STEP
+from gossipchat.store.reader import (
+    MAX_LISTED_TOPIC_CHARACTERS,
+    MAX_PAGE_BYTES,
+    MAX_REACTIONS,
+)
+from gossipchat.store.search import INDEX_STEP, search
 from gossipchat.types import EntryId, Reference, RoomName
 from tests.unit.store.builders import (
     ANN,
@@ -399,3 +403,35 @@ def test_search_with_no_words_or_too_many_is_rejected(
 ) -> None:
     with pytest.raises(UsageError):
         store.search(words)
+
+
+def test_messages_beyond_the_size_limit_of_a_page_are_elided(
+    store: BlockingStore,
+) -> None:
+    text = "word 🙂" + "x" * 8000
+    author = make_author()
+    for _ in range(15):
+        batch = author.compose([make_entry(text) for _ in range(10)])
+        store.persist(persist_request_with(batch))
+
+    pages = [
+        store.reader.messages(LOBBY, since=None, limit=1000),
+        store.reader.history(LOBBY, None, None, 1000, from_oldest=False, kinds=None),
+        store.read(lambda reader: search(reader, "word", LOBBY, 1000)),
+    ]
+
+    for page in pages:
+        assert [message.n for message in page] == list(range(1, 151))
+        assert sum(message.content_size for message in page) < 1.01 * MAX_PAGE_BYTES
+        assert page[0].is_elided
+        assert page[-1].text == text
+    assert store.reader.messages(None, since=0, limit=1)[0].text == text
+
+
+def test_long_topic_is_truncated_in_the_list_of_rooms(store: BlockingStore) -> None:
+    batch = make_author().compose([make_entry("x" * 8000, kind="topic")])
+    store.persist(persist_request_with(batch))
+
+    ((_, topic, _),) = store.reader.rooms()
+
+    assert topic == "x" * MAX_LISTED_TOPIC_CHARACTERS
