@@ -50,6 +50,10 @@ CLOCK_CHECK_INTERVAL = 60.0
 """Maximum seconds between checks for future-dated messages that are due. A single long
 timer would not notice if the wall clock were adjusted."""
 
+MAX_WRITE_BYTES = 256 * 1024
+MAX_WRITE_ENTRIES = 512
+"""The limits for one ``Persist`` request, which the store writes in one transaction."""
+
 REREAD_RETRY_DELAY = 5.0
 """Seconds before a reread is retried after a disk error."""
 
@@ -263,7 +267,10 @@ class Chat:
             timer = state.call_later(wait, self._admit)
         else:
             timer = state.call_later(0, self._admit_remaining)
-        return [*failed, *self._write(decoded, is_local=False), *timer]
+        writes: list[Effect] = []
+        for group in _group_for_writing(decoded):
+            writes += self._write(group, is_local=False)
+        return [*failed, *writes, *timer]
 
     def _admit_remaining(self) -> list[Effect]:
         """Continue ``_admit`` now, even if its own timer is running."""
@@ -475,3 +482,20 @@ class Chat:
                 )
             self.rules.add(message)
         return Deliver(chat_messages)
+
+
+def _group_for_writing(batches: Iterable[StoredBatch]) -> Iterator[list[StoredBatch]]:
+    """Divide batches into groups within the limits for one write, in order."""
+    group: list[StoredBatch] = []
+    size = 0
+    entries = 0
+    for stored in batches:
+        size += len(stored.batch.encoded)
+        entries += stored.batch.count
+        if group and (size > MAX_WRITE_BYTES or entries > MAX_WRITE_ENTRIES):
+            yield group
+            group = []
+            size = len(stored.batch.encoded)
+            entries = stored.batch.count
+        group.append(stored)
+    yield group

@@ -1,7 +1,7 @@
 """Background jobs that verify, trim and salvage the database in small steps."""
 
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
@@ -18,7 +18,7 @@ from gossipchat.net.connections import wall_ms
 from gossipchat.node.async_utils import call_in_worker
 from gossipchat.node.retention_clock import RetentionClock
 from gossipchat.peer import Event
-from gossipchat.replication.events import CorruptionFound, FloorRaised, Salvaged
+from gossipchat.replication.events import CorruptionFound, Salvaged
 from gossipchat.store.config import StoreConfig
 from gossipchat.store.repair import salvage, verify_batches
 from gossipchat.store.store import Store
@@ -32,13 +32,6 @@ FIRST_CHECK_DELAY = 10.0
 STEP_PAUSE = 0.25
 """Seconds between steps of verifying or trimming, which keeps the job to about 3% of a
 CPU core."""
-
-GROWTH_CHECK_INTERVAL = 5.0
-"""Seconds between checks of how much the database has grown. A new node can backfill a
-very long history well before ``trim_interval`` has passed."""
-
-GROWTH_DIVISOR = 8
-"""The database is trimmed early once it has grown by ``max_bytes`` divided by this."""
 
 SALVAGE_DELAY = 1.0
 """Seconds after startup at which salvaging begins."""
@@ -86,21 +79,19 @@ class StoreMaintenance(Struct):
             log.error("cannot verify the database: {error}", error=str(exc))
 
     async def trim(self, config: StoreConfig) -> None:
-        """Periodically delete the entries that exceed the retention limits."""
+        """Periodically delete the entries that exceed ``max_age`` or a quota."""
         clock = RetentionClock(wall_ms, self.reactor.seconds)
         delay = min(config.trim_interval, FIRST_CHECK_DELAY)
         while True:
-            await self._wait_until_trim_is_due(delay, config)
-            raised_floors: Sequence[FloorRaised] = ()
+            await deferLater(self.reactor, delay)
+            has_deleted = False
             # A failing disk is already reported in the node's status.
             with suppress(GossipChatError):
-                raised_floors = await call_in_worker(
-                    self.reactor, self.store.trim, config, clock.now_ms()
+                has_deleted = await call_in_worker(
+                    self.reactor, self.store.trim, clock.now_ms()
                 )
-            for raised_floor in raised_floors:
-                self.feed(raised_floor)
             # One step deletes only a little, so continue soon if it found anything.
-            delay = STEP_PAUSE if raised_floors else config.trim_interval
+            delay = STEP_PAUSE if has_deleted else config.trim_interval
             self._update_quota_warning(config.author_bytes_per_day)
 
     async def salvage(
@@ -124,14 +115,6 @@ class StoreMaintenance(Struct):
                 break
             await deferLater(self.reactor, SALVAGE_ROUND_PAUSE)
         self.store.end_salvage()
-
-    async def _wait_until_trim_is_due(self, delay: float, config: StoreConfig) -> None:
-        """Wait for the delay to pass, or until the database has grown significantly."""
-        due = self.reactor.seconds() + delay
-        while (remaining := due - self.reactor.seconds()) > 0:
-            await deferLater(self.reactor, min(remaining, GROWTH_CHECK_INTERVAL))
-            if 0 < config.max_bytes < GROWTH_DIVISOR * self.store.bytes_since_trim:
-                return
 
     def _update_quota_warning(self, daily_quota: int) -> None:
         self.warnings.pop("quota", None)

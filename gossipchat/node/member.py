@@ -71,6 +71,7 @@ from gossipchat.node.status import (
     StatusWatch,
     memory_warnings,
     name_contributor,
+    retention_warnings,
 )
 from gossipchat.peer import Event
 from gossipchat.replication.events import LinkOpened
@@ -628,7 +629,9 @@ class RunningMember:
         behind: dict[AuthorKey, int] = {}
         store_ok = True
         store_bytes = 0
+        counts = dict(self.driver.counts)
         if self.has_chat:
+            counts |= {f"store.{name}": n for name, n in self.store.counts.items()}
             behind = await self._count_missing_entries()
             try:
                 store_bytes = await self._read(lambda reader: reader.bytes_on_disk())
@@ -653,7 +656,7 @@ class RunningMember:
                 *memory_warnings(memory),
             ),
             uptime_s=self._reactor.seconds() - self._opened_at,
-            counts=dict(sorted(self.driver.counts.items())),
+            counts=dict(sorted(counts.items())),
             entries=replication.entries,
             behind=behind,
             store_ok=store_ok,
@@ -744,6 +747,8 @@ class RunningMember:
 
     def _storage_warnings(self) -> Iterator[str]:
         replication = self.peer.replication
+        if self.has_chat:
+            yield from retention_warnings(self.store.counts, self.store.excess_bytes)
         if self.has_chat and self.store.failure:
             yield (
                 f"{self.store.failure}; until this is fixed, the node cannot send or"
@@ -890,7 +895,9 @@ class RunningMember:
             warnings=self._warnings.local,
         )
         self._add_job(maintenance.check, stored.last_n)
-        self._add_job(maintenance.trim, self.settings.config_for("store"))
+        store_config = self.settings.config_for("store")
+        self.store.enforce(store_config, on_floor=self.driver.feed_from_thread)
+        self._add_job(maintenance.trim, store_config)
         if stored.salvage_from is not None:
             holds = self.peer.replication.holds
             self._add_job(maintenance.salvage, stored.salvage_from, holds)

@@ -205,6 +205,24 @@ class NodeMetrics(Struct, frozen=True, kw_only=True):
         yield _single(
             "store_size_bytes", "Size of the database on disk.", status.store_bytes
         )
+        yield _labeled(
+            "store_deleted_entries_total",
+            "Entries deleted by retention, by the limit that they exceeded.",
+            "reason",
+            {
+                reason: self._count(f"store.deleted.{reason}")
+                for reason in ("age", "quota", "size")
+            },
+        )
+        yield _labeled(
+            "store_refused_total",
+            "Access statements and writes that did not fit into the storage limits.",
+            "kind",
+            {
+                kind: self._count(f"store.refused.{kind}")
+                for kind in ("statements", "writes")
+            },
+        )
         yield _histogram(
             "store_commit_duration_seconds",
             "Time from submitting a write until it is on disk.",

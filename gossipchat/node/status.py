@@ -1,6 +1,7 @@
 """A node's status, the warnings that it contains, and subscriptions to it."""
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
+from math import ceil
 
 from msgspec import Struct, field
 from twisted.internet.defer import Deferred
@@ -144,6 +145,41 @@ def memory_warnings(budgets: Iterable[MemoryUsage]) -> list[str]:
             name = escape_invisible(str(usage.largest)[:MAX_CONTRIBUTOR_CHARACTERS])
             warning += f"; the largest contributor is {name}"
         warnings.append(warning)
+    return warnings
+
+
+def retention_warnings(counts: Mapping[str, int], excess_bytes: int) -> list[str]:
+    """
+    Return a warning for each storage limit that has been reached since startup.
+
+    The arguments are the attributes of the same names in ``Store``. The texts contain
+    no counts, so that a flood does not change the status with every deletion.
+    """
+    texts = {
+        "deleted.size": (
+            "the data directory has reached max_bytes, so the oldest messages of the"
+            " authors that send or store the most are being deleted"
+        ),
+        "deleted.quota": (
+            "an author has exceeded author_bytes_per_day, so that author's oldest"
+            " messages were deleted"
+        ),
+        "refused.statements": (
+            "some changes to room rules or to the members of private rooms exceeded the"
+            " space reserved for them, and were deleted with their author's messages"
+        ),
+        "refused.writes": (
+            "some incoming messages had to be fetched again, because the database had"
+            " reached max_bytes and could not shrink while it was being read"
+        ),
+    }
+    warnings = [text for name, text in texts.items() if counts.get(name)]
+    if excess_bytes:
+        warnings.append(
+            f"the data directory can exceed max_bytes by {ceil(excess_bytes / MIB)} MiB"
+            " of data that the node does not delete; move backups and replaced"
+            " databases elsewhere, or raise max_bytes"
+        )
     return warnings
 
 

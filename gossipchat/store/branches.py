@@ -93,10 +93,11 @@ def split_batch(database: sqlite3.Connection, feed_row: int, at: Root) -> None:
     )
     # Each entry of the batch took an arrival number, so this one is not in use.
     n = row.n + at.first - row.first
+    # Either half may hold most of the text, so both are charged the full cost.
     database.execute(
-        "INSERT INTO runs (n, feed, first, last, tip, encoded)"
-        " VALUES (?, ?, ?, ?, ?, ?)",
-        (n, feed_row, at.first, row.last, row.tip, tail),
+        "INSERT INTO runs (n, feed, first, last, tip, cost, encoded)"
+        " SELECT ?, feed, ?, ?, ?, cost, ? FROM runs WHERE n = ?",
+        (n, at.first, row.last, row.tip, tail, row.n),
     )
 
 

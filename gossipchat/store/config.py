@@ -2,6 +2,12 @@
 
 from dataclasses import dataclass, field
 
+from gossipchat.errors import ConfigError
+
+MIN_MAX_BYTES = 4_000_000
+"""The lowest size limit. A single batch can take up more than 1 MB of the database, and
+as much again of its write-ahead log."""
+
 
 @dataclass(frozen=True)
 class StoreConfig:
@@ -12,12 +18,19 @@ class StoreConfig:
     keeps messages forever."""
 
     max_bytes: int = field(default=0, metadata={"least": 0})
-    """Database size above which this node deletes the oldest messages of the authors
-    that use the most space. The file itself never shrinks. 0 means no limit."""
+    """Maximum size of the data directory in bytes, at least 4000000. This node deletes
+    the oldest messages of the authors that send or store the most to stay below it. 0
+    means no limit."""
 
     author_bytes_per_day: int = field(default=64 << 20, metadata={"least": 0})
     """Maximum number of bytes stored per author per day. If another author exceeds it,
     this node deletes that author's oldest messages. 0 means no limit."""
 
     trim_interval: float = field(default=600.0, metadata={"least": 0.01})
-    """Seconds between checks for messages that should be deleted."""
+    """Seconds between checks of `max_age` and `author_bytes_per_day`. `max_bytes` is
+    enforced continuously."""
+
+    def __post_init__(self) -> None:
+        if 0 < self.max_bytes < MIN_MAX_BYTES:
+            reason = f"must be at least {MIN_MAX_BYTES}, or 0 for no limit"
+            raise ConfigError("store.max_bytes", self.max_bytes, reason)

@@ -17,12 +17,13 @@ from gossipchat.errors import (
     StoreOutdatedError,
 )
 from gossipchat.log.batch import PREV_OFFSET
+from gossipchat.store.accounting import INDEX_BYTES_PER_TEXT_BYTE, accounting_schema
 from gossipchat.types import EntryId, Reference
 
 APPLICATION_ID = 0x67636874
 """The value of ``PRAGMA application_id``, which is "gcht" in ASCII."""
 
-SCHEMA_VERSION = 17
+SCHEMA_VERSION = 18
 """The value of ``PRAGMA user_version``. Increment it whenever the schema changes. There
 are no migrations: a database with an older version is rebuilt from its batches (see
 ``repair``)."""
@@ -36,10 +37,23 @@ LOCK_TIMEOUT = 2.0
 FILE_SUFFIXES = ("", "-wal", "-shm")
 """The file name suffixes of a database, its write-ahead log (WAL) and the WAL index."""
 
-SEARCH_INDEX = """fts5 (text, content = '',
+SEARCH_INDEX = """fts5 (text, content = '', columnsize = 0,
     tokenize = "unicode61 remove_diacritics 2 categories 'L* M* N* Co'")"""
 """The definition of a full-text index. Marks (category M) count as word characters,
 because many Asian scripts write their vowels with them."""
+
+SHARDS = range(8)
+"""The IDs of the shards of the search index. See ``search``."""
+
+SHARD_OF = f"({{n}} >> 12) % {len(SHARDS)}"
+"""An SQL expression for the shard of the entry with the arrival number ``{n}``. Blocks
+of consecutive entries share a shard, because they tend to be deleted together."""
+
+_SHARD_TABLES = "".join(
+    f"CREATE VIRTUAL TABLE words_{shard} USING {SEARCH_INDEX};"
+    f" INSERT INTO shards (id) VALUES ({shard});"
+    for shard in SHARDS
+)
 
 PREV_HASH = f"substr(encoded, {PREV_OFFSET + 1}, 32)"
 """An SQL expression on the ``runs`` table for the hash of the entry before a batch."""
@@ -57,7 +71,6 @@ SCHEMA = f"""
         -- Where a branch starts, once retention has deleted its first entries.
         root_first INTEGER,
         root_prev BLOB,
-        bytes INTEGER NOT NULL DEFAULT 0,  -- the total size of its batches
         UNIQUE (author, epoch)
     ) STRICT;
     CREATE INDEX branches ON feeds (author, signed);
@@ -69,24 +82,15 @@ SCHEMA = f"""
         first INTEGER NOT NULL,
         last INTEGER NOT NULL,
         tip BLOB NOT NULL,
+        cost INTEGER NOT NULL,  -- see accounting.batch_cost
         encoded BLOB NOT NULL
     ) STRICT;
     CREATE UNIQUE INDEX runs_by_place ON runs (feed, first, last);
-    CREATE TRIGGER run_put AFTER INSERT ON runs BEGIN
-        UPDATE feeds SET bytes = bytes + length(new.encoded) WHERE id = new.feed;
-    END;
-    CREATE TRIGGER run_deleted AFTER DELETE ON runs BEGIN
-        UPDATE feeds SET bytes = bytes - length(old.encoded) WHERE id = old.feed;
-    END;
     CREATE TRIGGER branch_trimmed AFTER DELETE ON runs BEGIN
         UPDATE feeds SET root_first = old.first,
             root_prev = substr(old.encoded, {PREV_OFFSET + 1}, 32)
         WHERE id = old.feed AND signed != epoch
             AND (root_first IS NULL OR root_first > old.first);
-    END;
-    CREATE TRIGGER run_changed AFTER UPDATE ON runs BEGIN
-        UPDATE feeds SET bytes = bytes - length(old.encoded) WHERE id = old.feed;
-        UPDATE feeds SET bytes = bytes + length(new.encoded) WHERE id = new.feed;
     END;
 
     CREATE TABLE rooms (id INTEGER PRIMARY KEY, name TEXT NOT NULL UNIQUE) STRICT;
@@ -122,13 +126,19 @@ SCHEMA = f"""
     CREATE INDEX entries_by_target ON entries (target) WHERE target IS NOT NULL;
     CREATE INDEX private_by_peer ON entries (peer, hlc) WHERE peer IS NOT NULL;
 
-    CREATE VIRTUAL TABLE words USING {SEARCH_INDEX};
+    CREATE TABLE shards (
+        id INTEGER PRIMARY KEY,
+        indexed_up_to INTEGER NOT NULL DEFAULT 0,  -- an arrival number
+        stale_bytes INTEGER NOT NULL DEFAULT 0  -- estimated size of its deleted words
+    ) STRICT;
+    {_SHARD_TABLES}
     CREATE VIEW searched (n, text) AS SELECT n, coalesce(apart, text) FROM entries
         WHERE +room IS NOT NULL AND text != '' AND kind IN {(*HISTORY_KINDS, "edit")};
-    -- The index is contentless, so deleting from it requires the original text.
-    CREATE TRIGGER entry_deleted BEFORE DELETE ON entries BEGIN
-        INSERT INTO words (words, rowid, text) SELECT 'delete', n, text FROM searched
-        WHERE n = old.n AND n <= (SELECT value FROM marks WHERE what = 'words');
+    CREATE TRIGGER entry_deleted AFTER DELETE ON entries WHEN old.text != '' BEGIN
+        UPDATE shards SET stale_bytes = stale_bytes
+            + {INDEX_BYTES_PER_TEXT_BYTE} * length(CAST(old.text AS BLOB))
+        WHERE id = {SHARD_OF.format(n="old.n")} AND old.n <= indexed_up_to
+            AND old.room IS NOT NULL;
     END;
 
     -- Messages that are dated too far in the future to be shown yet, as MessagePack.
@@ -136,7 +146,7 @@ SCHEMA = f"""
     CREATE INDEX future_by_id ON future (feed, seq);
     CREATE INDEX future_by_due ON future (due);
 
-    -- Each author's latest introduction. It holds their name, so retention keeps it.
+    -- Each author's latest introduction. It holds their name, so it outlives its batch.
     CREATE TABLE openings (author BLOB PRIMARY KEY, hlc INTEGER, body BLOB) STRICT;
 
     -- Changes to room rules whose entries have been deleted by retention.
@@ -160,10 +170,13 @@ SCHEMA = f"""
         epoch INTEGER NOT NULL,  -- the signed epoch, even in a branch
         seq INTEGER NOT NULL,
         kind TEXT NOT NULL,
-        body BLOB NOT NULL,
-        room BLOB  -- the room's ID
+        room BLOB,
+        payer BLOB NOT NULL,  -- the author who is charged for it
+        is_protected INTEGER NOT NULL DEFAULT 0,  -- see statements
+        body BLOB NOT NULL
     ) STRICT;
     CREATE INDEX records_by_room ON room_records (room);
+    CREATE INDEX records_by_payer ON room_records (payer, is_protected);
 
     -- Members, counters and the names of private rooms, as JSON. For a member, alive is
     -- the time at which it was last seen alive.
@@ -172,6 +185,8 @@ SCHEMA = f"""
 
     -- The store's own bookkeeping; see get_mark.
     CREATE TABLE marks (what TEXT PRIMARY KEY, value ANY) STRICT, WITHOUT ROWID;
+
+    {accounting_schema()}
 """
 
 
@@ -221,7 +236,6 @@ def get_mark(database: sqlite3.Connection, name: str) -> Any:
 
     - ``n``: an arrival number that may have been used, even if its entry is gone.
     - ``boot``: the kernel's boot ID while the store is open.
-    - ``words``: the arrival number of the last entry in the search index.
     - ``damaged``: set when corruption is found, so that the next start repairs it.
     - ``salvage``: the name of an old database file that is still being salvaged.
     - ``unsettled``: set while messages in private rooms need to be decrypted again.
@@ -249,6 +263,8 @@ def connect(path: Path, mode: str = "rw") -> sqlite3.Connection:
     )
     # The store schedules checkpoints itself.
     database.execute("PRAGMA wal_autocheckpoint = 0")
+    # Overwrite deleted rows with zeros. The default depends on how SQLite was built.
+    database.execute("PRAGMA secure_delete = ON")
     # On macOS, a plain fsync does not flush the drive's cache.
     database.execute("PRAGMA fullfsync = ON")
     database.execute("PRAGMA checkpoint_fullfsync = ON")
@@ -297,6 +313,9 @@ def prepare(database: sqlite3.Connection, path: Path) -> None:
         raise StoreError(ERROR_MESSAGES[sqlite3.SQLITE_NOTADB].format(path=path))
     if has_tables:
         _check_schema_version(fetch_value(database, "PRAGMA user_version"), path)
+    else:
+        # This allows the file to shrink. It must be set before the first write.
+        database.execute("PRAGMA auto_vacuum = INCREMENTAL")
 
     if fetch_value(database, "PRAGMA journal_mode = WAL") != "wal":
         raise StoreError(
@@ -306,7 +325,7 @@ def prepare(database: sqlite3.Connection, path: Path) -> None:
     if not has_tables:
         database.executescript(
             f"BEGIN IMMEDIATE; PRAGMA application_id = {APPLICATION_ID};"
-            f"{SCHEMA}; PRAGMA user_version = {SCHEMA_VERSION}; COMMIT"
+            f"{SCHEMA} PRAGMA user_version = {SCHEMA_VERSION}; COMMIT"
         )
 
 

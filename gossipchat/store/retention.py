@@ -1,79 +1,99 @@
 """
-Delete old entries to enforce the limits in ``StoreConfig``.
+Choose and delete the data that exceeds the limits in ``StoreConfig``.
 
-Entries are deleted one batch at a time, from the start of their feed. The sequence
-number of the last deleted entry is the feed's *floor*. The floor never decreases, and a
-node neither keeps nor requests entries at or below it.
+Entries are deleted in whole batches, from the start of their feed. The sequence number
+of the last deleted entry is the feed's *floor*. A node neither keeps nor requests
+entries at or below it.
+
+What each author uses is recorded by ``accounting``. ``size_limit`` decides when space
+has to be freed, and ``statements`` rescues the rows that control access.
 """
 
 from __future__ import annotations
 
 import sqlite3
-from collections.abc import Iterable
-from heapq import heappop, heappush
+from collections import Counter
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import closing
 from itertools import pairwise
 from math import inf
 from typing import NamedTuple
 
+from msgspec import Struct, field
+
 from gossipchat.chat.messages import ROOM_CHANGE
-from gossipchat.chat.private_rooms import RECORD_OVERHEAD_BYTES
 from gossipchat.log.clock import milliseconds
 from gossipchat.replication.events import FloorRaised
+from gossipchat.store import statements
+from gossipchat.store.accounting import EVICTABLE, Account, DiskBudget, row_cost
 from gossipchat.store.config import StoreConfig
 from gossipchat.store.database import fetch_value, to_unsigned
 from gossipchat.types import AuthorKey, BoundedDict, FeedId
 
-MAX_RECORD_BYTES = 8 << 20
-"""Limit on the keys, and on the welcomes, that are stored for each author."""
+MAX_DELETIONS_PER_STEP = 256
+"""Maximum number of batches, or of other rows, that are deleted in one transaction."""
 
-MAX_BATCHES_PER_TRIM = 256
-"""Maximum number of batches that are deleted in one transaction."""
-
-DAY_MS = 24 * 3_600_000
+HOUR_MS = 3_600_000
+DAY_MS = 24 * HOUR_MS
 
 MAX_TRACKED_DAYS = 16_384
 """Maximum number of daily totals that are tracked for all authors together. The total
 that was updated least recently is evicted first."""
 
-MAX_OLD_RULES = 10_000
-"""Maximum number of changes to room rules that are kept after their entries are
-gone."""
+MAX_TRACKED_AUTHORS = 16_384
+"""Maximum number of authors whose recent traffic is tracked."""
 
-SELECT_RULE_CHANGES = """
-    SELECT author, epoch, seq, hlc, wall, name, nick, kind, text
-    FROM entries INDEXED BY {index}
-    JOIN feeds ON feeds.id = feed JOIN rooms ON rooms.id = room
-    WHERE kind IN ('mode', 'invite', 'kick')
-"""
-"""A query for the entries that change room rules, with the columns of ``old_rules``."""
+MAX_STATE_BYTES = 16 << 20
+"""Maximum size of an author's ``Account.STATE``. Deleting batches does not shrink that
+account, so the daily quota alone would not limit it."""
 
-_DELETE_EXCESS_RULES = f"""
-    DELETE FROM old_rules WHERE (author, epoch, seq) IN (
-        SELECT author, epoch, seq FROM old_rules
-        ORDER BY hlc DESC LIMIT -1 OFFSET {MAX_OLD_RULES}
-    )
-"""
+_BATCH_HLC = f"""coalesce(
+    (SELECT hlc FROM entries WHERE feed = runs.feed AND seq = last), {2**63 - 1}
+)"""
+"""An SQL expression on ``runs`` for the time of a batch. A batch that is dated too far
+in the future to be shown gets the highest possible time."""
 
-_DELETE_EXCESS_KEYS = """
-    DELETE FROM room_records WHERE rowid IN (
-        SELECT id FROM (
-            SELECT rowid AS id, sum(length(body) + :overhead)
-                OVER (PARTITION BY author, kind ORDER BY rowid DESC) AS running_total
-            FROM room_records WHERE kind != :change_kind
-        ) WHERE running_total > :max_bytes
-    )
-"""
-"""Deletes the old keys of private rooms, which chat would discard on loading anyway.
-Membership changes are never deleted."""
-
-_SELECT_FIRST_BATCHES = f"""
-    SELECT coalesce((SELECT hlc FROM entries WHERE feed = id AND seq = last),
-        {2**63 - 1}), n
-    FROM feeds CROSS JOIN runs
+_SELECT_OLDEST_FEEDS = f"""
+    SELECT id, author, {_BATCH_HLC} AS oldest FROM feeds CROSS JOIN runs
         ON n = (SELECT n FROM runs WHERE feed = id ORDER BY first LIMIT 1)
+    {{where}} ORDER BY oldest, id LIMIT {MAX_DELETIONS_PER_STEP}
 """
-"""A query for the time and arrival number of the first stored batch of each feed. A
-batch that is dated too far in the future to be shown gets the highest possible time."""
+"""A query for the feeds that have batches, sorted by the time of their first batch."""
+
+_SELECT_USAGE = f"""
+    SELECT author, sum(bytes), total(bytes) FILTER (WHERE account = '{Account.STATE}')
+    FROM usage WHERE {EVICTABLE} GROUP BY author
+"""
+
+_DELETE_NICKS = f"""
+    DELETE FROM users WHERE author = :author
+    AND nick IN (SELECT nick FROM users WHERE author = :author LIMIT :limit)
+    RETURNING {row_cost("users")}
+"""
+
+# The branches of a forked feed refer to each other, so they are deleted together.
+_DELETE_EMPTY_FEEDS = f"""
+    DELETE FROM feeds WHERE author = :author AND signed IN (
+        SELECT signed FROM feeds WHERE author = :author GROUP BY signed
+        HAVING NOT max(EXISTS (SELECT 1 FROM runs WHERE feed = id))
+        ORDER BY min(id) LIMIT :limit
+    ) RETURNING {row_cost("feeds")}
+"""
+
+_DELETE_INTRODUCTION = f"""
+    DELETE FROM openings WHERE author = :author
+    AND NOT EXISTS (SELECT 1 FROM feeds WHERE author = :author)
+    RETURNING {row_cost("openings")}
+"""
+
+_SELECT_OLDEST_RECORDS = f"""
+    SELECT rowid, {row_cost("room_records")}, kind = '{ROOM_CHANGE}'
+        AND EXISTS (SELECT 1 FROM facts WHERE kind = 'room' AND key = room)
+    FROM room_records WHERE payer = ? AND is_protected = 0 ORDER BY rowid LIMIT ?
+"""
+"""A query for an author's evictable room records, with their cost and whether they are
+statements. A change counts only if the room has a name on this node, which means that a
+local user has been invited to it."""
 
 
 class AuthorDay(NamedTuple):
@@ -85,27 +105,80 @@ class AuthorDay(NamedTuple):
     """Days since the Unix epoch, in UTC."""
 
 
+class Step(Struct):
+    """The work that retention may still do in one transaction, and what it has done."""
+
+    remaining_bytes: int
+    remaining_deletions: int = MAX_DELETIONS_PER_STEP
+    floors: list[FloorRaised] = field(default_factory=list)
+    deleted_entries: int = 0
+    refused_statements: int = 0
+    deleted_bytes: Counter[AuthorKey] = field(default_factory=Counter)
+    """The charges that have been removed from each author's evictable accounts."""
+
+    @property
+    def is_finished(self) -> bool:
+        """Whether the transaction has done as much as it may."""
+        return self.remaining_bytes <= 0 or self.remaining_deletions <= 0
+
+    def spend(self, author: AuthorKey, cost: int) -> None:
+        """Record the deletion of one batch or row."""
+        self.remaining_bytes -= cost
+        self.remaining_deletions -= 1
+        self.deleted_bytes[author] += cost
+
+
+class _Usage(NamedTuple):
+    """An author's evictable data. The fields are in the order that ranks authors."""
+
+    flood_bytes: int
+    """What the author has sent recently, or 0 if that is too little to be a flood."""
+    total_bytes: int
+    state_bytes: float
+    author: AuthorKey
+
+
+class _StoredBatch(NamedTuple):
+    last: int
+    tip: bytes
+    cost: int
+    size: int
+    hlc: int
+
+
 class Retention:
     """
-    Track how much each author writes per day, and delete what exceeds the limits.
+    Track how much each author sends, and delete data in bounded steps.
 
-    A batch counts toward the day on which it was written, not the day on which it
-    arrived. Otherwise, backfilling a long history would look like a flood. A batch also
-    counts only once it has been committed, because a batch that a full disk rejects
-    will arrive again.
+    The methods that delete must be called inside a transaction.
+
+    For the daily quota, a batch counts toward the day on which it was written, not the
+    day on which it arrived. Otherwise, backfilling a long history would look like a
+    flood. A batch also counts only once it has been committed, because a batch that a
+    full disk rejects will arrive again.
+
+    Args:
+        database: The connection to write to.
+        local_author: This node's identity.
 
     Attributes:
+        budget: The limits that follow from ``max_bytes``.
         daily_bytes: The bytes stored since startup, by author and day.
-        deleted_entries: The number of entries that the last ``trim`` deleted.
     """
 
-    def __init__(self, database: sqlite3.Connection) -> None:
+    def __init__(
+        self, database: sqlite3.Connection, local_author: AuthorKey | None = None
+    ) -> None:
         self._database = database
+        self._local_author = local_author
+        self.budget = DiskBudget.of(max_bytes=0)
         self.daily_bytes = BoundedDict[AuthorDay, int](MAX_TRACKED_DAYS)
-        self.deleted_entries = 0
         self._uncommitted: list[tuple[AuthorDay, int]] = []
-        self._raised_floors: dict[int, FloorRaised] = {}
-        self._batch_budget = 0
+        # The charges for each author's arrivals, halved at the start of every hour.
+        self._recent_bytes = BoundedDict[AuthorKey, int](MAX_TRACKED_AUTHORS)
+        self._hour = 0
+
+    # --- Tracking what authors send ---------------------------------------------------
 
     def add(self, author: AuthorKey | None, size: int, written_ms: int) -> None:
         """
@@ -118,6 +191,15 @@ class Retention:
         """
         key = AuthorDay(author=author, day=written_ms // DAY_MS)
         self._uncommitted.append((key, size))
+
+    def record_arrival(self, author: AuthorKey, cost: int, arrived_ms: int) -> None:
+        """Add to an author's recent traffic, which ``evict`` uses to detect floods."""
+        hour = arrived_ms // HOUR_MS
+        if hour > self._hour:
+            for known in self._recent_bytes:
+                self._recent_bytes[known] >>= hour - self._hour
+        self._hour = hour
+        self._recent_bytes.put(author, self._recent_bytes.get(author, 0) + cost)
 
     def commit(self) -> None:
         """Apply the pending changes to the daily totals after a successful commit."""
@@ -133,132 +215,225 @@ class Retention:
         """Return how many bytes this node wrote on the UTC day of the given time."""
         return self.daily_bytes.get(AuthorDay(author=None, day=wall_ms // DAY_MS), 0)
 
-    def trim(self, config: StoreConfig, wall_ms: int) -> tuple[FloorRaised, ...]:
-        """
-        Delete up to ``MAX_BATCHES_PER_TRIM`` batches. Call this inside a transaction.
+    # --- Choosing whose data to delete ------------------------------------------------
 
-        Returns:
-            The new floor of each affected feed. An empty result means that nothing
-            exceeds the limits. Otherwise, there may be more to delete.
-        """
-        self._batch_budget = MAX_BATCHES_PER_TRIM
-        self._raised_floors = {}
-        self.deleted_entries = 0
-
-        if config.author_bytes_per_day > 0:
-            self._enforce_daily_quota(config.author_bytes_per_day)
+    def expire(self, config: StoreConfig, wall_ms: int) -> Step:
+        """Delete some of the data that is older than ``max_age``."""
+        step = Step(remaining_bytes=self.budget.transaction)
         if config.max_age:
             cutoff_ms = wall_ms - int(config.max_age * 1000)
-            self._delete_oldest(author=None, before_ms=cutoff_ms)
-        if config.max_bytes:
-            self._enforce_size_limit(config.max_bytes)
+            self._delete_batches(step, author=None, before_ms=cutoff_ms)
+        return step
 
-        if self._raised_floors:
-            self._database.execute(_DELETE_EXCESS_RULES)
-            self._database.execute(
-                _DELETE_EXCESS_KEYS,
-                {
-                    "change_kind": ROOM_CHANGE,
-                    "overhead": RECORD_OVERHEAD_BYTES,
-                    "max_bytes": MAX_RECORD_BYTES,
-                },
-            )
-        return tuple(self._raised_floors.values())
-
-    def _enforce_daily_quota(self, quota: int) -> None:
+    def enforce_quotas(self, config: StoreConfig) -> Step:
+        """Delete some of the data that exceeds the limits for a single author."""
+        step = Step(remaining_bytes=self.budget.transaction)
+        quota = config.author_bytes_per_day
         for (author, day), size in self.daily_bytes.items():
-            if author is not None and size > quota:
-                deleted_bytes = self._delete_oldest(author, target_bytes=size - quota)
-                self.add(author, -deleted_bytes, day * DAY_MS)
+            if author is not None and 0 < quota < size and not step.is_finished:
+                deleted = self._delete_batches(step, author, max_size=size - quota)
+                self.add(author, -deleted, day * DAY_MS)
 
-    def _enforce_size_limit(self, max_bytes: int) -> None:
+        for author, excess in self._database.execute(
+            "SELECT author, bytes - :limit FROM usage"
+            " WHERE account = :account AND bytes > :limit",
+            {"account": Account.STATE.value, "limit": MAX_STATE_BYTES},
+        ).fetchall():
+            self._delete_state(step, author, excess)
+        return step
+
+    def evict(self, needed_bytes: int) -> Step:
         """
-        Enforce the size limit by trimming the authors that use the most space.
+        Free up to about ``needed_bytes``, at the expense of the largest authors.
 
-        These authors are all reduced to the same size. Simply deleting the oldest
-        entries would let one author that floods the cluster erase everyone else's
-        history.
+        Deleting the oldest entries instead would let one author erase everyone else's
+        history. Ranking authors only by what they have stored is not enough either: a
+        flood from many identities would reduce every author to the same small size.
+        Authors who have recently sent a lot therefore come first, however much of that
+        has already been deleted.
+
+        Every author keeps a *reserve* of half the average usage. A busy author thus
+        never loses everything, and the reserves cannot add up to more than half of the
+        space, so there is always an author to delete from.
         """
-        page_count = fetch_value(self._database, "PRAGMA page_count")
-        free_pages = fetch_value(self._database, "PRAGMA freelist_count")
-        page_size = fetch_value(self._database, "PRAGMA page_size")
-        used_bytes = (page_count - free_pages) * page_size
-        if used_bytes <= max_bytes:
-            return
-
-        size_by_author = dict(
-            self._database.execute(
-                "SELECT author, sum(bytes) FROM feeds GROUP BY author ORDER BY 2 DESC"
-            )
+        step = Step(remaining_bytes=min(needed_bytes, self.budget.transaction))
+        ranking, reserve = self._rank_authors()
+        # Authors who are not flooding are reduced to a common size.
+        level = fair_share(
+            [usage.total_bytes for usage in ranking], step.remaining_bytes
         )
-        # Batches make up only part of the database. Assume that the derived rows and
-        # indexes shrink in proportion to them.
-        batch_bytes = sum(size_by_author.values())
-        excess = batch_bytes * (used_bytes - max_bytes) // used_bytes + 1
-        share = fair_share(size_by_author.values(), excess)
-        for author, size in size_by_author.items():
-            if size > share:
-                self._delete_oldest(author, target_bytes=size - share)
+        for usage in ranking:
+            keep = reserve if usage.flood_bytes else max(reserve, level)
+            if usage.total_bytes > keep:
+                self._evict_from(step, usage, usage.total_bytes - keep)
+            if step.is_finished:
+                break
+        return step
 
-    def _delete_oldest(
+    def _rank_authors(self) -> tuple[list[_Usage], int]:
+        """Return the authors in the order in which they lose data, and the reserve."""
+        rows = self._database.execute(_SELECT_USAGE).fetchall()
+        reserve = sum(total for _, total, _ in rows) // (2 * len(rows) or 1)
+        ranking = []
+        for author, total, state in rows:
+            recent = self._recent_bytes.get(author, 0)
+            usage = _Usage(
+                flood_bytes=recent if recent > reserve else 0,
+                total_bytes=total,
+                state_bytes=state,
+                author=author,
+            )
+            ranking.append(usage)
+        return sorted(ranking, reverse=True), reserve
+
+    def _evict_from(self, step: Step, usage: _Usage, excess: int) -> None:
+        """Delete from an author's two evictable accounts, starting with the larger."""
+        author = usage.author
+        deleted = step.deleted_bytes
+        if usage.state_bytes > usage.total_bytes / 2:
+            self._delete_state(step, author, excess)
+        self._delete_batches(step, author, max_cost=excess - deleted[author])
+        self._delete_state(step, author, excess - deleted[author])
+
+    # --- Deleting batches -------------------------------------------------------------
+
+    def _delete_batches(
         self,
+        step: Step,
         author: AuthorKey | None,
         *,
-        target_bytes: float = inf,
+        max_cost: float = inf,
+        max_size: float = inf,
         before_ms: float = inf,
     ) -> int:
         """
-        Delete the oldest batches, and return their total size in bytes.
+        Delete the oldest batches, and return the total size of their encodings.
 
         Age is judged by a batch's timestamp and not by its arrival, because a node that
         joins late fetches the newest batches first.
 
         Args:
+            step: The current step.
             author: The author whose batches to delete, or None for all authors.
-            target_bytes: Stop once this many bytes have been deleted.
+            max_cost: Stop once the charges for the deleted batches reach this amount.
+            max_size: Stop once their encodings reach this size.
             before_ms: Delete only batches that were written before this time.
         """
+        cost = 0
+        size = 0
+
+        def may_delete(hlc: int) -> bool:
+            is_enough = step.is_finished or cost >= max_cost or size >= max_size
+            return not is_enough and milliseconds(to_unsigned(hlc)) < before_ms
+
         where = "WHERE author = :author" if author else ""
-        query = f"{_SELECT_FIRST_BATCHES} {where}"
-        # A sorted list is a valid heap.
-        candidates = sorted(self._database.execute(query, {"author": author}))
-        deleted_bytes = 0
-        while candidates and deleted_bytes < target_bytes and self._batch_budget > 0:
-            hlc, n = heappop(candidates)
-            if milliseconds(to_unsigned(hlc)) >= before_ms:
+        feeds = self._database.execute(
+            _SELECT_OLDEST_FEEDS.format(where=where), {"author": author}
+        ).fetchall()
+        for feed_row, feed_author, oldest_hlc in feeds:
+            if not may_delete(oldest_hlc):
                 break
-            feed_row, last, tip, encoded = self._database.execute(
-                "DELETE FROM runs WHERE n = ? RETURNING feed, last, tip, encoded", (n,)
-            ).fetchone()
-            self._raise_floor(feed_row, last, tip)
-            self._batch_budget -= 1
-            deleted_bytes += len(encoded)
+            for batch in self._first_batches(feed_row, may_delete):
+                step.spend(feed_author, batch.cost)
+                cost += batch.cost
+                size += batch.size
+            self._raise_floor(step, feed_author, feed_row, batch)
+        return size
 
-            next_in_feed = f"{_SELECT_FIRST_BATCHES} WHERE id = ?"
-            for candidate in self._database.execute(next_in_feed, (feed_row,)):
-                heappush(candidates, candidate)
-        return deleted_bytes
+    def _first_batches(
+        self, feed_row: int, accept: Callable[[int], bool]
+    ) -> Iterator[_StoredBatch]:
+        """Yield a feed's batches in order, as long as their times are accepted."""
+        rows = self._database.execute(
+            f"SELECT last, tip, cost, length(encoded), {_BATCH_HLC}"
+            " FROM runs WHERE feed = ? ORDER BY first",
+            (feed_row,),
+        )
+        with closing(rows):
+            for batch in map(_StoredBatch._make, rows):
+                if not accept(batch.hlc):
+                    return
+                yield batch
 
-    def _raise_floor(self, feed_row: int, last: int, tip: bytes) -> None:
-        """Delete a feed's entries up to ``last``, but keep changes to room rules."""
+    def _raise_floor(
+        self, step: Step, author: AuthorKey, feed_row: int, newest: _StoredBatch
+    ) -> None:
+        """Delete a feed's batches up to ``newest``, and all rows derived from them."""
         execute = self._database.execute
-        parameters = {"feed": feed_row, "last": last, "tip": tip}
-        below_floor = "feed = :feed AND seq <= :last"
-        rule_changes = SELECT_RULE_CHANGES.format(index="entries_by_id")
-        execute(f"REPLACE INTO old_rules {rule_changes} AND {below_floor}", parameters)
-        for table in ("entries", "future"):
-            cursor = execute(f"DELETE FROM {table} WHERE {below_floor}", parameters)
-            self.deleted_entries += cursor.rowcount
-
-        # A batch that was in flight may have been stored below the existing floor.
-        author, epoch, floor, floor_tip = execute(
-            "UPDATE feeds SET floor_tip = iif(floor < :last, :tip, floor_tip),"
-            " floor = max(floor, :last) WHERE id = :feed"
-            " RETURNING author, epoch, floor, floor_tip",
+        step.refused_statements += statements.protect_rules(
+            self._database, self.budget, author, feed_row, newest.last
+        )
+        parameters = {"feed": feed_row, "last": newest.last, "tip": newest.tip}
+        below_floor = "WHERE feed = :feed AND seq <= :last"
+        (rooms,) = execute(
+            f"SELECT json_group_array(DISTINCT room) FROM entries {below_floor}",
             parameters,
         ).fetchone()
-        self._raised_floors[feed_row] = FloorRaised(
-            feed=FeedId(author, to_unsigned(epoch)), floor=floor, tip=floor_tip
+        execute("DELETE FROM runs WHERE feed = :feed AND first <= :last", parameters)
+        for table in ("entries", "future"):
+            cursor = execute(f"DELETE FROM {table} {below_floor}", parameters)
+            step.deleted_entries += cursor.rowcount
+        execute(
+            "DELETE FROM rooms WHERE id IN (SELECT value FROM json_each(?))"
+            " AND NOT EXISTS (SELECT 1 FROM entries WHERE room = rooms.id)",
+            (rooms,),
+        )
+
+        # A batch that was in flight may have been stored below the existing floor.
+        epoch, floor, floor_tip = execute(
+            "UPDATE feeds SET floor_tip = iif(floor < :last, :tip, floor_tip),"
+            " floor = max(floor, :last) WHERE id = :feed"
+            " RETURNING epoch, floor, floor_tip",
+            parameters,
+        ).fetchone()
+        feed = FeedId(author, to_unsigned(epoch))
+        step.floors.append(FloorRaised(feed=feed, floor=floor, tip=floor_tip))
+
+    # --- Deleting the state that outlives batches -------------------------------------
+
+    def _delete_state(self, step: Step, author: AuthorKey, excess: int) -> None:
+        """Delete from an author's ``Account.STATE``, least valuable rows first."""
+        goal = step.deleted_bytes[author] + excess
+
+        def is_enough() -> bool:
+            return step.is_finished or step.deleted_bytes[author] >= goal
+
+        def delete(statement: str) -> None:
+            if not is_enough():
+                parameters = {"author": author, "limit": step.remaining_deletions}
+                for (cost,) in self._database.execute(statement, parameters).fetchall():
+                    step.spend(author, cost)
+
+        delete(_DELETE_NICKS)
+        # The next local batch has to chain to the floor of its feed.
+        if author != self._local_author:
+            delete(_DELETE_EMPTY_FEEDS)
+        records = self._database.execute(
+            _SELECT_OLDEST_RECORDS, (author, MAX_DELETIONS_PER_STEP)
+        ).fetchall()
+        for record_row, cost, is_statement in records:
+            if is_enough():
+                return
+            step.spend(author, cost)
+            if is_statement and statements.protect_change(
+                self._database, self.budget, author, record_row, cost
+            ):
+                continue
+            step.refused_statements += is_statement
+            self._delete_record(record_row)
+        delete(_DELETE_INTRODUCTION)
+
+    def _delete_record(self, record_row: int) -> None:
+        """Delete a room record, and the room's name if no other record is left."""
+        room = fetch_value(
+            self._database,
+            "DELETE FROM room_records WHERE rowid = ? RETURNING room",
+            record_row,
+        )
+        self._database.execute(
+            "DELETE FROM facts WHERE kind = 'room' AND key = :room"
+            " AND NOT EXISTS (SELECT 1 FROM room_records WHERE room = :room)",
+            {"room": room},
         )
 
 

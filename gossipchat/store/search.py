@@ -5,6 +5,12 @@ The writer thread indexes new entries in the background (``update_index``), so t
 can lag behind. A search therefore also puts the entries that have not been indexed yet
 into a temporary index. Both indexes use the same tokenizer, so nodes that have the same
 entries return the same results, however far their indexing has progressed.
+
+Deleting a row from an FTS5 index does not remove its words. It adds them a second time,
+as tombstones, until SQLite happens to merge the two. Rows are therefore never deleted
+from the index, and a search ignores the matches whose entries are gone. Instead, the
+index is divided into *shards*. A shard that contains deleted words is emptied
+(``clear_stalest_shard``), and its remaining entries are indexed again.
 """
 
 from __future__ import annotations
@@ -12,12 +18,13 @@ from __future__ import annotations
 import json
 import re
 import sqlite3
-from collections.abc import Iterator
-from itertools import islice
+from collections.abc import Iterator, Sequence
+from itertools import islice, pairwise
+from typing import NamedTuple
 
 from gossipchat.chat.events import ChatMessage
 from gossipchat.errors import UsageError
-from gossipchat.store.database import SEARCH_INDEX, fetch_value, get_mark, set_mark
+from gossipchat.store.database import SEARCH_INDEX, SHARD_OF, SHARDS, fetch_value
 from gossipchat.store.reader import (
     NEWEST_FIRST,
     PageLimiter,
@@ -30,7 +37,11 @@ from gossipchat.types import AuthorKey, EntryId, RoomName
 MAX_SEARCH_TERMS = 32
 
 INDEX_STEP = 1000
-"""Number of entries that are indexed in one transaction, which takes about 20 ms."""
+"""Maximum number of entries that are indexed in one transaction, which takes about 20
+ms. A step with long messages has fewer."""
+
+_ENTRY_WEIGHT = 200
+"""The number of characters of text that take as long to index as an empty entry."""
 
 CANDIDATES_PER_PAGE = 256
 
@@ -48,6 +59,26 @@ to its words. Compiling the pattern takes 4 ms, so that is left until its first 
 
 _VOWEL_POINTS = re.compile("[\u0591-\u05bd\u05bf-\u05c7\u064b-\u065f\u0670]")
 """Matches the vowel marks of Hebrew and Arabic, which writers usually omit."""
+
+_SELECT_INDEXED_MATCHES = " UNION ALL ".join(
+    f"SELECT rowid FROM words_{shard}(:query)" for shard in SHARDS
+)
+
+_SHARD = SHARD_OF.format(n="n")
+
+
+class _Backlog(NamedTuple):
+    """A range of arrival numbers that some shards have not indexed yet."""
+
+    shards: Sequence[int]
+    after: int
+    last: int
+
+    @property
+    def condition(self) -> str:
+        """An SQL condition that selects the entries."""
+        shards = ", ".join(map(str, self.shards))
+        return f"n > {self.after} AND n <= {self.last} AND {_SHARD} IN ({shards})"
 
 
 def search(
@@ -74,9 +105,22 @@ def search(
         UsageError: There are no search terms, or too many.
     """
     query = _build_fts_query(words)
+    # Without a snapshot, a shard could be emptied between the two halves of the search.
+    with reader.database:
+        reader.database.execute("BEGIN")
+        return _search_snapshot(reader, query, room, limit, peer)
+
+
+def _search_snapshot(
+    reader: Reader,
+    query: str,
+    room: RoomName | None,
+    limit: int,
+    peer: AuthorKey | None,
+) -> list[ChatMessage]:
     unindexed_matches = list(_search_unindexed(reader.database, query))
     where = f"""n IN (
-        SELECT rowid FROM words(:query)
+        {_SELECT_INDEXED_MATCHES}
         UNION ALL SELECT value FROM json_each(:unindexed)
     ) AND {conversation_filter(room, peer)} {NEWEST_FIRST}"""
     candidates = reader.select(
@@ -101,20 +145,63 @@ def search(
     return in_display_order(list(results.values())[:limit])
 
 
-def update_index(database: sqlite3.Connection, after: int) -> int | None:
+def update_index(database: sqlite3.Connection) -> int | None:
     """
-    Index up to ``INDEX_STEP`` entries after an arrival number, in a new transaction.
+    Index up to ``INDEX_STEP`` entries, in a new transaction.
 
     Returns:
-        The arrival number of the last entry that was indexed, or None if there was
-        none.
+        The arrival number up to which the index is now complete, or None if it already
+        contained every entry.
     """
     with database:  # This commits, or rolls back after an exception.
         database.execute("BEGIN IMMEDIATE")
-        last_n = _index_next_entries(database, "words", after)
-        if last_n:
-            set_mark(database, "words", last_n)
-    return last_n
+        backlog = next(_backlogs(database), None)
+        if backlog is None:
+            return None
+        step = _first_step(database, backlog)
+        # Most steps touch only one shard.
+        shards = fetch_value(
+            database,
+            f"SELECT json_group_array(DISTINCT {_SHARD}) FROM entries"
+            f" WHERE {step.condition}",
+        )
+        for shard in json.loads(shards):
+            _index_entries(database, f"words_{shard}", step._replace(shards=[shard]))
+        database.execute(
+            "UPDATE shards SET indexed_up_to = ? WHERE indexed_up_to = ?",
+            (step.last, step.after),
+        )
+    return step.last
+
+
+def indexed_up_to(database: sqlite3.Connection) -> int:
+    """Return the arrival number up to which the index is complete."""
+    lowest: int = fetch_value(database, "SELECT min(indexed_up_to) FROM shards")
+    return lowest
+
+
+def stale_bytes(database: sqlite3.Connection) -> int:
+    """Estimate the space that the words of deleted entries take up in the index."""
+    total: int = fetch_value(database, "SELECT sum(stale_bytes) FROM shards")
+    return total
+
+
+def clear_stalest_shard(database: sqlite3.Connection) -> bool:
+    """
+    Empty the shard that has the most deleted words. Call this inside a transaction.
+
+    Returns:
+        False if no shard has any.
+    """
+    shard = fetch_value(
+        database, "SELECT id FROM shards WHERE stale_bytes ORDER BY stale_bytes DESC"
+    )
+    if shard is None:
+        return False
+    index = f"words_{shard}"
+    database.execute(f"INSERT INTO {index} ({index}) VALUES ('delete-all')")
+    database.execute("REPLACE INTO shards (id) VALUES (?)", (shard,))
+    return True
 
 
 def split_words(text: str) -> str:
@@ -162,27 +249,47 @@ def _search_unindexed(database: sqlite3.Connection, query: str) -> Iterator[int]
     database.execute(
         f"CREATE VIRTUAL TABLE IF NOT EXISTS temp.unindexed USING {SEARCH_INDEX}"
     )
-    after = get_mark(database, "words")
-    while after is not None:
-        database.execute("INSERT INTO unindexed (unindexed) VALUES ('delete-all')")
-        after = _index_next_entries(database, "unindexed", after)
-        for (n,) in database.execute("SELECT rowid FROM unindexed(?)", (query,)):
-            yield n
+    for backlog in _backlogs(database):
+        remaining = backlog
+        while remaining.after < remaining.last:
+            step = _first_step(database, remaining)
+            database.execute("INSERT INTO unindexed (unindexed) VALUES ('delete-all')")
+            _index_entries(database, "unindexed", step)
+            for (n,) in database.execute("SELECT rowid FROM unindexed(?)", (query,)):
+                yield n
+            remaining = remaining._replace(after=step.last)
 
 
-def _index_next_entries(
-    database: sqlite3.Connection, index: str, after: int
-) -> int | None:
-    """Index the next entries, and return the arrival number of the last one."""
-    last_n: int | None = fetch_value(
+def _backlogs(database: sqlite3.Connection) -> Iterator[_Backlog]:
+    """Yield everything that is not indexed yet, in order of arrival."""
+    encoded, last_n = database.execute(
+        "SELECT json_group_object(CAST(id AS TEXT), indexed_up_to),"
+        " (SELECT max(n) FROM entries) FROM shards"
+    ).fetchone()
+    progress = {int(shard): n for shard, n in json.loads(encoded).items()}
+    boundaries = sorted({*progress.values(), last_n or 0})
+    for after, last in pairwise(boundaries):
+        shards = [shard for shard, n in progress.items() if n <= after]
+        if shards:
+            yield _Backlog(shards=shards, after=after, last=last)
+
+
+def _first_step(database: sqlite3.Connection, backlog: _Backlog) -> _Backlog:
+    """Return as much of the start of a backlog as can be indexed in one step."""
+    last = fetch_value(
         database,
-        "SELECT max(n) FROM (SELECT n FROM entries WHERE n > ? ORDER BY n LIMIT ?)",
-        after,
-        INDEX_STEP,
+        f"""
+        SELECT n FROM (
+            SELECT n, sum(length(text) + {_ENTRY_WEIGHT}) OVER (ORDER BY n) AS weight
+            FROM entries WHERE {backlog.condition}
+        ) WHERE weight >= {INDEX_STEP * _ENTRY_WEIGHT} LIMIT 1
+        """,
     )
+    return backlog._replace(last=last or backlog.last)
+
+
+def _index_entries(database: sqlite3.Connection, index: str, step: _Backlog) -> None:
     database.execute(
         f"INSERT INTO {index} (rowid, text)"
-        " SELECT * FROM searched WHERE n > ? AND n <= ?",
-        (after, last_n),
+        f" SELECT * FROM searched WHERE {step.condition}"
     )
-    return last_n

@@ -9,15 +9,18 @@ pass the result on to the reactor.
 The writer takes all queued jobs, commits them in one transaction, and then calls their
 callbacks. If any job contains a local batch, the commit is synced first, so a message
 survives a power failure once ``say`` has returned. Other nodes' batches do not need a
-sync, because they can be fetched again. Between transactions, the writer updates the
-search index.
+sync, because they can be fetched again. Between transactions, the writer enforces
+``max_bytes``, updates the search index and erases the traces of deleted messages.
 """
 
 import os
 import sqlite3
 import time
+from collections import Counter
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack, suppress
+from functools import partial
+from math import inf
 from pathlib import Path
 from queue import Empty, SimpleQueue
 from random import randint
@@ -36,8 +39,10 @@ from gossipchat.errors import (
     StoreOutdatedError,
     UsageError,
 )
+from gossipchat.membership.events import PersistMember
 from gossipchat.replication.events import FloorRaised
-from gossipchat.store import database, repair, startup
+from gossipchat.store import database, repair, search, startup
+from gossipchat.store.accounting import DiskBudget
 from gossipchat.store.config import StoreConfig
 from gossipchat.store.database import (
     error_code,
@@ -48,8 +53,10 @@ from gossipchat.store.database import (
     to_store_error,
 )
 from gossipchat.store.reader import Reader
+from gossipchat.store.retention import Step
 from gossipchat.store.room_records import load_room
-from gossipchat.store.search import INDEX_STEP, update_index
+from gossipchat.store.search import INDEX_STEP
+from gossipchat.store.size_limit import SizeLimit
 from gossipchat.store.startup import StoredState
 from gossipchat.store.tables import (
     WAL_BYTES_PER_ROW,
@@ -73,8 +80,12 @@ MAX_JOBS_PER_COMMIT = 1024
 """Maximum number of jobs in one transaction, which limits how long the next job
 waits."""
 
-FACTS_PER_MEMBER_TRIM = 1000
-"""Number of facts that are written between two trims of the persisted members."""
+MEMBER_TRIMS_PER_BUDGET = 16
+"""The persisted members are trimmed whenever they may have grown by their limit divided
+by this."""
+
+BYTES_PER_FACT = 500
+"""Estimated size of a persisted member with a long name."""
 
 PROBE_INTERVAL = 5.0
 """Seconds between test writes after a failure, if there is nothing else to write."""
@@ -86,15 +97,18 @@ occasionally succeed on a full disk, which would otherwise make health checks fl
 IDLE_INDEX_DELAY = 1.0
 """Seconds without a write after which the remaining entries are indexed for search."""
 
-BACKLOG_INDEX_DELAY = 0.02
-"""Seconds between two steps of indexing while there is a large backlog."""
+BACKLOG_DELAY = 0.02
+"""Seconds between two steps of background work while there is a large backlog."""
+
+ERASE_DELAY = 1.0
+"""Seconds without a deletion after which deleted text is erased from the search index
+and the WAL. Erasing is expensive, so it waits for a series of deletions to end."""
+
+MAX_ERASE_DELAY = 60.0
+"""Seconds after which erasing begins even if deletions continue."""
 
 CHECKPOINT_BYTES = 4 << 20
 """Approximate growth of the WAL between two background checkpoints."""
-
-MAX_WAL_BYTES = 64 << 20
-"""Size of the WAL at which the writer pauses to checkpoint and truncate it. Background
-checkpoints cannot reset the WAL while writes continue without a break."""
 
 WAL_BYTES_PER_INDEX_STEP = 200_000
 """Estimated growth of the WAL for one step of indexing."""
@@ -112,6 +126,8 @@ class _Job(NamedTuple):
     """Receives the result or the error. For a write job, this follows the commit."""
     needs_sync: bool = False
     """Whether the commit must be synced to disk before ``done`` is called."""
+    is_optional: bool = False
+    """Whether the job can be refused to keep the directory within ``max_bytes``."""
 
 
 def _ignore(result: object) -> None:
@@ -134,6 +150,10 @@ class Store:
         local_bytes_today: The number of bytes that this node has written today (UTC),
             as of the last ``trim``.
         failure: A message for the user while writes are failing, and otherwise empty.
+        counts: What retention has done since startup: ``deleted.REASON`` counts
+            entries, ``refused.statements`` counts the access statements that could not
+            be protected, and ``refused.writes`` counts rejected writes. The writer
+            replaces the whole object, so any thread can read it.
     """
 
     def __init__(
@@ -142,7 +162,10 @@ class Store:
         self.path = path
         self.local_bytes_today = 0
         self.failure = ""
+        self.counts: Counter[str] = Counter()
         self._on_crash = on_crash
+        self._config = StoreConfig()
+        self._on_floor: Callable[[FloorRaised], None] = _ignore
 
         # None in a job queue, or False in the checkpoint queue, stops the thread.
         self._write_queue: SimpleQueue[_Job | None] = SimpleQueue()
@@ -151,10 +174,14 @@ class Store:
         self._threads: list[Thread] = []
         self._is_open = False
         self._open_lock = Lock()
+        self._checkpoint_lock = Lock()
         self._open_files = ExitStack()
 
-        self._written_bytes_at_trim = 0
         self._facts_since_trim = 0
+        # The times of the first and the latest deletion that is not fully erased yet.
+        self._first_unerased_at = inf
+        self._last_unerased_at = inf
+        self._is_wal_pinned = False
         self._bytes_until_checkpoint = _jittered(CHECKPOINT_BYTES)
         self._syncs_every_commit: bool | None = None
         self._had_io_error = False
@@ -171,9 +198,9 @@ class Store:
         return self._is_open and not self.failure
 
     @property
-    def bytes_since_trim(self) -> int:
-        """An estimate of the number of bytes written since the last ``trim``."""
-        return self._tables.written_bytes - self._written_bytes_at_trim
+    def excess_bytes(self) -> int:
+        """By how much data that cannot be deleted exceeds its part of ``max_bytes``."""
+        return self._size_limit.excess_bytes
 
     # --- Opening and closing ----------------------------------------------------------
 
@@ -268,14 +295,17 @@ class Store:
         connection = self._connection
         database.prepare(connection, self.path)
         repair.check_file(connection, self.path)
-        trim_members(connection)
+        trim_members(connection, DiskBudget.of(max_bytes=0).members)
         next_n = startup.resume_arrival_numbers(connection)
         state = startup.read_state(
             connection, wall_ms, last_n=next_n - 1, local_author=local_author
         )
         self._tables = LogTables(connection, next_n, local_author)
         self._inodes_at_open = self._inodes()
-        self._indexed_up_to = get_mark(connection, "words")
+        self._size_limit = SizeLimit(connection, self.path, self._tables.retention)
+        self._indexed_up_to = search.indexed_up_to(connection)
+        if search.stale_bytes(connection):
+            self._schedule_erasure()
 
         salvage_name = get_mark(connection, "salvage")
         if salvage_name and self.path.with_name(salvage_name).exists():
@@ -306,9 +336,13 @@ class Store:
         to disk before ``done`` is called. If a local batch fails, the later batches
         that chain to it fail too.
         """
-        self._queue_write(
-            lambda: self._tables.put(request), done, needs_sync=request.is_local
+        job = _Job(
+            work=lambda: self._tables.put(request),
+            done=done,
+            needs_sync=request.is_local,
+            is_optional=not request.is_local,
         )
+        self._queue(self._write_queue, job)
 
     def reveal(self, request: events.Reveal, done: Callback[events.Revealed]) -> None:
         """Publish the future-dated messages that are now due."""
@@ -348,33 +382,69 @@ class Store:
         def write() -> None:
             for fact in facts:
                 write_fact(self._connection, fact)
+            self._tables.written_bytes += WAL_BYTES_PER_ROW * len(facts)
             self._facts_since_trim += len(facts)
-            if self._facts_since_trim >= FACTS_PER_MEMBER_TRIM:
+            growth = self._facts_since_trim * BYTES_PER_FACT
+            if growth * MEMBER_TRIMS_PER_BUDGET >= self._budget.members:
                 self._facts_since_trim = 0
-                trim_members(self._connection)
+                trim_members(self._connection, self._budget.members)
 
         if self._write_queue.qsize() < MAX_QUEUED_JOBS:
-            self._queue_write(write, done)
+            # A member that is not persisted is only forgotten at the next restart.
+            is_optional = all(isinstance(fact, PersistMember) for fact in facts)
+            job = _Job(work=write, done=done, is_optional=is_optional)
+            self._queue(self._write_queue, job)
         else:
             done(StoreError(f"the disk that holds {self.path} is not responding"))
 
-    def trim(
-        self, config: StoreConfig, wall_ms: int, done: Callback[tuple[FloorRaised, ...]]
+    def enforce(
+        self, config: StoreConfig, on_floor: Callable[[FloorRaised], None]
     ) -> None:
-        """Run one step of retention. An empty result means that nothing was deleted."""
+        """
+        Set the retention limits, and start enforcing ``max_bytes``.
 
-        def write() -> tuple[FloorRaised, ...]:
+        Args:
+            config: The limits.
+            on_floor: Called on the writer thread whenever entries have been deleted.
+        """
+
+        def apply(_: object) -> None:
+            self._config = config
+            self._on_floor = on_floor
             retention = self._tables.retention
-            floors = retention.trim(config, wall_ms)
-            if floors:
-                # The entry with the highest arrival number may have been deleted.
-                set_mark(self._connection, "n", self._last_n)
-            self.local_bytes_today = retention.local_bytes_on(wall_ms)
-            self._tables.written_bytes += WAL_BYTES_PER_ROW * retention.deleted_entries
-            return floors
+            retention.budget = DiskBudget.of(config.max_bytes)
+            self._size_limit = SizeLimit(self._connection, self.path, retention)
+            self._measure(update_capacity=True)
 
-        self._written_bytes_at_trim = self._tables.written_bytes
-        self._queue_write(write, done)
+        # Use the callback of an empty job, which runs even if the disk is failing.
+        self._queue_write(lambda: None, apply)
+
+    def trim(self, wall_ms: int, done: Callback[bool]) -> None:
+        """
+        Run one step of enforcing ``max_age`` and the limits for a single author.
+
+        The result is whether anything was deleted, in which case there may be more.
+        """
+
+        def write() -> tuple[str, Step]:
+            retention = self._tables.retention
+            self.local_bytes_today = retention.local_bytes_on(wall_ms)
+            trim_members(self._connection, self._budget.members)
+            step = self._delete(partial(retention.enforce_quotas, self._config))
+            if step.deleted_bytes:
+                return "quota", step
+            return "age", self._delete(partial(retention.expire, self._config, wall_ms))
+
+        def report(result: tuple[str, Step] | StoreError) -> None:
+            if isinstance(result, StoreError):
+                done(result)
+                return
+            reason, step = result
+            self._report_deletions(reason, step)
+            self._measure(update_capacity=True)
+            done(bool(step.deleted_bytes))
+
+        self._queue_write(write, report)
 
     def end_salvage(self) -> None:
         """
@@ -397,16 +467,8 @@ class Store:
         """
         self._queue(self._read_queue, _Job(work=lambda: query(self.reader), done=done))
 
-    def _queue_write(
-        self,
-        work: Callable[[], T],
-        done: Callback[T] = _ignore,
-        *,
-        needs_sync: bool = False,
-    ) -> None:
-        self._queue(
-            self._write_queue, _Job(work=work, done=done, needs_sync=needs_sync)
-        )
+    def _queue_write(self, work: Callable[[], T], done: Callback[T] = _ignore) -> None:
+        self._queue(self._write_queue, _Job(work=work, done=done))
 
     def _queue(self, queue: SimpleQueue[_Job | None], job: _Job) -> None:
         # The lock ensures that no job is queued behind the stop signal.
@@ -427,16 +489,22 @@ class Store:
             is_stopping = None in items
             jobs = [job for job in items if job is not None]
             if jobs:
-                self._write(jobs)
+                self._write_within_limit(jobs)
             elif is_idle and self.failure:
                 self._probe_disk()
 
             # While writes keep coming, index only when there is a full step to do.
             min_backlog = 1 if is_idle else index_threshold
             try:
-                if not self.failure and self._index_backlog >= min_backlog:
+                if not self._limit_wal():
+                    continue
+                if self._size_limit.has_work:
+                    self._free_space()
+                elif not self.failure and self._index_backlog >= min_backlog:
                     index_threshold = _jittered(INDEX_STEP)
                     self._update_search_index()
+                elif not self.failure and self._is_erasure_due():
+                    self._erase()
                 self._checkpoint_if_due()
             except sqlite3.Error as exc:
                 self._record_failure(exc)
@@ -453,9 +521,10 @@ class Store:
     def _idle_timeout(self) -> float | None:
         if self.failure:
             return PROBE_INTERVAL
-        if self._index_backlog >= INDEX_STEP:
-            return BACKLOG_INDEX_DELAY
-        if self._index_backlog:
+        has_backlog = self._index_backlog >= INDEX_STEP or self._is_erasure_due()
+        if has_backlog or self._size_limit.has_work:
+            return IDLE_INDEX_DELAY if self._is_wal_pinned else BACKLOG_DELAY
+        if self._index_backlog or self._first_unerased_at < inf:
             return IDLE_INDEX_DELAY
         return None
 
@@ -467,12 +536,22 @@ class Store:
 
         self._write([_Job(work=write_random_page, done=_ignore, needs_sync=True)])
 
-    def _write(self, jobs: Sequence[_Job]) -> None:
+    def _write_within_limit(self, jobs: Sequence[_Job]) -> None:
+        """Write jobs in as many transactions as it takes, making room before each."""
+        while jobs:
+            if not self._make_room():
+                jobs = [self._refuse(job) if job.is_optional else job for job in jobs]
+            jobs = jobs[self._write(jobs) :]
+
+    def _write(self, jobs: Sequence[_Job]) -> int:
         """
-        Commit jobs in one transaction, then call their callbacks in order.
+        Commit the first few jobs in one transaction, then call their callbacks.
 
         If the transaction fails, each job is retried separately, so that one bad job
         does not fail the others.
+
+        Returns:
+            The number of jobs that are finished.
         """
         try:
             results = self._commit(jobs)
@@ -484,13 +563,16 @@ class Store:
                 self._record_failure(exc)
             if len(jobs) > 1:
                 for job in jobs:
-                    self._write([job])
-                return
+                    self._write_within_limit([job])
+                return len(jobs)
             results = [to_store_error(exc, self.path)]
-        for job, result in zip(jobs, results, strict=True):
+        self._measure()
+        for job, result in zip(jobs, results, strict=False):
             job.done(result)
+        return len(results)
 
     def _commit(self, jobs: Sequence[_Job]) -> list[Any]:
+        """Run jobs until the transaction is large enough, and return their results."""
         if self._was_deleted():
             # Writes would still succeed, but they would be lost when the node exits.
             self.failure = database.DELETED_MESSAGE.format(path=self.path)
@@ -508,7 +590,11 @@ class Store:
         self._connection.execute("BEGIN IMMEDIATE")
         for change in self._pending_renames:
             self._tables.rename(change)
-        results = [job.work() for job in jobs]
+        results = []
+        for job in jobs:
+            results.append(job.work())
+            if self._tables.written_bytes - written_before >= self._budget.transaction:
+                break
         self._connection.execute("COMMIT")
         self._tables.commit()
         self._pending_renames.clear()
@@ -559,9 +645,7 @@ class Store:
     def _update_search_index(self) -> None:
         self._set_sync_mode(every_commit=False)
         try:
-            last_indexed = update_index(
-                self._connection, after=self._indexed_up_to or 0
-            )
+            last_indexed = search.update_index(self._connection)
         except sqlite3.Error as exc:
             if error_code(exc) in database.ERROR_MESSAGES:
                 raise  # The problem is the disk, not the index.
@@ -571,25 +655,148 @@ class Store:
         else:
             self._indexed_up_to = last_indexed or self._last_n
             self._bytes_until_checkpoint -= WAL_BYTES_PER_INDEX_STEP
+            self._measure()
+
+    # --- Retention --------------------------------------------------------------------
+
+    @property
+    def _budget(self) -> DiskBudget:
+        return self._tables.retention.budget
+
+    def _measure(self, *, update_capacity: bool = False) -> None:
+        try:
+            if update_capacity:
+                self._size_limit.update_capacity()
+            self._size_limit.measure()
+        except sqlite3.Error as exc:
+            self._record_failure(exc)
+
+    def _make_room(self) -> bool:
+        """Free space until a write fits into ``max_bytes``, or return False."""
+        try:
+            while self._limit_wal():
+                if not self._size_limit.is_full:
+                    return True
+                if not self._free_space():
+                    break
+        except sqlite3.Error as exc:
+            self._record_failure(exc)
+        return False
+
+    def _refuse(self, job: _Job) -> _Job:
+        """Return a job that fails in place of the given one, to keep their order."""
+        self.counts = self.counts + Counter({"refused.writes": 1})
+        error = StoreError(
+            self.failure
+            or f"{self.path} has reached max_bytes and cannot shrink while it is being"
+            " read: close any other program that has it open"
+        )
+        return _Job(work=lambda: error, done=job.done)
+
+    def _free_space(self) -> bool:
+        """Do one step of enforcing ``max_bytes``, and return whether it succeeded."""
+        results: list[Step | StoreError] = []
+        work = partial(self._delete, self._size_limit.free_space)
+        self._write([_Job(work=work, done=results.append)])
+        (step,) = results
+        if isinstance(step, StoreError):
+            self.failure = self.failure or str(step)
+            return False
+        self._report_deletions("size", step)
+        self._rewind_index()
+        return True
+
+    def _delete(self, delete: Callable[[], Step]) -> Step:
+        """Run a step of retention inside the current transaction."""
+        step = delete()
+        if step.deleted_bytes:
+            self._tables.clear_caches()
+            # The entry with the highest arrival number may have been deleted.
+            set_mark(self._connection, "n", self._last_n)
+            self._tables.written_bytes += step.deleted_bytes.total()
+            self._tables.written_bytes += WAL_BYTES_PER_ROW * step.deleted_entries
+        return step
+
+    def _report_deletions(self, reason: str, step: Step) -> None:
+        counts = {
+            f"deleted.{reason}": step.deleted_entries,
+            "refused.statements": step.refused_statements,
+        }
+        self.counts = self.counts + Counter(counts)
+        if step.deleted_bytes:
+            self._schedule_erasure()
+        for floor in step.floors:
+            self._on_floor(floor)
+
+    def _schedule_erasure(self) -> None:
+        self._last_unerased_at = time.monotonic()
+        self._first_unerased_at = min(self._first_unerased_at, self._last_unerased_at)
+
+    def _is_erasure_due(self) -> bool:
+        quiet_at = self._last_unerased_at + ERASE_DELAY
+        deadline = self._first_unerased_at + MAX_ERASE_DELAY
+        return time.monotonic() >= min(quiet_at, deadline)
+
+    def _erase(self) -> None:
+        """
+        Do one step of removing deleted text from the search index and then the WAL.
+
+        SQLite has already overwritten the rows, but only in the pages in the WAL. The
+        database file keeps the old pages until the next checkpoint.
+        """
+        if self._indexed_up_to is not None and search.stale_bytes(self._connection):
+            clear = partial(search.clear_stalest_shard, self._connection)
+            self._write([_Job(work=clear, done=_ignore)])
+            self._rewind_index()
+        elif self._try_to_truncate_wal():
+            self._first_unerased_at = inf
+            self._last_unerased_at = inf
+
+    def _rewind_index(self) -> None:
+        """Resume indexing from an earlier entry if a shard has been emptied."""
+        if self._indexed_up_to is not None:
+            self._indexed_up_to = search.indexed_up_to(self._connection)
 
     # --- Checkpoints ------------------------------------------------------------------
+
+    def _limit_wal(self) -> bool:
+        """Keep the WAL within its part of ``max_bytes``, or return False."""
+        if not self._budget.directory or not self._is_wal_too_large():
+            return True
+        return self._try_to_truncate_wal()
+
+    def _is_wal_too_large(self) -> bool:
+        return stat_file(self.path, "-wal").st_size >= self._budget.wal
+
+    def _try_to_truncate_wal(self) -> bool:
+        """Truncate the WAL, without waiting a second time for the same reader."""
+        connection = self._connection
+        if self._is_wal_pinned:
+            connection.execute("PRAGMA busy_timeout = 0")
+        try:
+            self._is_wal_pinned = not self._checkpoint_and_truncate()
+        finally:
+            connection.execute(f"PRAGMA busy_timeout = {database.LOCK_TIMEOUT * 1000}")
+        return not self._is_wal_pinned
 
     def _checkpoint_if_due(self) -> None:
         if self._bytes_until_checkpoint > 0:
             return
         self._bytes_until_checkpoint = _jittered(CHECKPOINT_BYTES)
-        if stat_file(self.path, "-wal").st_size < MAX_WAL_BYTES:
+        if self._is_wal_too_large():
+            self._try_to_truncate_wal()
+        elif self._budget.wal > 2 * CHECKPOINT_BYTES:
+            # A smaller WAL is about to be truncated anyway.
             self._checkpoint_queue.put(True)
-        else:
-            self._checkpoint_and_truncate()
 
     def _run_checkpointer(self) -> None:
         """Run checkpoints on a separate connection, without blocking the writer."""
         while self._checkpoint_queue.get():
             try:
-                fetch_value(
-                    self._checkpoint_connection, "PRAGMA wal_checkpoint(PASSIVE)"
-                )
+                with self._checkpoint_lock:
+                    fetch_value(
+                        self._checkpoint_connection, "PRAGMA wal_checkpoint(PASSIVE)"
+                    )
             except sqlite3.Error as exc:
                 if error_code(exc) == sqlite3.SQLITE_IOERR:
                     self._had_io_error = True
@@ -604,7 +811,11 @@ class Store:
         Raises:
             sqlite3.Error: The disk is full or failing.
         """
-        is_blocked = fetch_value(self._connection, "PRAGMA wal_checkpoint(TRUNCATE)")
+        # SQLite fails immediately if another checkpoint is running, instead of waiting.
+        with self._checkpoint_lock:
+            is_blocked = fetch_value(
+                self._connection, "PRAGMA wal_checkpoint(TRUNCATE)"
+            )
         return not is_blocked
 
     # --- The reader thread ------------------------------------------------------------

@@ -31,7 +31,13 @@ from gossipchat.chat.events import (
 )
 from gossipchat.chat.messages import HISTORY_KINDS, ROOM_CHANGE, try_decode
 from gossipchat.chat.private_rooms import room_of
-from gossipchat.chat.room_members import HashChain, HeldSpan, chain_of, change_id
+from gossipchat.chat.room_members import (
+    HashChain,
+    HeldSpan,
+    chain_of,
+    change_id,
+    decode_change,
+)
 from gossipchat.chat.rules import RULE_KINDS
 from gossipchat.effects import Rename
 from gossipchat.errors import DecodeError, StoreError
@@ -42,6 +48,7 @@ from gossipchat.log.feed import Root
 from gossipchat.log.ranges import Ranges, span
 from gossipchat.membership.events import ForgetMember, PersistCounter, PersistMember
 from gossipchat.memory import MIB, Budget
+from gossipchat.store.accounting import ROW_BYTES, batch_cost, messages_cost
 from gossipchat.store.branches import has_other_entry, move_entries, split_batch
 from gossipchat.store.database import (
     PREV_HASH,
@@ -52,8 +59,9 @@ from gossipchat.store.database import (
     to_unsigned,
 )
 from gossipchat.store.reader import OLDEST_FIRST
-from gossipchat.store.retention import SELECT_RULE_CHANGES, Retention
+from gossipchat.store.retention import Retention
 from gossipchat.store.search import split_words
+from gossipchat.store.statements import SELECT_RULE_CHANGES
 from gossipchat.types import AuthorKey, EntryId, FeedId, RoomName
 
 WAL_BYTES_PER_ROW = 1_500
@@ -68,8 +76,11 @@ MAX_LOADED_RULE_BYTES = 8 * MIB
 LOADED_RULE_BYTES = 700
 """Approximate memory for such a change, without its text."""
 
+MAX_BYTES_PER_STEP = 256 * 1024
+"""Approximate size of the entries that are revealed or reread in one transaction."""
+
 FEED_CACHE_SIZE = 8192
-ROOM_CACHE_SIZE = 65536
+ROOM_CACHE_SIZE = 2048
 
 MAX_MEMBERS = 10_000
 """Maximum number of members that are persisted."""
@@ -137,7 +148,7 @@ class LogTables:
         self.database = database
         self.next_n = next_n
         self.written_bytes = 0
-        self.retention = Retention(database)
+        self.retention = Retention(database, local_author)
         self._local_author = local_author
         self._committed_next_n = next_n
         self._committed_written_bytes = 0
@@ -155,6 +166,10 @@ class LogTables:
         self.next_n = self._committed_next_n
         self.written_bytes = self._committed_written_bytes
         self.retention.roll_back()
+        self.clear_caches()
+
+    def clear_caches(self) -> None:
+        """Forget the cached row IDs. Call this after feeds or rooms were deleted."""
         self._feed_row.cache_clear()
         self._room_row.cache_clear()
 
@@ -186,8 +201,9 @@ class LogTables:
             else:
                 batch_range = span(batch.first, batch.last)
                 added[batch.feed] = added[batch.feed].union(batch_range)
-                self._record_new_batch(feed, stored, request)
-                for table, row in self._rows_for_batch(feed, stored, request):
+                cost = batch_cost(stored)
+                self._record_new_batch(feed, stored, request, cost)
+                for table, row in self._rows_for_batch(feed, stored, request, cost):
                     rows_by_table[table].append(row)
             self.next_n += batch.count
 
@@ -226,7 +242,7 @@ class LogTables:
         return True
 
     def _record_new_batch(
-        self, feed: _FeedRow, stored: StoredBatch, request: Persist
+        self, feed: _FeedRow, stored: StoredBatch, request: Persist, cost: int
     ) -> None:
         """
         Update the totals for a new batch, and save the parts that outlive retention.
@@ -241,8 +257,8 @@ class LogTables:
             feed.tip = batch.tip
 
         size = len(batch.encoded)
-        # The text is written twice: in the batch and in the rows of its entries.
-        self.written_bytes += 2 * size + WAL_BYTES_PER_ROW * batch.count
+        self.written_bytes += cost + WAL_BYTES_PER_ROW * batch.count
+        self.retention.record_arrival(author, cost, request.arrived_ms)
         # A batch that is dated in the future counts toward today. Otherwise an author
         # could evade the daily quota by spreading a flood over future dates.
         written_ms = min(milliseconds(stored.messages[-1].hlc), request.arrived_ms)
@@ -250,6 +266,7 @@ class LogTables:
 
         for record in stored.records:
             write_fact(self.database, record)
+            self.written_bytes += len(record.body) + WAL_BYTES_PER_ROW
         if batch.first == 1:
             self._save_introduction(batch)
 
@@ -266,7 +283,7 @@ class LogTables:
             )
 
     def _rows_for_batch(
-        self, feed: _FeedRow, stored: StoredBatch, request: Persist
+        self, feed: _FeedRow, stored: StoredBatch, request: Persist, cost: int
     ) -> Iterator[tuple[str, Row]]:
         """Yield the table name and row for a batch and for each of its entries."""
         batch = stored.batch
@@ -276,6 +293,7 @@ class LogTables:
             batch.first,
             batch.last,
             batch.tip,
+            cost,
             batch.encoded,
         )
         yield "runs", batch_row
@@ -293,11 +311,18 @@ class LogTables:
 
     def reveal(self, request: events.Reveal) -> events.Revealed:
         """Publish the future-dated messages that are due, with new arrival numbers."""
-        rows = self.database.execute(
+        cursor = self.database.execute(
             "SELECT future.rowid, feed, epoch, line FROM future JOIN feeds ON id = feed"
             " WHERE due <= ? ORDER BY due, future.rowid LIMIT ?",
             (request.now_ms, MAX_ENTRIES_PER_STEP),
-        ).fetchall()
+        )
+        rows = []
+        size = 0
+        while size < MAX_BYTES_PER_STEP and (row := cursor.fetchone()):
+            rows.append(row)
+            size += len(row[-1])
+        cursor.close()
+
         revealed = []
         for rowid, feed_row, epoch, encoded in rows:
             self.database.execute("DELETE FROM future WHERE rowid = ?", (rowid,))
@@ -329,7 +354,7 @@ class LogTables:
         if last is None or chains is None:  # This is the first step.
             first, last = self._reread_range(request.feed, first)
             chains = self._read_chains(request)
-        step_end = min(first + MAX_ENTRIES_PER_STEP, last)
+        step_end = self._reread_step_end(request.feed, first, last)
 
         changed: list[ChatMessage] = []
         rules: dict[RoomName, list[ChatMessage]] = {}
@@ -343,6 +368,7 @@ class LogTables:
             is_fork = message.id.feed != request.feed
             marked = replace(message, late=is_late, fork=is_fork)
             changed.append(self._insert_late(feed_row, marked, request.wall_ms))
+            self._charge_again(feed_row, message)
         if rules:
             for rule_change in read_rule_changes(self.database):
                 if rule_change.room is not None and rule_change.room in rules:
@@ -383,6 +409,26 @@ class LogTables:
             "max(first)", signed, first, MAX_SEQ
         ).fetchone()
         return first, last or 0
+
+    def _reread_step_end(self, signed: FeedId, first: int, last: int) -> int:
+        """Return the first sequence number of the last batch to reread in one step."""
+        step_end = min(first + MAX_ENTRIES_PER_STEP, last)
+        size = 0
+        for batch_first, batch_size in self._select_signed_batches(
+            "first, length(encoded)", signed, first, step_end, "ORDER BY first"
+        ).fetchall():
+            size += batch_size
+            if size >= MAX_BYTES_PER_STEP:
+                return int(batch_first)
+        return step_end
+
+    def _charge_again(self, feed_row: int, message: ChatMessage) -> None:
+        """Add the text of a message that was decrypted late to its batch's cost."""
+        self.database.execute(
+            "UPDATE runs SET cost = cost + ? WHERE n = (SELECT n FROM runs"
+            " WHERE feed = ? AND first <= ? ORDER BY first DESC LIMIT 1)",
+            (messages_cost([message]) - ROW_BYTES, feed_row, message.id.seq),
+        )
 
     def _read_chains(self, request: events.Reread) -> dict[HeldSpan, HashChain]:
         """
@@ -460,7 +506,7 @@ class LogTables:
         self.next_n += 1
         row = self._entry_row(n, feed_row, message, wall_ms, is_local=False)
         self._insert("entries", [row])
-        self.written_bytes += WAL_BYTES_PER_ROW
+        self.written_bytes += WAL_BYTES_PER_ROW + messages_cost([message])
         return message.with_arrival(n, wall_ms)
 
     # --- Forks ------------------------------------------------------------------------
@@ -614,9 +660,11 @@ def write_fact(database: sqlite3.Connection, fact: Fact | RoomRecord) -> None:
         case PersistMember(key) | PersistCounter(key) | RememberRoom(key):
             alive_ms = fact.wall_ms if isinstance(fact, PersistMember) else 0
             encoded = json.dumps(to_builtins(fact))
+            # Retention looks up a room by the ID in its records.
+            column = key if isinstance(key, bytes) else ascii(key)
             database.execute(
                 "REPLACE INTO facts VALUES (?, ?, ?, ?)",
-                (FACT_KINDS[type(fact)], ascii(key), alive_ms, encoded),
+                (FACT_KINDS[type(fact)], column, alive_ms, encoded),
             )
         case ForgetMember(name):
             database.execute(
@@ -629,35 +677,60 @@ def write_fact(database: sqlite3.Connection, fact: Fact | RoomRecord) -> None:
 
 
 def _write_room_record(database: sqlite3.Connection, record: RoomRecord) -> None:
+    author, epoch, seq = record.id
+    signer: bytes = author
     if record.kind == ROOM_CHANGE:
         # Members repeat membership changes in later entries. Store each only once.
         digest = change_id(record.body)
+        change = decode_change(record.body, is_verified=True)
+        signer = change.author if change else author
     else:
         digest = sha256(f"{record.id} {record.kind} ".encode() + record.body).digest()
-    author, epoch, seq = record.id
+
+    # The signer pays, or a removed member could republish their own removal and then
+    # flood to have it deleted. But signing keys are free to create, so the publisher
+    # pays for a signer who is not a known author.
+    is_known = fetch_value(database, "SELECT 1 FROM feeds WHERE author = ?", signer)
     database.execute(
-        "INSERT INTO room_records VALUES (?, ?, ?, ?, ?, ?, ?) ON CONFLICT"
-        " DO UPDATE SET (author, epoch, seq)"
-        " = (excluded.author, excluded.epoch, excluded.seq)",
-        (
-            digest,
-            author,
-            to_signed(epoch),
-            seq,
-            record.kind,
-            record.body,
-            room_of(record),
-        ),
+        """
+        INSERT INTO room_records (hash, author, epoch, seq, kind, room, payer, body)
+        VALUES (:hash, :author, :epoch, :seq, :kind, :room, :payer, :body)
+        ON CONFLICT DO UPDATE SET author = :author, epoch = :epoch, seq = :seq,
+            payer = iif(:payer = :signer AND NOT is_protected, :payer, payer)
+        """,
+        {
+            "hash": digest,
+            "author": author,
+            "epoch": to_signed(epoch),
+            "seq": seq,
+            "kind": record.kind,
+            "room": room_of(record),
+            "payer": signer if is_known else author,
+            "signer": signer,
+            "body": record.body,
+        },
     )
 
 
-def trim_members(database: sqlite3.Connection) -> None:
-    """Delete members older than ``MEMBER_RETENTION_MS`` or beyond ``MAX_MEMBERS``."""
-    members = "FROM facts WHERE kind = 'member'"
+def trim_members(database: sqlite3.Connection, max_bytes: int) -> None:
+    """
+    Delete the members that have not been seen alive for the longest time.
+
+    What remains is within ``MEMBER_RETENTION_MS``, ``MAX_MEMBERS`` and ``max_bytes``.
+    """
     database.execute(
-        f"DELETE {members} AND (alive < (SELECT max(alive) {members}) - ?"
-        f" OR key IN (SELECT key {members} ORDER BY alive DESC LIMIT -1 OFFSET ?))",
-        (MEMBER_RETENTION_MS, MAX_MEMBERS),
+        """
+        DELETE FROM facts WHERE rowid IN (
+            SELECT id FROM (
+                SELECT rowid AS id, max(alive) OVER newer - alive AS age,
+                    count(*) OVER newer AS position,
+                    sum(2 * length(key) + length(fact)) OVER newer AS running_total
+                FROM facts WHERE kind = 'member'
+                WINDOW newer AS (ORDER BY alive DESC, rowid DESC)
+            ) WHERE age > ? OR position > ? OR running_total > ?
+        )
+        """,
+        (MEMBER_RETENTION_MS, MAX_MEMBERS, max_bytes),
     )
 
 

@@ -10,13 +10,12 @@ from gossipchat.errors import StoreError
 from gossipchat.log.feed import Segment
 from gossipchat.node.maintenance import (
     FIRST_CHECK_DELAY,
-    GROWTH_CHECK_INTERVAL,
     MAX_SALVAGE_ROUNDS,
     SALVAGE_ROUND_PAUSE,
     STEP_PAUSE,
     StoreMaintenance,
 )
-from gossipchat.replication.events import CorruptionFound, FloorRaised, Salvaged
+from gossipchat.replication.events import CorruptionFound, Salvaged
 from gossipchat.store.config import StoreConfig
 from gossipchat.types import EntryId
 from tests.unit.node.builders import Reactor
@@ -43,7 +42,6 @@ class Harness(Reactor):
         self.ok = True
         self.reader = None
         self.local_bytes_today = 0
-        self.bytes_since_trim = 0
         store: Any = self
         self.maintenance = StoreMaintenance(
             reactor=self, store=store, feed=self.fed.append, warnings={}
@@ -58,7 +56,7 @@ class Harness(Reactor):
     def read(self, query: Any, on_result: Any) -> None:
         on_result(self.results.pop(0))
 
-    def trim(self, config: StoreConfig, wall_ms: int, on_result: Any) -> None:
+    def trim(self, wall_ms: int, on_result: Any) -> None:
         on_result(self.results.pop(0))
 
     def end_salvage(self) -> None:
@@ -88,7 +86,7 @@ def test_check_runs_once_in_steps_and_reports_corrupt_batches(
 
 def test_trim_warns_only_while_the_node_exceeds_the_daily_quota() -> None:
     """Every second trim fails, and the job must keep running regardless."""
-    harness = Harness(StoreError(), (), StoreError(), ())
+    harness = Harness(StoreError(), False, StoreError(), False)
     config = StoreConfig()
     harness.start(harness.maintenance.trim(config))
 
@@ -99,22 +97,12 @@ def test_trim_warns_only_while_the_node_exceeds_the_daily_quota() -> None:
         assert ("retain only the newest 64 MiB" in warnings) == should_warn
 
 
-def test_trim_starts_early_after_rapid_growth_and_stops_when_canceled() -> None:
-    """Gigabytes of history can arrive within minutes, which could fill a small disk."""
-    floor_raised = FloorRaised(AUTHOR.feed, floor=7, tip=bytes(32))
-    harness = Harness((), (floor_raised,), (floor_raised,), ())
-    job = harness.start(harness.maintenance.trim(StoreConfig(max_bytes=8000)))
+def test_trim_continues_while_it_deletes_and_stops_when_canceled() -> None:
+    harness = Harness(True, True, False, "not before the next interval")
+    job = harness.start(harness.maintenance.trim(StoreConfig()))
 
-    harness.bytes_since_trim = 1000
-    harness.advance(GROWTH_CHECK_INTERVAL)
-    assert harness.fed == []
-
-    harness.bytes_since_trim = 1001
-    harness.advance(GROWTH_CHECK_INTERVAL)
-    assert harness.fed == [floor_raised]
-
-    harness.pump([STEP_PAUSE] * 4)
-    assert harness.fed == [floor_raised] * 2
+    harness.pump([STEP_PAUSE] * 9)
+    assert harness.results == ["not before the next interval"]
 
     job.addErrback(lambda failure: failure.trap(CancelledError)).cancel()
     assert harness.getDelayedCalls() == []

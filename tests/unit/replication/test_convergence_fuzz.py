@@ -111,7 +111,9 @@ class Node:
     def trim(self, second: int) -> None:
         """Delete the messages that were written before the given second."""
         now_ms = WALL + 1000 * (second + 1)
-        self._results += self._tables.retention.trim(StoreConfig(max_age=1), now_ms)
+        step = self._tables.retention.expire(StoreConfig(max_age=1), now_ms)
+        self._tables.clear_caches()
+        self._results += step.floors
         self._tables.commit()
 
     def step(self, rng: Random) -> bool:

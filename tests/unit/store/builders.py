@@ -28,9 +28,9 @@ from gossipchat.log.entry import Entry
 from gossipchat.log.feed import Author
 from gossipchat.replication.events import FloorRaised
 from gossipchat.store.config import StoreConfig
-from gossipchat.store.database import fetch_value, get_mark
+from gossipchat.store.database import fetch_value
 from gossipchat.store.reader import Reader
-from gossipchat.store.search import search
+from gossipchat.store.search import indexed_up_to, search
 from gossipchat.store.startup import StoredState
 from gossipchat.store.store import Store
 from gossipchat.store.tables import Fact
@@ -173,11 +173,18 @@ class BlockingStore:
         request = Reveal(now_ms=wall_ms, wall_ms=wall_ms)
         return cast(Revealed, call_and_wait(self.raw.reveal, request))
 
+    def enforce(self, **settings: Any) -> list[FloorRaised]:
+        """Set the limits, and return a list to which each new floor will be added."""
+        floors: list[FloorRaised] = []
+        self.raw.enforce(StoreConfig(**settings), floors.append)
+        self.flush()
+        return floors
+
     def trim(self, **settings: Any) -> list[FloorRaised]:
-        """Run retention until there is nothing left to delete."""
-        floors = []
-        while step := call_and_wait(self.raw.trim, StoreConfig(**settings), WALL):
-            floors.extend(step)
+        """Set the limits, and run retention until there is nothing left to delete."""
+        floors = self.enforce(**settings)
+        while call_and_wait(self.raw.trim, WALL):
+            pass
         return floors
 
     def read(self, query: Callable[[Reader], T]) -> T:
@@ -208,7 +215,7 @@ class BlockingStore:
     def wait_for_index(self) -> None:
         """Wait until all entries are in the search index."""
         last_n = self.fetch_value("SELECT max(n) FROM entries")
-        wait_until(lambda: get_mark(self.reader.database, "words") >= last_n)
+        wait_until(lambda: self.read(lambda r: indexed_up_to(r.database)) >= last_n)
 
 
 def call_and_wait(method: Callable[..., None], *args: object) -> Any:

@@ -160,7 +160,7 @@ class Node:
 
     def trim(self) -> None:
         """Let retention delete every batch, then restart the node."""
-        self.tables.retention.trim(StoreConfig(max_age=86_400), 2 * WALL)
+        self.tables.retention.expire(StoreConfig(max_age=86_400), 2 * WALL)
         assert self.batches() == []
         self.start()
 
@@ -395,7 +395,7 @@ def test_backdated_entries_from_a_removed_member_are_rejected(
     if forged_first:
         cat.receive(forged)
         assert "forged under an old number" in cat.texts()
-        update_index(cat.database, 0)
+        update_index(cat.database)
     ann.receive(forged)
     eve.receive(forged)
     play("eve say forged by his guest; sync; cat say cat knows", ann, cat, eve)
@@ -706,7 +706,7 @@ def test_member_list_survives_a_database_rebuild(
     if is_corrupt:
         ann.database.execute(
             "INSERT INTO room_records SELECT randomblob(9), author, epoch, seq, kind,"
-            " ?, room FROM room_records LIMIT 1",
+            " room, payer, 0, ? FROM room_records LIMIT 1",
             (bytes(64) + ann.change("invite", bytes(32))[1][64:],),
         )
     with closing(sqlite3.connect(tmp_path / "db")) as file:

@@ -37,7 +37,7 @@ INDEX_ROW = "FROM sqlite_schema WHERE name = 'entries_by_order'"
 CORRUPTION_MISSED_AT_STARTUP = {
     "wrong tip": ["UPDATE runs SET tip = zeroblob(32) WHERE first = 5"],
     "wrong range": ["UPDATE runs SET last = 7 WHERE first = 5"],
-    "corrupt search index": ["UPDATE words_data SET block = x'0102' WHERE id > 10"],
+    "corrupt search index": ["UPDATE words_0_data SET block = x'0102' WHERE id > 10"],
     "stale index": [
         f"CREATE TABLE hidden AS SELECT * {INDEX_ROW}; DELETE {INDEX_ROW}",
         "DELETE FROM entries WHERE n = 3",

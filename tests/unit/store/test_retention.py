@@ -1,7 +1,6 @@
-"""Tests for deleting messages by age, by database size and by daily quota."""
+"""Tests for deleting messages by age and by daily quota."""
 
 import pytest
-from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from hypothesis import given
 from hypothesis import strategies as st
 from msgspec import msgpack
@@ -72,7 +71,6 @@ def test_age_limit_deletes_old_messages_and_their_index_entries(
     assert store.trim(max_age=1.5 * DAY) == [floor]
 
     assert store.texts() == store.search("day") == ["day 1", "day 1", "day 0", "day 0"]
-    assert store.fetch_value("SELECT count(*) FROM words('day')") == 4
     feed = store.restart().feeds[store.ann.feed]
     assert feed.floor == 596
     (segment,) = feed.segments
@@ -105,25 +103,6 @@ def test_room_rules_and_the_local_feed_survive_deletion_of_all_messages(
     assert [rule.text for rule in store.restart().rules] == ["+m", "+t"]
 
 
-def test_size_limit_deletes_only_the_flooding_authors_messages(
-    store: BlockingStore,
-) -> None:
-    """Ann's message survives although it is the oldest, even after a restart."""
-    store.write(make_entry("meeting notes", wall_ms=1000))
-    flooders = [make_author(BOB), make_author(Ed25519PrivateKey.generate())]
-    for number in range(120):
-        store.write(f"{number}{PADDING}", by=flooders[number % 2])
-    store.restart()
-
-    floors = store.trim(max_bytes=400_000)
-
-    assert {floor.feed for floor in floors} == {author.feed for author in flooders}
-    oldest, *flood = unpadded_texts(store)
-    assert oldest == "meeting notes"
-    assert 10 < len(flood) < 60
-    assert flood[-2:] == ["118", "119"]
-
-
 @given(st.lists(st.integers(0, 10**6), min_size=1), st.integers(1, 10**7))
 def test_fair_share_removes_just_enough_bytes(sizes: list[int], excess: int) -> None:
     """
@@ -136,11 +115,8 @@ def test_fair_share_removes_just_enough_bytes(sizes: list[int], excess: int) -> 
     assert share == 0 or removed < excess + len(sizes)
 
 
-@pytest.mark.parametrize(
-    "limit", [{"max_bytes": 300_000}, {"author_bytes_per_day": 100_000}]
-)
 def test_oldest_messages_are_deleted_first_even_if_they_arrived_last(
-    store: BlockingStore, limit: dict[str, int]
+    store: BlockingStore,
 ) -> None:
     """A node that joins late fetches the newest messages first, then the history."""
     authors = [make_author(epoch=1)] * 50 + [make_author(epoch=2)] * 10
@@ -150,7 +126,7 @@ def test_oldest_messages_are_deleted_first_even_if_they_arrived_last(
     ]
     store.put(*batches[55:], *batches[:55])
 
-    floor = store.trim(**limit)[-1].floor
+    floor = store.trim(author_bytes_per_day=100_000)[-1].floor
 
     assert 10 < floor < 50
     assert sorted(map(int, unpadded_texts(store))) == list(range(floor, 60))

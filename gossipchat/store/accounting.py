@@ -1,0 +1,224 @@
+"""
+Charge every row that another node can create to an author.
+
+The ``usage`` table holds each author's total in each ``Account``. Triggers, which are
+generated from ``CHARGES``, update it in the same transaction as the rows themselves, so
+no code path can forget to charge or refund a row.
+
+A charge is an estimate, and decides only *whose* data is deleted. *How much* is deleted
+depends on the measured size of the file (see ``size_limit``).
+
+Every table must be listed in ``CHARGES``, ``CHARGED_THROUGH`` or ``BOUNDED``. A test
+compares them with the schema.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from enum import StrEnum
+from typing import NamedTuple
+
+from gossipchat.chat.events import ChatMessage, StoredBatch
+
+ROW_BYTES = 150
+"""The charge for a row's fixed-size columns and its index entries."""
+
+INDEX_BYTES_PER_TEXT_BYTE = 2
+"""The growth of the search index for text in which no word is repeated."""
+
+MAX_WAL_BYTES = 64 << 20
+"""Size of the write-ahead log (WAL) at which the writer pauses to checkpoint and
+truncate it. Background checkpoints cannot reset it while writes continue."""
+
+MAX_TRANSACTION_BYTES = 8 << 20
+"""Estimated number of bytes after which a transaction takes on no further work."""
+
+MAX_STATEMENT_BYTES = 64 << 20
+"""Maximum total size of the statements that are protected from retention."""
+
+MAX_MEMBER_BYTES = 8 << 20
+"""Maximum total size of the persisted members."""
+
+STATEMENT_SHARES = 128
+"""Number of equal shares in the space for statements. A signer can use one share for
+rules and one for membership changes, so fewer than 64 signers cannot fill the space."""
+
+
+class Account(StrEnum):
+    """A part of an author's usage. Retention treats each part differently."""
+
+    BATCHES = "batches"
+    """Batches, together with the messages, rooms and search terms in them."""
+    STATE = "state"
+    """Rows that outlive their batches, such as nicks, room keys and floors."""
+    RULES = "rules"
+    """Protected mode changes, invitations and kicks."""
+    CHANGES = "changes"
+    """Protected membership changes of private rooms."""
+
+
+EVICTABLE = f"account IN ('{Account.BATCHES}', '{Account.STATE}')"
+"""An SQL condition on ``usage`` for the accounts from which retention can delete."""
+
+
+class Charge(NamedTuple):
+    """How to charge a table's rows, as SQL expressions in which ``{row}`` is a row."""
+
+    author: str
+    account: str
+    cost: str
+    columns: str
+    """The columns that the expressions depend on."""
+
+
+CHARGES = {
+    "runs": Charge(
+        author="(SELECT author FROM feeds WHERE id = {row}.feed)",
+        account=f"'{Account.BATCHES}'",
+        cost="{row}.cost",
+        columns="cost",  # A batch moves only between feeds of the same author.
+    ),
+    "feeds": Charge(
+        author="{row}.author",
+        account=f"'{Account.STATE}'",
+        cost=f"{2 * ROW_BYTES}",
+        columns="author",
+    ),
+    "users": Charge(
+        author="{row}.author",
+        account=f"'{Account.STATE}'",
+        cost="50 + length(CAST({row}.nick AS BLOB))",
+        columns="author, nick",
+    ),
+    "openings": Charge(
+        author="{row}.author",
+        account=f"'{Account.STATE}'",
+        cost=f"{ROW_BYTES} + length({{row}}.body)",
+        columns="author, body",
+    ),
+    "room_records": Charge(
+        author="{row}.payer",
+        account=f"iif({{row}}.is_protected, '{Account.CHANGES}', '{Account.STATE}')",
+        cost=f"{3 * ROW_BYTES} + length({{row}}.body)",
+        columns="payer, is_protected, body",
+    ),
+    "old_rules": Charge(
+        author="{row}.author",
+        account=f"'{Account.RULES}'",
+        cost="80 + length(CAST({row}.room || {row}.nick || {row}.text AS BLOB))",
+        columns="author, room, nick, text",
+    ),
+}
+"""The tables whose rows are charged directly."""
+
+CHARGED_THROUGH = {
+    "entries": "runs",
+    "future": "runs",
+    "rooms": "runs",
+    "words": "runs",
+    "usage": "feeds",
+}
+"""The tables whose rows are paid for by, and deleted with, rows of another table."""
+
+BOUNDED = {
+    "facts": (
+        "Members have no author, and have their own DiskBudget. There are a fixed"
+        " number of counters. A private room's name is deleted with its last record."
+    ),
+    "marks": "There is a fixed set of marks.",
+    "shards": "There is one row for each shard of the search index.",
+}
+"""The tables that are not charged to authors, and what limits their size instead."""
+
+
+class DiskBudget(NamedTuple):
+    """The limits, in bytes, that follow from the ``max_bytes`` setting."""
+
+    directory: int
+    """The size of the whole data directory, or 0 if there is no limit."""
+    wal: int
+    """The size at which the WAL is truncated."""
+    transaction: int
+    statements: int
+    members: int
+
+    @classmethod
+    def of(cls, max_bytes: int) -> DiskBudget:
+        """Divide ``max_bytes``, which is 0 if there is no limit."""
+
+        def part(divisor: int, at_most: int) -> int:
+            return min(max_bytes // divisor, at_most) if max_bytes else at_most
+
+        return cls(
+            directory=max_bytes,
+            wal=part(16, MAX_WAL_BYTES),
+            transaction=part(16, MAX_TRANSACTION_BYTES),
+            statements=part(4, MAX_STATEMENT_BYTES),
+            members=part(16, MAX_MEMBER_BYTES),
+        )
+
+    @property
+    def statements_per_signer(self) -> int:
+        """The limit on each of a signer's two protected accounts."""
+        return self.statements // STATEMENT_SHARES
+
+
+def batch_cost(stored: StoredBatch) -> int:
+    """Estimate the space that a batch and all rows derived from it take up."""
+    return ROW_BYTES + len(stored.batch.encoded) + messages_cost(stored.messages)
+
+
+def messages_cost(messages: Iterable[ChatMessage]) -> int:
+    """Estimate the space for messages, including their rooms and search terms."""
+    cost = 0
+    rooms = set()
+    for message in messages:
+        text_bytes = len(message.text.encode())
+        # Text that is not ASCII may be stored again, with spaces between its words.
+        copies = 1 if message.text.isascii() else 3
+        cost += (copies + INDEX_BYTES_PER_TEXT_BYTE) * text_bytes
+        cost += ROW_BYTES + len(f"{message.nick}{message.to}{message.tags}".encode())
+        if message.target is not None:
+            cost += ROW_BYTES
+        rooms.add(message.room or "")
+    # Every batch pays for its rooms, because any of them may be the last to be deleted.
+    return cost + sum(20 + 2 * len(room.encode()) for room in rooms)
+
+
+def row_cost(table: str) -> str:
+    """Return the SQL expression for the cost of a row in a query on its table."""
+    return CHARGES[table].cost.format(row=table)
+
+
+def accounting_schema() -> str:
+    """Return the SQL that creates the ``usage`` table and the triggers that fill it."""
+    statements = [
+        "CREATE TABLE usage (author BLOB, account TEXT, bytes INTEGER NOT NULL,"
+        " PRIMARY KEY (author, account)) STRICT, WITHOUT ROWID;"
+    ]
+    for table, charge in CHARGES.items():
+        add = _charge_statement(charge)
+        refund = _refund_statements(charge)
+        statements += [
+            f"CREATE TRIGGER charge_{table} AFTER INSERT ON {table} BEGIN {add} END;",
+            f"CREATE TRIGGER refund_{table} AFTER DELETE ON {table}"
+            f" BEGIN {refund} END;",
+            f"CREATE TRIGGER recharge_{table} AFTER UPDATE OF {charge.columns}"
+            f" ON {table} BEGIN {add} {refund} END;",
+        ]
+    return "\n".join(statements)
+
+
+def _charge_statement(charge: Charge) -> str:
+    return (
+        f"INSERT INTO usage VALUES ({charge.author}, {charge.account}, {charge.cost})"
+        " ON CONFLICT DO UPDATE SET bytes = bytes + excluded.bytes;"
+    ).format(row="new")
+
+
+def _refund_statements(charge: Charge) -> str:
+    where = f"WHERE author = {charge.author} AND account = {charge.account}"
+    return (
+        f"UPDATE usage SET bytes = bytes - ({charge.cost}) {where};"
+        f" DELETE FROM usage {where} AND bytes <= 0;"
+    ).format(row="old")

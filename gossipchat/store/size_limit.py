@@ -1,0 +1,143 @@
+"""
+Keep the data directory within ``max_bytes``.
+
+The database gets whatever the write-ahead log (WAL) and the other files leave of the
+limit. That amount is its *capacity*. The writer measures the database after every
+transaction:
+
+- Above 15/16 of the capacity, it frees space between writes, until 14/16 is left.
+- Above the capacity, writes wait while it frees space. A flood therefore cannot outrun
+  retention.
+
+Pages that have been freed are reused. They are returned to the file system only if the
+file is larger than the capacity, as it is after the limit has been lowered.
+"""
+
+import os
+import sqlite3
+from contextlib import suppress
+from math import inf
+from pathlib import Path
+
+from gossipchat.store import search, statements
+from gossipchat.store.database import fetch_value
+from gossipchat.store.retention import Retention, Step
+
+START_FRACTION = 15 / 16
+STOP_FRACTION = 14 / 16
+
+MAX_STALE_FRACTION = 1 / 16
+"""The part of the capacity that deleted words may take up in the search index. They
+must be removed before more messages are, or messages would be deleted in their
+place."""
+
+MAX_OTHER_FILES_FRACTION = 1 / 4
+"""The largest part of the limit that other files can take away from the database. A
+backup or a replaced database in the directory must not cause all history to be
+deleted."""
+
+
+class SizeLimit:
+    """
+    Measure the database, and free space in bounded steps.
+
+    Args:
+        database: The writer's connection.
+        path: The database file.
+        retention: Deletes data, and provides the budget.
+
+    Attributes:
+        has_work: Whether ``free_space`` should be called.
+        is_full: Whether writes should wait for it.
+        excess_bytes: By how much the data that cannot be deleted exceeds its part of
+            the limit. The directory can be larger than the limit by this amount.
+    """
+
+    def __init__(
+        self, database: sqlite3.Connection, path: Path, retention: Retention
+    ) -> None:
+        self._database = database
+        self._path = path
+        self._retention = retention
+        self._page_size: int = fetch_value(database, "PRAGMA page_size")
+        self.has_work = False
+        self.is_full = False
+        self.excess_bytes = 0
+        self._capacity = 0
+        self._used_bytes = 0
+        self._free_bytes = 0
+        self._is_evicting = False
+        self._tolerated_bytes = inf
+
+    def update_capacity(self) -> None:
+        """Compute the capacity again from the budget and the other files' sizes."""
+        budget = self._retention.budget
+        self._capacity = 0
+        self.excess_bytes = 0
+        if not budget.directory:
+            return
+        other_files = other_file_bytes(self._path)
+        counted = min(other_files, int(budget.directory * MAX_OTHER_FILES_FRACTION))
+        # Statements that were protected under a higher limit are not deleted.
+        protected = statements.protected_bytes(self._database)
+        extra_statements = max(protected - budget.statements, 0)
+        self.excess_bytes = other_files - counted + extra_statements
+
+        largest_wal = budget.wal + budget.transaction
+        self._capacity = budget.directory - largest_wal - counted + extra_statements
+
+    def measure(self) -> None:
+        """Update ``has_work`` and ``is_full``. Call this after every transaction."""
+        if not self._capacity:
+            self.has_work = False
+            self.is_full = False
+            return
+        pages, free_pages = self._database.execute(
+            "SELECT * FROM pragma_page_count, pragma_freelist_count"
+        ).fetchone()
+        self._free_bytes = free_pages * self._page_size
+        self._used_bytes = pages * self._page_size - self._free_bytes
+
+        fraction = STOP_FRACTION if self._is_evicting else START_FRACTION
+        self._is_evicting = self._used_bytes > self._capacity * fraction
+        self.has_work = self._is_evicting or self._should_shrink()
+        # After the limit is lowered, reaching it can take minutes. Writes do not wait
+        # that long. They wait only while they would make the database grow again.
+        headroom = self._retention.budget.transaction
+        self._tolerated_bytes = min(self._tolerated_bytes, self._used_bytes + headroom)
+        self.is_full = self._used_bytes > max(self._capacity, self._tolerated_bytes)
+
+    def free_space(self) -> Step:
+        """Do one step of the work. Call this inside a transaction."""
+        database = self._database
+        step = Step(remaining_bytes=0)
+        if self._should_shrink():
+            size = min(self._free_bytes, self._retention.budget.transaction)
+            # The sqlite3 module stops this statement after its first page.
+            for _ in range(size // self._page_size):
+                database.execute("PRAGMA incremental_vacuum(1)").fetchall()
+            return step
+
+        needed = self._used_bytes - int(self._capacity * STOP_FRACTION)
+        if search.stale_bytes(database) <= self._capacity * MAX_STALE_FRACTION:
+            step = self._retention.evict(needed)
+        if not step.deleted_bytes and not search.clear_stalest_shard(database):
+            # Nothing can be deleted. Accept the size instead of retrying forever.
+            self.excess_bytes += needed
+            self._capacity = int(self._used_bytes / STOP_FRACTION) + 1
+        return step
+
+    def _should_shrink(self) -> bool:
+        file_bytes = self._used_bytes + self._free_bytes
+        return self._free_bytes > 0 and file_bytes > self._capacity
+
+
+def other_file_bytes(path: Path) -> int:
+    """Return the size of the files next to a database, other than it and its WAL."""
+    size = 0
+    with suppress(OSError), os.scandir(path.parent) as files:
+        for file in files:
+            if file.name not in (path.name, f"{path.name}-wal"):
+                with suppress(OSError):  # The file may have been replaced meanwhile.
+                    size += file.stat(follow_symlinks=False).st_size
+    return size

@@ -1,0 +1,436 @@
+"""Tests for ``max_bytes``: who pays for a flood, and what is left in the files."""
+
+import re
+import sqlite3
+from collections.abc import Callable, Sequence
+from contextlib import closing, suppress
+from random import Random
+
+import pytest
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+from msgspec import msgpack
+from msgspec.structs import replace
+
+from gossipchat.chat.encryption import Envelope, RoomKey
+from gossipchat.chat.events import Persist, RememberRoom
+from gossipchat.chat.messages import ROOM_CHANGE, ROOM_KEY, AuthorIntroduction
+from gossipchat.chat.private_rooms import records_in
+from gossipchat.chat.room_members import RoomChange, encode_change
+from gossipchat.errors import ConfigError, StoreError
+from gossipchat.log.batch import Batch
+from gossipchat.log.entry import Entry
+from gossipchat.log.feed import Author
+from gossipchat.membership.events import PersistMember
+from gossipchat.store import accounting
+from gossipchat.store.accounting import Account, DiskBudget
+from gossipchat.store.config import MIN_MAX_BYTES, StoreConfig
+from gossipchat.store.retention import DAY_MS
+from gossipchat.store.tables import read_room_records, read_rule_changes
+from gossipchat.types import Address, NodeName, RoomName
+from tests.unit.store.builders import (
+    BOB,
+    DUE,
+    WALL,
+    BlockingStore,
+    make_author,
+    make_entry,
+    persist_request,
+    wait_until,
+)
+
+LIMIT = MIN_MAX_BYTES
+BUDGET = DiskBudget.of(LIMIT)
+DAY = 24 * 3600
+OUR_ROOM = b"r" * 48
+"""A private room to which a local user has been invited."""
+
+Flood = Callable[[Ed25519PrivateKey, Random], Persist]
+"""Builds one write of a flood, in a new feed of the given identity."""
+
+
+def identity(number: int) -> Ed25519PrivateKey:
+    return Ed25519PrivateKey.from_private_bytes(number.to_bytes(32))
+
+
+def request_for(*batches: Batch) -> Persist:
+    """Build a write that includes the room records in the batches, as chat does."""
+    request = persist_request(*batches)
+    with_records = [
+        replace(stored, records=records_in(stored.batch)) for stored in request.batches
+    ]
+    return replace(request, batches=tuple(with_records))
+
+
+def new_feed(key: Ed25519PrivateKey, rng: Random, entries: Sequence[Entry]) -> Batch:
+    return Author(key, rng.getrandbits(60)).compose(entries)
+
+
+def raw_entry(kind: str, body: bytes) -> Entry:
+    return Entry(WALL << 16, WALL, (), kind, body)
+
+
+def change_entry(signer: Author, room: bytes, padding: bytes = b"") -> Entry:
+    change = RoomChange(room, signer.feed.author, "remove", 1, bytes(32), rank=padding)
+    return raw_entry(ROOM_CHANGE, encode_change(signer, change))
+
+
+def words(rng: Random, size: int) -> str:
+    return rng.randbytes(size * 3 // 7).hex(" ", 3)
+
+
+def flood_of(build: Callable[[Author, Random], Entry], entries: int) -> Flood:
+    def flood(key: Ed25519PrivateKey, rng: Random) -> Persist:
+        signer = Author(key, 1)
+        built = [build(signer, rng) for _ in range(entries)]
+        return request_for(new_feed(key, rng, built))
+
+    return flood
+
+
+def room_key(_: Author, rng: Random) -> Entry:
+    envelope = Envelope(pen=bytes(32), keys={}, sum=bytes(32), box=bytes(20_000))
+    key = RoomKey(room=rng.randbytes(48), by=bytes(32), envelope=envelope)
+    return raw_entry(ROOM_KEY, msgpack.encode(key))
+
+
+def introduction(_: Author, rng: Random) -> Entry:
+    body = AuthorIntroduction(name="x", program=words(rng, 30_000))
+    return raw_entry("open", msgpack.encode(body))
+
+
+def tiny_feeds(key: Ed25519PrivateKey, rng: Random) -> Persist:
+    return request_for(*(new_feed(key, rng, [raw_entry("x", b"")]) for _ in range(30)))
+
+
+def future_messages(key: Ed25519PrivateKey, rng: Random) -> Persist:
+    request = request_for(new_feed(key, rng, [make_entry("x" * 20_000)]))
+    (stored,) = request.batches
+    hidden = tuple(replace(message, due_ms=DUE) for message in stored.messages)
+    return replace(request, batches=(replace(stored, messages=hidden),))
+
+
+FLOODS: dict[str, Flood] = {
+    "huge entries": flood_of(lambda *_: raw_entry("x-pad", bytes(31_000)), 2),
+    "tiny entries": flood_of(lambda *_: raw_entry("x", b""), 256),
+    "search words": flood_of(lambda _, rng: make_entry(words(rng, 8000)), 2),
+    "rooms and nicks": flood_of(
+        lambda _, rng: make_entry(
+            room=f"#{rng.randbytes(14).hex()}", nick=rng.randbytes(16).hex()
+        ),
+        64,
+    ),
+    "rules": flood_of(
+        lambda _, rng: make_entry(f"+b:{rng.randbytes(400).hex()}", kind="mode"), 16
+    ),
+    "changes in other rooms": flood_of(
+        lambda signer, rng: change_entry(signer, rng.randbytes(48), bytes(20_000)), 1
+    ),
+    "changes in our room": flood_of(
+        lambda signer, rng: change_entry(signer, OUR_ROOM, rng.randbytes(2000)), 8
+    ),
+    "room keys": flood_of(room_key, 1),
+    "introductions": flood_of(introduction, 1),
+    "tiny feeds": tiny_feeds,
+    "future messages": future_messages,
+}
+
+
+def directory_bytes(store: BlockingStore) -> int:
+    return sum(file.stat().st_size for file in store.path.parent.iterdir())
+
+
+def used_bytes(store: BlockingStore) -> int:
+    pages = store.fetch_value(
+        "SELECT page_count - freelist_count"
+        " FROM pragma_page_count, pragma_freelist_count"
+    )
+    return int(pages * 4096)
+
+
+def flood_with(store: BlockingStore, flood: Flood, identities: int, writes: int) -> int:
+    """Queue a flood all at once, and return the largest size of the directory."""
+    rng = Random(1)
+    keys = [identity(number + 1) for number in range(identities)]
+    requests = [flood(keys[index % identities], rng) for index in range(writes)]
+    sizes: list[int] = []
+    errors: list[object] = []
+
+    def measure(result: object) -> None:
+        sizes.append(directory_bytes(store))
+        if isinstance(result, StoreError):
+            errors.append(result)
+
+    for request in requests:
+        store.raw.persist(request, measure)
+    store.flush()
+    assert errors == []
+    return max(sizes)
+
+
+def protected_by(store: BlockingStore, account: Account) -> list[int]:
+    query = "SELECT bytes FROM usage WHERE account = ?"
+    rows = store.read(
+        lambda reader: reader.database.execute(query, (account,)).fetchall()
+    )
+    return [size for (size,) in rows]
+
+
+def assert_usage_matches_rows(store: BlockingStore) -> None:
+    """Check the totals that the triggers keep against the rows themselves."""
+    charges = " UNION ALL ".join(
+        f"SELECT {charge.author} AS who, {charge.account} AS part,"
+        f" {charge.cost} AS cost FROM {table}".format(row=table)
+        for table, charge in accounting.CHARGES.items()
+    )
+    expected = f"SELECT who, part, sum(cost) FROM ({charges}) GROUP BY 1, 2"
+    usage = "SELECT * FROM usage"
+    assert store.fetch_value(f"{expected} EXCEPT {usage}") is None
+    assert store.fetch_value(f"{usage} EXCEPT {expected}") is None
+
+
+# --- Accounting -----------------------------------------------------------------------
+
+
+def test_every_table_is_accounted_for(store: BlockingStore) -> None:
+    """A new table must be charged to authors, or its size must be bounded otherwise."""
+    query = "SELECT name FROM sqlite_schema WHERE type = 'table'"
+    names = store.read(lambda reader: reader.database.execute(query).fetchall())
+    tables = {re.sub(r"^words_\d+(_\w+)?$", "words", name) for (name,) in names}
+
+    listed = [*accounting.CHARGES, *accounting.CHARGED_THROUGH, *accounting.BOUNDED]
+    assert sorted(tables) == sorted(listed)
+    assert set(accounting.CHARGED_THROUGH.values()) <= set(accounting.CHARGES)
+
+
+@pytest.mark.parametrize("kind", FLOODS)
+def test_charges_are_not_far_below_the_space_that_a_flood_takes(
+    store: BlockingStore, kind: str
+) -> None:
+    """
+    A flooder who was charged too little could make an honest author look larger.
+
+    Rows that are just over half a page long take up twice their size.
+    """
+    empty = used_bytes(store)
+    flood_with(store, FLOODS[kind], identities=20, writes=20)
+    store.write("the last entry to be indexed")
+    store.wait_for_index()
+
+    charged = store.fetch_value("SELECT sum(bytes) FROM usage")
+    assert used_bytes(store) - empty < 2 * charged
+
+
+# --- Floods ---------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("kind", FLOODS)
+def test_flood_from_many_identities_deletes_only_its_own_data(
+    store: BlockingStore, kind: str
+) -> None:
+    """``trim`` is never called, so the limit must hold without it."""
+    store.remember(RememberRoom(OUR_ROOM, RoomName("&family")))
+    honest = [f"minutes of meeting {number}" for number in range(50)]
+    store.write(*(make_entry(text, wall_ms=1000) for text in honest))
+    floors = store.enforce(max_bytes=LIMIT)
+
+    largest = flood_with(store, FLOODS[kind], identities=50, writes=300)
+    store.write(make_entry("minutes written after the flood"))
+
+    assert largest <= 1.1 * LIMIT
+    assert floors
+    assert store.ann.feed not in {floor.feed for floor in floors}
+    assert store.search("minutes", limit=99) == [
+        *honest,
+        "minutes written after the flood",
+    ]
+    assert store.raw.counts["deleted.size"] > 0
+    assert store.raw.excess_bytes == 0
+    assert_usage_matches_rows(store)
+
+
+def test_flood_spares_a_history_that_is_larger_than_each_flooders_share(
+    store: BlockingStore,
+) -> None:
+    """Ann has more stored than any flooder ever has, but she did not send it lately."""
+    for _ in range(20):
+        batch = store.ann.compose([make_entry("x" * 10_000)])
+        store.persist(replace(persist_request(batch), arrived_ms=WALL - DAY_MS))
+    store.enforce(max_bytes=LIMIT)
+
+    flood_with(store, FLOODS["huge entries"], identities=50, writes=200)
+
+    assert len(store.texts()) == 20
+
+
+def test_rows_of_authors_who_have_no_batches_left_are_reclaimed(
+    store: BlockingStore,
+) -> None:
+    flood_with(store, FLOODS["introductions"], identities=200, writes=200)
+    store.trim(max_age=0.001, author_bytes_per_day=1)
+    assert store.fetch_value("SELECT count(*) FROM runs") == 0
+    store.write("honest")
+
+    store.enforce(max_bytes=LIMIT)
+    wait_until(lambda: directory_bytes(store) <= LIMIT)
+
+    authors = store.fetch_value("SELECT count(DISTINCT author) FROM usage")
+    assert authors == store.fetch_value("SELECT count(*) FROM feeds") < 120
+    assert store.texts() == ["honest"]
+
+
+def test_flood_of_members_does_not_delete_messages(store: BlockingStore) -> None:
+    store.write("honest")
+    store.enforce(max_bytes=LIMIT)
+
+    for group in range(100):
+        names = [NodeName(f"{group} {number}".ljust(250, "x")) for number in range(50)]
+        address = Address("10.0.0.1", 7946)
+        store.remember(*(PersistMember(name, address, wall_ms=WALL) for name in names))
+
+    assert used_bytes(store) < LIMIT / 4
+    assert store.texts() == ["honest"]
+
+
+# --- The size of the directory --------------------------------------------------------
+
+
+def test_file_shrinks_when_the_limit_is_lowered(store: BlockingStore) -> None:
+    """The two large authors are reduced to the same size, and keep their newest."""
+    store.write(make_entry("meeting notes", wall_ms=1000))
+    large = [make_author(BOB), make_author(identity(1))]
+    for number in range(300):
+        store.write(f"{number} {'x' * 20_000}", by=large[number % 3 == 0])
+    store.restart()
+    assert directory_bytes(store) > 3 * LIMIT
+
+    store.enforce(max_bytes=LIMIT)
+    wait_until(lambda: directory_bytes(store) <= LIMIT)
+
+    oldest, *rest = store.texts()
+    numbers = [int(text.split()[0]) for text in rest]
+    assert oldest == "meeting notes"
+    assert numbers[-3:] == [297, 298, 299]
+    assert 0.4 < sum(number % 3 == 0 for number in numbers) / len(numbers) < 0.6
+
+
+def test_remote_writes_are_refused_while_a_reader_keeps_the_wal_from_shrinking(
+    store: BlockingStore,
+) -> None:
+    store.enforce(max_bytes=LIMIT)
+    rng = Random(1)
+    with closing(sqlite3.connect(store.path)) as backup:
+        backup.executescript("BEGIN; SELECT * FROM feeds")
+        for _ in range(100):
+            with suppress(StoreError):
+                store.persist(FLOODS["huge entries"](BOB, rng))
+        store.write("local", is_local=True)
+
+        assert directory_bytes(store) <= LIMIT
+        assert store.raw.counts["refused.writes"] > 50
+
+    store.write("remote", by=make_author(identity(1)))
+    assert store.texts() == ["local", "remote"]
+
+
+def test_other_files_count_toward_the_limit_but_cannot_displace_everything(
+    store: BlockingStore,
+) -> None:
+    backup = store.path.with_name("backup")
+    backup.write_bytes(bytes(LIMIT // 5))
+    store.write("honest")
+    store.enforce(max_bytes=LIMIT)
+    assert flood_with(store, FLOODS["huge entries"], 5, writes=100) <= 1.05 * LIMIT
+
+    backup.write_bytes(bytes(2 * LIMIT))
+    store.trim(max_bytes=LIMIT)
+
+    assert store.raw.excess_bytes > LIMIT
+    assert store.texts() == ["honest"]
+
+
+def test_limit_that_is_too_small_for_one_batch_is_rejected() -> None:
+    with pytest.raises(ConfigError, match="at least 4000000"):
+        StoreConfig(max_bytes=MIN_MAX_BYTES - 1)
+
+
+# --- Statements that grant or revoke access -------------------------------------------
+
+
+def test_statements_outlive_their_authors_flood_and_everyone_elses(
+    store: BlockingStore,
+) -> None:
+    """Ann loses all her batches, and 50 signers fill their shares with statements."""
+    store.remember(RememberRoom(OUR_ROOM, RoomName("&family")))
+    removal = change_entry(store.ann, OUR_ROOM)
+    foreign = change_entry(store.ann, b"f" * 48)
+    ban = make_entry("+b:eve!*@*", kind="mode")
+    store.enforce(max_bytes=LIMIT)
+    flood_with(store, FLOODS["rules"], identities=50, writes=300)
+    flood_with(store, FLOODS["changes in our room"], identities=50, writes=200)
+
+    store.persist(request_for(store.ann.compose([removal, foreign, ban])))
+    rng = Random(1)
+    for _ in range(150):
+        store.persist(request_for(store.ann.compose([room_key(store.ann, rng)])))
+
+    bodies = store.read(lambda r: [row.body for row in read_room_records(r.database)])
+    rules = store.read(lambda r: [row.text for row in read_rule_changes(r.database)])
+    assert removal.body in bodies
+    assert foreign.body not in bodies
+    assert "+b:eve!*@*" in rules
+    assert "+b:eve!*@*" not in store.texts()
+    for account in (Account.RULES, Account.CHANGES):
+        assert max(protected_by(store, account)) <= BUDGET.statements_per_signer
+    assert store.raw.counts["refused.statements"] > 0
+
+
+def test_statements_are_refused_rather_than_evicted_at_the_total_limit(
+    store: BlockingStore,
+) -> None:
+    store.write(make_entry("+m", kind="mode", wall_ms=1000))
+    store.trim(max_bytes=LIMIT, max_age=DAY)
+    store.write("honest")
+
+    largest = flood_with(store, FLOODS["rules"], identities=400, writes=400)
+
+    assert largest <= 1.1 * LIMIT
+    protected = sum(protected_by(store, Account.RULES))
+    assert 0 <= protected - BUDGET.statements <= BUDGET.statements_per_signer
+    assert (
+        store.read(lambda reader: next(read_rule_changes(reader.database))).text == "+m"
+    )
+    assert "honest" in store.texts()
+
+
+@pytest.mark.parametrize("order", [range(20), range(19, -1, -1)])
+def test_signer_keeps_the_same_rules_in_any_order_of_arrival(
+    store: BlockingStore, order: range
+) -> None:
+    for number in order:
+        rule = make_entry(f"+b:{number:0900}", kind="mode", wall_ms=1000 + number)
+        store.write(rule, by=make_author(epoch=number))
+        store.trim(max_bytes=LIMIT, max_age=DAY)
+
+    rules = store.read(lambda reader: list(read_rule_changes(reader.database)))
+    assert [int(rule.text[3:]) for rule in rules] == list(range(13, 20))
+
+
+def test_republishing_a_removal_and_then_flooding_does_not_delete_it(
+    store: BlockingStore,
+) -> None:
+    """Bob has used up his share, and is the first to publish Ann's removal of him."""
+    store.remember(RememberRoom(OUR_ROOM, RoomName("&family")))
+    store.write("hello")
+    store.enforce(max_bytes=LIMIT)
+    bob = make_author(BOB)
+    removal = change_entry(store.ann, OUR_ROOM)
+    rng = Random(1)
+    filler = [change_entry(bob, OUR_ROOM, rng.randbytes(4)) for _ in range(30)]
+
+    store.persist(request_for(bob.compose([*filler, removal])))
+    for _ in range(200):
+        store.persist(request_for(bob.compose([room_key(bob, rng)])))
+
+    bodies = store.read(lambda r: [row.body for row in read_room_records(r.database)])
+    assert filler[-1].body not in bodies
+    assert removal.body in bodies
