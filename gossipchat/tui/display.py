@@ -22,9 +22,9 @@ from urwid.display.raw import Screen
 
 from gossipchat.client.connection import RECONNECT_INTERVAL, RECONNECT_TIMEOUT, Client
 from gossipchat.client.formatting import escape_controls
-from gossipchat.client.terminal import DISABLE_AUTOWRAP, ENABLE_AUTOWRAP, write_line
+from gossipchat.client.terminal import DISABLE_AUTOWRAP, ENABLE_AUTOWRAP
 from gossipchat.errors import NodeNotRunningError, NodeStoppedError
-from gossipchat.tui.commands import NEWLINE_SYMBOL
+from gossipchat.tui.commands import NEWLINE_SYMBOL, split_messages
 from gossipchat.tui.conversations import Row
 from gossipchat.tui.drafts import Draft
 from gossipchat.tui.full_screen import KEY_ACTIONS, FullScreenSession, Panel
@@ -37,6 +37,7 @@ from gossipchat.tui.render import (
     status_bar,
     title_bar,
 )
+from gossipchat.tui.unsent import UnsentText
 
 PALETTE: list[Any] = [
     # Style name, foreground, background, and attributes for monochrome terminals.
@@ -139,9 +140,12 @@ class FullScreenApp:
         self.loop = self._create_loop(screen)
         self._update_input_box()
 
-    def run(self) -> None:
+    def run(self, unsent: UnsentText) -> None:
         """
         Run the UI until the user quits.
+
+        Args:
+            unsent: Receives the text that has not been sent when the UI exits.
 
         Raises:
             NodeNotRunningError: The node stopped and did not restart in time.
@@ -155,13 +159,13 @@ class FullScreenApp:
             f"You are {greeting['nick']} on {greeting['name']}. Press F1 for help or"
             " type /quit to quit."
         )
+        for line in unsent.take_saved():
+            self._conversations.current.add_notice(line)
         self.read_responses(is_readable=False)
         try:
             self.loop.run()
         finally:
-            with suppress(OSError):  # The terminal may have been closed.
-                for line in self.session.describe_unsent():
-                    write_line(sys.stdout, line)
+            unsent.report(self.session.describe_unsent())
 
     def _create_input_box(self) -> urwid.Edit:
         # Enable readline's editing keys, except for the two that switch conversations.
@@ -382,6 +386,7 @@ class FullScreenApp:
         self._viewport = Viewport(self._conversations, columns, height)
         if self.session.panel is None:
             return self._viewport.visible_rows()
+        self.session.panel_columns = columns
         return self._draw_panel(self.session.panel, height)
 
     def _draw_panel(self, panel: Panel, height: int) -> list[Row]:
@@ -563,6 +568,13 @@ class FullScreenApp:
         if self.session.panel is not None:
             text = text.replace("\n", " ")
         self._input.insert_text(text)
+        # The prompt also has the count, but long input scrolls it out of view.
+        line_count = len(split_messages(text))
+        if line_count > 1:
+            self.session.show_notice(
+                f"Pasted {line_count} lines. Press Enter to send each of them as a"
+                " message, or Ctrl-C to cancel."
+            )
 
 
 class InputBox(urwid.Edit):

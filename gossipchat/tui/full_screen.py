@@ -9,6 +9,7 @@ screen.
 from __future__ import annotations
 
 import re
+import textwrap
 from collections.abc import Callable, Iterable
 from datetime import UTC, datetime
 from functools import partial
@@ -18,6 +19,7 @@ from msgspec import Struct
 
 from gossipchat.client.connection import JsonObject
 from gossipchat.client.formatting import escape_controls, format_message
+from gossipchat.client.terminal import DEFAULT_COLUMNS
 from gossipchat.errors import UsageError
 from gossipchat.tui.commands import (
     COMMANDS,
@@ -44,6 +46,8 @@ from gossipchat.tui.views import ConversationView, conversation_of
 from gossipchat.types import conversation_name, escape_invisible
 
 MAX_SEARCH_RESULTS = 100
+
+MIN_HELP_TEXT_WIDTH = 10
 
 CONVERSATION_COMMAND_PATTERN = re.compile("/(j|join|go|win|w|part|mute|unmute) ")
 """The commands whose argument is completed as a conversation name instead of a nick."""
@@ -82,6 +86,7 @@ class FullScreenSession(ChatSession):
     Attributes:
         conversations: The open conversations.
         panel: The panel that is open, if any.
+        panel_columns: The width that is available to a panel. The display sets this.
         bare_view_requested: Whether the user has asked for unformatted text to copy.
         notifications_enabled: Whether to notify the user of mentions and direct
             messages.
@@ -93,6 +98,7 @@ class FullScreenSession(ChatSession):
         self, send: Callable[..., int], greeting: JsonObject, since: int = 0
     ) -> None:
         self.panel: Panel | None = None
+        self.panel_columns = DEFAULT_COLUMNS
         self.bare_view_requested = False
         self.notifications_enabled = True
         self._ctrl_c_pressed = False
@@ -530,7 +536,7 @@ class FullScreenSession(ChatSession):
                 if filter_text.casefold() in name.casefold()
             ]
             header, rows = member_table(
-                members, self._node_status, sent_at, delivered_to
+                members, self._node_status, sent_at, delivered_to, self.panel_columns
             )
             member_rows = [
                 PanelRow(row, partial(self.do_go, f"@{name}"))
@@ -569,16 +575,20 @@ class FullScreenSession(ChatSession):
             on_select = partial(self._prefill_command, name)
             entries.append((f"{name} {command.usage}", command.description, on_select))
         rows = [
-            PanelRow(_help_row(label, description), action)
+            PanelRow(row, action)
             for label, description, action in entries
             if filter_text.casefold() in f"{label} {description}".casefold()
+            for row in _help_entry(label, description, self.panel_columns)
         ]
 
         # People often type a whole command while they are reading its help.
         name, _, arguments = filter_text.partition(" ")
         if not rows and name in self.commands and arguments.strip():
-            row = _help_row(name, "Press Enter to run this command")
-            return [PanelRow(row, partial(self._run_from_help, filter_text))]
+            run = partial(self._run_from_help, filter_text)
+            entry = _help_entry(
+                name, "Press Enter to run this command", self.panel_columns
+            )
+            return [PanelRow(row, run) for row in entry]
         return rows
 
     def _prefill_command(self, name: str) -> None:
@@ -723,8 +733,13 @@ def _search_result_row(message: JsonObject) -> Row:
     return [("", f" {first_line}")]
 
 
-def _help_row(label: str, description: str) -> Row:
-    return [("bold", f" {label:<{HELP_LABEL_WIDTH}}"), ("", description)]
+def _help_entry(label: str, description: str, columns: int) -> list[Row]:
+    """Lay out a label and its description, which is wrapped on a narrow screen."""
+    width = max(MIN_HELP_TEXT_WIDTH, columns - HELP_LABEL_WIDTH - 1)
+    return [
+        [("bold", f" {'' if index else label:<{HELP_LABEL_WIDTH}}"), ("", line)]
+        for index, line in enumerate(textwrap.wrap(description, width))
+    ]
 
 
 def _unique(names: Iterable[str]) -> list[str]:

@@ -12,6 +12,7 @@ from gossipchat.client.connection import Client, connect
 from gossipchat.client.terminal import is_dumb_terminal
 from gossipchat.errors import NodeNotRunningError, RefusedError
 from gossipchat.tui.background_node import BackgroundNode, was_started_with
+from gossipchat.tui.unsent import UnsentText
 
 
 def run_chat(data_dir: Path, node_options: Sequence[str], *, plain: bool) -> None:
@@ -38,11 +39,11 @@ def run_chat(data_dir: Path, node_options: Sequence[str], *, plain: bool) -> Non
         if plain or not _supports_full_screen():
             from gossipchat.tui.plain import run_plain
 
-            run_plain(client, restart_node)
+            run_plain(client, restart_node, UnsentText(data_dir))
         else:
             from gossipchat.tui.display import FullScreenApp
 
-            FullScreenApp(client, restart_node).run()
+            FullScreenApp(client, restart_node).run(UnsentText(data_dir))
 
 
 def _exit_on_signal(signal_number: int, frame: FrameType | None) -> None:

@@ -17,7 +17,6 @@ import time
 import tty
 from collections import deque
 from collections.abc import Callable, Iterable
-from contextlib import suppress
 from types import TracebackType
 from typing import Any, Self
 
@@ -32,6 +31,7 @@ from gossipchat.client.terminal import (
 from gossipchat.errors import NodeNotRunningError, NodeStoppedError, RefusedError
 from gossipchat.tui.commands import NEWLINE_SYMBOL, VI_QUIT_COMMANDS, ChatSession
 from gossipchat.tui.notices import RECONNECTED, RECONNECTING, notice
+from gossipchat.tui.unsent import UnsentText
 
 ERASE_LINE = "\r\x1b[K"
 ENABLE_BRACKETED_PASTE = "\x1b[?2004h"
@@ -61,25 +61,29 @@ QUIT_TIMEOUT = 10.0
 """Seconds to wait for pending requests to complete before exiting."""
 
 
-def run_plain(client: Client, restart_node: Callable[[], None]) -> None:
+def run_plain(
+    client: Client, restart_node: Callable[[], None], unsent: UnsentText
+) -> None:
     """
     Run the plain mode until the user quits or the input ends.
 
     Args:
         client: The connection to the node.
         restart_node: Called after each failed attempt to reconnect.
+        unsent: Receives the text that has not been sent when the UI exits.
     """
     nick = client.hello["nick"]
     node_name = client.hello["name"]
     welcome = f"You are {nick} on {node_name}. Type /help for commands or :q to quit."
-    with PlainTerminal() as terminal:
-        app = PlainApp(client, terminal)
-        terminal.print_lines([notice(welcome)])
-        try:
+    terminal = PlainTerminal()
+    app = PlainApp(client, terminal)
+    try:
+        with terminal:
+            saved = unsent.take_saved() if terminal.is_interactive else []
+            terminal.print_lines([notice(welcome), *saved])
             _run_with_reconnects(app, terminal, restart_node)
-        finally:
-            with suppress(OSError):  # The terminal may have been closed.
-                terminal.print_lines(app.describe_unsent())
+    finally:
+        unsent.report(app.describe_unsent())
 
 
 def _run_with_reconnects(
@@ -118,7 +122,7 @@ class PlainApp:
         self._partial_line = b""
         self._at_eof = False
         self._retry_at: float | None = None
-        self._print([])
+        terminal.prompt = self._session.prompt
 
     def describe_unsent(self) -> list[str]:
         """List the text that would otherwise be lost when the UI exits."""

@@ -53,6 +53,9 @@ MAX_LISTED_OFFLINE = 4
 MEMBER_ORDER = (DEAD, SUSPECT, ALIVE, LEFT)
 """The order of the member table, which puts the members with problems first."""
 
+OPTIONAL_MEMBER_COLUMNS = ("ADDRESS", "RTT")
+"""The columns of the member table to drop on a narrow screen, in that order."""
+
 MEMBER_STYLES = {DEAD: "error", SUSPECT: "mention"}
 
 INVITE_HINT = "No one else is here yet. Run `gossipchat invite` to invite someone."
@@ -402,6 +405,7 @@ def member_table(
     status: JsonObject,
     sent_at: str,
     delivered_to: Sequence[str] | None,
+    columns: int,
 ) -> tuple[Row, dict[str, Row]]:
     """
     Render the members of the cluster as a table.
@@ -412,6 +416,7 @@ def member_table(
         sent_at: The time of the user's last message, as in ``12:03``.
         delivered_to: The names of the members that have that message, or None to omit
             the delivery column.
+        columns: The available width. Less important columns are dropped to fit it.
 
     Returns:
         The header row, and each member's row by name, in display order.
@@ -433,7 +438,8 @@ def member_table(
             cells.append("Delivered" if name in delivered_to else "Pending")
         table.append(cells)
 
-    header_line, *lines = format_table(header, table)
+    # Each row starts with a space.
+    header_line, *lines = _fit_table([header, *table], columns - 1)
     rows = {
         member["name"]: [(MEMBER_STYLES.get(member["status"], ""), f" {line}")]
         for member, line in zip(ordered, lines, strict=True)
@@ -465,6 +471,18 @@ def member_table_title(members: Iterable[JsonObject], status: JsonObject) -> str
 def count_missing_entries(status: JsonObject) -> int:
     """Return the number of log entries that the node knows of but has not received."""
     return sum(status.get("behind", {}).values())
+
+
+def _fit_table(table: list[list[str]], columns: int) -> list[str]:
+    """Format a header and rows, dropping optional columns until they fit."""
+    lines = format_table(table[0], table[1:])
+    for title in OPTIONAL_MEMBER_COLUMNS:
+        if max(map(display_width, lines)) <= columns:
+            break
+        index = table[0].index(title)
+        table = [row[:index] + row[index + 1 :] for row in table]
+        lines = format_table(table[0], table[1:])
+    return lines
 
 
 def _member_status(member: JsonObject, status: JsonObject) -> str:

@@ -67,6 +67,25 @@ def test_slips_neither_publish_private_text_nor_lose_a_draft(
         screen.wait_for("-- Unsent in #lobby: half a")
 
 
+@pytest.mark.parametrize("command", MODES, ids=["full-screen", "plain"])
+def test_draft_is_shown_in_the_next_session_if_the_window_is_closed(
+    lab: Lab, command: str
+) -> None:
+    node = lab.start("node", "--nick", "nina")
+    node.say("good morning")
+    saved = node.data_dir / "unsent.txt"
+    with closing(Tmux(lab, node, (80, 24), command)) as screen:
+        screen.wait_for("good morning")
+        screen.press("-l", "half a")
+        screen.wait_for("> half a")
+    lab.wait_for(lambda: saved.exists() and saved.stat().st_size, "the draft is saved")
+    assert saved.stat().st_mode & 0o777 == 0o600
+
+    with closing(Tmux(lab, node, (80, 24), command)) as screen:
+        screen.wait_for("-- Unsent in #lobby: half a")
+    assert not saved.exists()
+
+
 def test_no_row_of_a_hostile_message_starts_in_the_first_column(lab: Lab) -> None:
     node = lab.start("node", "--nick", "nina", *lab.no_rate_limit())
     node.say_many([f"{padding * 45}{FORGERY}" for padding in PADDINGS])

@@ -20,6 +20,9 @@ WIDE_MESSAGES = [
 ]
 
 
+WIDE_MESSAGES.append({"id": "9", "nick": "eve", "text": "a\u302e\U0001d165" * 9})
+
+
 def partitioned_experiment(node_count: int) -> Experiment:
     """Build a fake experiment in which the first node is isolated from the others."""
     nodes = [
@@ -81,3 +84,12 @@ def test_vertical_line_separates_the_two_sides_of_a_partition() -> None:
         ["○", "bob", "┃●", "bob", "●", "bob"],
         ["○", "carol", "┃●", "carol", "●", "carol"],
     ]
+
+
+def test_marks_of_uncertain_width_are_removed_from_the_columns() -> None:
+    rows = render_screen(
+        partitioned_experiment(3), timeline=[], selected=None, footer=[], size=(80, 24)
+    )
+
+    screen = "".join(text for row in rows for _, text in row)
+    assert "eve: aaaaaaaaa " in screen

@@ -134,6 +134,7 @@ def test_paste_is_sent_verbatim_and_only_after_enter() -> None:
 
     ui.paste("\n".join(lines) + "\n")
     assert ui.input_box.startswith("#lobby (6 lines)> def f():↵")
+    assert ui.body[0].startswith("-- Pasted 6 lines.")
     assert stored_texts(ui.node) == []
 
     ui.press("enter")
@@ -507,6 +508,18 @@ def test_member_panel_lists_unhealthy_members_first() -> None:
 
     ui.press("enter")
     assert ui.title_bar == " @bob"
+
+
+def test_panels_fit_a_narrow_screen() -> None:
+    ui = ScreenDriver(size=(50, 24))
+    ui.type("did everyone get this?")
+
+    ui.press("meta c")
+    assert ui.body[0].split()[:4] == ["MEMBER", "STATUS", "RTT", "SENT"]
+    assert ui.body[1].endswith("Delivered")
+
+    ui.press("f1", *"complete")
+    assert " ".join(ui.body).split()[-3:] == ["room", "or", "command"]
 
 
 def test_selecting_a_search_result_shows_the_message_in_context() -> None:

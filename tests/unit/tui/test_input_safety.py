@@ -30,7 +30,7 @@ MISTYPED_COMMANDS = ("/mgs bob ", "\\msg bob ", "/ msg bob ", " ./msg bob ")
 NOBODY = "nobody"
 """The recipient of words in a mistyped command, which must never be sent."""
 
-MAX_HISTORY_STEPS = 200
+MAX_HISTORY_STEPS = 250
 
 TERMINAL_SEQUENCES = {
     "enter": "\r",
@@ -119,6 +119,14 @@ class InputMachine(RuleBasedStateMachine):
         self.press(*command, *self.new_word(command))
         if is_sent:
             self.press("enter")
+
+    @rule(is_refused=st.booleans())
+    def send_and_send_again(self, is_refused: bool) -> None:
+        if is_refused:
+            self.refuse_next_message()
+        self.press("enter")
+        self.respond()
+        self.press("up", "enter")
 
     @precondition(lambda self: not self.box)
     @rule(command=st.sampled_from(MISTYPED_COMMANDS))

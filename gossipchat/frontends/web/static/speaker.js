@@ -224,7 +224,8 @@ export class Speaker {
           continue;
         }
         this.setRefusal(pending, error.message);
-        this.app.showNotice(`Not sent to ${pending.room}: ${error.message}`);
+        // The reason is displayed next to the message.
+        this.app.showNotice(`A message to ${pending.room} was not sent.`);
       }
       this.app.draw();
     }
