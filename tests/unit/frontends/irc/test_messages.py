@@ -116,3 +116,19 @@ def test_truncated_replay_starts_with_a_notice(server: Server) -> None:
     received = commands(server.register("anna").send("JOIN #lobby"))
 
     assert received[-MAX_REPLAYED - 1 :] == ["NOTICE", *["PRIVMSG"] * MAX_REPLAYED]
+
+
+def test_lines_of_an_abandoned_batch_are_reported_and_reach_no_other_target(
+    server: Server,
+) -> None:
+    anna = server.register("anna", "draft/multiline", "batch", "message-tags")
+    anna.send("JOIN #lobby")
+    anna.send("BATCH +one draft/multiline bert")
+    anna.send("@batch=one PRIVMSG bert :psst")
+
+    (reply,) = anna.send("BATCH +two draft/multiline #lobby")
+    anna.send("@batch=two PRIVMSG #lobby :hello")
+    anna.send("BATCH -two")
+
+    assert "FAIL BATCH MULTILINE_INVALID" in reply
+    assert [message.text for message in server.node.stored_messages] == ["hello"]
