@@ -440,7 +440,7 @@ def test_flood_of_notices_does_not_grow_the_timeline_without_limit() -> None:
     ui = ScreenDriver()
 
     for number in range(MAX_TIMELINE_ITEMS + 50):
-        ui.node.add_user("bob", "bob", "lobby", away=f"reason {number}")
+        ui.session.show_notice(f"notice {number}")
     ui.refresh()
 
     assert len(ui.session.conversations.current.items) == MAX_TIMELINE_ITEMS

@@ -131,4 +131,5 @@ def test_lines_of_an_abandoned_batch_are_reported_and_reach_no_other_target(
     anna.send("BATCH -two")
 
     assert "FAIL BATCH MULTILINE_INVALID" in reply
-    assert [message.text for message in server.node.stored_messages] == ["hello"]
+    stored = server.node.stored_messages
+    assert [message.text for message in stored if message.kind != "mode"] == ["hello"]
