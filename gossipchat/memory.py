@@ -23,7 +23,6 @@ The module performs no I/O, and its choices do not depend on hash order.
 
 from __future__ import annotations
 
-from collections import OrderedDict
 from collections.abc import Callable, Hashable, Iterator, Mapping
 from functools import lru_cache, wraps
 from heapq import heapify, heappop, heappush, heapreplace
@@ -37,6 +36,9 @@ Result = TypeVar("Result")
 
 KIB = 1024
 MIB = 1024 * KIB
+
+ACCOUNT_BYTES = 400
+"""Approximate memory that a budget needs for each contributor."""
 
 ESTABLISHED_COUNT = 64
 """Number of contributors to each budget that have an allowance."""
@@ -110,8 +112,7 @@ class _Account(Generic[Item]):
         self.serial = serial
         self.used = 0
         self.allowance = 0
-        # Finding the first key of a plain dict is slow after many deletions.
-        self.items: OrderedDict[Item, int] = OrderedDict()
+        self.items: dict[Item, int] = {}
 
     @property
     def rank(self) -> tuple[int, int]:
@@ -124,8 +125,8 @@ class Budget(Generic[Contributor, Item]):
     A limit on the total size of a table, with a record of who contributed what.
 
     The budget stores only keys and sizes. A size is the caller's estimate of all the
-    memory that an item keeps alive, including about 150 bytes for the budget's own
-    entry. Each contributor takes about 500 bytes more, which are not counted.
+    memory that an item keeps alive, including about 100 bytes for the budget's own
+    entry.
 
     Args:
         name: The name in the status and the metrics, such as ``room_rules``.
@@ -134,7 +135,7 @@ class Budget(Generic[Contributor, Item]):
         is_cache: Whether eviction loses nothing, so that it needs no warning.
 
     Attributes:
-        used: The total size of all items.
+        used: The total size of all items, plus ``ACCOUNT_BYTES`` for each contributor.
     """
 
     def __init__(
@@ -180,6 +181,7 @@ class Budget(Generic[Contributor, Item]):
         self.used -= size
         if not account.items:
             del self._accounts[contributor]
+            self.used -= ACCOUNT_BYTES
             self._free_allowances += account.allowance > 0
 
     def evict(self) -> Iterator[tuple[Contributor, Item]]:
@@ -205,7 +207,7 @@ class Budget(Generic[Contributor, Item]):
         use no more than an allowance, and the allowances of the established ones are
         reserved. A refusal counts as an overflow.
         """
-        total = self.used + size
+        total = self.total_with(contributor, size)
         if total <= self.limit // 2:
             return True
         account = self._accounts.get(contributor)
@@ -216,6 +218,11 @@ class Budget(Generic[Contributor, Item]):
             return True
         self.record_overflow()
         return False
+
+    def total_with(self, contributor: Contributor, growth: int) -> int:
+        """Return what ``used`` would be if a contributor grew by the given size."""
+        is_new = contributor not in self._accounts
+        return self.used + growth + (ACCOUNT_BYTES if is_new else 0)
 
     def used_by(self, contributor: Contributor) -> int:
         """Return the total size of a contributor's items."""
@@ -250,6 +257,7 @@ class Budget(Generic[Contributor, Item]):
             self._free_allowances -= 1
             account.allowance = self._allowance
         self._accounts[contributor] = account
+        self.used += ACCOUNT_BYTES
         return account
 
     def _find_largest(self) -> Contributor:

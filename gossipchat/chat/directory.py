@@ -13,10 +13,10 @@ from gossipchat.errors import RefusedError
 from gossipchat.memory import MIB, Budget, MemoryUsage, text_size
 from gossipchat.types import AuthorKey, RoomName
 
-MAX_NODE_NAME_BYTES = 4 * MIB
+MAX_NODE_NAME_BYTES = 3 * MIB
 """Memory for the introductions and member names of all nodes."""
 
-MAX_NICK_BYTES = 4 * MIB
+MAX_NICK_BYTES = 3 * MIB
 """Memory for the nicks on all nodes."""
 
 NAME_BYTES = 600

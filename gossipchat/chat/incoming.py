@@ -52,7 +52,7 @@ from gossipchat.types import (
     room_name,
 )
 
-MAX_HELD_BYTES = 4 * MIB
+MAX_HELD_BYTES = 3 * MIB
 """Memory for the held batches. They also count toward replication's limit on data that
 is not yet persisted, so this is well below that limit."""
 

@@ -58,14 +58,14 @@ from gossipchat.types import (
 MAX_JOINED_BYTES = 8 * MIB
 """Memory for the changes and welcomes of all rooms that a local user has joined."""
 
-MAX_INVITED_BYTES = 4 * MIB
+MAX_INVITED_BYTES = 3 * MIB
 """Memory for the changes and welcomes of all other rooms that invite this node. It is
 separate because anyone can send an invitation."""
 
-MAX_KEY_BYTES = 10 * MIB
+MAX_KEY_BYTES = 6 * MIB
 """Memory for the keys and encrypted welcomes of all rooms."""
 
-MAX_MEMBER_BYTES = 3 * MIB
+MAX_MEMBER_BYTES = 2 * MIB
 """The budget, within one room, for the members other than the founder. It stops them
 from making the room so large that it is unloaded."""
 

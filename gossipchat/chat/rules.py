@@ -54,8 +54,8 @@ MAX_CHANGES_PER_ENTRY = 32
 """Number of words of a ``mode`` entry that count. A batch could otherwise contain
 50,000 changes, which would all be applied in one reactor turn."""
 
-MAX_RULE_BYTES = 6 * MIB
-"""Memory for the rules of all rooms, which is enough for about 7,000 rules."""
+MAX_RULE_BYTES = 4 * MIB
+"""Memory for the rules of all rooms, which is enough for about 4,500 rules."""
 
 REGISTER_BYTES = 800
 """Approximate memory for one rule and its share of the room, without its text."""

@@ -19,7 +19,7 @@ from gossipchat.log.feed import Author, Feed
 from gossipchat.memory import MIB, Budget
 from gossipchat.types import AuthorKey, EntryId, FeedId, NodeName, RoomName
 
-MAX_HEAD_BYTES = 3 * MIB
+MAX_HEAD_BYTES = 2 * MIB
 """Memory for the heads of all rooms."""
 
 HEAD_BYTES = 800

@@ -28,7 +28,7 @@ MAX_QUEUE_LENGTH = 4096
 """Maximum number of messages in each queue."""
 
 
-MAX_CLAIM_BYTES = 4 * MIB
+MAX_CLAIM_BYTES = 3 * MIB
 MAX_SERF_QUEUE_BYTES = MIB
 """Memory for the queue of claims, and for each of the other queues."""
 

@@ -46,16 +46,16 @@ refute."""
 CHECKSUM_PROTOCOL = 5
 """First version of the memberlist protocol that supports packet checksums."""
 
-MEMBER_BYTES = 2000
+MEMBER_BYTES = 2400
 TAG_BYTES = 200
 """Approximate memory for a member in all layers, and for each of its decoded tags."""
 
-ORDINARY_MEMBER_BYTES = 4 * KIB
+ORDINARY_MEMBER_BYTES = 5 * KIB
 """Largest member that is accepted once half of the member list's memory is in use. This
-allows for about eight tags."""
+allows for about ten tags."""
 
-MIN_LIST_BYTES = 30 * MIB
-LIST_BYTES_PER_MEMBER = 3 * KIB
+MIN_LIST_BYTES = 32 * MIB
+LIST_BYTES_PER_MEMBER = 3300
 """The member list may take this much for each of ``max_members``, or the minimum if
 that is more."""
 

@@ -19,7 +19,7 @@ STEPS_PER_SLICE = 8
 """Number of steps that run before the node handles other events. A step that adds a new
 member takes 0.2 to 0.4 ms."""
 
-MAX_WAITING_BYTES = 8 * 1024 * 1024
+MAX_WAITING_BYTES = 4 * 1024 * 1024
 """Maximum total size of the messages in the work queue. A peer can send push/pulls
 faster than this node can merge them."""
 

@@ -29,9 +29,13 @@ class NetConfig:
     """Maximum number of bytes accepted on a link before the peer is authenticated. A
     normal handshake takes about 2 KiB."""
 
-    max_stream_buffer_bytes: int = 64 << 20
-    """Maximum number of bytes buffered for all incoming streams together. At the limit,
-    the host that has sent the most loses its largest stream."""
+    max_stream_buffer_bytes: int = 10 << 20
+    """Maximum number of bytes buffered for all streams together, received or waiting to
+    be sent. At the limit, the host that uses the most loses its largest stream."""
+
+    max_link_buffer_bytes: int = 4 << 20
+    """Maximum number of bytes buffered for all links together, received or waiting to
+    be sent. At the limit, the link that uses the most is closed."""
 
     close_grace: float = 1.0
     """Seconds that a closing connection gets to send its remaining data before it is

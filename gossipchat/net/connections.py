@@ -29,6 +29,7 @@ from twisted.python.failure import Failure
 from gossipchat.errors import DecodeError, PeerError, UnreachableError
 from gossipchat.log.entry import clamp_wall_ms
 from gossipchat.membership.events import PacketRejected
+from gossipchat.memory import MemoryUsage
 from gossipchat.net.config import NetConfig
 from gossipchat.peer import Event
 from gossipchat.types import Address, AuthorKey, BoundedDict, NodeName
@@ -185,6 +186,18 @@ class Quota(Struct):
     name: str
     limit: int
     usage: Counter[TcpConnection] = field(default_factory=Counter)
+    last_evicted: str | None = None
+    """The host that most recently lost a connection."""
+
+    def memory_usage(self) -> MemoryUsage:
+        """Return a snapshot of a quota that counts bytes."""
+        return MemoryUsage(
+            name=self.name,
+            used=self.usage.total(),
+            limit=self.limit,
+            overflows=self.net.counters[f"{self.name}.evicted"],
+            largest=self.last_evicted,
+        )
 
     def acquire(self, connection: TcpConnection, amount: int = 1) -> None:
         """
@@ -209,6 +222,7 @@ class Quota(Struct):
         ]
         largest = max(candidates, key=lambda connection: self.usage[connection])
         self.net.counters[f"{self.name}.evicted"] += 1
+        self.last_evicted = largest.address.host
         largest.abort(PeerError("too many unauthenticated connections"))
 
     def _heaviest_site(self) -> str:

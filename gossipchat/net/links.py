@@ -46,6 +46,7 @@ from zope.interface import implementer
 
 from gossipchat.errors import DecodeError, PeerError, UnreachableError, short_repr
 from gossipchat.membership.events import IdentityChecked
+from gossipchat.memory import Budget
 from gossipchat.net.connections import ClockOffsetMeasured, NetContext, TcpConnection
 from gossipchat.replication import events
 from gossipchat.types import Address, AuthorKey
@@ -103,8 +104,8 @@ MAX_COST_PER_TURN = 16
 milliseconds. Each signature to verify costs 1, and so does a frame without any."""
 
 BYTES_PER_COST = 2048
-"""A frame costs at least 1 for every this many bytes of batches, however few signatures
-they have. This is about 100 small entries, or 0.6 ms of work."""
+"""A frame costs at least 1 for every this many bytes, however few signatures it
+has. This is about 100 small entries, or 0.6 ms of work."""
 
 BUSY_RATE = 32.0
 """Number of incoming batches per second above which reading pauses after each turn.
@@ -150,6 +151,9 @@ class LinkManager:
         self.open: dict[int, Link] = {}
         self.scheduler = ReadScheduler(net, self.open.values())
         self.routed_backlog: Counter[Link] = Counter()
+        self.buffers = Budget[AuthorKey, Link](
+            "link_buffers", net.config.max_link_buffer_bytes
+        )
         self._dials: dict[AuthorKey, Link] = {}
         self._awaiting_acks: dict[Link, None] = {}
         self._tls_context = make_tls_context(net.identity)
@@ -240,6 +244,16 @@ class LinkManager:
         if link is not None:
             link.end(reason)
 
+    def charge_buffers(self, link: Link) -> None:
+        """Update the size of a link's buffers, and close the links that do not fit."""
+        size = len(link.unread) + link.unsent_bytes
+        if size <= MAX_UNREAD_BYTES or link.is_ended:
+            self.buffers.release(link.peer, link)
+            return
+        self.buffers.charge(link.peer, link, size)
+        for _, largest in self.buffers.evict():
+            largest.end("overloaded")
+
     def keys_changed(self) -> None:
         """Close the links that were authenticated with a key that has been removed."""
         for link in self.open.values():
@@ -313,6 +327,8 @@ class Link(TcpConnection):
         self.number = next(manager.numbers)
         self.unread = bytearray()
         self.is_paused = False
+        self.unsent_bytes = 0
+        """The bytes written since the write buffer became full."""
         self._manager = manager
         self._expected_peer = expected_peer
         self._attempt_timeouts = iter(DIAL_ATTEMPT_TIMEOUTS)
@@ -506,7 +522,13 @@ class Link(TcpConnection):
         As long as the caller waits for ``Drained``, a slow peer ties up no more memory
         than one write buffer plus the last write.
         """
-        is_large = self.write(*frames) >= LARGE_WRITE_BYTES
+        size = self.write(*frames)
+        # Membership's frames are sent without waiting, so a peer that does not read can
+        # make the write buffer grow.
+        if self.is_buffer_full:
+            self.unsent_bytes += size
+            self._manager.charge_buffers(self)
+        is_large = size >= LARGE_WRITE_BYTES
         now = self.net.reactor.seconds()
         is_rapid = now - self._last_write_at < WRITE_INTERVAL
         self._last_write_at = now
@@ -537,6 +559,8 @@ class Link(TcpConnection):
         """Record that the write buffer has been drained."""
         self.is_buffer_full = False
         self._manager.routed_backlog.pop(self, None)
+        self.unsent_bytes = 0
+        self._manager.charge_buffers(self)
         self.net.call_later(0, self._emit_drained)
 
     def stopProducing(self) -> None:
@@ -574,6 +598,10 @@ class Link(TcpConnection):
         """Whether ``read`` has buffered data or a closed connection to process."""
         is_open = self.cluster_key is not None and not self.is_ended
         return is_open and bool(self.unread or self.closed.called)
+
+    def charge_buffers(self) -> None:
+        """Update the size of this link's buffers in the budget that all links share."""
+        self._manager.charge_buffers(self)
 
     def read(self) -> Frame | None:
         """
@@ -615,7 +643,7 @@ class Link(TcpConnection):
         if self.is_ended:
             return
         is_stalled = self.is_buffer_full or self.tcp_info().retransmits > 0
-        is_replaced = reason in ("replaced", "silent")
+        is_replaced = reason in ("replaced", "silent", "overloaded")
         self._close(
             reason,
             final_frames=[Close(reason=reason)],
@@ -632,6 +660,7 @@ class Link(TcpConnection):
         """Abort the connection, or close it gracefully within ``close_grace``."""
         self.is_ended = True
         self.unread.clear()
+        self._manager.buffers.release(self.peer, self)
         if abort or self.closed.called:
             self.abort()
         else:
@@ -785,10 +814,12 @@ class ReadScheduler:
         while self._queue and self._cost < cost_limit:
             link = next(iter(self._queue))
             del self._queue[link]
+            unread_bytes = len(link.unread)
             frame = link.read() if link.has_input else None
+            link.charge_buffers()
 
             batches = frame.batches if isinstance(frame, Batches) else ()
-            size = sum(map(len, batches))
+            size = unread_bytes - len(link.unread)
             self._cost += max(1, len(batches), ceil(size / BYTES_PER_COST))
             self._batch_rate += len(batches)
 

@@ -21,6 +21,9 @@ it can take 5 ms or more."""
 LARGE_STREAM_BYTES = 65_536
 """Size from which an incoming stream counts as large. Decoding it can take 0.1 s."""
 
+NODE_STATE_BYTES = 100
+"""Approximate memory for each member in a push/pull that is waiting to be encoded."""
+
 MAX_ERROR_CHARACTERS = 200
 """Maximum length of a peer's error message that is quoted in ours."""
 
@@ -116,9 +119,22 @@ class MessageStream(TcpConnection):
             return
         self._has_responded = True
         self.set_timer(self.net.config.stream_timeout, self.abort)
-        sent = self._encode(message).addCallback(self.transport.write)
+        if isinstance(message, PushPull):
+            waiting_bytes = NODE_STATE_BYTES * len(message.nodes)
+            waiting_bytes += len(message.user_state)
+            self.net.stream_bytes_quota.acquire(self, waiting_bytes)
+        sent = self._encode(message).addCallback(self._write_response)
         sent.addErrback(Failure.trap, GossipChatError)
         sent.addCallback(lambda _: self.transport.loseConnection())
+
+    def _write_response(self, encoded: bytes) -> None:
+        # A client that never reads makes us hold the response until the timeout.
+        quota = self.net.stream_bytes_quota
+        quota.release(self)
+        if not self.closed.called:
+            quota.acquire(self, len(encoded))
+        if not self.is_ended:
+            self.transport.write(encoded)
 
     def _handle_request(self, message: Message) -> None:
         self.net.emit(
@@ -166,8 +182,7 @@ class MessageStream(TcpConnection):
             # would reset the connection, and the peer might lose our response.
             return
         self._bytes_received += len(data)
-        if not self._dialed:
-            self.net.stream_bytes_quota.acquire(self, len(data))
+        self.net.stream_bytes_quota.acquire(self, len(data))
         if self.is_ended:
             return
 

@@ -19,6 +19,7 @@ from twisted.logger import Logger
 
 from gossipchat.errors import UsageError
 from gossipchat.membership.events import Member, QueryReceived
+from gossipchat.memory import MIB, Budget, text_size
 from gossipchat.node.async_utils import deferred
 from gossipchat.node.log_events import escape_unprintable
 from gossipchat.node.member import (
@@ -45,6 +46,12 @@ MAX_QUEUED_EVENTS = 1024
 MAX_QUEUED_MEMBER_EVENTS = 16_384
 """Queue length at which further member events are dropped. This limit is higher because
 joining a cluster produces an event for every member at the same time."""
+
+MAX_QUEUED_BYTES = 12 * MIB
+"""The budget for all queues. One kind of event can use half of it."""
+
+QUEUED_EVENT_BYTES = 400
+"""Approximate memory for a queued event, without its name and input."""
 
 MAX_OUTPUT_BYTES = 8192
 """Number of bytes retained from the end of a handler's output."""
@@ -98,6 +105,8 @@ class EventHandlers:
         # Query queues are keyed by handler, and the shared queue by None. A queue
         # exists only while it is being processed.
         self._queues: dict[EventHandler | None, deque[HandlerEvent]] = {}
+        self._budget = Budget[str, tuple[int, int]]("event_handlers", MAX_QUEUED_BYTES)
+        node.memory_sources.append(self._budget.usage)
         self._muted_until: dict[tuple[str, str], float] = {}
 
     def handle_event(self, event: object) -> None:
@@ -126,8 +135,10 @@ class EventHandlers:
             self._reactor.callLater(0, self._process_queue, queue_owner)
         queue = self._queues[queue_owner]
         limit = MAX_QUEUED_MEMBER_EVENTS if event.is_member_event else MAX_QUEUED_EVENTS
-        if len(queue) < limit:
+        size = QUEUED_EVENT_BYTES + 2 * text_size(event.name) + len(event.stdin)
+        if len(queue) < limit and self._budget.admits(event.kind, size):
             queue.append(event)
+            self._budget.charge(event.kind, (id(queue), id(event)), size)
         else:
             self._warn(
                 f"{event.kind} events", "are being dropped", "handlers are too slow"
@@ -144,16 +155,21 @@ class EventHandlers:
         queue = self._queues[queue_owner]
         try:
             while queue:
-                event = queue.popleft()
+                event = self._take_next(queue)
                 inputs = [event.stdin]
                 # As in Serf, one invocation gets several members, one per line.
                 while event.is_member_event and queue and queue[0].kind == event.kind:
-                    inputs.append(queue.popleft().stdin)
+                    inputs.append(self._take_next(queue).stdin)
                 for handler in self._matching_handlers(event):
                     if queue_owner in (None, handler):
                         await self._run(handler.command, event, b"".join(inputs))
         finally:
             del self._queues[queue_owner]
+
+    def _take_next(self, queue: deque[HandlerEvent]) -> HandlerEvent:
+        event = queue.popleft()
+        self._budget.release(event.kind, (id(queue), id(event)))
+        return event
 
     async def _run(self, command: str, event: HandlerEvent, stdin: bytes) -> None:
         label = f"handler {command!r}"

@@ -277,6 +277,10 @@ class RunningMember:
             has_log=self.has_chat,
         )
         self.key = self.transport.key
+        self.memory_sources += [
+            self.transport.stream_bytes_quota.memory_usage,
+            self.transport.links.buffers.usage,
+        ]
         storage, stored = self._open_storage()
         self.bound = self._bind(listen, allow_other_port)
         self._closers.append(self.transport.stop)

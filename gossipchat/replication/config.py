@@ -46,7 +46,7 @@ class ReplicationConfig:
     """Bytes of batches written to a link at a time. A higher value makes new messages
     wait longer behind history."""
 
-    cache_bytes: int = field(default=6 * MIB, metadata={"least": 1})
+    cache_bytes: int = field(default=4 * MIB, metadata={"least": 1})
     """Size in bytes of the in-memory cache of recent log entries. Neighbors that are
     nearly up to date are served from this cache instead of from disk."""
 
@@ -70,7 +70,7 @@ class ReplicationConfig:
     max_graft_delay: float = 3.0
     """Maximum seconds to wait for an announced batch before requesting it."""
 
-    max_pending_bytes: int = 24 * MIB
+    max_pending_bytes: int = 16 * MIB
     """Memory for batches that are waiting to be written to disk. Once half of it is in
     use, batches from the largest contributors are dropped and fetched again later."""
 
@@ -81,19 +81,19 @@ class ReplicationConfig:
     """Number of stored authors at which this node stops accepting new authors that it
     has never seen as members. The rest of `max_authors` is reserved for members."""
 
-    max_feed_bytes: int = field(default=24 * MIB, metadata={"least": 1})
+    max_feed_bytes: int = field(default=16 * MIB, metadata={"least": 1})
     """Memory for the index of feeds. A node begins a new feed each time it starts, and
     each feed takes about 800 bytes. Once half of this memory is in use, new feeds are
     refused from authors that use more than 1/256 of it."""
 
-    max_link_ranges: int = 32768
+    max_link_ranges: int = 16384
     """Maximum number of ranges that the node tracks for all neighbors together, at
     about 500 bytes each. The same limit applies to the feeds queued for sending. Each
     link gets an equal share."""
 
-    max_register_bytes: int = 16 * MIB
+    max_register_bytes: int = 10 * MIB
     """Memory for other nodes' registers and the users that they list. The default is
-    enough for about 6,000 users who are each in a few rooms."""
+    enough for about 3,500 users who are each in a few rooms."""
 
     def links_for(self, members: int) -> int:
         """Return the target number of links for a cluster size, counting this node."""

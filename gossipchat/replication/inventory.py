@@ -307,7 +307,7 @@ class Inventory:
         size = register_size(batch)
         if author not in self._live_members:
             growth = size - budget.items_of(author).get(batch.feed, 0)
-            if budget.used + growth > budget.limit:
+            if budget.total_with(author, growth) > budget.limit:
                 budget.record_overflow()
                 self.lacks_registers = True
                 return False, []

@@ -48,7 +48,7 @@ milliseconds."""
 DIGEST_INTERVAL = 15.0
 """Average seconds between rounds of anti-entropy."""
 
-MIN_LINK_STATE_BYTES = 20 * MIB
+MIN_LINK_STATE_BYTES = 10 * MIB
 LINK_STATE_BYTES_PER_RANGE = 640
 """The state of all links together may take this much for each of ``max_link_ranges``,
 or the minimum if that is more. Above the limit, the largest link is closed."""

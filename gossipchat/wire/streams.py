@@ -33,8 +33,8 @@ from gossipchat.wire.memberlist import (
 )
 from gossipchat.wire.packets import COMPRESS
 
-MAX_STREAM_BYTES = 10 * 1024 * 1024
-"""Maximum size of a message as it is received. memberlist allows twice as much, but
+MAX_STREAM_BYTES = 8 * 1024 * 1024
+"""Maximum size of a message as it is received. memberlist allows 20 MiB, but
 10,000 members with the largest possible tags need only 7 MB."""
 
 MAX_DECOMPRESSED_BYTES = MAX_STREAM_BYTES

@@ -27,7 +27,7 @@ from gossipchat.replication.events import (
     LinkSilent,
 )
 from gossipchat.types import Address, AuthorKey, NodeName
-from gossipchat.wire.frames import Batches, Clock, Close, Digest, Frame, Hello
+from gossipchat.wire.frames import Batches, Claims, Clock, Close, Digest, Frame, Hello
 from tests.integration.harness import (
     IPV4,
     IPV6,
@@ -63,10 +63,10 @@ def fake_tcp_info(
 
 class LinkTestCase(TransportTestCase):
     def connect_client(
-        self, data: bytes = b""
+        self, data: bytes = b"", **settings: Any
     ) -> tuple[RecordingTransport, LinkClient, int]:
         """Link a client to a new transport, and return both with the link number."""
-        server = self.start_transport()
+        server = self.start_transport(**settings)
         client = LinkClient(server, data)
         # Wait for the server's hello frame and its first clock request.
         self.reactor.run_until(lambda: len(client.frames()) >= 2)
@@ -384,7 +384,7 @@ class CloseTests(LinkTestCase):
         self.assertEqual(bob.wait_for(LinkEnded), [LinkEnded(bobs_link, "key")])
 
     def assert_stalled_link_closes(self, reason: str, within: float) -> None:
-        bob, client, link = self.connect_client()
+        bob, client, link = self.connect_client(max_link_buffer_bytes=1 << 30)
         client.transport.pauseProducing()
         bob.links.send(link, [LARGE_FRAME] * 20)
 
@@ -434,7 +434,7 @@ class CloseTests(LinkTestCase):
 
 class FlowControlTests(LinkTestCase):
     def test_send_writes_immediately_and_tells_the_caller_when_to_wait(self) -> None:
-        bob, client, link = self.connect_client()
+        bob, client, link = self.connect_client(max_link_buffer_bytes=1 << 30)
 
         # Small writes in quick succession must wait for the write interval.
         is_ready = [bob.links.send(link, [SMALL_FRAME]) for _ in range(3)]
@@ -481,6 +481,37 @@ class FlowControlTests(LinkTestCase):
     def test_frame_with_one_large_batch_takes_a_whole_turn(self) -> None:
         batch = bytes(links.MAX_COST_PER_TURN * links.BYTES_PER_COST)
         self.assert_takes_a_whole_turn(Batches((batch,)))
+
+    def test_large_frame_without_batches_takes_a_whole_turn(self) -> None:
+        messages = (bytes(links.BYTES_PER_COST),) * links.MAX_COST_PER_TURN
+        self.assert_takes_a_whole_turn(Claims(messages))
+
+    def test_link_with_the_most_unread_input_is_closed_at_the_buffer_limit(
+        self,
+    ) -> None:
+        bob = self.start_transport(max_link_buffer_bytes=500_000)
+        header = (1_000_000).to_bytes(4)
+        LinkClient(bob, header + bytes(100_000))
+        self.reactor.run_until(lambda: bob.links.buffers.used >= 100_000)
+
+        LinkClient(bob, header + bytes(900_000))
+
+        (ended,) = bob.wait_for(LinkEnded)
+        self.assertEqual(
+            ended, LinkEnded(bob.emitted(LinkOpened)[1].link, "overloaded")
+        )
+        self.assertLess(bob.links.buffers.used, 110_000)
+
+    def test_link_whose_peer_never_reads_is_closed_at_the_buffer_limit(self) -> None:
+        bob, client, link = self.connect_client()
+        client.transport.pauseProducing()
+        frame = Claims((bytes(2000),) * 100)
+
+        for _ in range(100):
+            bob.links.send(link, [frame])
+
+        self.assertEqual(bob.wait_for(LinkEnded), [LinkEnded(link, "overloaded")])
+        self.assertEqual(bob.links.buffers.used, 0)
 
     def test_frame_with_many_small_batches_takes_a_whole_turn(self) -> None:
         self.assert_takes_a_whole_turn(Batches((b"batch",) * links.MAX_COST_PER_TURN))

@@ -371,6 +371,18 @@ class UnauthenticatedClientTests(TransportTestCase):
         self.assertFalse(small.is_closed)
         self.assertEqual(bob.counters["streams.evicted"], 1)
 
+    def test_response_that_is_never_read_counts_toward_the_buffer_limit(self) -> None:
+        bob = self.start_transport(max_stream_buffer_bytes=12_000_000)
+        response = PushPull(join=False, nodes=(), user_state=bytes(8_000_000))
+        bob.handlers[StreamReceived] = lambda event: event.stream.respond(response)
+
+        for _ in range(2):
+            client, _ = self.bind_socket(socket.SOCK_STREAM)
+            client.connect(bob.address)
+            client.sendall(encode_stream(PING))
+
+        self.reactor.run_until(lambda: bob.counters["streams.evicted"] == 1)
+
     def test_undecryptable_stream_is_freed_without_garbage_collection(self) -> None:
         """The garbage collector counts objects, not bytes, so it would run too late."""
         bob = self.start_transport(KEY)

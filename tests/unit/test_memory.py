@@ -5,7 +5,7 @@ from collections import Counter
 from hypothesis import given
 from hypothesis import strategies as st
 
-from gossipchat.memory import ALLOWANCE_DIVISOR, Budget
+from gossipchat.memory import ACCOUNT_BYTES, ALLOWANCE_DIVISOR, Budget
 
 LIMIT = 256_000
 ALLOWANCE = LIMIT // ALLOWANCE_DIVISOR
@@ -17,7 +17,7 @@ steps = st.tuples(st.integers(0, 5), st.integers(0, 5), st.integers(0, 60))
 def test_eviction_always_takes_the_oldest_item_of_a_largest_contributor(
     operations: list[tuple[int, int, int]],
 ) -> None:
-    budget = Budget[int, int]("test", 200)
+    budget = Budget[int, int]("test", 4 * ACCOUNT_BYTES + 200, allowance=1)
     table: dict[tuple[int, int], int] = {}
 
     for contributor, item, size in operations:
@@ -34,7 +34,8 @@ def test_eviction_always_takes_the_oldest_item_of_a_largest_contributor(
             assert totals[victim[0]] == max(totals.values())
             assert victim == next(key for key in table if key[0] == victim[0])
             del table[victim]
-        assert budget.used == sum(table.values()) <= 200
+        overhead = ACCOUNT_BYTES * len({owner for owner, _ in table})
+        assert budget.used == sum(table.values()) + overhead <= budget.limit
 
 
 def test_established_contributor_keeps_its_allowance_among_many_smaller_ones() -> None:
@@ -58,7 +59,7 @@ def test_large_contributors_are_refused_first_and_established_ones_last() -> Non
                 budget.charge(contributor, item, 100)
 
     fill(["flooder"] * 5000)
-    assert budget.used == LIMIT // 2
+    assert LIMIT // 2 - 100 < budget.used <= LIMIT // 2
     assert budget.admits("newcomer", 100)
 
     fill([f"invented-{number}" for number in range(5000)])
@@ -69,10 +70,10 @@ def test_large_contributors_are_refused_first_and_established_ones_last() -> Non
 
 def test_budget_is_reported_as_exhausted_only_while_usage_stays_high() -> None:
     budget = Budget[str, int]("test", LIMIT)
-    budget.charge("flooder", 0, LIMIT)
+    budget.charge("flooder", 0, LIMIT * 2 // 3)
     assert not budget.usage().is_exhausted
 
-    budget.charge("flooder", 1, LIMIT)
+    budget.charge("flooder", 1, LIMIT * 2 // 3)
     assert list(budget.evict()) == [("flooder", 0)]
     assert budget.usage().is_exhausted
 

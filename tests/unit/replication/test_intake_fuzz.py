@@ -29,6 +29,7 @@ from gossipchat.effects import (
 from gossipchat.log.batch import Batch
 from gossipchat.log.entry import Entry
 from gossipchat.log.feed import REGISTER_ENTRIES, REGISTERS, Author, Feed, Segment
+from gossipchat.memory import ACCOUNT_BYTES
 from gossipchat.replication import events
 from gossipchat.replication.config import ReplicationConfig
 from gossipchat.replication.events import Effect, Event, ForkSeen, Load, Loaded
@@ -266,8 +267,9 @@ class Fuzzer:
         ]
         assert inventory.entries == sum(feed.ranges.size for feed in logs)
         pending_usage, _ = inventory.cache.memory_usage()
-        pending = map(Batch.parse, inventory.cache.pending)
-        assert pending_usage.used == sum(batch.footprint for batch in pending)
+        pending = [Batch.parse(encoded) for encoded in inventory.cache.pending]
+        overhead = ACCOUNT_BYTES * len({batch.feed.author for batch in pending})
+        assert pending_usage.used == sum(item.footprint for item in pending) + overhead
 
         held = [
             (entry_hash, feed.id)

@@ -6,6 +6,7 @@ from hypothesis import strategies as st
 from gossipchat.effects import BatchesArrived, BatchesNotPersisted, RegisterChanged
 from gossipchat.log.batch import Batch
 from gossipchat.log.feed import REGISTERS
+from gossipchat.memory import ACCOUNT_BYTES
 from gossipchat.replication.inventory import register_size
 from gossipchat.types import FeedId
 from gossipchat.wire.frames import Digest, Want
@@ -27,7 +28,7 @@ def register_value(number: int, first: int, entries: int = 1, size: int = 20) ->
 OLD_VALUES = [register_value(1, first=2), register_value(1, first=3, entries=2)]
 TIED_VALUES = [register_value(1, first=90), register_value(1, first=89, entries=2)]
 FEED = OLD_VALUES[0].feed
-ENTRY_BYTES = register_size(OLD_VALUES[0]) + 100
+ENTRY_BYTES = register_size(OLD_VALUES[0])
 
 
 @given(st.permutations(OLD_VALUES + TIED_VALUES))
@@ -70,7 +71,7 @@ def test_register_is_requested_once_per_neighbor_even_while_the_disk_is_full() -
 def test_only_members_can_cause_registers_to_be_evicted() -> None:
     """A member's register can displace a non-member's, but not vice versa."""
     member, stranger, other_stranger = 1, 2, 3
-    node = ReplicationHarness(1, max_register_bytes=2 * ENTRY_BYTES)
+    node = ReplicationHarness(1, max_register_bytes=2 * ENTRY_BYTES + ACCOUNT_BYTES)
     node.update_members(FEED.author)
 
     def is_accepted(value: Batch) -> bool:
@@ -89,7 +90,7 @@ def test_only_members_can_cause_registers_to_be_evicted() -> None:
 
 
 def test_registers_of_dead_members_are_evicted_before_those_of_live_members() -> None:
-    node = ReplicationHarness(1, max_register_bytes=5 * ENTRY_BYTES)
+    node = ReplicationHarness(1, max_register_bytes=5 * ENTRY_BYTES + 2 * ACCOUNT_BYTES)
     small = register_value(1, first=2)
     large = register_value(2, first=2, entries=4)
 

@@ -213,10 +213,10 @@ def test_push_pull_too_short_for_its_member_count_is_not_scanned() -> None:
         reader.finish()
 
 
-def test_decompression_bomb_is_stopped_at_10_mib() -> None:
+def test_decompression_bomb_is_stopped_at_8_mib() -> None:
     reader = read_response(raw_message(COMPRESS, {"Buf": lzw_bomb(6)}))
 
-    with pytest.raises(DecodeError, match="more than 10485760"):
+    with pytest.raises(DecodeError, match="more than 8388608"):
         reader.finish()
 
 

@@ -1,0 +1,289 @@
+"""
+Tests that every table that a flood can grow is counted by a memory budget.
+
+Each flood runs against real state machines while ``tracemalloc`` measures what they
+retain. The result is compared with the growth that the budgets report, so a new table
+without a budget fails here long before it could exhaust a node's memory.
+"""
+
+import gc
+import os
+import re
+import tracemalloc
+from collections import deque
+from collections.abc import Callable, Iterator
+from functools import cache
+from pathlib import Path
+from random import Random
+from typing import Any
+
+import pytest
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+from msgspec import msgpack
+
+from gossipchat.chat import events as chat
+from gossipchat.chat import messages
+from gossipchat.chat.config import ChatConfig
+from gossipchat.chat.encryption import NodeCipher, RoomKey
+from gossipchat.chat.machine import Chat
+from gossipchat.chat.private_rooms import SeatNote
+from gossipchat.chat.room_members import HeldSpan, RoomChange, change_id, encode_change
+from gossipchat.effects import HandlingFailed, Moment, Notify, Started
+from gossipchat.log.entry import Entry
+from gossipchat.log.feed import REGISTERS, Author
+from gossipchat.membership.config import MembershipConfig
+from gossipchat.membership.events import PacketReceived
+from gossipchat.membership.identity import IDENTITY_TAG, identity_tag
+from gossipchat.membership.machine import Membership
+from gossipchat.memory import KIB, MIB
+from gossipchat.peer import Peer
+from gossipchat.replication.config import ReplicationConfig
+from gossipchat.replication.events import FrameReceived, LinkOpened
+from gossipchat.replication.machine import Replication
+from gossipchat.types import Address, AuthorKey, EntryId, FeedId, NodeName, RoomName
+from gossipchat.wire import memberlist
+from gossipchat.wire.frames import Batches, FeedRanges, Have, decode_frame, encode_frame
+from gossipchat.wire.serf import encode_tags
+from tests.unit.membership.builders import ME, alive, local_node, private_key_of
+
+WALL_MS = 1_800_000_000_000
+LINK = 1
+SOURCE = Address("10.9.9.9", 7946)
+FLOODERS = 50
+
+TOLERANCE = 1.2
+"""Factor by which the real growth may exceed the budgets' estimate."""
+
+UNCOUNTED_BYTES = 64 * KIB
+"""Growth that is allowed for small caches and for the resizing of dicts."""
+
+Body = tuple[str, bytes]
+Flood = Callable[["Target", int], Iterator[object]]
+"""Yields the events of a flood's nth step."""
+
+
+class Target:
+    """A node whose disk accepts every write at once and retains nothing."""
+
+    def __init__(self) -> None:
+        author = Author(private_key_of(ME), epoch=1)
+        self.key = author.feed.author
+        rng = Random(1)
+        membership = Membership(local_node(), MembershipConfig(), rng)
+        replication = Replication(self.key, ReplicationConfig(), rng, {}, author)
+        self.peer = Peer(
+            membership,
+            replication,
+            Chat(
+                author,
+                messages.AuthorIntroduction(ME),
+                ChatConfig(),
+                chat.StoredChat(),
+                os.urandom,
+                log=replication,
+            ),
+        )
+        self.writers = [Author(flooder_key(n), epoch=1) for n in range(FLOODERS)]
+        self.handle(Started())
+        self.handle(LinkOpened(LINK, AuthorKey(b"n" * 32), dialed=False))
+
+    def handle(self, first: Any) -> None:
+        """Handle an event, and answer the requests to the store that follow from it."""
+        waiting = deque([first])
+        while waiting:
+            for effect in self.peer.handle(waiting.popleft(), Moment(1.0, WALL_MS)):
+                match effect:
+                    case chat.Persist(number):
+                        waiting.append(chat.Persisted(number, first_n=1))
+                    case chat.LoadRoom():
+                        waiting.append(chat.RoomLoaded())
+                    case chat.Reread():
+                        waiting.append(chat.RereadDone((), remaining=None))
+                    case Notify(HandlingFailed(exc=exc)):
+                        raise exc
+
+    def counted_bytes(self) -> int:
+        return sum(usage.used for usage in self.peer.memory_usage())
+
+
+@cache
+def flooder_key(number: int) -> Ed25519PrivateKey:
+    return Ed25519PrivateKey.from_private_bytes(number.to_bytes(32))
+
+
+def signed(
+    writer: Author, *bodies: Body, after: tuple[EntryId, ...] = ()
+) -> FrameReceived:
+    entries = [Entry(WALL_MS << 16, WALL_MS, after, *body) for body in bodies]
+    return FrameReceived(LINK, Batches((writer.compose(entries).encoded,)))
+
+
+def packet(message: memberlist.Message) -> PacketReceived:
+    return PacketReceived(SOURCE, (memberlist.decode(memberlist.encode(message)),))
+
+
+def wide(number: object, length: int) -> str:
+    """Return unique text that takes four bytes per character in memory."""
+    return f"{number}🙂".ljust(length, "x")
+
+
+def room_entries(kind: str) -> Flood:
+    """Return a flood that uses a new room and a new nick for every entry."""
+
+    def flood(target: Target, step: int) -> Iterator[object]:
+        bodies = []
+        for index in range(8):
+            unique = f"{step}-{index}"
+            user = f"x={bytes(32).hex()}/{wide(unique, 300)}"
+            body = messages.MessageBody(
+                nick=wide(unique, 32),
+                room=wide(unique, 64),
+                text=f"+b:{wide(unique, 300)} +m" if kind == "mode" else user,
+                target=(bytes(32), step, 1 + index),
+            )
+            bodies.append((kind, msgpack.encode(body)))
+        yield signed(target.writers[step % FLOODERS], *bodies)
+
+    return flood
+
+
+def new_feeds(target: Target, step: int) -> Iterator[object]:
+    """Introduce new authors, each with a feed that has several gaps."""
+    writer = Author(Ed25519PrivateKey.generate(), epoch=step)
+    introduction = {"name": wide(step, 512), "nick": wide(step, 32)}
+    yield signed(writer, ("open", msgpack.encode(introduction)))
+    for _ in range(4):
+        signed(writer, ("x", b""))
+        yield signed(writer, ("x", b""))
+
+
+def missing_dependencies(target: Target, step: int) -> Iterator[object]:
+    after = tuple(EntryId(AuthorKey(bytes(32)), step, seq) for seq in range(1, 5))
+    yield signed(target.writers[step % FLOODERS], *[("x", b"")] * 8, after=after)
+
+
+def direct_messages(target: Target, step: int) -> Iterator[object]:
+    writer = target.writers[step % FLOODERS]
+    cipher = NodeCipher(writer, os.urandom)
+    for index in range(4):
+        body = messages.MessageBody(nick=wide((step, index), 32), text="hi")
+        encrypted = cipher.encrypt(target.key, msgpack.encode(body))
+        yield signed(writer, (messages.PRIVATE, encrypted))
+
+
+def private_rooms(*, invites_us: bool) -> Flood:
+    """Return a flood of rooms that each have a large change and some keys."""
+
+    def flood(target: Target, step: int) -> Iterator[object]:
+        writer = target.writers[step % FLOODERS]
+        key = writer.feed.author
+        room = key + step.to_bytes(16)
+        invitee = target.key if invites_us else key
+        note = msgpack.encode(SeatNote(nick="x", name=f"&{step}"))
+        _, envelope = NodeCipher(writer, os.urandom).make_envelope(
+            room, [invitee], note
+        )
+        found = encode_change(writer, RoomChange(room, key, "found", 1, key))
+        seat = change_id(found)
+        spans = tuple(HeldSpan(epoch, 1000, 2000, b"tip") for epoch in range(300, 350))
+        changes = (
+            RoomChange(room, key, "invite", 2, invitee, seat, note=envelope),
+            RoomChange(room, key, "remove", 3, bytes(32), seat, spans=spans),
+        )
+        room_key = msgpack.encode(RoomKey(room, seat, envelope))
+        yield signed(
+            writer,
+            *((messages.ROOM_CHANGE, encode_change(writer, item)) for item in changes),
+            (messages.ROOM_CHANGE, found),
+            (messages.ROOM_KEY, room_key),
+            (messages.ROOM_WELCOME, room_key),
+            (messages.ROOM_MESSAGE, bytes(100)),
+        )
+
+    return flood
+
+
+def members_with_users(target: Target, step: int) -> Iterator[object]:
+    """Invent members that each announce users who are in many rooms."""
+    key = Ed25519PrivateKey.generate()
+    name = NodeName(wide(step, 200))
+    meta = encode_tags({IDENTITY_TAG: identity_tag(key, name, b"")})
+    yield packet(alive(name, meta=meta, address=SOURCE))
+    profiles = (
+        chat.Profile(
+            account=str(index),
+            nick=f"u{step}-{index}",
+            rooms=tuple(RoomName(f"#{step}-{index}-{room}") for room in range(20)),
+        )
+        for index in range(4)
+    )
+    writer = Author(key, epoch=1).for_register(REGISTERS[0], first=2)
+    yield signed(writer, *(("user", msgpack.encode(item)) for item in profiles))
+
+
+def ordinary_members(target: Target, step: int) -> Iterator[object]:
+    for index in range(4):
+        name = NodeName(f"node-{step}-{index}")
+        tag = identity_tag(Ed25519PrivateKey.generate(), name, b"")
+        yield packet(alive(name, meta=encode_tags({IDENTITY_TAG: tag}), address=SOURCE))
+
+
+def members_with_tags(target: Target, step: int) -> Iterator[object]:
+    tags = {f"{step}-{index}": f"v{index}" for index in range(35)}
+    yield packet(alive(wide(step, 500), meta=encode_tags(tags), address=SOURCE))
+
+
+def invented_inventory(target: Target, step: int) -> Iterator[object]:
+    ranges = tuple((1000 + 4 * n, 1001 + 4 * n) for n in range(2))
+    feeds = (FeedId(AuthorKey(os.urandom(32)), step) for _ in range(16))
+    have = Have(tuple(FeedRanges.of(feed, ranges) for feed in feeds))
+    yield FrameReceived(LINK, decode_frame(encode_frame(have)[4:]))
+
+
+FLOODS: dict[str, Flood] = {
+    **{kind: room_entries(kind) for kind in messages.ROOM_KINDS},
+    "unknown-kind": room_entries("x-new"),
+    "new-feeds": new_feeds,
+    "missing-dependencies": missing_dependencies,
+    "direct-messages": direct_messages,
+    "rooms-of-strangers": private_rooms(invites_us=False),
+    "invitations": private_rooms(invites_us=True),
+    "members-with-users": members_with_users,
+    "members-with-tags": members_with_tags,
+    "ordinary-members": ordinary_members,
+    "invented-inventory": invented_inventory,
+}
+
+
+@pytest.mark.parametrize("kind", FLOODS)
+def test_memory_that_a_flood_takes_is_counted_by_the_budgets(kind: str) -> None:
+    target = Target()
+
+    def run(steps: range) -> tuple[int, int]:
+        for step in steps:
+            for event in FLOODS[kind](target, step):
+                target.handle(event)
+        gc.collect()
+        return tracemalloc.get_traced_memory()[0], target.counted_bytes()
+
+    tracemalloc.start()
+    try:
+        # The first part fills the caches, which are limited by count.
+        real_before, counted_before = run(range(140))
+        real_after, counted_after = run(range(140, 200))
+    finally:
+        tracemalloc.stop()
+
+    real = real_after - real_before
+    counted = counted_after - counted_before
+    assert counted > 0
+    assert real <= TOLERANCE * counted + UNCOUNTED_BYTES
+
+
+def test_documented_limits_match_the_budgets() -> None:
+    page = Path(__file__).parents[3] / "docs/explanation/memory.md"
+    rows = re.findall(r"^\| `(\w+)` \| (\d+) \|", page.read_text(), re.MULTILINE)
+    documented = {name: int(size) * MIB for name, size in rows}
+
+    for usage in Target().peer.memory_usage():
+        assert documented.get(usage.name) == usage.limit, usage.name
