@@ -1,5 +1,6 @@
 """Background jobs that verify, trim and salvage the database in small steps."""
 
+import os
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
@@ -32,6 +33,12 @@ FIRST_CHECK_DELAY = 10.0
 STEP_PAUSE = 0.25
 """Seconds between steps of verifying or trimming, which keeps the job to about 3% of a
 CPU core."""
+
+LOG_CHECK_INTERVAL = 60.0
+"""Seconds between checks of the size of the log file in the data directory."""
+
+MAX_LOG_BYTES = 256 * 1024
+"""Size above which the log file in the data directory is cut to a quarter of this."""
 
 SALVAGE_DELAY = 1.0
 """Seconds after startup at which salvaging begins."""
@@ -94,6 +101,15 @@ class StoreMaintenance(Struct):
             delay = STEP_PAUSE if has_deleted else config.trim_interval
             self._update_quota_warning(config.author_bytes_per_day)
 
+    async def limit_log(self, path: Path) -> None:
+        """Periodically shorten a log file, since other members can cause log lines."""
+        while True:
+            await deferLater(self.reactor, LOG_CHECK_INTERVAL)
+            with suppress(GossipChatError):
+                await call_in_worker(
+                    self.reactor, self.store.read, lambda _: shorten_log(path)
+                )
+
     async def salvage(
         self, corrupt_path: Path, holds: Callable[[EntryId], bool]
     ) -> None:
@@ -150,6 +166,26 @@ class StoreMaintenance(Struct):
         return call_in_worker(
             self.reactor, self.store.read, lambda _: next(steps, None)
         )
+
+
+def shorten_log(path: Path) -> None:
+    """
+    Delete the older lines of a log file that exceeds ``MAX_LOG_BYTES``, if it exists.
+
+    The file is rewritten in place, because it is the process's standard output.
+    """
+
+    def open_unless_symlink(name: str, flags: int) -> int:
+        return os.open(name, flags | os.O_NOFOLLOW)
+
+    with suppress(OSError), open(path, "r+b", opener=open_unless_symlink) as file:
+        if file.seek(0, os.SEEK_END) <= MAX_LOG_BYTES:
+            return
+        file.seek(-MAX_LOG_BYTES // 4, os.SEEK_END)
+        _, _, newest_lines = file.read().partition(b"\n")
+        file.seek(0)
+        file.write(newest_lines)
+        file.truncate()
 
 
 def _select_missing(

@@ -902,6 +902,7 @@ class RunningMember:
         store_config = self.settings.config_for("store")
         self.store.enforce(store_config, on_floor=self.driver.feed_from_thread)
         self._add_job(maintenance.trim, store_config)
+        self._add_job(maintenance.limit_log, self.settings.data / "node.log")
         if stored.salvage_from is not None:
             holds = self.peer.replication.holds
             self._add_job(maintenance.salvage, stored.salvage_from, holds)

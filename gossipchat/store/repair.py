@@ -181,9 +181,9 @@ def move_aside(path: Path, wall_ms: int, *, is_outdated: bool = False) -> Path:
     """
     Rename a corrupt or outdated database, and create a new one in its place.
 
-    The new database starts with whatever can be read of the members, counters and
-    private rooms, and it continues the arrival numbers. Its ``salvage`` mark names the
-    old file until the batches have been salvaged too.
+    The new database starts with whatever can be read of the members, counters,
+    private rooms and old rules, and it continues the arrival numbers. Its ``salvage``
+    mark names the old file until the batches have been salvaged too.
 
     Args:
         path: The database file.
@@ -203,6 +203,7 @@ def move_aside(path: Path, wall_ms: int, *, is_outdated: bool = False) -> Path:
     last_n = wall_ms // 1000
     with closing(sqlite3.connect(path)) as old:
         facts = _recover_facts(old)
+        rules = _recover_old_rules(old)
         with suppress(Exception):
             last_n = max(last_n, fetch_value(old, "SELECT max(n) FROM entries") or 0)
 
@@ -217,6 +218,11 @@ def move_aside(path: Path, wall_ms: int, *, is_outdated: bool = False) -> Path:
         for fact in facts:
             with suppress(sqlite3.IntegrityError):
                 tables.write_fact(new, fact)
+        for rule in rules:
+            with suppress(sqlite3.IntegrityError):
+                new.execute(
+                    f"INSERT INTO old_rules VALUES ({', '.join('?' * 9)})", rule
+                )
         set_mark(new, "n", last_n)
         set_mark(new, "salvage", old_path.name)
 
@@ -269,6 +275,19 @@ def _recover_facts(old: sqlite3.Connection) -> list[tables.Fact | RoomRecord]:
     with suppress(Exception):
         facts.extend(_recover_room_records(old))
     return facts
+
+
+def _recover_old_rules(old: sqlite3.Connection) -> list[tables.Row]:
+    """Read the rules that have outlived their batches, and so cannot be salvaged."""
+    rules: list[tables.Row] = []
+    with suppress(Exception):
+        rules.extend(
+            old.execute(
+                "SELECT author, epoch, seq, hlc, wall, room, nick, kind, text"
+                " FROM old_rules WHERE length(author) = 32 AND seq > 0"
+            )
+        )
+    return rules
 
 
 def _recover_room_records(old: sqlite3.Connection) -> Iterator[RoomRecord]:

@@ -55,6 +55,7 @@ from gossipchat.store.database import (
 from gossipchat.store.reader import Reader
 from gossipchat.store.retention import Step
 from gossipchat.store.room_records import load_room
+from gossipchat.store.scrub import scrub
 from gossipchat.store.search import INDEX_STEP
 from gossipchat.store.size_limit import SizeLimit
 from gossipchat.store.startup import StoredState
@@ -181,6 +182,8 @@ class Store:
         # The times of the first and the latest deletion that is not fully erased yet.
         self._first_unerased_at = inf
         self._last_unerased_at = inf
+        self._scrub_offset = 0
+        self._scrub_started_at = 0.0
         self._is_wal_pinned = False
         self._bytes_until_checkpoint = _jittered(CHECKPOINT_BYTES)
         self._syncs_every_commit: bool | None = None
@@ -227,6 +230,8 @@ class Store:
             state = self._open_or_replace(wall_ms, local_author)
             self.reader = Reader(database.connect(self.path, mode="ro"), self.path)
             self._checkpoint_connection = database.connect(self.path)
+            # Closing this before the connections would release their POSIX locks.
+            self._file = self._open_files.enter_context(self.path.open("r+b", 0))
         except (sqlite3.Error, OSError) as exc:
             raise to_store_error(exc, self.path) from exc
         # Invalid UTF-8 in one corrupt row must not make a whole page unreadable.
@@ -304,7 +309,7 @@ class Store:
         self._inodes_at_open = self._inodes()
         self._size_limit = SizeLimit(connection, self.path, self._tables.retention)
         self._indexed_up_to = search.indexed_up_to(connection)
-        if search.stale_bytes(connection):
+        if get_mark(connection, "unerased"):
             self._schedule_erasure()
 
         salvage_name = get_mark(connection, "salvage")
@@ -713,6 +718,7 @@ class Store:
             self._tables.clear_caches()
             # The entry with the highest arrival number may have been deleted.
             set_mark(self._connection, "n", self._last_n)
+            set_mark(self._connection, "unerased", 1)
             self._tables.written_bytes += step.deleted_bytes.total()
             self._tables.written_bytes += WAL_BYTES_PER_ROW * step.deleted_entries
         return step
@@ -739,7 +745,7 @@ class Store:
 
     def _erase(self) -> None:
         """
-        Do one step of removing deleted text from the search index and then the WAL.
+        Do one step of removing deleted text from the search index, WAL and database.
 
         SQLite has already overwritten the rows, but only in the pages in the WAL. The
         database file keeps the old pages until the next checkpoint.
@@ -749,8 +755,30 @@ class Store:
             self._write([_Job(work=clear, done=_ignore)])
             self._rewind_index()
         elif self._try_to_truncate_wal():
-            self._first_unerased_at = inf
-            self._last_unerased_at = inf
+            self._scrub()
+
+    def _scrub(self) -> None:
+        """Do one step of the last stage of erasing, a pass over the whole file."""
+        if not self._scrub_offset:
+            self._scrub_started_at = time.monotonic()
+        try:
+            offset = scrub(
+                self._connection, self.path, self._file.fileno(), self._scrub_offset
+            )
+        except OSError as exc:
+            self.failure = str(to_store_error(exc, self.path))
+            return
+        self._scrub_offset = offset or 0
+        if offset is not None:
+            return
+        if self._last_unerased_at >= self._scrub_started_at:
+            # Something was deleted during this pass, so another one is needed.
+            self._first_unerased_at = self._last_unerased_at
+            return
+        self._first_unerased_at = inf
+        self._last_unerased_at = inf
+        finish = partial(set_mark, self._connection, "unerased", 0)
+        self._write([_Job(work=finish, done=_ignore)])
 
     def _rewind_index(self) -> None:
         """Resume indexing from an earlier entry if a shard has been emptied."""

@@ -70,7 +70,9 @@ class MockedNode(ChatNode):
         self.peer.routing = MagicMock(is_relayed=False, relay_names=tuple)
         self.peer.chat.presence.validate_session = lambda session: session
         self.driver = MagicMock(feed=self.fed.append, counts=Counter())
-        self.store = MagicMock(failure="", read=self._run_query)
+        self.store = MagicMock(
+            failure="", counts={}, excess_bytes=0, read=self._run_query
+        )
         self._open_chat(MagicMock())
         self.fed.clear()
 
@@ -204,6 +206,20 @@ def test_status_lists_dead_members_and_blocked_authors() -> None:
     assert status.members == dict.fromkeys(Status, 0) | {Status.DEAD: 2}
     assert status.unreachable == ("amy", "zoe")
     assert "too many copies of this node" in status.warnings[0].text
+
+
+def test_status_reports_what_retention_deleted_and_cannot_delete() -> None:
+    node = MockedNode()
+    store: Any = node.store
+    store.counts = {"deleted.age": 3, "deleted.size": 7}
+    store.excess_bytes = 5 << 20
+
+    (status,) = outcome(node.status())
+
+    assert status.counts["store.deleted.size"] == 7
+    deleted, excess, *_ = (warning.text for warning in status.warnings)
+    assert "has reached max_bytes" in deleted
+    assert "exceed max_bytes by 5 MiB" in excess
 
 
 def test_status_watcher_gets_the_current_status_and_then_only_changes() -> None:

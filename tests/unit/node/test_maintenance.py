@@ -10,10 +10,12 @@ from gossipchat.errors import StoreError
 from gossipchat.log.feed import Segment
 from gossipchat.node.maintenance import (
     FIRST_CHECK_DELAY,
+    MAX_LOG_BYTES,
     MAX_SALVAGE_ROUNDS,
     SALVAGE_ROUND_PAUSE,
     STEP_PAUSE,
     StoreMaintenance,
+    shorten_log,
 )
 from gossipchat.replication.events import CorruptionFound, Salvaged
 from gossipchat.store.config import StoreConfig
@@ -145,3 +147,19 @@ def test_salvage_offers_a_batch_from_another_branch_of_a_fork() -> None:
     harness.pump([STEP_PAUSE] * 3)
 
     assert harness.fed == [Salvaged((forked_batch.encoded,))]
+
+
+def test_long_log_file_keeps_its_newest_lines_and_can_still_be_appended_to(
+    tmp_path: Path,
+) -> None:
+    path = tmp_path / "node.log"
+    shorten_log(path)
+    with path.open("a") as output:
+        output.writelines(f"line {number}\n" for number in range(50_000))
+        output.flush()
+        shorten_log(path)
+        output.write("line 50000\n")
+
+    assert path.stat().st_size < MAX_LOG_BYTES / 2
+    numbers = [int(line[5:]) for line in path.read_text().splitlines()]
+    assert numbers == list(range(numbers[0], 50_001))

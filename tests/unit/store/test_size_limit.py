@@ -2,8 +2,10 @@
 
 import re
 import sqlite3
+import subprocess
 from collections.abc import Callable, Sequence
 from contextlib import closing, suppress
+from pathlib import Path
 from random import Random
 
 import pytest
@@ -24,6 +26,7 @@ from gossipchat.membership.events import PersistMember
 from gossipchat.store import accounting
 from gossipchat.store.accounting import Account, DiskBudget
 from gossipchat.store.config import MIN_MAX_BYTES, StoreConfig
+from gossipchat.store.database import get_mark
 from gossipchat.store.retention import DAY_MS
 from gossipchat.store.tables import read_room_records, read_rule_changes
 from gossipchat.types import Address, NodeName, RoomName
@@ -188,6 +191,12 @@ def assert_usage_matches_rows(store: BlockingStore) -> None:
     assert store.fetch_value(f"{usage} EXCEPT {expected}") is None
 
 
+def files_containing(directory: Path, text: str) -> list[str]:
+    """Search in another process, because closing a file releases SQLite's locks."""
+    grep = ["grep", "-rlF", text, str(directory)]
+    return subprocess.run(grep, capture_output=True, text=True).stdout.split()
+
+
 # --- Accounting -----------------------------------------------------------------------
 
 
@@ -348,6 +357,17 @@ def test_other_files_count_toward_the_limit_but_cannot_displace_everything(
     assert store.texts() == ["honest"]
 
 
+def test_large_future_messages_are_revealed_a_few_at_a_time(
+    store: BlockingStore,
+) -> None:
+    flood_with(store, future_messages, identities=1, writes=50)
+
+    revealed = store.reveal(DUE)
+
+    assert 0 < len(revealed.messages) < 20
+    assert revealed.next_due_ms == DUE
+
+
 def test_limit_that_is_too_small_for_one_batch_is_rejected() -> None:
     with pytest.raises(ConfigError, match="at least 4000000"):
         StoreConfig(max_bytes=MIN_MAX_BYTES - 1)
@@ -415,6 +435,16 @@ def test_signer_keeps_the_same_rules_in_any_order_of_arrival(
     assert [int(rule.text[3:]) for rule in rules] == list(range(13, 20))
 
 
+def test_protected_rules_survive_a_database_rebuild(store: BlockingStore) -> None:
+    store.write(make_entry("+m", kind="mode", wall_ms=1000))
+    store.trim(max_age=DAY)
+
+    state = store.restart("REPLACE INTO marks VALUES ('damaged', 1)")
+
+    assert state.recovery_notice
+    assert [rule.text for rule in state.rules] == ["+m"]
+
+
 def test_republishing_a_removal_and_then_flooding_does_not_delete_it(
     store: BlockingStore,
 ) -> None:
@@ -434,3 +464,32 @@ def test_republishing_a_removal_and_then_flooding_does_not_delete_it(
     bodies = store.read(lambda r: [row.body for row in read_room_records(r.database)])
     assert filler[-1].body not in bodies
     assert removal.body in bodies
+
+
+# --- Erasure --------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+def test_deleted_text_leaves_every_file(store: BlockingStore, restarts: bool) -> None:
+    """The deleted and the remaining messages share pages and search index shards."""
+    bob = make_author(BOB)
+    batches = []
+    for number in range(300):
+        secret = make_entry(
+            f"{number}zsecretz " * (number % 40 + 1), room="#zsecretz", wall_ms=1000
+        )
+        batches.append(bob.compose([secret] * 10))
+        batches.append(store.ann.compose([make_entry(f"public {number}")] * 10))
+    store.put(*batches)
+    store.wait_for_index()
+    assert files_containing(store.path.parent, "zsecretz")
+
+    store.trim(max_age=DAY)
+    if restarts:
+        store.restart()
+
+    assert len(store.search("public", limit=9999)) == 3000
+    wait_until(lambda: not store.read(lambda r: get_mark(r.database, "unerased")))
+    assert files_containing(store.path.parent, "zsecretz") == []
+    assert store.fetch_value("PRAGMA integrity_check") == "ok"
+    assert len(store.search("public", limit=9999)) == 3000
