@@ -90,6 +90,11 @@ def handle_name_claimed(
         return apply_alive(state, claim, now)
 
     has_same_key = member.key is not None and _key_of(state, claim) == member.key
+    changes_kind = claim.address.is_relayed != member.address.is_relayed
+    if has_same_key and changes_kind and claim.incarnation < member.incarnation:
+        # This is old gossip. A handshake would not show that, because the member can
+        # be found at both its own address and its relayed one.
+        return []
     is_returning = has_same_key and not member.is_live
     # Nothing but the member itself can be at its relayed address.
     is_now_reachable = has_same_key and member.address.is_relayed

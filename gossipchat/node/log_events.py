@@ -29,11 +29,17 @@ from zope.interface import implementer
 
 from gossipchat.effects import LinkLost, LinkMade, MemberForgotten, WarningRaised
 from gossipchat.membership import events
-from gossipchat.membership.events import Joined, JoinFailed, MemberChanged, Status
+from gossipchat.membership.events import (
+    Joined,
+    JoinFailed,
+    Member,
+    MemberChanged,
+    Status,
+)
 from gossipchat.node.async_utils import Unsubscribe, Watchers
 from gossipchat.replication.events import ForkSeen
 from gossipchat.routing.events import ReachabilityChanged
-from gossipchat.types import LOG_LEVELS, Address, AuthorKey
+from gossipchat.types import LOG_LEVELS, Address, AuthorKey, NodeName
 
 log = Logger("gossipchat")
 
@@ -51,6 +57,14 @@ with thousands of members."""
 LINES_PER_SECOND = 5.0
 """Sustained rate limit for logged events, about 50 MB per day. Without it, anyone with
 the cluster's key could fill the disk by inventing members."""
+
+MAX_LOGGED_PER_OUTAGE = 4
+"""Number of members whose loss and return are logged when this node goes offline."""
+
+OFFLINE_MESSAGE = (
+    "this node seems to be offline, so it will not log each member that it loses and"
+    " regains; see `gossipchat members`"
+)
 
 MAX_RECENT = 512
 """Number of past log lines that ``gossipchat monitor`` shows, as in Serf."""
@@ -77,10 +91,18 @@ class EventLog:
 
     Args:
         now: Returns the current time in seconds.
+        is_offline: Returns whether this node seems to have lost its own connection.
     """
 
-    def __init__(self, now: Callable[[], float]) -> None:
+    def __init__(
+        self, now: Callable[[], float], is_offline: Callable[[], bool] = lambda: False
+    ) -> None:
         self._now = now
+        self._is_offline = is_offline
+        # The members that were lost while this node was offline, and whether each of
+        # them was logged.
+        self._lost_offline: dict[NodeName, bool] = {}
+        self._outage_count = 0
         self._tokens = float(MAX_LINE_BURST)
         self._refilled_at = now()
         self._suppressed_count = 0
@@ -93,6 +115,7 @@ class EventLog:
             case MemberChanged() if event.member.status is not event.previous_status:
                 self._log_status_change(event)
             case MemberForgotten(name):
+                self._lost_offline.pop(name, None)
                 self._write(LogLevel.info, f"member {str(name)!r} was forgotten")
             case Joined(address):
                 self._log_join(address)
@@ -122,6 +145,8 @@ class EventLog:
 
     def _log_status_change(self, change: MemberChanged) -> None:
         member = change.member
+        if self._is_summarized(member):
+            return
         level = LogLevel.warn if member.status is Status.DEAD else LogLevel.info
         phrase = STATUS_PHRASES[member.status]
         location = "(relayed)" if member.address.is_relayed else f"at {member.address}"
@@ -132,6 +157,31 @@ class EventLog:
         if change.previous_status is Status.ALIVE:
             # If this member is a seed, the next failure to join it is worth logging.
             self._logged_reasons.pop(_join_subject(member.address), None)
+
+    def _is_summarized(self, member: Member) -> bool:
+        """
+        Return whether a status change is covered by the line about being offline.
+
+        A laptop that loses its network sees every member become suspect, die and
+        return. Only the first few members of each outage are logged individually.
+        """
+        if member.status in (Status.ALIVE, Status.LEFT):
+            was_logged = self._lost_offline.pop(member.name, True)
+            if not was_logged and self._outage_count > MAX_LOGGED_PER_OUTAGE:
+                self._write(LogLevel.info, "this node is reaching other members again")
+                self._outage_count = 0
+            return not was_logged and member.status is Status.ALIVE
+        if member.name in self._lost_offline:
+            return not self._lost_offline[member.name]
+        if not self._is_offline():
+            self._outage_count = 0
+            return False
+        self._outage_count += 1
+        if self._outage_count == MAX_LOGGED_PER_OUTAGE + 1:
+            self._write(LogLevel.warn, OFFLINE_MESSAGE)
+        is_logged = self._outage_count <= MAX_LOGGED_PER_OUTAGE
+        self._lost_offline[member.name] = is_logged
+        return not is_logged
 
     def _log_join(self, address: Address) -> None:
         """Log the first join, and any join through a seed that had been failing."""

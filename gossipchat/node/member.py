@@ -207,7 +207,7 @@ class RunningMember:
         self._jobs: list[Deferred[None]] = []
         self._has_lock = False
         self._is_leaving = False
-        self._event_log = EventLog(reactor.seconds)
+        self._event_log = EventLog(reactor.seconds, self._is_offline)
         self._warnings = ActiveWarnings(reactor.seconds)
         self.memory_sources: list[Callable[[], MemoryUsage]] = []
         """The ``usage`` method of each budget outside the state machines."""
@@ -843,7 +843,7 @@ class RunningMember:
             reactor=self._reactor,
             resolve=partial(resolve, self._reactor),
             request_join=self._request_join,
-            is_live_at=self.peer.membership.has_live_member_at,
+            is_live_at=self._has_live_member_at,
             warnings=self._warnings.local,
         )
         self._closers.append(self._seeds.stop)
@@ -855,6 +855,17 @@ class RunningMember:
             if member.name != self.name and not member.address.is_relayed
         ]
         self._add_job(self._seeds.try_remembered, remembered)
+
+    def _has_live_member_at(self, address: Address) -> bool:
+        if self.peer.membership.has_live_member_at(address):
+            return True
+        return self.peer.routing.has_live_member_at(address, self._reactor.seconds())
+
+    def _is_offline(self) -> bool:
+        """Return whether this node, and not the others, seems to have lost contact."""
+        if self.peer.membership.state.isolated:
+            return True
+        return self.peer.routing.is_cut_off(self._reactor.seconds())
 
     def _schedule_discovery(self) -> None:
         if self.keyring is not None and self.settings.uses_discovery:

@@ -106,6 +106,21 @@ class Routing:
             return 0
         return sum(peer in state.members.relayed for peer in state.links)
 
+    def is_cut_off(self, now: float) -> bool:
+        """Return whether this node needs relays and none of them is working."""
+        return self.is_relayed and not self.state.has_working_relay(now)
+
+    def has_live_member_at(self, address: Address, now: float) -> bool:
+        """Return whether a live member is at an address that it does not advertise."""
+        state = self.state
+        if not state.is_relayed:
+            return False
+        return address == state.local_address or any(
+            relays.address_to_dial(state, member.key, now) == address
+            for member in state.members
+            if member.is_live
+        )
+
     def route_to(self, member: Member, now: float) -> Route:
         """Describe how this node reaches a member, or how members reach this node."""
         if member.key == self.state.key and self.is_relayed:
@@ -251,9 +266,7 @@ class Routing:
             return []
         state.local_address = address
         state.tested_networks.clear()
-        effects = state.announce()
-        if state.is_relayed:
-            effects += relays.close_all_links(state, now)
+        effects = [*state.announce(), *relays.close_all_links(state, now)]
         return effects + reachability.suspect_move(state, now)
 
     def _handle_link_event(self, event: events.LinkEvent, now: float) -> list[Effect]:
@@ -338,6 +351,8 @@ class Routing:
             return effects
         if entry.is_live and previous is not None and not previous.is_live:
             state.dial_history.pop(entry.key, None)
+        if previous is not None and previous.address != entry.address:
+            state.seed_addresses.pop(entry.key, None)
         return effects + reachability.consider_tester(state, entry, now)
 
     def _udp_failed(self, name: NodeName, now: float) -> list[Effect]:

@@ -24,7 +24,12 @@ from gossipchat.routing.state import RoutingState
 from gossipchat.types import Address, AuthorKey, relayed_address
 from gossipchat.wire import memberlist
 from gossipchat.wire.datagrams import DatagramMessage
-from gossipchat.wire.frames import MAX_ROUTED_PARTS, HopMessage, Routed
+from gossipchat.wire.frames import (
+    MAX_ROUTED_BYTES,
+    MAX_ROUTED_PARTS,
+    HopMessage,
+    Routed,
+)
 from gossipchat.wire.memberlist import IndirectPing, Message, Ping
 
 TARGET_ROUTED_BYTES = 1100
@@ -145,6 +150,8 @@ def _split(parts: Sequence[bytes]) -> Iterator[tuple[bytes, ...]]:
     group: list[bytes] = []
     size = 0
     for part in parts:
+        if len(part) > MAX_ROUTED_BYTES:
+            continue
         is_full = len(group) == MAX_ROUTED_PARTS
         if group and (is_full or size + len(part) > TARGET_ROUTED_BYTES):
             yield tuple(group)
@@ -152,7 +159,8 @@ def _split(parts: Sequence[bytes]) -> Iterator[tuple[bytes, ...]]:
             size = 0
         group.append(part)
         size += len(part)
-    yield tuple(group)
+    if group:
+        yield tuple(group)
 
 
 def _rank_hop(state: RoutingState, hop: AuthorKey, now: float) -> int:
@@ -206,7 +214,9 @@ def handle_routed(
         # This node no longer uses the address. Other members accept a move only after
         # the old address has stopped responding (see ``membership.names``).
         return [Count("dropped.routed_old_address")]
-    identity = (routed.origin, routed.serial)
+    # The contents count too. Otherwise a malicious relay could suppress the copy from
+    # the other relay, by sending something else with the same serial number first.
+    identity = hash((routed.origin, routed.serial, routed.parts))
     if identity in state.seen:
         return []
     state.seen.put(identity, None)
@@ -215,7 +225,13 @@ def handle_routed(
         state.last_hops.put(routed.origin, hop)
     elif by_link and routed.reply_by_link:
         state.link_replies.put(hop, now + LINK_REPLY_PERIOD)
-    return _deliver(state, routed)
+    origin = state.members.get(routed.origin)
+    # Two reachable members never use a relay, so a relay cannot pose as one of them.
+    is_credible = state.is_relayed or (by_link and hop == routed.origin)
+    source = (
+        origin.address if origin and is_credible else relayed_address(routed.origin)
+    )
+    return _deliver(state, routed, source)
 
 
 def _forward(
@@ -241,7 +257,7 @@ def _forward(
     return [*effects, Count("routing.forwarded" if effects else "routing.no_route")]
 
 
-def _deliver(state: RoutingState, routed: Routed) -> list[Effect]:
+def _deliver(state: RoutingState, routed: Routed, source: Address) -> list[Effect]:
     effects: list[Effect] = []
     messages: list[Message] = []
     for part in routed.parts:
@@ -257,8 +273,6 @@ def _deliver(state: RoutingState, routed: Routed) -> list[Effect]:
         if isinstance(message, Ping | IndirectPing) and message.source is not None:
             _remember_reply_address(state, message.source, routed.origin)
 
-    origin = state.members.get(routed.origin)
-    source = origin.address if origin else relayed_address(routed.origin)
     return [*effects, PassUp(PacketReceived(source=source, messages=tuple(messages)))]
 
 

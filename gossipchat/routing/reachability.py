@@ -307,9 +307,12 @@ def _record_evidence(
 def _should_be_relayed(
     state: RoutingState, test: ReachabilityTest, reply: ReplyFromTester
 ) -> bool:
-    if state.setting is not Reachable.AUTO or not reply.is_connecting:
-        return state.is_relayed
     schedule = state.schedule
+    if state.setting is not Reachable.AUTO:
+        return state.is_relayed
+    if not reply.is_connecting:
+        # The tester is too busy. Relays always work, so they are the safe guess.
+        return state.is_relayed or (_shows_nat(test) and not schedule.is_confirmed)
     if reply.is_relayed:
         # A neighbor behind the same router can always connect to us. Assume that we
         # need relays as it does, until a reachable member shows otherwise.

@@ -68,6 +68,8 @@ def handle_link_opened(
 ) -> list[Effect]:
     """Offer a new link to the overlay, which accepts it with ``LinkMade``."""
     state.opening = event
+    if not event.dialed and not state.is_relayed:
+        state.schedule.is_confirmed = True
     state.dialing.discard(event.peer)
     return [
         PassUp(event),
@@ -116,7 +118,8 @@ def handle_dial_failed(
         return []
     state.dialing.discard(peer)
     _record_failure(state, peer, now)
-    return [*_resume_joins(state, peer), *schedule_review(state, now)]
+    delay = _pause_between_dials(state, now)
+    return [*_resume_joins(state, peer), *schedule_review(state, now, delay)]
 
 
 def handle_udp_blocked(
@@ -141,7 +144,11 @@ def link_then_join(
 
 
 def close_all_links(state: RoutingState, now: float) -> list[Effect]:
-    """Close every link, because the local address that they use is gone."""
+    """
+    Close every link, because the local address that they use is probably gone.
+
+    The kernel sends nothing on such a connection, so it never even looks silent.
+    """
     state.dial_history.clear()
     state.had_relay_at = now
     closing = [PassUp(CloseLink(peer=peer, reason="silent")) for peer in state.links]
@@ -169,12 +176,26 @@ def _resume_joins(state: RoutingState, seed: AuthorKey) -> list[Effect]:
     return [PassUp(JoinClusterRequest(address)) for address in addresses]
 
 
+def _redial_limit(state: RoutingState, now: float) -> float:
+    if not _is_cut_off(state, now):
+        return MAX_REDIAL_DELAY
+    is_recent = now - state.had_relay_at < URGENT_PERIOD
+    return URGENT_REDIAL_DELAY if is_recent else OFFLINE_REDIAL_DELAY
+
+
+def _pause_between_dials(state: RoutingState, now: float) -> float:
+    """
+    Return the seconds to wait after a failed dial before trying any other member.
+
+    Without a network, dials fail immediately, and the node would otherwise cycle
+    through all members as fast as it can.
+    """
+    return _redial_limit(state, now) / 2 if _is_cut_off(state, now) else REVIEW_DELAY
+
+
 def _record_failure(state: RoutingState, peer: AuthorKey, now: float) -> None:
     failures = state.dial_history.get(peer, DialHistory()).failures
-    limit = MAX_REDIAL_DELAY
-    if state.is_relayed and not _working_relays(state, now):
-        is_recent = now - state.had_relay_at < URGENT_PERIOD
-        limit = URGENT_REDIAL_DELAY if is_recent else OFFLINE_REDIAL_DELAY
+    limit = _redial_limit(state, now)
     delay = min(MIN_REDIAL_DELAY * 2 ** min(failures, 16), limit)
     retry_at = now + delay * state.rng.uniform(0.75, 1.25)
     state.dial_history.put(peer, DialHistory(failures=failures + 1, retry_at=retry_at))
@@ -232,7 +253,9 @@ def _dial_missing(state: RoutingState, now: float) -> list[Effect]:
         if history.retry_at > now
     ]
     if retry_times:
-        effects += schedule_review(state, now, min(retry_times) - now + REVIEW_DELAY)
+        delay = min(retry_times) - now + REVIEW_DELAY
+        delay = max(delay, _pause_between_dials(state, now))
+        effects += schedule_review(state, now, delay)
     return effects
 
 
@@ -292,7 +315,7 @@ def _rank_candidates(state: RoutingState, now: float) -> list[AuthorKey]:
             member.key,
         )
 
-    is_cut_off = not _working_relays(state, now)
+    is_cut_off = _is_cut_off(state, now)
     candidates = [
         member
         for member in state.members
@@ -346,8 +369,8 @@ def _may_relay(state: RoutingState, key: AuthorKey) -> bool:
     return member.can_relay if member else key in state.seed_addresses
 
 
-def _working_relays(state: RoutingState, now: float) -> list[AuthorKey]:
-    return [relay for relay in state.relays if state.has_working_link(relay, now)]
+def _is_cut_off(state: RoutingState, now: float) -> bool:
+    return state.is_relayed and not state.has_working_relay(now)
 
 
 def _is_backing_off(state: RoutingState, peer: AuthorKey, now: float) -> bool:

@@ -150,7 +150,7 @@ class RoutingState:
 
     # Used by ``paths`` and ``streams``.
     last_serial: int = 0
-    seen: BoundedDict[tuple[AuthorKey, int], None] = field(
+    seen: BoundedDict[int, None] = field(
         default_factory=lambda: BoundedDict(MAX_SEEN_PACKETS)
     )
     last_hops: BoundedDict[AuthorKey, AuthorKey] = field(default_factory=BoundedDict)
@@ -220,6 +220,10 @@ class RoutingState:
         link = self.links.get(peer)
         return link is not None and not link.is_silent(now)
 
+    def has_working_relay(self, now: float) -> bool:
+        """Return whether data is getting through to any of this node's relays."""
+        return any(self.has_working_link(relay, now) for relay in self.relays)
+
     def linked_relays(self) -> list[AuthorKey]:
         """Return those of this node's relays to which it has a link."""
         return [relay for relay in self.relays if relay in self.links]
@@ -235,7 +239,7 @@ class RoutingState:
                 return lan
             # One router can have several public addresses. That matters only when the
             # LAN is the last way to reach the member.
-            if any(self.has_working_link(relay, now) for relay in self.relays):
+            if self.has_working_relay(now):
                 return None
         return lan if _subnet_of(lan) == _subnet_of(self.local_address) else None
 

@@ -17,7 +17,12 @@ from gossipchat.membership.events import IdentityChecked, PacketRejected
 from gossipchat.net import links
 from gossipchat.net.config import NetConfig
 from gossipchat.net.connections import ClockOffsetMeasured
-from gossipchat.net.links import export_session_secret, make_tls_context
+from gossipchat.net.links import (
+    MAX_ROUTED_BACKLOG,
+    MAX_TOTAL_ROUTED_BACKLOG,
+    export_session_secret,
+    make_tls_context,
+)
 from gossipchat.replication.events import (
     DialFailed,
     Drained,
@@ -27,7 +32,16 @@ from gossipchat.replication.events import (
     LinkSilent,
 )
 from gossipchat.types import Address, AuthorKey, NodeName
-from gossipchat.wire.frames import Batches, Claims, Clock, Close, Digest, Frame, Hello
+from gossipchat.wire.frames import (
+    Batches,
+    Claims,
+    Clock,
+    Close,
+    Digest,
+    Frame,
+    Hello,
+    Routed,
+)
 from tests.integration.harness import (
     IPV4,
     IPV6,
@@ -456,6 +470,29 @@ class FlowControlTests(LinkTestCase):
         self.assertEqual(len(bob.emitted(Drained)), 2)
         client.transport.resumeProducing()
         self.assertEqual(bob.wait_for(Drained, 3), [Drained(link)] * 3)
+
+    def test_routed_frames_for_stalled_links_are_limited_per_link_and_in_total(
+        self,
+    ) -> None:
+        bob = self.start_transport()
+        frame = Routed(bob.key, bob.key, 1, parts=(bytes(1400),), is_to_relayed=True)
+        stalled_count = MAX_TOTAL_ROUTED_BACKLOG // MAX_ROUTED_BACKLOG + 1
+        accepted = []
+        for number in range(1, stalled_count + 1):
+            client = LinkClient(bob, b"")
+            link = bob.wait_for(LinkOpened, number)[-1].link
+            client.transport.pauseProducing()
+            while not bob.links.open[link].is_buffer_full:
+                bob.links.send(link, [LARGE_FRAME])
+
+            before = bob.counters["routed_bytes.sent"]
+            for _ in range(60):
+                bob.links.send_if_room(link, frame)
+            accepted.append(bob.counters["routed_bytes.sent"] - before)
+
+        self.assertLess(0, accepted[0])
+        self.assertLess(max(accepted), MAX_ROUTED_BACKLOG + 2000)
+        self.assertLess(sum(accepted), MAX_TOTAL_ROUTED_BACKLOG + 2000)
 
     def test_flooding_link_is_throttled_and_does_not_starve_other_links(self) -> None:
         bob, quiet_client, _ = self.connect_client()

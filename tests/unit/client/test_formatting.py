@@ -12,6 +12,7 @@ from gossipchat.client.formatting import (
     MAX_MESSAGE_CHARACTERS,
     display_width,
     escape_controls,
+    format_location,
     format_message,
     format_table,
     format_time,
@@ -168,3 +169,21 @@ def test_table_columns_are_aligned_by_display_width() -> None:
         "日本  x",
         "abc   y",
     ]
+
+
+@pytest.mark.parametrize(
+    ("relayed", "route", "status", "expected"),
+    [
+        (False, "direct", "alive", "10.0.0.1:7946"),
+        (False, "relay", "alive", "10.0.0.1:7946 via a, b"),
+        (True, "relay", "alive", "relayed via a, b"),
+        (True, "lan", "alive", "relayed, same LAN"),
+        (True, "relay", "dead", "relayed"),
+    ],
+)
+def test_location_shows_how_a_member_is_reached(
+    relayed: bool, route: str, status: str, expected: str
+) -> None:
+    member = {"address": "10.0.0.1:7946", "via": ["a", "b"], "status": status}
+
+    assert format_location(member | {"relayed": relayed, "route": route}) == expected

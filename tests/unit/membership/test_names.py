@@ -19,7 +19,7 @@ from gossipchat.membership.identity import (
     verified_key,
 )
 from gossipchat.membership.members import LocalNode
-from gossipchat.types import Address, NodeName
+from gossipchat.types import Address, NodeName, relayed_address
 from gossipchat.wire.memberlist import OUR_VSN, Ack, NodeState, Ping, PushPull, State
 from gossipchat.wire.serf import encode_tags
 from tests.unit.membership import builders as b
@@ -66,6 +66,31 @@ def newcomer_with_rival(
 
 
 # --- Other members' names -------------------------------------------------------------
+
+
+def test_relayed_member_moves_to_its_own_address_after_just_a_handshake() -> None:
+    """Gossip about its relayed address is still going around afterward."""
+    meta = b.signed_meta(BOB)
+    relayed = alive(BOB, meta=meta, address=relayed_address(BOBS_KEY))
+    node = Harness(b.quiet_config(), auto_ack=True).start(EVE)
+    node.receive(relayed)
+
+    moved = alive(BOB, incarnation=2, meta=meta, address=NEW_ADDRESS)
+    (check,) = node.receive(moved).of(events.CheckIdentity)
+    finish_handshake(node, check, found=True)
+
+    assert node.receive(relayed) == []
+
+
+def test_relayed_node_never_contacts_a_serf_agent() -> None:
+    local = LocalNode(ME, relayed_address(b.MY_KEY), b.MY_KEY)
+    node = Harness(b.LAN_CONFIG, local=local, auto_ack=True).start()
+    node.receive(b.signed_alive(BOB), *map(alive, b.numbered_names(30)))
+
+    effects = node.advance(120)
+
+    sent = [*effects.of(events.SendPacket), *effects.of(OpenStream)]
+    assert {effect.to for effect in sent} == {b.address_of(BOB)}
 
 
 def test_member_that_responds_at_its_old_address_keeps_its_name() -> None:

@@ -12,7 +12,7 @@ from gossipchat.node.data_dir import read_keyring
 from gossipchat.node.invites import InviteManager
 from gossipchat.node.settings import ALL_INTERFACES
 from gossipchat.tap import build_settings
-from gossipchat.types import Address, AuthorKey, NodeName
+from gossipchat.types import Address, AuthorKey, NodeName, relayed_address
 from gossipchat.wire.keyring import KeyRing
 
 KEY = bytes(range(32))
@@ -103,3 +103,13 @@ def test_refused_invite_operation_leaves_the_data_dir_unchanged(tmp_path: Path) 
             operation()
 
     assert list(tmp_path.iterdir()) == []
+
+
+def test_invite_lists_only_members_that_accept_connections(tmp_path: Path) -> None:
+    laptop = relayed_address(AuthorKey(KEY)).host
+    with_server = start_node(tmp_path, KEY, f"{laptop} 10.0.0.2", listen="0.0.0.0:1")
+    without_server = start_node(tmp_path, KEY, laptop, listen="0.0.0.0:1")
+
+    assert with_server.create(laptop).startswith("gossipchat:10.0.0.2:1/")
+    with pytest.raises(RefusedError, match="no member that accepts connections"):
+        without_server.create(laptop)

@@ -1,5 +1,6 @@
 """Tests that the log and the status warnings are deduplicated and bounded."""
 
+from itertools import pairwise
 from typing import Any
 
 import pytest
@@ -177,3 +178,20 @@ def test_status_warning_is_listed_for_as_long_as_it_applies(
 
     for expected, warning in zip(expected_warnings, warnings, strict=True):
         assert expected in warning
+
+
+@pytest.mark.parametrize(("is_offline", "line_count"), [(True, 14), (False, 150)])
+def test_losing_every_member_is_summarized_only_if_this_node_is_offline(
+    is_offline: bool, line_count: int
+) -> None:
+    """A laptop goes offline twice. Its 50 members become suspect, die and return."""
+    event_log = EventLog(Clock().seconds, lambda: is_offline)
+    statuses = (Status.ALIVE, Status.SUSPECT, Status.DEAD, Status.ALIVE)
+
+    with capturedLogs() as logged:
+        for previous, status in 2 * list(pairwise(statuses)):
+            for number in range(50):
+                member = Member(NodeName(f"n{number}"), SEED, status, 1)
+                event_log.write(MemberChanged(member, previous))
+
+    assert len(logged) == 2 * line_count

@@ -6,7 +6,14 @@ Members are identified by the numbers of their keys. The local node is number 10
 
 import pytest
 
-from gossipchat.effects import LeaveRequest, LinkLost, Notify
+from gossipchat.effects import (
+    CloseLink,
+    KeepLinks,
+    LeaveRequest,
+    LinkLost,
+    MemberIdentified,
+    Notify,
+)
 from gossipchat.replication.config import ReplicationConfig
 from gossipchat.replication.events import (
     Dial,
@@ -22,7 +29,7 @@ from gossipchat.replication.overlay import (
     MISMATCHES_WHEN_BUSY,
     MISMATCHES_WHEN_QUIET,
 )
-from gossipchat.types import AuthorKey
+from gossipchat.types import AuthorKey, NodeName, relayed_address
 from gossipchat.wire.datagrams import (
     Datagram,
     DatagramMessage,
@@ -162,6 +169,45 @@ def test_inbound_and_successor_links_are_never_closed_as_surplus() -> None:
     node.advance(100)
 
     assert set(node.effects_of(EndLink)) == {EndLink(10, "spare"), EndLink(11, "spare")}
+
+
+def add_relayed_members(node: ReplicationHarness, numbers: range) -> None:
+    for number in numbers:
+        address = relayed_address(key(number))
+        node.handle(MemberIdentified(NodeName("n"), key(number), address))
+
+
+def test_relayed_members_are_not_dialed_and_do_not_count_toward_the_target() -> None:
+    node = node_with_members(110)
+    add_relayed_members(node, range(120, 160))
+    for number in range(120, 140):
+        node.open_link(number, dialed=False)
+
+    assert dials(node.advance(1)) == [110]
+    assert node.effects_of(EndLink) == []
+
+
+def test_links_from_relayed_members_have_a_limit_of_their_own() -> None:
+    node = ReplicationHarness(max_relay_links=20)
+    node.update_members(*range(1, 30))
+    add_relayed_members(node, range(120, 160))
+
+    for number in (*range(120, 141), 1):
+        node.open_link(number, dialed=False)
+
+    assert node.effects_of(EndLink) == [EndLink(140, "full")]
+
+
+def test_link_that_routing_needs_is_closed_only_at_its_request() -> None:
+    node = node_with_members(110, *range(10, 40))
+    for number in (110, *range(10, 20)):
+        node.open_link(number, dialed=number in (110, 10, 11))
+
+    node.handle(KeepLinks(frozenset({key(10)})))
+    node.advance(100)
+    node.handle(CloseLink(key(10), "silent"))
+
+    assert node.effects_of(EndLink) == [EndLink(11, "spare"), EndLink(10, "silent")]
 
 
 def test_leaving_node_closes_all_links_and_opens_no_new_ones() -> None:

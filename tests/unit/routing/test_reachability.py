@@ -1,0 +1,252 @@
+"""Tests for how a node finds out whether other members can connect to it."""
+
+import pytest
+from msgspec.structs import replace
+
+from gossipchat.effects import Notify, Stalled
+from gossipchat.membership.events import (
+    AddressChanged,
+    JoinClusterRequest,
+    JoinFailed,
+    OpenStream,
+    PersistCounter,
+    RespondOnStream,
+    Status,
+    StreamFailed,
+    StreamReceived,
+    StreamResponseReceived,
+)
+from gossipchat.routing.directory import RouteTag, relay_id, site_of
+from gossipchat.routing.events import PassUp, Reachable
+from gossipchat.routing.reachability import MAX_DIAL_BACKS, REQUEST_MARKER
+from gossipchat.types import Address, relayed_address
+from gossipchat.wire.memberlist import NO_NAME, Ack, Ping
+from tests.unit.routing.builders import (
+    LAN_ADDRESS,
+    ROUTER,
+    RoutingHarness,
+    key_of,
+    reachable,
+)
+
+SEED = reachable("seed")
+JOIN = JoinClusterRequest(SEED.address)
+COLLEAGUE = replace(reachable("colleague"), address=Address("192.168.1.11", 7946))
+
+
+def request_join(node: RoutingHarness, seed: Address = SEED.address) -> OpenStream:
+    """Ask the node to join, and return its request for a test."""
+    output = node.handle(JoinClusterRequest(seed))
+    assert not output.of(JoinClusterRequest), "the test must come first"
+    (request,) = output.of(OpenStream)
+    return request
+
+
+def node_in_office() -> RoutingHarness:
+    """Return a node that has joined through a colleague on its own LAN."""
+    node = RoutingHarness()
+    request = request_join(node, COLLEAGUE.address)
+    node.answer_test(request, "colleague", connects=True, sees=LAN_ADDRESS.host)
+    node.learn(COLLEAGUE)
+    return node
+
+
+def node_at_home() -> RoutingHarness:
+    """Return a node that has joined through the seed from behind NAT."""
+    node = RoutingHarness()
+    node.answer_test(request_join(node), "seed", connects=False)
+    node.advance(1)
+    node.link("seed")
+    node.learn(SEED)
+    return node
+
+
+def test_reachable_node_joins_without_waiting_and_never_tests_again() -> None:
+    node = RoutingHarness()
+    request = request_join(node, COLLEAGUE.address)
+
+    output = node.answer_test(request, "colleague", connects=True)
+    node.learn(COLLEAGUE)
+
+    assert output.of(JoinClusterRequest) == [JoinClusterRequest(COLLEAGUE.address)]
+    assert node.advance(3600) == []
+
+
+def test_node_behind_nat_changes_address_and_links_to_the_seed_before_joining() -> None:
+    node = RoutingHarness()
+    node.answer_test(request_join(node), "seed", connects=False)
+
+    output = node.advance(1)
+
+    tag = RouteTag((relay_id(key_of("seed")),), LAN_ADDRESS, site_of(ROUTER))
+    address = relayed_address(key_of("me"))
+    assert output.of(AddressChanged) == [AddressChanged(address, tag.encode())]
+    assert output.dials() == ["seed"]
+    assert not output.of(JoinClusterRequest)
+    assert node.link("seed").of(JoinClusterRequest) == [JOIN]
+
+
+def test_restarted_node_is_relayed_from_the_start() -> None:
+    node = RoutingHarness()
+    node.answer_test(request_join(node), "seed", connects=False)
+    stored = {item.what: item.value for item in node.advance(1).of(PersistCounter)}
+
+    restarted = RoutingHarness(counters=stored).routing
+
+    assert restarted.address.is_relayed
+    assert RouteTag.parse(restarted.route_tag).site == site_of(ROUTER)
+    assert not RoutingHarness(Reachable.YES, stored).routing.is_relayed
+
+
+@pytest.mark.parametrize("last_attempt_succeeds", [True, False])
+def test_three_failures_are_needed_if_there_is_no_sign_of_nat(
+    last_attempt_succeeds: bool,
+) -> None:
+    node = RoutingHarness()
+    request = request_join(node)
+    for _ in range(2):
+        node.answer_test(request, "seed", connects=False, sees=LAN_ADDRESS.host)
+        (request,) = node.advance(1.2).of(OpenStream)
+        assert not node.routing.is_relayed
+
+    node.answer_test(
+        request, "seed", connects=last_attempt_succeeds, sees=LAN_ADDRESS.host
+    )
+    node.advance(2)
+
+    assert node.routing.is_relayed is not last_attempt_succeeds
+
+
+def test_connection_that_arrives_late_corrects_the_verdict() -> None:
+    node = RoutingHarness()
+    request = request_join(node)
+    assert isinstance(request.message, Ping)
+    node.answer_test(request, "seed", connects=False)
+    node.advance(1)
+
+    ping = Ping(request.message.seq_no, NO_NAME)
+    output = node.handle(StreamReceived(1, SEED.address, ping))
+
+    assert output.of(AddressChanged) == [AddressChanged(LAN_ADDRESS)]
+
+
+def test_failed_request_fails_the_join_and_proves_nothing() -> None:
+    node = RoutingHarness()
+
+    output = node.handle(StreamFailed(request_join(node).stream, "timed out"))
+    node.advance(60)
+
+    assert output == [Notify(JoinFailed(SEED.address, "timed out"))]
+    assert not node.routing.is_relayed
+
+
+def test_partition_does_not_make_a_node_relayed() -> None:
+    node = node_in_office()
+    node.learn(replace(COLLEAGUE, status=Status.DEAD))
+
+    for _ in range(60):
+        for request in node.advance(1).of(OpenStream):
+            node.handle(StreamFailed(request.stream, "timed out"))
+
+    assert not node.routing.is_relayed
+
+
+def test_busy_seed_that_sees_nat_makes_the_node_use_relays() -> None:
+    node = RoutingHarness()
+
+    node.answer_test(request_join(node), "seed", connects=False, is_busy=True)
+
+    assert node.routing.is_relayed
+
+
+def test_node_that_joins_through_a_relayed_neighbor_is_relayed_too() -> None:
+    node = RoutingHarness()
+    request = request_join(node, COLLEAGUE.address)
+
+    node.answer_test(
+        request, "colleague", connects=True, sees=LAN_ADDRESS.host, is_relayed=True
+    )
+
+    assert node.routing.is_relayed
+
+
+@pytest.mark.parametrize("setting", [Reachable.AUTO, Reachable.NO])
+def test_serf_agent_as_the_seed_is_useful_only_to_a_reachable_node(
+    setting: Reachable,
+) -> None:
+    node = RoutingHarness(setting)
+
+    output = node.handle(StreamResponseReceived(request_join(node).stream, Ack(1)))
+
+    if setting is Reachable.AUTO:
+        assert output == [PassUp(JOIN)]
+    else:
+        assert "Serf agent" in str(output.of(Notify))
+
+
+def test_node_that_is_declared_reachable_joins_without_a_test() -> None:
+    assert RoutingHarness(Reachable.YES).handle(JOIN) == [PassUp(JOIN)]
+
+
+@pytest.mark.parametrize(
+    ("host", "is_believed"), [("203.0.113.1", True), ("10.9.9.9", False)]
+)
+def test_confirmed_node_believes_a_failure_only_from_a_public_member(
+    host: str, is_believed: bool
+) -> None:
+    """Otherwise one broken or malicious member could make a whole LAN use relays."""
+    node = node_in_office()
+    node.learn(replace(reachable("outsider"), address=Address(host, 7946)))
+
+    (request,) = node.advance(1).of(OpenStream)
+    node.answer_test(request, "outsider", connects=False)
+    node.advance(5)
+
+    assert request.to.host == host
+    assert node.routing.is_relayed is is_believed
+
+
+def test_only_the_member_that_failed_can_show_that_the_node_is_reachable() -> None:
+    node = node_at_home()
+    node.learn(COLLEAGUE)
+    node.answer_test(request_join(node, COLLEAGUE.address), "colleague", connects=True)
+    assert node.routing.is_relayed
+
+    (retest,) = node.advance(20).of(OpenStream)
+    output = node.answer_test(retest, "seed", connects=True)
+
+    assert output.of(AddressChanged) == [AddressChanged(LAN_ADDRESS)]
+
+
+@pytest.mark.parametrize(
+    "event", [AddressChanged(Address("192.168.7.7", 7946)), Stalled(3600.0)]
+)
+def test_laptop_tests_again_after_moving_or_sleeping(
+    event: AddressChanged | Stalled,
+) -> None:
+    node = RoutingHarness()
+    node.answer_test(request_join(node), "seed", connects=True)
+    node.learn(SEED)
+
+    node.handle(event)
+    (first,) = node.advance(0.5).of(OpenStream)
+    node.handle(StreamFailed(first.stream, "the network is not up yet"))
+    (second,) = node.advance(1).of(OpenStream)
+    node.answer_test(second, "seed", connects=False)
+    node.advance(2)
+
+    assert node.routing.is_relayed
+
+
+def test_tester_limits_its_concurrent_connections() -> None:
+    node = RoutingHarness()
+    request = Ping(1, NO_NAME, source=SEED.address, source_node=REQUEST_MARKER)
+    event = StreamReceived(1, SEED.address, request)
+
+    outputs = [node.handle(event) for _ in range(MAX_DIAL_BACKS + 5)]
+
+    streams = [stream for output in outputs for stream in output.of(OpenStream)]
+    assert len(streams) == MAX_DIAL_BACKS
+    assert all(output.of(RespondOnStream) for output in outputs)
+    node.handle(StreamFailed(streams[0].stream, "timed out"))
+    assert node.handle(event).of(OpenStream)
