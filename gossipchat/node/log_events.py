@@ -38,7 +38,7 @@ from gossipchat.membership.events import (
 )
 from gossipchat.node.async_utils import Unsubscribe, Watchers
 from gossipchat.replication.events import ForkSeen
-from gossipchat.routing.events import ReachabilityChanged
+from gossipchat.routing.events import ReachabilityChanged, UdpChanged
 from gossipchat.types import LOG_LEVELS, Address, AuthorKey, NodeName
 
 log = Logger("gossipchat")
@@ -77,6 +77,11 @@ STATUS_PHRASES = {
     Status.DEAD: "is dead",
     Status.LEFT: "has left",
 }
+
+UDP_BLOCKED_WARNING = (
+    "no UDP packets are reaching this node, so it sends its packets over TCP links; for"
+    " the fastest failure detection, allow UDP to its port"
+)
 
 COPIED_KEY_WARNING = (
     "another process is signing messages with this node's identity, so either this host"
@@ -121,8 +126,8 @@ class EventLog:
                 self._log_join(address)
             case JoinFailed(address, reason):
                 self._warn_once(_join_subject(address), f"{reason}; retrying")
-            case ReachabilityChanged():
-                self._write(LogLevel.info, _describe_reachability(event))
+            case ReachabilityChanged() | UdpChanged():
+                self._log_network_change(event)
             case WarningRaised(name, message):
                 self._warn_once(f"member {str(name)!r}", message)
             case events.PacketRejected(source, reason):
@@ -182,6 +187,12 @@ class EventLog:
         is_logged = self._outage_count <= MAX_LOGGED_PER_OUTAGE
         self._lost_offline[member.name] = is_logged
         return not is_logged
+
+    def _log_network_change(self, change: ReachabilityChanged | UdpChanged) -> None:
+        if isinstance(change, ReachabilityChanged):
+            self._write(LogLevel.info, _describe_reachability(change))
+        elif change.is_blocked:
+            self._warn_once("network", UDP_BLOCKED_WARNING)
 
     def _log_join(self, address: Address) -> None:
         """Log the first join, and any join through a seed that had been failing."""

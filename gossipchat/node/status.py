@@ -19,13 +19,14 @@ from gossipchat.membership.events import (
 from gossipchat.memory import MIB, MemoryUsage
 from gossipchat.net.connections import ClockOffsetMeasured
 from gossipchat.node.async_utils import CoalescedCall, Unsubscribe, Watchers, deferred
-from gossipchat.node.log_events import COPIED_KEY_WARNING
+from gossipchat.node.log_events import COPIED_KEY_WARNING, UDP_BLOCKED_WARNING
 from gossipchat.replication.events import (
     ForkSeen,
     FrameReceived,
     FramesReceived,
     LinkOpened,
 )
+from gossipchat.routing.events import ReachabilityChanged, UdpChanged
 from gossipchat.types import AuthorKey, NodeName, escape_invisible
 from gossipchat.wire.frames import Routed
 from gossipchat.wire.memberlist import Ping
@@ -219,6 +220,10 @@ class ActiveWarnings:
                 self._clear_member(member.name)
             case MemberForgotten(name):
                 self._clear_member(name)
+            case UdpChanged(is_blocked=True):
+                self.local["udp"] = UDP_BLOCKED_WARNING
+            case UdpChanged() | ReachabilityChanged():
+                self.local.pop("udp", None)
             case ForkSeen(is_local=True):
                 self.local["key"] = COPIED_KEY_WARNING
             case PacketRejected():

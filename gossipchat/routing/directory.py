@@ -75,6 +75,11 @@ class KnownNode(Struct, frozen=True):
         return self.status in (Status.ALIVE, Status.SUSPECT)
 
     @property
+    def uses_relays(self) -> bool:
+        """Whether UDP does not reach the member, even if it accepts connections."""
+        return self.address.is_relayed or bool(self.route.relays)
+
+    @property
     def can_relay(self) -> bool:
         """Whether the member accepts connections and has not left. It may be dead."""
         return not self.address.is_relayed and self.status is not Status.LEFT
@@ -88,7 +93,7 @@ class RouteDirectory:
     member takes precedence over a dead one, and otherwise the latest update wins.
 
     Attributes:
-        relayed: The members that advertise a relayed address, including dead ones.
+        relayed: The members that use relays, including dead ones.
     """
 
     def __init__(self) -> None:
@@ -168,7 +173,7 @@ class RouteDirectory:
         )
         self._by_key[key] = entry
         self._by_relay_id[relay_id(key)] = entry
-        if entry.address.is_relayed:
+        if entry.uses_relays:
             self.relayed[key] = entry
         else:
             self.relayed.pop(key, None)

@@ -75,6 +75,12 @@ class ReachabilityChanged(Struct, frozen=True):
     """The member that tried to connect to it."""
 
 
+class UdpChanged(Struct, frozen=True):
+    """UDP packets have stopped reaching this node although TCP works, or resumed."""
+
+    is_blocked: bool
+
+
 # --- Unions ---------------------------------------------------------------------------
 
 

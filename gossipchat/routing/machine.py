@@ -8,6 +8,7 @@ This module dispatches them to the parts of the package:
 - ``relays`` chooses them and keeps their links open.
 - ``paths`` sends, forwards and receives packets.
 - ``streams`` substitutes for the TCP connections that NAT prevents.
+- ``udp`` notices a firewall that blocks only UDP.
 - ``serf`` hides relayed members from Serf agents.
 """
 
@@ -17,11 +18,10 @@ from random import Random
 from msgspec.structs import replace
 
 from gossipchat import effects as shared
-from gossipchat.effects import Count
 from gossipchat.membership import events as membership
 from gossipchat.membership.events import Member, Status
 from gossipchat.replication import events as replication
-from gossipchat.routing import events, paths, reachability, relays, serf, streams
+from gossipchat.routing import events, paths, reachability, relays, serf, streams, udp
 from gossipchat.routing.directory import UNKNOWN_SITE
 from gossipchat.routing.events import Effect, Event, PassUp, Reachable, Route, RouteKind
 from gossipchat.routing.reachability import DialBackStream
@@ -176,13 +176,13 @@ class Routing:
 
     def _send_packet(self, packet: membership.SendPacket, now: float) -> list[Effect]:
         state = self.state
-        if paths.needs_route(state, packet.to, now):
+        if paths.needs_route(state, packet.to):
             return paths.send_packet(state, packet, now)
         # Gossip about a relayed member can be on its way before its arrival has been
         # reported, so this does not depend on whether any is known.
         if state.members.is_serf_agent(packet.to):
             return serf.filter_packet(packet)
-        return [packet]
+        return [packet, *udp.record_sent(state, packet, now)]
 
     def _open_stream(self, request: membership.OpenStream, now: float) -> list[Effect]:
         state = self.state
@@ -221,6 +221,8 @@ class Routing:
                 # the old address has stopped responding (see ``membership.names``).
                 messages = [m for m in event.messages if not isinstance(m, Ping)]
                 return [PassUp(replace(event, messages=tuple(messages)))]
+            case membership.PacketReceived():
+                return [*udp.record_received(state, now), PassUp(event)]
             case membership.StreamReceived():
                 return self._handle_stream_request(event, now)
             case membership.StreamResponseReceived() | membership.StreamFailed():
@@ -264,10 +266,8 @@ class Routing:
         state = self.state
         if address == state.local_address:
             return []
-        state.local_address = address
-        state.tested_networks.clear()
-        effects = [*state.announce(), *relays.close_all_links(state, now)]
-        return effects + reachability.suspect_move(state, now)
+        effects = reachability.handle_new_address(state, address, now)
+        return effects + relays.close_all_links(state, now)
 
     def _handle_link_event(self, event: events.LinkEvent, now: float) -> list[Effect]:
         state = self.state
@@ -360,15 +360,10 @@ class Routing:
         state = self.state
         key = state.members.key_of(name)
         member = state.members.get(key) if key else None
-        if member is None or state.is_relayed or member.address.is_relayed:
+        if member is None or not member.can_relay:
             return []
-        # Either a firewall drops UDP, or the member's acks go to an address of ours
-        # that it cannot reach.
-        return [
-            Count("routing.udp_blocked"),
-            *relays.handle_udp_blocked(state, member.key, now),
-            *reachability.request_test(state, member, now),
-        ]
+        # The member's acks may be going to an address of ours that it cannot reach.
+        return reachability.request_test(state, member, now)
 
     def _stalled(self, gap: float, now: float) -> list[Effect]:
         state = self.state

@@ -13,8 +13,6 @@ large cluster does not need a link from every member to every relay.
 
 from collections.abc import Iterator, Sequence
 
-from msgspec.structs import replace
-
 from gossipchat.effects import Count
 from gossipchat.errors import DecodeError
 from gossipchat.membership.events import PacketReceived, SendPacket
@@ -35,23 +33,20 @@ from gossipchat.wire.memberlist import IndirectPing, Message, Ping
 TARGET_ROUTED_BYTES = 1100
 """Size at which a packet is split, so that it still fits the MTU once it is wrapped."""
 
-LINK_REPLY_PERIOD = 10.0
-"""Seconds for which a member that has found UDP to be blocked gets replies by link."""
-
 MAX_SERIAL = 2**32 - 1
 
 
 # --- Sending --------------------------------------------------------------------------
 
 
-def needs_route(state: RoutingState, to: Address, now: float) -> bool:
+def needs_route(state: RoutingState, to: Address) -> bool:
     """Return whether a packet for an address cannot simply be sent over UDP."""
     if state.is_relayed or to.is_relayed:
         return True
-    if not state.udp_blocked and not state.link_replies:
+    if not state.lacks_udp and not state.members.relayed:
         return False
     key = state.members.key_at(to)
-    return key is not None and _avoids_udp(state, key, now)
+    return key is not None and (state.lacks_udp or key in state.members.relayed)
 
 
 def send_packet(state: RoutingState, packet: SendPacket, now: float) -> list[Effect]:
@@ -68,12 +63,11 @@ def send_packet(state: RoutingState, packet: SendPacket, now: float) -> list[Eff
             serial=state.last_serial,
             parts=parts,
             is_to_relayed=packet.to.is_relayed,
-            reply_by_link=now < state.udp_blocked.get(target, now),
         )
         effects += _send_routed(state, routed, now)
-    if not state.is_relayed and not packet.to.is_relayed and not effects:
-        # UDP seems to be blocked, but there is nothing better yet.
-        return [packet]
+    if not state.is_relayed and not packet.to.is_relayed:
+        # This copy shows when UDP starts to work again (see ``udp``).
+        effects.append(packet)
     return effects or [Count("routing.no_route")]
 
 
@@ -84,7 +78,7 @@ def key_at(state: RoutingState, address: Address) -> AuthorKey | None:
 
 def describe(state: RoutingState, member: KnownNode, now: float) -> Route:
     """Describe the first path that a packet for a member would take."""
-    if not needs_route(state, member.address, now):
+    if not needs_route(state, member.address):
         return Route(RouteKind.DIRECT)
     if state.has_working_link(member.key, now):
         is_lan = state.is_relayed and member.address.is_relayed
@@ -179,12 +173,7 @@ def _can_send_to(state: RoutingState, hop: AuthorKey) -> bool:
 
 
 def _can_use_udp(state: RoutingState, member: KnownNode) -> bool:
-    return not state.is_relayed and not member.address.is_relayed
-
-
-def _avoids_udp(state: RoutingState, key: AuthorKey, now: float) -> bool:
-    until = max(state.udp_blocked.get(key, now), state.link_replies.get(key, now))
-    return now < until
+    return not state.is_relayed and not member.uses_relays
 
 
 def _datagram(state: RoutingState, to: Address, message: HopMessage) -> SendPacket:
@@ -223,11 +212,9 @@ def handle_routed(
 
     if hop != routed.origin:
         state.last_hops.put(routed.origin, hop)
-    elif by_link and routed.reply_by_link:
-        state.link_replies.put(hop, now + LINK_REPLY_PERIOD)
     origin = state.members.get(routed.origin)
-    # Two reachable members never use a relay, so a relay cannot pose as one of them.
-    is_credible = state.is_relayed or (by_link and hop == routed.origin)
+    # Two members that have UDP never use a relay, so a relay cannot pose as one.
+    is_credible = state.uses_relays or routed.origin in state.members.relayed
     source = (
         origin.address if origin and is_credible else relayed_address(routed.origin)
     )
@@ -249,7 +236,6 @@ def _forward(
     if not by_link and (target.key not in state.links or not state.members.get(hop)):
         return [Count("routing.no_route")]
 
-    routed = replace(routed, reply_by_link=False)
     if by_link:
         effects = send_to_hop(state, target.key, routed, now)
     else:

@@ -63,6 +63,9 @@ ATTEMPTS_WITHOUT_NAT = 3
 """Number of tests that must fail if there is no sign of NAT. A firewall is then less
 likely than packet loss or a busy tester."""
 
+MAX_ANNOUNCEMENT_DELAY = 3.0
+"""Seconds after which a new address is announced even if no test has had a result."""
+
 MAX_DIAL_BACKS = 64
 """Maximum number of connections that this node opens at a time as a tester."""
 
@@ -228,7 +231,10 @@ def _join_untested(
         )
         return handle_failure(state, test, reason)
     state.tests.pop(test.nonce, None)
-    return [PassUp(membership.JoinClusterRequest(test.tester))] if test.is_join else []
+    if not test.is_join:
+        return []
+    state.previous_address = None
+    return [*state.announce(), PassUp(membership.JoinClusterRequest(test.tester))]
 
 
 def _handle_timeout(
@@ -266,6 +272,7 @@ def _apply_result(
     state: RoutingState, test: ReachabilityTest, reply: ReplyFromTester, now: float
 ) -> list[Effect]:
     effects: list[Effect] = []
+    state.previous_address = None
     is_relayed = _should_be_relayed(state, test, reply)
     if not reply.is_relayed:
         effects += _record_evidence(state, test, reply, is_relayed=is_relayed)
@@ -337,13 +344,14 @@ def _switch(
 ) -> list[Effect]:
     state.is_relayed = is_relayed
     state.had_relay_at = now
-    state.udp_blocked.clear()
+    state.lacks_udp = False
     schedule = state.schedule
     schedule.is_confirmed = not is_relayed
+    effects: list[Effect] = []
     if not is_relayed:
         schedule.witness = None
-        state.relays = ()
-        state.seed_addresses.clear()
+        state.unanswered_pings = 0
+        effects += relays.stop_using_relays(state)
     # A node that has only taken a neighbor's word for it should soon find out more.
     has_evidence = schedule.witness is not None
     schedule.interval = FIRST_RELAYED_INTERVAL if has_evidence else FIRST_INTERVAL
@@ -353,11 +361,45 @@ def _switch(
     return [
         PersistCounter(what=RELAYED_COUNTER, value=int(is_relayed)),
         Notify(change),
+        *effects,
         *_schedule(state, schedule.interval, now),
     ]
 
 
 # --- Deciding when to test again ------------------------------------------------------
+
+
+def handle_new_address(
+    state: RoutingState, address: Address, now: float
+) -> list[Effect]:
+    """
+    Test this host's new address, and announce it only afterward.
+
+    Other members would take an address that they cannot reach for a name conflict.
+    """
+    advertised = state.address
+    state.local_address = address
+    state.tested_networks.clear()
+    effects: list[Effect] = []
+    has_tester = any(
+        member.can_relay and _is_testable(state, member.address)
+        for member in state.members
+    )
+    if has_tester and not state.is_relayed:
+        state.previous_address = advertised
+        effects.append(after(MAX_ANNOUNCEMENT_DELAY, _announce_untested, address))
+    else:
+        state.previous_address = None
+    return [*effects, *state.announce(), *suspect_move(state, now)]
+
+
+def _announce_untested(
+    state: RoutingState, address: Address, now: float
+) -> list[Effect]:
+    if address != state.local_address:
+        return []
+    state.previous_address = None
+    return state.announce()
 
 
 def suspect_move(state: RoutingState, now: float) -> list[Effect]:

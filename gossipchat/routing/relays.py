@@ -2,10 +2,9 @@
 Choose this node's relays, and keep open the links that routing depends on.
 
 A relayed node wants links to three kinds of peer: its own two relays, one relay of each
-member that shares neither of them, and a few members on its LAN. Any node also wants a
-link to a member that UDP does not reach. ``review`` recomputes that set whenever
-something changes, dials the links that are missing, and tells the overlay not to close
-them. Replication uses these links like any others.
+member that shares neither of them, and a few members on its LAN. A *review* recomputes
+that set whenever something changes, dials the links that are missing, and tells the
+overlay not to close them. Replication uses these links like any others.
 """
 
 from collections import Counter
@@ -52,12 +51,6 @@ MAX_FOREIGN_RELAYS = 16
 LAN_LINK_COUNT = 3
 """Number of members on the LAN that this node dials. They are its successors in key
 order, so the LAN stays connected when its uplink fails."""
-
-UDP_RETRY_INTERVAL = 600.0
-"""Seconds after which UDP is tried again for a member that it did not reach."""
-
-MAX_UDP_BLOCKED_LINKS = 16
-"""Maximum number of links that are kept open to make up for blocked UDP."""
 
 
 # --- Links ----------------------------------------------------------------------------
@@ -122,14 +115,6 @@ def handle_dial_failed(
     return [*_resume_joins(state, peer), *schedule_review(state, now, delay)]
 
 
-def handle_udp_blocked(
-    state: RoutingState, peer: AuthorKey, now: float
-) -> list[Effect]:
-    """Send a member's packets over a link for a while, because UDP does not work."""
-    state.udp_blocked.put(peer, now + UDP_RETRY_INTERVAL)
-    return schedule_review(state, now)
-
-
 def link_then_join(
     state: RoutingState, seed: AuthorKey, address: Address, now: float
 ) -> list[Effect]:
@@ -153,6 +138,16 @@ def close_all_links(state: RoutingState, now: float) -> list[Effect]:
     state.had_relay_at = now
     closing = [PassUp(CloseLink(peer=peer, reason="silent")) for peer in state.links]
     return [*closing, *schedule_review(state, now)]
+
+
+def stop_using_relays(state: RoutingState) -> list[Effect]:
+    """Withdraw this node's route, and leave its links to the overlay."""
+    state.relays = ()
+    state.wanted = {}
+    state.seed_addresses.clear()
+    state.review_due = inf
+    state.keepalive_due = inf
+    return [PassUp(KeepLinks(peers=frozenset())), *state.announce()]
 
 
 def address_to_dial(state: RoutingState, peer: AuthorKey, now: float) -> Address | None:
@@ -208,8 +203,7 @@ def schedule_review(
     state: RoutingState, now: float, delay: float = REVIEW_DELAY
 ) -> list[Effect]:
     """Make sure that the links are reviewed soon, if routing needs any."""
-    has_work = state.is_relayed or state.udp_blocked or state.wanted
-    if not has_work or state.review_due <= now + delay:
+    if not state.uses_relays or state.review_due <= now + delay:
         return []
     state.review_due = now + delay
     return [after(delay, _review, state.review_due)]
@@ -219,13 +213,9 @@ def _review(state: RoutingState, due: float, now: float) -> list[Effect]:
     if due != state.review_due or state.is_leaving:
         return []
     state.review_due = inf
-    if state.is_relayed:
-        peers = _choose_relays(state, now)
-        peers += _choose_foreign_relays(state)
-        peers += _choose_lan_peers(state, now)
-    else:
-        state.relays = ()
-        peers = _udp_blocked_peers(state, now)
+    peers = _choose_relays(state, now)
+    peers += _choose_foreign_relays(state)
+    peers += _choose_lan_peers(state, now)
 
     effects = state.announce()
     wanted = dict.fromkeys(peers)
@@ -233,7 +223,7 @@ def _review(state: RoutingState, due: float, now: float) -> list[Effect]:
         state.wanted = wanted
         effects.append(PassUp(KeepLinks(peers=frozenset(wanted))))
     effects += _dial_missing(state, now)
-    if state.is_relayed and state.keepalive_due == inf:
+    if state.keepalive_due == inf:
         effects.append(_schedule_keepalives(state, KEEPALIVE_INTERVAL, now))
     return effects
 
@@ -310,6 +300,7 @@ def _rank_candidates(state: RoutingState, now: float) -> list[AuthorKey]:
             0 if is_working or history is None else history.failures,
             # A node without chat cannot pass our messages on.
             state.has_log and not member.has_log,
+            member.uses_relays,
             member.key not in state.relays,
             -popularity[relay_id(member.key)],
             member.key,
@@ -355,14 +346,6 @@ def _choose_lan_peers(state: RoutingState, now: float) -> list[AuthorKey]:
     return neighbors[:LAN_LINK_COUNT]
 
 
-def _udp_blocked_peers(state: RoutingState, now: float) -> list[AuthorKey]:
-    for key, until in list(state.udp_blocked.items()):
-        member = state.members.get(key)
-        if until <= now or member is None or not member.is_live:
-            del state.udp_blocked[key]
-    return list(state.udp_blocked)[:MAX_UDP_BLOCKED_LINKS]
-
-
 def _may_relay(state: RoutingState, key: AuthorKey) -> bool:
     member = state.members.get(key)
     # A seed becomes our relay before it is in the member list.
@@ -370,7 +353,7 @@ def _may_relay(state: RoutingState, key: AuthorKey) -> bool:
 
 
 def _is_cut_off(state: RoutingState, now: float) -> bool:
-    return state.is_relayed and not state.has_working_relay(now)
+    return state.uses_relays and not state.has_working_relay(now)
 
 
 def _is_backing_off(state: RoutingState, peer: AuthorKey, now: float) -> bool:
@@ -390,7 +373,7 @@ def handle_keepalive(link: OpenLink, keepalive: Keepalive) -> list[Effect]:
 
 def check_links_now(state: RoutingState, now: float) -> list[Effect]:
     """Send keepalives immediately, because the links may not have survived a sleep."""
-    return [_schedule_keepalives(state, 0.0, now)] if state.is_relayed else []
+    return [_schedule_keepalives(state, 0.0, now)] if state.uses_relays else []
 
 
 def _schedule_keepalives(state: RoutingState, delay: float, now: float) -> Effect:
@@ -400,9 +383,6 @@ def _schedule_keepalives(state: RoutingState, delay: float, now: float) -> Effec
 
 def _send_keepalives(state: RoutingState, due: float, now: float) -> list[Effect]:
     if due != state.keepalive_due:
-        return []
-    if not state.is_relayed:
-        state.keepalive_due = inf
         return []
     effects: list[Effect] = [
         SendIfRoom(link=link.number, frame=Keepalive()) for link in state.links.values()

@@ -159,10 +159,6 @@ class RoutingState:
         default_factory=BoundedDict
     )
     """Addresses from routed pings whose senders are not in the member list yet."""
-    udp_blocked: BoundedDict[AuthorKey, float] = field(default_factory=BoundedDict)
-    """Reachable members that UDP does not reach, and when to stop using links."""
-    link_replies: BoundedDict[AuthorKey, float] = field(default_factory=BoundedDict)
-    """Members that have found UDP to be blocked, and when to stop replying by link."""
     questions: dict[int, LinkQuestion] = field(default_factory=dict)
     synced_at: float = -inf
 
@@ -184,6 +180,13 @@ class RoutingState:
     had_relay_at: float = 0.0
     announced: AddressChanged | None = None
 
+    # Used by ``udp``.
+    lacks_udp: bool = False
+    """Whether this node accepts connections, but no UDP packets are reaching it."""
+    unanswered_pings: int = 0
+    udp_received_at: float = -inf
+    udp_checked_at: float = -inf
+
     # Used by ``reachability``.
     tests: BoundedDict[int, ReachabilityTest] = field(
         default_factory=lambda: BoundedDict(MAX_PENDING)
@@ -191,20 +194,29 @@ class RoutingState:
     schedule: ReachabilitySchedule = field(default_factory=ReachabilitySchedule)
     tested_networks: BoundedDict[bytes, None] = field(default_factory=BoundedDict)
     next_testers: BoundedDict[AuthorKey, None] = field(default_factory=BoundedDict)
+    previous_address: Address | None = None
+    """The address that this node still advertises while its new one is tested."""
     dial_backs: int = 0
     """Number of connections that this node is opening for other members' tests."""
 
     @property
     def address(self) -> Address:
         """The address that this node advertises."""
-        return relayed_address(self.key) if self.is_relayed else self.local_address
+        if self.is_relayed:
+            return relayed_address(self.key)
+        return self.previous_address or self.local_address
+
+    @property
+    def uses_relays(self) -> bool:
+        """Whether this node's packets are routed, for either reason."""
+        return self.is_relayed or self.lacks_udp
 
     @property
     def route_tag(self) -> str:
         """The value of this node's ``gc-route`` tag, or "" if it needs none."""
-        if not self.is_relayed:
-            return ""
         relays = tuple(map(relay_id, self.relays))
+        if not self.is_relayed:
+            return RouteTag(relays=relays).encode() if relays else ""
         return RouteTag(relays=relays, lan=self.local_address, site=self.site).encode()
 
     def announce(self) -> list[Effect]:

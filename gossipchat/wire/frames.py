@@ -305,8 +305,6 @@ class Routed(ArrayMessage, frozen=True, tag=40):
     """The messages, each encoded as in a memberlist packet."""
     is_to_relayed: bool
     """Whether the packet was sent to the target's relayed address."""
-    reply_by_link: bool = False
-    """Whether the origin has found that UDP between it and the target is blocked."""
 
     def is_valid(self) -> bool:
         """Check that the messages would fit in a packet."""

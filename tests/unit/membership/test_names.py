@@ -89,8 +89,9 @@ def test_relayed_node_never_contacts_a_serf_agent() -> None:
 
     effects = node.advance(120)
 
-    sent = [*effects.of(events.SendPacket), *effects.of(OpenStream)]
-    assert {effect.to for effect in sent} == {b.address_of(BOB)}
+    addresses = {packet.to for packet in effects.of(events.SendPacket)}
+    addresses |= {stream.to for stream in effects.of(OpenStream)}
+    assert addresses == {b.address_of(BOB)}
 
 
 def test_member_that_responds_at_its_old_address_keeps_its_name() -> None:

@@ -1,7 +1,6 @@
 """Tests for sending, forwarding and receiving packets, and for substitute streams."""
 
 import pytest
-from msgspec.structs import replace
 
 from gossipchat.membership.events import (
     CheckIdentity,
@@ -228,18 +227,6 @@ def test_packet_nested_in_another_packet_is_dropped() -> None:
     output = relay().receive("anna", routed("anna", "me", inner, to_relayed=False))
 
     assert output.of(PacketReceived)[0].messages == ()
-
-
-def test_member_that_found_udp_blocked_is_answered_over_its_link() -> None:
-    node = server()
-    node.link("r1", dialed=False)
-    packet = replace(routed("r1", "me", to_relayed=False), reply_by_link=True)
-
-    node.receive("r1", packet)
-
-    assert node.hops(node.send(R1)) == ["r1"]
-    node.advance(60)
-    assert node.hops(node.send(R1)) == [R1.address]
 
 
 # --- Streams --------------------------------------------------------------------------

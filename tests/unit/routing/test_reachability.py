@@ -238,6 +238,24 @@ def test_laptop_tests_again_after_moving_or_sleeping(
     assert node.routing.is_relayed
 
 
+@pytest.mark.parametrize("outcome", ["reached", "behind-nat", "no-result"])
+def test_new_address_is_announced_only_after_a_test_or_a_timeout(outcome: str) -> None:
+    node = RoutingHarness()
+    node.answer_test(request_join(node), "seed", connects=True)
+    node.learn(SEED)
+    new_address = Address("192.168.7.7", 7946)
+
+    output = node.handle(AddressChanged(new_address))
+    (request,) = node.advance(0.5).of(OpenStream)
+    assert not output.of(AddressChanged)
+    if outcome != "no-result":
+        output += node.answer_test(request, "seed", connects=outcome == "reached")
+    output += node.advance(5)
+
+    expected = relayed_address(key_of("me")) if outcome == "behind-nat" else new_address
+    assert [change.address for change in output.of(AddressChanged)] == [expected]
+
+
 def test_tester_limits_its_concurrent_connections() -> None:
     node = RoutingHarness()
     request = Ping(1, NO_NAME, source=SEED.address, source_node=REQUEST_MARKER)

@@ -2,7 +2,7 @@
 
 import pytest
 
-from gossipchat.effects import CloseLink, KeepLinks, WarningRaised
+from gossipchat.effects import CloseLink, KeepLinks
 from gossipchat.membership.events import AddressChanged, Status
 from gossipchat.replication.events import Dial, DialFailed
 from gossipchat.routing.directory import RouteTag
@@ -12,10 +12,9 @@ from gossipchat.routing.relays import (
     KEEPALIVE_TIMEOUT,
     LAN_LINK_COUNT,
     MAX_FOREIGN_RELAYS,
-    UDP_RETRY_INTERVAL,
     URGENT_PERIOD,
 )
-from gossipchat.types import Address, NodeName
+from gossipchat.types import Address
 from tests.unit.routing.builders import (
     ROUTER,
     RoutingHarness,
@@ -149,20 +148,6 @@ def test_dial_to_a_relayed_address_uses_the_lan_or_fails(is_neighbor: bool) -> N
 
     assert output.of(Dial) == [Dial(key_of("bob"), NEIGHBOR_ADDRESS)] * is_neighbor
     assert bool(output.of(DialFailed)) is not is_neighbor
-
-
-def test_member_that_udp_does_not_reach_gets_packets_by_link_for_a_while() -> None:
-    node = RoutingHarness(Reachable.YES)
-    bob = reachable("bob")
-    node.learn(bob)
-
-    node.handle(WarningRaised(NodeName("bob"), "no UDP", kind="udp"))
-    assert node.advance(1).dials() == ["bob"]
-    node.link("bob")
-
-    assert node.hops(node.send(bob)) == ["bob"]
-    node.advance(UDP_RETRY_INTERVAL)
-    assert node.hops(node.send(bob)) == [bob.address]
 
 
 @pytest.mark.parametrize(
