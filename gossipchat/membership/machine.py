@@ -19,6 +19,7 @@ from gossipchat.membership import (
     gossip,
     heal,
     names,
+    pause,
     probe,
     push_pull,
     refutation,
@@ -374,7 +375,8 @@ class Membership:
         match event:
             case shared.Started():
                 return self._start(now)
-            case shared.Stalled():
+            case shared.Stalled(gap):
+                pause.discount_stall(state, gap, now)
                 return death.restart_checks(state, now)
             case events.JoinClusterRequest(address):
                 return [push_pull.start_push_pull(state, address, Purpose.JOIN, now)]

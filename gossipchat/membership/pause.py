@@ -15,7 +15,7 @@ in front of a vanished host looks the same, which only delays the verdict.
 
 Each connection stays in the paused process's accept queue, and a host whose queue is
 full looks as if it had vanished. Only the verifiers therefore connect, once each, and
-they flood the result over the links.
+they flood the result over the links. The member's refutation is flooded too.
 
 Source: Leners et al., "Detecting failures in distributed systems with the Falcon spy
 network" (SOSP 2011), which also asks the layer below the process.
@@ -75,6 +75,21 @@ def handle_pause_report(
     if suspect is None or suspect.incarnation != claim.incarnation:
         return effects
     return effects + mark_paused(state, suspect, now, source=peer)
+
+
+def discount_stall(state: MembershipState, gap: float, now: float) -> None:
+    """
+    Extend the pause limits by the length of this node's own stall.
+
+    A paused member may have resumed meanwhile, and its refutation may still be unread.
+    """
+    # A pause report that was read just after the stall needs no extension.
+    latest = now + state.config.pause_limit
+    for suspect in state.members.suspects.values():
+        suspicion = suspect.suspicion
+        if suspicion is not None and suspicion.paused_until is not None:
+            extended = min(suspicion.paused_until + gap, latest)
+            suspicion.paused_until = max(suspicion.paused_until, extended)
 
 
 def mark_paused(

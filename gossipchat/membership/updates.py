@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from gossipchat.effects import Count, MemberForgotten, Notify
+from gossipchat.effects import Count, MemberForgotten, Notify, SendOverLinks
 from gossipchat.membership import diagnosis, events
 from gossipchat.membership.config import MembershipConfig
 from gossipchat.membership.events import Effect, Status
@@ -32,7 +32,8 @@ from gossipchat.membership.refutation import refute_alive, refute_suspicion
 from gossipchat.membership.state import MembershipState, after
 from gossipchat.membership.suspicion import Suspicion
 from gossipchat.types import NodeName
-from gossipchat.wire.memberlist import OUR_VSN, Alive, Dead, State, Suspect, Vsn
+from gossipchat.wire.frames import Claims
+from gossipchat.wire.memberlist import OUR_VSN, Alive, Dead, State, Suspect, Vsn, encode
 from gossipchat.wire.serf import LeaveIntent
 
 DEFERRED_CLAIM_TTL = 30.0
@@ -242,6 +243,7 @@ def _mark_alive(
     key = verified_key(claim.meta, claim.node, state.label)
     moved = member.address != claim.address
     refuted = previous_status is Status.SUSPECT
+    was_paused = member.is_paused
     rerouted = member.tags.get(ROUTE_TAG) != tags.get(ROUTE_TAG)
     should_persist = moved or rerouted or member.key != key or not member.is_live
     should_notify = should_persist or refuted or member.tags != tags
@@ -261,6 +263,10 @@ def _mark_alive(
     state.members.set_state(member, claim.incarnation, State.ALIVE, now)
 
     effects: list[Effect] = [state.broadcasts.put_claim(claim, urgent=refuted)]
+    if was_paused:
+        # The pause was flooded, so its end is too. A node that gossip missed would
+        # count the member's next pause toward the same limit.
+        effects.append(SendOverLinks(Claims(messages=(encode(claim),))))
     if should_persist or refuted:
         effects.append(events.MemberResponding(member.name, refuted=refuted))
     if should_persist:

@@ -50,6 +50,26 @@ def test_member_that_stays_paused_is_declared_dead_within_13_seconds(
     assert members_reported_as(cluster, DEAD) == {VICTIM}
 
 
+@seeds(1)
+def test_members_that_pause_together_repeatedly_are_not_declared_dead(
+    seed: int,
+) -> None:
+    """Each of them learns of the others' pauses late, and is soon paused again."""
+    cluster = SimulatedCluster(seed)
+    victims = cluster.start_converged(16)[:4]
+    cluster.run(3)
+
+    for _ in range(4):
+        for name in victims:
+            cluster.pause(name)
+        cluster.run(8)
+        for name in victims:
+            cluster.resume(name)
+        cluster.run(1)
+
+    assert not members_reported_as(cluster, DEAD)
+
+
 @seeds(2)
 def test_crash_of_a_paused_member_is_detected_without_waiting(seed: int) -> None:
     cluster = pause_one_of(16, seed)

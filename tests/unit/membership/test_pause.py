@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from gossipchat.effects import SendOverLinks
+from gossipchat.effects import SendOverLinks, Stalled
 from gossipchat.membership.config import MembershipConfig
 from gossipchat.membership.events import OpenStream, Status, StreamFailed
 from gossipchat.wire.frames import Claims
@@ -119,6 +119,28 @@ def test_pause_report_about_a_refuted_suspicion_is_ignored() -> None:
     node.receive(b.signed_alive(BOB, incarnation=2))
 
     assert node.receive_frame(EVES_KEY, pause_report()) == []
+
+
+def test_refutation_of_a_paused_member_is_flooded_once() -> None:
+    node = node_that_suspects_bob()
+    fail_tcp_pings(node, silent=True)
+    refutation = Claims(messages=(encode(b.signed_alive(BOB, incarnation=2)),))
+
+    assert node.receive_frame(EVES_KEY, refutation).frames(Claims) == [refutation]
+    assert node.receive_frame(EVES_KEY, refutation) == []
+
+
+@pytest.mark.parametrize(("gap", "seconds_left"), [(1.0, 9.0), (3600.0, 10.0)])
+def test_own_stall_extends_the_pause_limit_but_not_beyond_a_fresh_one(
+    gap: float, seconds_left: float
+) -> None:
+    node = node_that_suspects_bob()
+    fail_tcp_pings(node, silent=True)
+
+    node.handle(Stalled(gap))
+
+    elapsed = node.advance_until(BOB, Status.DEAD, limit=11)
+    assert elapsed == pytest.approx(seconds_left, abs=0.2)
 
 
 def test_member_that_acks_at_the_pause_limit_is_not_declared_dead() -> None:
