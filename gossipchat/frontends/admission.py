@@ -18,7 +18,7 @@ from dataclasses import dataclass
 from typing import Any, NamedTuple, TypeVar
 
 from twisted.internet.defer import Deferred
-from twisted.internet.interfaces import IDelayedCall, IReactorTime
+from twisted.internet.interfaces import IDelayedCall, IReactorTime, ISSLTransport
 
 from gossipchat.node.api import connection_uid
 from gossipchat.types import BoundedDict
@@ -79,8 +79,7 @@ def source_of(transport: Any) -> ClientSource:
 
 def uses_tls(transport: Any) -> bool:
     """Return whether a transport is encrypted."""
-    # The transports of ``ssl:`` endpoints do not declare ``ISSLTransport``.
-    return hasattr(transport, "getPeerCertificate")
+    return bool(ISSLTransport.providedBy(transport))
 
 
 # --- Connections ----------------------------------------------------------------------

@@ -160,7 +160,7 @@ def test_client_that_never_reads_its_responses_times_out(server: Server) -> None
     anna.stop_reading()
 
     anna.send(*["HELP"] * 1000)
-    assert anna.state.send_queue.queued_bytes < 2 * WINDOW_BYTES
+    assert 0 < anna.state.send_queue.queued_bytes < 2 * WINDOW_BYTES
 
     for _ in range(5):
         server.advance(PING_AFTER / 2)
