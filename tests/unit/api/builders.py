@@ -56,7 +56,7 @@ class FillingTransport(StringTransport):
     fills_on_next_write = False
 
     def write(self, data: bytes) -> None:
-        super().write(data)
+        super().write(data)  # type: ignore[no-untyped-call]
         if self.fills_on_next_write:
             self.fills_on_next_write = False
             self.producer.pauseProducing()
@@ -67,7 +67,7 @@ class InMemoryClient:
 
     def __init__(self, node: FakeNode, totals: MessageTotals | None = None) -> None:
         self.totals = totals or MessageTotals("test")
-        self.transport = FillingTransport()
+        self.transport: Any = FillingTransport()  # type: ignore[no-untyped-call]
         self.now_ms = 1_700_000_000_000
         self.clock = Clock()
         pacer = Pacer(self.clock, step_timer())

@@ -205,7 +205,7 @@ def test_password_of_a_closed_connection_is_never_checked() -> None:
     port = Port()
     port.log_in(port.connect(COLLEAGUE), "first", is_correct=True)
     slot = port.connect(ATTACKER)
-    errors: list[type] = []
+    errors: list[object] = []
     attempt = port.log_in(slot, "second", is_correct=False)
     attempt.addErrback(lambda failure: errors.append(failure.type))
 

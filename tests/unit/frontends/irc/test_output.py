@@ -84,7 +84,7 @@ def test_lines_beyond_the_limit_are_joined_so_that_no_text_is_lost(
 def test_line_break_in_a_tag_name_cannot_forge_a_line(server: Server) -> None:
     anna = in_lobby(server, "anna", "message-tags")
     message = server.node.receive_message("other", "eve", "hello")
-    forged = replace(message, room="#lobby", tags="+a\r\nKILL\r\nb=c")  # type: ignore[arg-type]
+    forged = replace(message, room="#lobby", tags="+a\r\nKILL\r\nb=c")
 
     server.network.relay.handle_message(forged)
 
