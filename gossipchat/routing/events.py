@@ -70,9 +70,7 @@ class ReachabilityChanged(Struct, frozen=True):
 
     is_relayed: bool
     address: Address
-    """The address of this host that was tested."""
-    tester: Address
-    """The member that tried to connect to it."""
+    """The address of this host."""
 
 
 class UdpChanged(Struct, frozen=True):

@@ -46,6 +46,9 @@ SITE_COUNTER = "site"
 REQUEST_MARKER = NodeName("\0reachability")
 """The sender's name in a ping that requests a test. No member can have this name."""
 
+RELAYED_REQUEST_MARKER = NodeName("\0reachability relayed")
+"""The same, if the sender is relayed and is in contact with a relay."""
+
 JOIN_TIMEOUT = 10.0
 """Seconds that a seed has to respond to the request that precedes a join."""
 
@@ -100,7 +103,10 @@ def handle_ping(
 ) -> list[Effect] | None:
     """Handle a TCP ping if it is part of a test. Return None for any other ping."""
     if ping.source_node == REQUEST_MARKER:
-        return _handle_request(state, event, ping)
+        return _handle_request(state, event, ping, now)
+    if ping.source_node == RELAYED_REQUEST_MARKER:
+        effects = _follow_neighbor(state, event.source, now)
+        return effects + _handle_request(state, event, ping, now)
     test = state.tests.get(ping.seq_no)
     if ping.node or test is None:
         return None
@@ -112,8 +118,21 @@ def handle_ping(
     return [ack, *_conclude(state, test, test.reply, now)] if test.reply else [ack]
 
 
+def _follow_neighbor(state: RoutingState, source: Address, now: float) -> list[Effect]:
+    """
+    Become relayed if a relayed member on our LAN is about to bring us into its cluster.
+
+    This happens when the member responds to our discovery beacon. It would otherwise
+    gossip our private address.
+    """
+    is_neighbor = _is_testable(state, source) and state.is_on_our_subnet(source)
+    if state.is_relayed or not is_neighbor or _knows_live_reachable_member(state):
+        return []
+    return [*_switch(state, now, is_relayed=True), *state.announce()]
+
+
 def _handle_request(
-    state: RoutingState, event: membership.StreamReceived, request: Ping
+    state: RoutingState, event: membership.StreamReceived, request: Ping, now: float
 ) -> list[Effect]:
     effects: list[Effect] = []
     address = request.source
@@ -132,7 +151,8 @@ def _handle_request(
     reply = ReachabilityReply(
         observed_host=event.source.host,
         is_connecting=bool(effects),
-        is_relayed=state.is_relayed and any(m.can_relay for m in state.members),
+        is_relayed=state.is_relayed,
+        has_relay=_is_relayed_and_online(state, now),
     )
     payload = encode_datagram(DatagramMessage(sender=state.key, datagram=reply))
     ack = Ack(seq_no=request.seq_no, payload=payload)
@@ -194,9 +214,9 @@ def _start(
     state.tested_networks.put(_network_of(tester), None)
     # With ``--reachable no``, the request only finds out the tester's key and our site.
     source = test.address if state.setting is Reachable.AUTO else None
-    ping = Ping(
-        seq_no=test.nonce, node=NO_NAME, source=source, source_node=REQUEST_MARKER
-    )
+    is_online = _is_relayed_and_online(state, now)
+    marker = RELAYED_REQUEST_MARKER if is_online else REQUEST_MARKER
+    ping = Ping(seq_no=test.nonce, node=NO_NAME, source=source, source_node=marker)
     timeout = JOIN_TIMEOUT if is_join else REQUEST_TIMEOUT
     return [
         Count("routing.reachability_tests"),
@@ -218,6 +238,7 @@ def _decode_reply(response: Message) -> ReplyFromTester | None:
         observed_host=message.datagram.observed_host,
         is_connecting=message.datagram.is_connecting,
         is_relayed=message.datagram.is_relayed,
+        has_relay=message.datagram.has_relay,
     )
 
 
@@ -277,7 +298,7 @@ def _apply_result(
     if not reply.is_relayed:
         effects += _record_evidence(state, test, reply, is_relayed=is_relayed)
     if is_relayed != state.is_relayed:
-        effects += _switch(state, test, now, is_relayed=is_relayed)
+        effects += _switch(state, now, is_relayed=is_relayed)
     if is_relayed and not reply.is_relayed:
         # Name a relay in the very first announcement, so that it can be answered.
         state.relays = state.relays or (reply.key,)
@@ -323,25 +344,56 @@ def _should_be_relayed(
     if reply.is_relayed:
         # A neighbor behind the same router can always connect to us. Assume that we
         # need relays as it does, until a reachable member shows otherwise.
-        return state.is_relayed or not any(
-            member.can_relay and member.is_live for member in state.members
-        )
+        is_newcomer = not _knows_live_reachable_member(state)
+        return state.is_relayed or (reply.has_relay and is_newcomer)
     if test.was_reached:
-        # The tester may be inside our network, unlike the member that failed.
-        witness = state.members.get(schedule.witness) if schedule.witness else None
-        is_contested = witness is not None and witness.can_relay
-        return state.is_relayed and is_contested and schedule.witness != reply.key
+        return state.is_relayed and not _speaks_for_everyone(state, test, reply)
     if state.is_relayed or not schedule.is_confirmed:
         return True
     # Other members can connect to us, so this one may be broken or lying. Believe it
     # only if it is evidently on the far side of a NAT.
-    is_outside = _is_private(test.address) and not _is_private(test.tester)
-    return _shows_nat(test) and (test.is_join or is_outside)
+    is_public = _is_private(test.address) and not _is_private(test.tester)
+    return _shows_nat(test) and (test.is_join or is_public)
 
 
-def _switch(
-    state: RoutingState, test: ReachabilityTest, now: float, *, is_relayed: bool
-) -> list[Effect]:
+def _speaks_for_everyone(
+    state: RoutingState, test: ReachabilityTest, reply: ReplyFromTester
+) -> bool:
+    """Return False if the tester may be inside a NAT that other members are not."""
+    witness = _witness(state)
+    if witness is not None:
+        return witness.key == reply.key
+    return _is_outside(state, test.tester) or not _outsiders(state)
+
+
+def _witness(state: RoutingState) -> KnownNode | None:
+    """Return the member that could not connect to us, unless it has left since."""
+    key = state.schedule.witness
+    member = state.members.get(key) if key else None
+    return member if member is not None and member.can_relay else None
+
+
+def _outsiders(state: RoutingState) -> list[KnownNode]:
+    return [
+        member
+        for member in state.members
+        if member.can_relay and _is_outside(state, member.address)
+    ]
+
+
+def _is_outside(state: RoutingState, address: Address) -> bool:
+    return _network_of(address) != _network_of(state.local_address)
+
+
+def _knows_live_reachable_member(state: RoutingState) -> bool:
+    return any(member.can_relay and member.is_live for member in state.members)
+
+
+def _is_relayed_and_online(state: RoutingState, now: float) -> bool:
+    return state.is_relayed and state.has_working_relay(now)
+
+
+def _switch(state: RoutingState, now: float, *, is_relayed: bool) -> list[Effect]:
     state.is_relayed = is_relayed
     state.had_relay_at = now
     state.lacks_udp = False
@@ -355,9 +407,8 @@ def _switch(
     # A node that has only taken a neighbor's word for it should soon find out more.
     has_evidence = schedule.witness is not None
     schedule.interval = FIRST_RELAYED_INTERVAL if has_evidence else FIRST_INTERVAL
-    change = ReachabilityChanged(
-        is_relayed=is_relayed, address=test.address, tester=test.tester
-    )
+    schedule.is_outdated = is_relayed and not has_evidence
+    change = ReachabilityChanged(is_relayed=is_relayed, address=state.local_address)
     return [
         PersistCounter(what=RELAYED_COUNTER, value=int(is_relayed)),
         Notify(change),
@@ -476,10 +527,12 @@ def _choose_tester(state: RoutingState, now: float) -> AuthorKey | None:
     if state.next_testers:
         return state.next_testers.pop_oldest()[0]
     if state.is_relayed:
-        witness = state.members.get(schedule.witness) if schedule.witness else None
-        if witness is not None and witness.can_relay and witness.is_live:
+        witness = _witness(state)
+        if witness is not None and witness.is_live:
             return witness.key
-        candidates = state.linked_relays()
+        outsiders = [member.key for member in _outsiders(state) if member.is_live]
+        linked = [key for key in outsiders if key in state.links]
+        candidates = linked or outsiders or state.linked_relays()
     else:
         reachable = [member for member in state.members if member.can_relay]
         live = [member for member in reachable if member.status is Status.ALIVE]

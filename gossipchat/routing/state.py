@@ -96,6 +96,7 @@ class ReplyFromTester(Struct, frozen=True):
     observed_host: str
     is_connecting: bool
     is_relayed: bool
+    has_relay: bool
 
 
 class ReachabilityTest(Struct, eq=False):
@@ -253,7 +254,11 @@ class RoutingState:
             # LAN is the last way to reach the member.
             if self.has_working_relay(now):
                 return None
-        return lan if _subnet_of(lan) == _subnet_of(self.local_address) else None
+        return lan if self.is_on_our_subnet(lan) else None
+
+    def is_on_our_subnet(self, address: Address) -> bool:
+        """Return whether an address looks as if it is on this host's LAN."""
+        return _subnet_of(address) == _subnet_of(self.local_address)
 
 
 def _subnet_of(address: Address) -> bytes:

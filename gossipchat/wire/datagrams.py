@@ -82,7 +82,9 @@ class ReachabilityReply(ArrayMessage, frozen=True, tag=4):
     is_connecting: bool
     """Whether the sender is now connecting to the address in the request."""
     is_relayed: bool
-    """Whether the sender itself depends on relays."""
+    """Whether the sender itself cannot accept connections."""
+    has_relay: bool = False
+    """Whether the sender is relayed and is in contact with a relay."""
 
 
 Datagram = (

@@ -206,6 +206,7 @@ class RoutingHarness:
         sees: str = ROUTER,
         is_busy: bool = False,
         is_relayed: bool = False,
+        has_relay: bool = True,
     ) -> Output:
         """
         Respond to a request for a reachability test.
@@ -217,11 +218,15 @@ class RoutingHarness:
             sees: The address from which it saw the request come.
             is_busy: Whether it declines to connect.
             is_relayed: Whether it depends on relays itself.
+            has_relay: Whether it is then in contact with one.
         """
         assert isinstance(request.message, Ping)
         nonce = request.message.seq_no
         reply = ReachabilityReply(
-            sees, is_connecting=not is_busy, is_relayed=is_relayed
+            sees,
+            is_connecting=not is_busy,
+            is_relayed=is_relayed,
+            has_relay=is_relayed and has_relay,
         )
         payload = encode_datagram(DatagramMessage(key_of(tester), reply))
         output = self.handle(

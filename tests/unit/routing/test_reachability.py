@@ -18,7 +18,11 @@ from gossipchat.membership.events import (
 )
 from gossipchat.routing.directory import RouteTag, relay_id, site_of
 from gossipchat.routing.events import PassUp, Reachable
-from gossipchat.routing.reachability import MAX_DIAL_BACKS, REQUEST_MARKER
+from gossipchat.routing.reachability import (
+    MAX_DIAL_BACKS,
+    RELAYED_COUNTER,
+    REQUEST_MARKER,
+)
 from gossipchat.types import Address, relayed_address
 from gossipchat.wire.memberlist import NO_NAME, Ack, Ping
 from tests.unit.routing.builders import (
@@ -159,13 +163,48 @@ def test_busy_seed_that_sees_nat_makes_the_node_use_relays() -> None:
     assert node.routing.is_relayed
 
 
-def test_node_that_joins_through_a_relayed_neighbor_is_relayed_too() -> None:
+@pytest.mark.parametrize("has_relay", [True, False])
+def test_node_that_joins_through_a_relayed_neighbor_follows_it_if_it_has_a_relay(
+    has_relay: bool,
+) -> None:
+    """Without a relay to correct the guess, the newcomer might never become one."""
     node = RoutingHarness()
     request = request_join(node, COLLEAGUE.address)
 
     node.answer_test(
-        request, "colleague", connects=True, sees=LAN_ADDRESS.host, is_relayed=True
+        request,
+        "colleague",
+        connects=True,
+        sees=LAN_ADDRESS.host,
+        is_relayed=True,
+        has_relay=has_relay,
     )
+
+    assert node.routing.is_relayed is has_relay
+
+
+@pytest.mark.parametrize(
+    ("source", "follows"), [(COLLEAGUE.address, True), (Address(ROUTER, 50000), False)]
+)
+def test_newcomer_becomes_relayed_before_a_relayed_neighbor_joins_through_it(
+    source: Address, follows: bool
+) -> None:
+    """The neighbor is responding to the newcomer's discovery beacon."""
+    request = request_join(node_at_home(), LAN_ADDRESS)
+    newcomer = RoutingHarness()
+
+    output = newcomer.handle(StreamReceived(1, source, request.message))
+
+    assert [change.address.is_relayed for change in output.of(AddressChanged)] == [
+        True
+    ] * follows
+
+
+def test_neighbor_cannot_show_that_a_restarted_node_is_reachable_from_outside() -> None:
+    node = RoutingHarness(counters={RELAYED_COUNTER: 1})
+    node.learn(replace(SEED, status=Status.DEAD))
+
+    node.answer_test(request_join(node, COLLEAGUE.address), "colleague", connects=True)
 
     assert node.routing.is_relayed
 
