@@ -124,12 +124,11 @@ class ForkedFeed:
             if feed.end == root:
                 return feed
 
-        provisional_count = sum(feed.is_provisional for feed in self._feeds())
         will_merge = any(
             branch.is_provisional and not branch.floor
             for branch in self._branches_at(Root(batch.last + 1, batch.tip))
         )
-        if provisional_count >= MAX_PROVISIONAL_BRANCHES + will_merge:
+        if self._provisional_count() >= MAX_PROVISIONAL_BRANCHES + will_merge:
             raise BranchLimitError
         self._check_room()
         return self._open_provisional(root)
@@ -165,7 +164,11 @@ class ForkedFeed:
         self, source: Feed, target: Feed, part: Segment, first_hash: bytes | None = None
     ) -> None:
         change = Rename(old=source.id, new=target.id, part=part, first_hash=first_hash)
+        was_full = self._provisional_count() >= MAX_PROVISIONAL_BRANCHES
         self._inventory.move(change)
+        has_made_room = (
+            was_full and self._provisional_count() < MAX_PROVISIONAL_BRANCHES
+        )
         self._effects.append(change)
         moved = span(part.first, part.last)
         for neighbor in self._state.neighbors:
@@ -175,6 +178,11 @@ class ForkedFeed:
             neighbor.outbox.remove(source.id, moved)
             neighbor.outbox.push(target.id, queued)
             neighbor.advertise(target.id)
+            if has_made_room:
+                neighbor.forget_examined(self._signed.author)
+
+    def _provisional_count(self) -> int:
+        return sum(feed.is_provisional for feed in self._feeds())
 
     def _feeds(self) -> list[Feed]:
         inventory = self._inventory

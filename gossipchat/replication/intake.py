@@ -29,6 +29,7 @@ from gossipchat.log.feed import (
     Feed,
     Segment,
 )
+from gossipchat.log.ranges import span
 from gossipchat.replication import pull, push
 from gossipchat.replication.comparison import (
     MAX_WORK_PER_EVENT,
@@ -201,6 +202,8 @@ def _compare_queued(
             if not has_just_arrived:
                 _charge_for(state, batch)
             outcome = Comparison(state, queue, batch).run()
+            if link is None:
+                _wait_for_pending_copies(state, batch, outcome)
         except PostponedError:
             return effects + state.start_timer(TimerKey.COMPARE, COMPARE_DELAY)
         except NotCachedError as exc:
@@ -219,6 +222,22 @@ def _charge_for(state: ReplicationState, batch: Batch) -> None:
     if state.comparison_work >= MAX_WORK_PER_EVENT:
         raise PostponedError
     state.comparison_work += work_of(batch)
+
+
+def _wait_for_pending_copies(
+    state: ReplicationState, local: Batch, outcome: Outcome
+) -> None:
+    """
+    Postpone a local batch while a clone's copy of its entries waits to be written.
+
+    That write fails because our batch is already on disk, and the failure would remove
+    the entries from the inventory.
+    """
+    cache = state.inventory.cache
+    for first, _last in span(local.first, local.last).minus(outcome.new):
+        cached = cache.find(local.signed, first)
+        if cached is not None and cached.encoded in cache.pending:
+            raise PostponedError
 
 
 def _use_loaded_batch(
@@ -335,7 +354,7 @@ class _Intake:
 
         effects = self._finish()
         if is_refused:
-            return effects + self.reject("dropped.branches")
+            effects = [*effects, *self.reject("dropped.branches")]
         if outcome.repairs:
             for neighbor in self._state.neighbors:
                 neighbor.forget_examined(batch.feed.author)

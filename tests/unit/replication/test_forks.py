@@ -5,7 +5,15 @@ from itertools import permutations
 
 import pytest
 
-from gossipchat.effects import BatchesArrived, BatchesPersisted, Count, Notify, Rename
+from gossipchat.effects import (
+    BatchesArrived,
+    BatchesNotPersisted,
+    BatchesPersisted,
+    Count,
+    Notify,
+    Publish,
+    Rename,
+)
 from gossipchat.errors import DecodeError
 from gossipchat.log.batch import PREV_OFFSET, Batch, verify_batch
 from gossipchat.log.feed import MAX_BRANCHES, Segment, branch_of
@@ -139,6 +147,18 @@ def test_fork_inside_a_batch_that_is_being_written_waits_for_the_write() -> None
     node.advance(COMPARE_DELAY)
 
     assert layout(node).keys() == {FEED, LEFT_ID, RIGHT_ID}
+
+
+def test_local_entries_are_kept_if_a_clones_copy_of_them_cannot_be_written() -> None:
+    """Our batch reached the disk first, so the store refuses the clone's batch."""
+    node = ReplicationHarness(1)
+    node.receive_batches(1, left(1, 2))
+
+    node.handle(Publish(left(1, 3)))
+    node.handle(BatchesNotPersisted((left(1, 2),)))
+    node.advance(COMPARE_DELAY)
+
+    assert layout(node) == {FEED: ((1, 3),)}
 
 
 def test_neighbor_cannot_make_a_node_store_an_honest_batch_in_pieces() -> None:
@@ -298,6 +318,24 @@ def test_many_forks_of_forks_cause_bounded_state_and_traffic(
     assert len(node.core.feeds_of(FEED)) <= limit
     assert len(node.effects_of(Rename)) <= 2 * limit
     assert len(node.frames_sent(1)) + len(node.frames_sent(2)) <= 6 * limit
+
+
+def test_branch_refused_at_the_limit_is_not_fetched_again_until_there_is_room() -> None:
+    chains = make_chains(shared=0, length=3, count=MAX_PROVISIONAL_BRANCHES + 1)
+    tree = EntryTree(chains)
+    *stored, refused = [tree.sign(chain.tip, 3, 3) for chain in chains]
+    their_id = FeedId(FEED.author, 77)
+    item = FeedRanges.of(their_id, ((3, 3),), tip=refused.tip[:8], signed=FEED.epoch)
+    node = ReplicationHarness(1, 2)
+    deliver(node, *stored)
+    node.receive(2, Batches((refused.encoded,), branch=their_id.epoch))
+    node.drain_all()
+
+    node.receive(2, Have((item,)))
+    assert take_wants(node) == []
+
+    deliver(node, chains[0])
+    assert want(3, 3, feed=their_id) in take_wants(node)
 
 
 def test_comparisons_with_large_batches_are_spread_over_several_events() -> None:
