@@ -1,9 +1,9 @@
 """
 Charge every row that another node can create to an author.
 
-The ``usage`` table holds each author's total in each ``Account``. Triggers, which are
-generated from ``CHARGES``, update it in the same transaction as the rows themselves, so
-no code path can forget to charge or refund a row.
+The ``usage`` table holds each author's total in each ``UsageAccount``. Triggers, which
+are generated from ``CHARGES``, update it in the same transaction as the rows
+themselves, so no code path can forget to charge or refund a row.
 
 A charge is an estimate, and decides only *whose* data is deleted. *How much* is deleted
 depends on the measured size of the file (see ``size_limit``).
@@ -44,7 +44,7 @@ STATEMENT_SHARES = 128
 rules and one for membership changes, so fewer than 64 signers cannot fill the space."""
 
 
-class Account(StrEnum):
+class UsageAccount(StrEnum):
     """A part of an author's usage. Retention treats each part differently."""
 
     BATCHES = "batches"
@@ -57,7 +57,7 @@ class Account(StrEnum):
     """Protected membership changes of private rooms."""
 
 
-EVICTABLE = f"account IN ('{Account.BATCHES}', '{Account.STATE}')"
+EVICTABLE = f"account IN ('{UsageAccount.BATCHES}', '{UsageAccount.STATE}')"
 """An SQL condition on ``usage`` for the accounts from which retention can delete."""
 
 
@@ -74,37 +74,40 @@ class Charge(NamedTuple):
 CHARGES = {
     "runs": Charge(
         author="(SELECT author FROM feeds WHERE id = {row}.feed)",
-        account=f"'{Account.BATCHES}'",
+        account=f"'{UsageAccount.BATCHES}'",
         cost="{row}.cost",
         columns="cost",  # A batch moves only between feeds of the same author.
     ),
     "feeds": Charge(
         author="{row}.author",
-        account=f"'{Account.STATE}'",
+        account=f"'{UsageAccount.STATE}'",
         cost=f"{2 * ROW_BYTES}",
         columns="author",
     ),
     "users": Charge(
         author="{row}.author",
-        account=f"'{Account.STATE}'",
+        account=f"'{UsageAccount.STATE}'",
         cost="50 + length(CAST({row}.nick AS BLOB))",
         columns="author, nick",
     ),
     "openings": Charge(
         author="{row}.author",
-        account=f"'{Account.STATE}'",
+        account=f"'{UsageAccount.STATE}'",
         cost=f"{ROW_BYTES} + length({{row}}.body)",
         columns="author, body",
     ),
     "room_records": Charge(
         author="{row}.payer",
-        account=f"iif({{row}}.is_protected, '{Account.CHANGES}', '{Account.STATE}')",
+        account=(
+            f"iif({{row}}.is_protected, '{UsageAccount.CHANGES}',"
+            f" '{UsageAccount.STATE}')"
+        ),
         cost=f"{3 * ROW_BYTES} + length({{row}}.body)",
         columns="payer, is_protected, body",
     ),
     "old_rules": Charge(
         author="{row}.author",
-        account=f"'{Account.RULES}'",
+        account=f"'{UsageAccount.RULES}'",
         cost="80 + length(CAST({row}.room || {row}.nick || {row}.text AS BLOB))",
         columns="author, room, nick, text",
     ),

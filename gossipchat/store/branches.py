@@ -13,6 +13,7 @@ from gossipchat.effects import Rename
 from gossipchat.errors import DecodeError
 from gossipchat.log.batch import MAX_BATCH_ENTRIES, Batch
 from gossipchat.log.feed import Root, Segment
+from gossipchat.store.database import fetch_value, to_signed
 
 
 class _BatchRow(NamedTuple):
@@ -44,6 +45,20 @@ def has_other_entry(
     if change.first_hash is not None:
         return batch.hash_at(first) != change.first_hash
     return batch.hash_at(first - 1) != change.part.prev
+
+
+def move_cost(database: sqlite3.Connection, change: Rename) -> int:
+    """Estimate the size of the rows that a move rewrites."""
+    cost = fetch_value(
+        database,
+        "SELECT sum(cost) FROM feeds CROSS JOIN runs ON feed = id"
+        " WHERE author = ? AND epoch = ? AND first BETWEEN ? AND ?",
+        change.old.author,
+        to_signed(change.old.epoch),
+        change.part.first,
+        change.part.last,
+    )
+    return cost or 0
 
 
 def move_entries(

@@ -25,7 +25,7 @@ from gossipchat.chat.messages import ROOM_CHANGE
 from gossipchat.log.clock import milliseconds
 from gossipchat.replication.events import FloorRaised
 from gossipchat.store import statements
-from gossipchat.store.accounting import EVICTABLE, Account, DiskBudget, row_cost
+from gossipchat.store.accounting import EVICTABLE, DiskBudget, UsageAccount, row_cost
 from gossipchat.store.config import StoreConfig
 from gossipchat.store.database import fetch_value, to_unsigned
 from gossipchat.types import AuthorKey, BoundedDict, FeedId
@@ -44,8 +44,8 @@ MAX_TRACKED_AUTHORS = 16_384
 """Maximum number of authors whose recent traffic is tracked."""
 
 MAX_STATE_BYTES = 16 << 20
-"""Maximum size of an author's ``Account.STATE``. Deleting batches does not shrink that
-account, so the daily quota alone would not limit it."""
+"""Maximum size of an author's ``UsageAccount.STATE``. Deleting batches does not shrink
+that account, so the daily quota alone would not limit it."""
 
 _BATCH_HLC = f"""coalesce(
     (SELECT hlc FROM entries WHERE feed = runs.feed AND seq = last), {2**63 - 1}
@@ -61,7 +61,8 @@ _SELECT_OLDEST_FEEDS = f"""
 """A query for the feeds that have batches, sorted by the time of their first batch."""
 
 _SELECT_USAGE = f"""
-    SELECT author, sum(bytes), total(bytes) FILTER (WHERE account = '{Account.STATE}')
+    SELECT author, sum(bytes),
+        total(bytes) FILTER (WHERE account = '{UsageAccount.STATE}')
     FROM usage WHERE {EVICTABLE} GROUP BY author
 """
 
@@ -237,7 +238,7 @@ class Retention:
         for author, excess in self._database.execute(
             "SELECT author, bytes - :limit FROM usage"
             " WHERE account = :account AND bytes > :limit",
-            {"account": Account.STATE.value, "limit": MAX_STATE_BYTES},
+            {"account": UsageAccount.STATE.value, "limit": MAX_STATE_BYTES},
         ).fetchall():
             self._delete_state(step, author, excess)
         return step
@@ -392,7 +393,7 @@ class Retention:
     # --- Deleting the state that outlives batches -------------------------------------
 
     def _delete_state(self, step: Step, author: AuthorKey, excess: int) -> None:
-        """Delete from an author's ``Account.STATE``, least valuable rows first."""
+        """Delete from an author's ``UsageAccount.STATE``, least valuable rows first."""
         goal = step.deleted_bytes[author] + excess
 
         def is_enough() -> bool:

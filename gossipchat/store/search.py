@@ -40,8 +40,11 @@ INDEX_STEP = 1000
 """Maximum number of entries that are indexed in one transaction, which takes about 20
 ms. A step with long messages has fewer."""
 
-_ENTRY_WEIGHT = 200
-"""The number of characters of text that take as long to index as an empty entry."""
+MAX_STEP_CHARACTERS = 200_000
+"""Maximum amount of text that is indexed in one transaction."""
+
+_STEP_SIZES = (6, 75, INDEX_STEP)
+"""The numbers of entries that are tried for a step. The smallest always fits."""
 
 CANDIDATES_PER_PAGE = 256
 
@@ -276,16 +279,19 @@ def _backlogs(database: sqlite3.Connection) -> Iterator[_Backlog]:
 
 def _first_step(database: sqlite3.Connection, backlog: _Backlog) -> _Backlog:
     """Return as much of the start of a backlog as can be indexed in one step."""
-    last = fetch_value(
-        database,
-        f"""
-        SELECT n FROM (
-            SELECT n, sum(length(text) + {_ENTRY_WEIGHT}) OVER (ORDER BY n) AS weight
-            FROM entries WHERE {backlog.condition}
-        ) WHERE weight >= {INDEX_STEP * _ENTRY_WEIGHT} LIMIT 1
-        """,
-    )
-    return backlog._replace(last=last or backlog.last)
+    step = backlog
+    # Measuring text means reading it, so try the small sizes first.
+    for size in _STEP_SIZES:
+        count, last, characters = database.execute(
+            "SELECT count(*), max(n), total(length(text)) FROM (SELECT n, text"
+            f" FROM entries WHERE {backlog.condition} ORDER BY n LIMIT {size})"
+        ).fetchone()
+        if characters > MAX_STEP_CHARACTERS and size != _STEP_SIZES[0]:
+            break
+        if count < size:
+            return backlog
+        step = backlog._replace(last=last)
+    return step
 
 
 def _index_entries(database: sqlite3.Connection, index: str, step: _Backlog) -> None:

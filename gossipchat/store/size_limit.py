@@ -16,7 +16,7 @@ file is larger than the capacity, as it is after the limit has been lowered.
 import os
 import sqlite3
 from contextlib import suppress
-from math import inf
+from math import ceil, inf
 from pathlib import Path
 
 from gossipchat.store import search, statements
@@ -30,6 +30,10 @@ MAX_STALE_FRACTION = 1 / 16
 """The part of the capacity that deleted words may take up in the search index. They
 must be removed before more messages are, or messages would be deleted in their
 place."""
+
+MAX_OVERSHOOT_FRACTION = 1 / 2
+"""The part of the limit that an indivisible transaction may add to the WAL. Space for
+the rest of such a transaction is freed in advance."""
 
 MAX_OTHER_FILES_FRACTION = 1 / 4
 """The largest part of the limit that other files can take away from the database. A
@@ -63,7 +67,8 @@ class SizeLimit:
         self.has_work = False
         self.is_full = False
         self.excess_bytes = 0
-        self._capacity = 0
+        self._full_capacity = 0
+        self._reserved_bytes = 0
         self._used_bytes = 0
         self._free_bytes = 0
         self._is_evicting = False
@@ -72,7 +77,7 @@ class SizeLimit:
     def update_capacity(self) -> None:
         """Compute the capacity again from the budget and the other files' sizes."""
         budget = self._retention.budget
-        self._capacity = 0
+        self._full_capacity = 0
         self.excess_bytes = 0
         if not budget.directory:
             return
@@ -84,7 +89,21 @@ class SizeLimit:
         self.excess_bytes = other_files - counted + extra_statements
 
         largest_wal = budget.wal + budget.transaction
-        self._capacity = budget.directory - largest_wal - counted + extra_statements
+        available = budget.directory - largest_wal - counted
+        self._full_capacity = available + extra_statements
+
+    def reserve(self, transaction_bytes: int) -> bool:
+        """
+        Hold back space for a large transaction. Pass 0 afterward to release it.
+
+        Returns:
+            Whether any space is held back.
+        """
+        allowance = int(self._retention.budget.directory * MAX_OVERSHOOT_FRACTION)
+        # A transaction cannot rewrite more than the whole database.
+        size = min(transaction_bytes, self._full_capacity)
+        self._reserved_bytes = max(size - allowance, 0)
+        return self._reserved_bytes > 0
 
     def measure(self) -> None:
         """Update ``has_work`` and ``is_full``. Call this after every transaction."""
@@ -106,6 +125,8 @@ class SizeLimit:
         headroom = self._retention.budget.transaction
         self._tolerated_bytes = min(self._tolerated_bytes, self._used_bytes + headroom)
         self.is_full = self._used_bytes > max(self._capacity, self._tolerated_bytes)
+        if self._reserved_bytes:
+            self.is_full = self.has_work
 
     def free_space(self) -> Step:
         """Do one step of the work. Call this inside a transaction."""
@@ -124,8 +145,12 @@ class SizeLimit:
         if not step.deleted_bytes and not search.clear_stalest_shard(database):
             # Nothing can be deleted. Accept the size instead of retrying forever.
             self.excess_bytes += needed
-            self._capacity = int(self._used_bytes / STOP_FRACTION) + 1
+            self._full_capacity += ceil(needed / STOP_FRACTION) + 1
         return step
+
+    @property
+    def _capacity(self) -> int:
+        return self._full_capacity - self._reserved_bytes
 
     def _should_shrink(self) -> bool:
         file_bytes = self._used_bytes + self._free_bytes

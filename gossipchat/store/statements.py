@@ -12,7 +12,7 @@ that does not fit is refused, and is then deleted like a message.
 
 import sqlite3
 
-from gossipchat.store.accounting import EVICTABLE, Account, DiskBudget, row_cost
+from gossipchat.store.accounting import EVICTABLE, DiskBudget, UsageAccount, row_cost
 from gossipchat.store.database import fetch_value
 from gossipchat.types import AuthorKey
 
@@ -101,7 +101,7 @@ def protect_change(
         database,
         "SELECT bytes FROM usage WHERE author = ? AND account = ?",
         payer,
-        Account.CHANGES.value,
+        UsageAccount.CHANGES.value,
     )
     if (used or 0) + cost > budget.statements_per_signer:
         return False

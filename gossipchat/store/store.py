@@ -43,6 +43,7 @@ from gossipchat.membership.events import PersistMember
 from gossipchat.replication.events import FloorRaised
 from gossipchat.store import database, repair, search, startup
 from gossipchat.store.accounting import DiskBudget
+from gossipchat.store.branches import move_cost
 from gossipchat.store.config import StoreConfig
 from gossipchat.store.database import (
     error_code,
@@ -370,11 +371,24 @@ class Store:
     def rename(self, change: Rename) -> None:
         """Move batches to another feed ID before any later write is applied."""
 
+        def reserve_space() -> None:
+            if not self._budget.directory:
+                return
+            if self._size_limit.reserve(move_cost(self._connection, change)):
+                # End this transaction, so that the space is freed before the move.
+                self._tables.written_bytes += self._budget.transaction
+
+        def move() -> None:
+            self._size_limit.reserve(0)
+            self._tables.rename(change)
+
         def retry_on_failure(error: StoreError | None) -> None:
             if error is not None:
+                self._size_limit.reserve(0)
                 self._pending_renames.append(change)
 
-        self._queue_write(lambda: self._tables.rename(change), retry_on_failure)
+        self._queue_write(reserve_space)
+        self._queue_write(move, retry_on_failure)
 
     def remember(self, facts: Sequence[Fact], done: Callback[None] = _ignore) -> None:
         """

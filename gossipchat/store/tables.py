@@ -49,7 +49,12 @@ from gossipchat.log.ranges import Ranges, span
 from gossipchat.membership.events import ForgetMember, PersistCounter, PersistMember
 from gossipchat.memory import MIB, Budget
 from gossipchat.store.accounting import ROW_BYTES, batch_cost, messages_cost
-from gossipchat.store.branches import has_other_entry, move_entries, split_batch
+from gossipchat.store.branches import (
+    has_other_entry,
+    move_cost,
+    move_entries,
+    split_batch,
+)
 from gossipchat.store.database import (
     PREV_HASH,
     fetch_value,
@@ -521,6 +526,7 @@ class LogTables:
             return
         old_row, signed_epoch = row
         new_row = self._feed_row(change.new, to_unsigned(signed_epoch)).id
+        self.written_bytes += move_cost(self.database, change)
         moved_batches = move_entries(self.database, old_row, new_row, change.part)
         self.written_bytes += WAL_BYTES_PER_ROW * moved_batches
         self._feed_row.cache_clear()

@@ -280,3 +280,15 @@ def test_long_chain_of_held_batches_is_released_over_several_turns_in_order() ->
     assert ann.now == 0
     assert [message.id.seq for message in ann.messages] == list(range(1, 1001))
     assert not any(message.gap for message in ann.messages)
+
+
+def test_batches_that_arrive_together_are_written_in_groups_of_limited_size() -> None:
+    """The store cannot divide a write, so a large one would exceed ``max_bytes``."""
+    node = FakeChatNode()
+    author = Author(BOB, 1)
+    batches = [next_batch(author, "x" * 30_000) for _ in range(20)]
+
+    writes = of_type(events.Persist, node.receive(*batches))
+
+    assert [len(write.batches) for write in writes] == [8, 8, 4]
+    assert [stored.batch for write in writes for stored in write.batches] == batches
