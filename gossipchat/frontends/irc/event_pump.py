@@ -66,7 +66,7 @@ class EventPump:
         self._is_running = True
         self._subscriptions = [
             self._node.watch(User, self._queue_user),
-            self._node.watch(ChatMessage, self._note_if_awaited),
+            self._node.watch(ChatMessage, self._check_urgency),
         ]
         self._tail.start(self._wake)
         for user in self._node.users():
@@ -96,9 +96,14 @@ class EventPump:
             # The user came and went before any client was told.
             self._users.pop(key, None)
 
-    def _note_if_awaited(self, message: ChatMessage) -> None:
+    def _check_urgency(self, message: ChatMessage) -> None:
         # This runs before the tail's own subscription, which then wakes the pump.
-        if self._relay.expects(message.id):
+        if self._relay.kicks_local_user(message):
+            # The node is about to remove the user from the room, and that update does
+            # not wait. A KICK that came after it would be ignored.
+            self._delivered_early.put(message.n, None)
+            self._relay.handle_message(message)
+        elif self._relay.expects(message.id):
             self._awaited[message.n] = message
 
     def _wake(self) -> None:

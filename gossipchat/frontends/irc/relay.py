@@ -98,6 +98,17 @@ class MessageRelay:
         """Return whether a command is waiting for a message to be delivered."""
         return message_id in self._origins
 
+    def kicks_local_user(self, message: ChatMessage) -> bool:
+        """Return whether a message removes a local IRC user from a public room."""
+        room = str(message.room)
+        if message.kind != "kick" or not room.startswith("#"):
+            return False
+        _, kicked_id, _ = parse_target(message.text)
+        local = (
+            None if kicked_id is None else self._directory.local_users.get(kicked_id)
+        )
+        return local is not None and room in local.rooms
+
     def handle_message(self, message: ChatMessage) -> None:
         """Deliver a new message from any node or frontend."""
         origin = self._origins.pop(message.id, None)
@@ -190,7 +201,13 @@ class MessageRelay:
             # A message that is addressed to a node goes to the node's owner.
             recipient = directory.find_user(self._node.nick)
         if (receiver := directory.local_user(recipient)) is not None:
-            _deliver(message, rendered, list(receiver.clients), origin=None)
+            # The nick may have changed hands while the message waited to be relayed.
+            clients = [
+                client
+                for client in receiver.clients
+                if client.direct_history_start_ms <= message.arrived_ms
+            ]
+            _deliver(message, rendered, clients, origin=None)
 
     def _deliver_kick(
         self, message: ChatMessage, room: str, origin: Response | None

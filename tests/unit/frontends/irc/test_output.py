@@ -6,6 +6,7 @@ from hypothesis import strategies as st
 from msgspec.structs import replace
 
 from gossipchat.frontends.irc.client import SKIP_NOTICE
+from gossipchat.frontends.irc.config import IrcSettings
 from gossipchat.frontends.irc.directory import MAX_DIRECTORY_BYTES
 from gossipchat.frontends.irc.dispatcher import PING_AFTER
 from gossipchat.frontends.irc.positions import PositionTable
@@ -121,6 +122,41 @@ def test_local_message_overtakes_a_flood_and_is_delivered_once(server: Server) -
     assert received.count("hello") == 1
     assert received.index("hello") < 500
     assert len(received) == 1001
+
+
+def test_local_user_is_told_of_a_kick_that_arrives_behind_a_flood(
+    server: Server,
+) -> None:
+    """The node removes the user from the room without waiting for the relay."""
+    anna = in_lobby(server, "anna")
+    user = anna.state.user
+    assert user is not None
+    for number in range(300):
+        server.node.receive_message("lobby", "eve", str(number))
+    server.node.receive_message("lobby", "eve", user.id.to_token("anna"), kind="kick")
+
+    server.run_one_turn()
+    user.session.part("#lobby")
+    server.advance()
+
+    assert commands(anna.receive()).count("KICK") == 1
+    assert "#lobby" not in user.rooms
+
+
+def test_delayed_direct_message_does_not_reach_the_next_holder_of_the_nick() -> None:
+    server = Server(IrcSettings(password="sesame"))
+    message = server.node.receive_message("@bert", "bert", "secret", kind="private")
+    server.advance()
+    server.node.wall_ms += 1000
+    guest = FakeClient(server, is_owner=False)
+    guest.send("PASS sesame", "NICK anna", "USER a 0 * :a")
+    current = replace(message, to="anna", arrived_ms=server.node.wall_ms, text="new")
+
+    server.network.relay.handle_message(replace(message, to="anna"))
+    server.network.relay.handle_message(current)
+
+    (line,) = guest.receive()
+    assert line.endswith(":new")
 
 
 def test_slow_client_skips_only_the_flood_and_stays_connected(server: Server) -> None:
