@@ -47,6 +47,18 @@ VOID = "void"
 BROADCAST = "x-cast"
 """The kind of a broadcast sent through the library API. It is not shown to users."""
 
+INTRODUCTION = "open"
+"""The kind of the first entry in each feed, which describes its author."""
+
+PROFILE = "user"
+"""The kind of an entry in a presence register."""
+
+ENTRY_KINDS = frozenset(
+    (INTRODUCTION, PROFILE, PRIVATE, BROADCAST, *ROOM_KINDS, *PRIVATE_ROOM_KINDS)
+)
+"""Every kind of entry that this version writes. A node refuses to sign any other kind,
+and the tests in ``tests/e2e/hostile`` require a flood for each of these."""
+
 HISTORY_KINDS = (*TEXT_KINDS, PRIVATE)
 """The kinds that have text of their own and therefore appear in history."""
 

@@ -158,13 +158,15 @@ class LocalFeed:
             state.now, SINGLE_MESSAGE_COST if len(pending) == 1 else 1.0
         )
         if first == 1:
-            introduction = "open", msgpack.encode(state.introduction)
+            introduction = messages.INTRODUCTION, msgpack.encode(state.introduction)
             pending.insert(0, _internal_entry(introduction, state.introduction.name))
         self._writing, self._clock_before = pending, state.clock.value
         entries, chat_messages = [], []
         # Only a room's first entry needs references. The hash chain orders the rest.
         referenced_rooms: set[str] = set()
         for seq, (kind, body, request) in enumerate(pending, first):
+            if kind not in messages.ENTRY_KINDS:
+                raise ValueError(f"entry kind {kind!r} is missing from ENTRY_KINDS")
             room = RoomName(request.room)
             after = (
                 ()

@@ -286,7 +286,14 @@ class NodeProcess(MemberProcess):
 
     def memory(self) -> int:
         """Return the resident set size of the process in bytes."""
+        return self._memory_figure("VmRSS")
+
+    def peak_memory(self) -> int:
+        """Return the highest resident set size since the process started, in bytes."""
+        return self._memory_figure("VmHWM")
+
+    def _memory_figure(self, name: str) -> int:
         status = Path(f"/proc/{self.pid}/status").read_text(encoding="ascii")
-        kilobytes = re.search(r"^VmRSS:\s+(\d+) kB", status, re.MULTILINE)
+        kilobytes = re.search(rf"^{name}:\s+(\d+) kB", status, re.MULTILINE)
         assert kilobytes is not None
         return int(kilobytes[1]) * 1024

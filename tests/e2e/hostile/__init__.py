@@ -1,0 +1,1 @@
+"""A member that has the cluster key and runs modified software against real nodes."""

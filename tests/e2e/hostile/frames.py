@@ -1,0 +1,164 @@
+"""
+Generate every type of link frame and datagram, at the limits of what a node accepts.
+
+Most types are generated from their annotations. The others have constraints that an
+annotation cannot express, or have no effect unless they refer to something real.
+"""
+
+from collections.abc import Callable, Iterator
+from itertools import count
+from typing import Any, get_args
+
+from msgspec.structs import replace
+
+from gossipchat.errors import UsageError
+from gossipchat.types import Address, AuthorKey, FeedId, NodeName
+from gossipchat.wire import datagrams, frames, memberlist, serf
+from gossipchat.wire.frames import FeedRanges
+from tests.e2e.hostile.entries import Attacker, Shape
+from tests.e2e.hostile.values import extreme_message
+
+MAX_ATTEMPTS = 100
+"""Number of random instances that are tried before a type counts as not covered."""
+
+FRAME_TYPES = [cls for cls in get_args(frames.Frame) if cls is not frames.UnknownFrame]
+
+DATAGRAM_TYPES = [
+    cls for cls in get_args(datagrams.Datagram) if cls is not frames.UnknownFrame
+]
+
+SERF_PAYLOAD_BYTES = 400
+
+_lamport_times = count(1)
+
+
+def encoded_frame(attacker: Attacker, cls: Any, address: Address) -> bytes:
+    """
+    Generate and encode a frame that passes the receiver's validation.
+
+    Args:
+        attacker: The sender.
+        cls: The type of the frame.
+        address: The address for invented members, so that no traffic leaves the host.
+    """
+    return _first_valid(
+        cls, lambda: frames.encode_frame(_message(attacker, cls, address))
+    )
+
+
+def encoded_datagram(attacker: Attacker, cls: Any, address: Address) -> bytes:
+    """Generate and encode a datagram that passes the receiver's validation."""
+
+    def encode() -> bytes:
+        datagram = _message(attacker, cls, address)
+        if hasattr(datagram, "feed"):
+            datagram = replace(datagram, feed=_invented_feed(attacker))
+        message = datagrams.DatagramMessage(sender=attacker.key, datagram=datagram)
+        return memberlist.encode(message)
+
+    return _first_valid(cls, encode)
+
+
+def encoded_serf_messages(attacker: Attacker, address: Address) -> Iterator[bytes]:
+    """Generate a user event, a query that never times out, and an intent."""
+    rng = attacker.rng
+    ltime = next(_lamport_times)
+    event = serf.UserEventMessage(
+        ltime=ltime,
+        name=rng.randbytes(16).hex(),
+        payload=rng.randbytes(SERF_PAYLOAD_BYTES),
+        coalesce=rng.random() < 0.5,
+    )
+    query = serf.Query(
+        ltime=ltime,
+        id=rng.getrandbits(32),
+        source=address,
+        source_node=attacker.name,
+        filters=(),
+        flags=serf.ACK_FLAG,
+        relay_factor=255,
+        timeout_ns=2**63 - 1,
+        name=rng.randbytes(16).hex(),
+        payload=rng.randbytes(SERF_PAYLOAD_BYTES),
+    )
+    intent = serf.JoinIntent(ltime=ltime, node=_invented_name(attacker))
+    for message in (event, query, intent):
+        yield serf.user_message(serf.encode_serf(message))
+
+
+def _first_valid(cls: type, encode: Callable[[], bytes]) -> bytes:
+    for _ in range(MAX_ATTEMPTS):
+        try:
+            return encode()
+        except UsageError:
+            continue
+    raise NotImplementedError(f"add a generator for {cls.__name__} to {__name__}")
+
+
+def _message(attacker: Attacker, cls: Any, address: Address) -> Any:
+    rng = attacker.rng
+    match cls:
+        case frames.Have:
+            return frames.Have(feeds=_inventory(attacker), fresh=rng.random() < 0.5)
+        case frames.Want:
+            return frames.Want(feeds=_inventory(attacker), urgent=rng.random() < 0.5)
+        case frames.Lack:
+            return frames.Lack(feeds=_inventory(attacker))
+        case frames.Batches:
+            batches = attacker.flood("say", Shape.NEW_FEEDS, volume=50_000)
+            return frames.Batches(tuple(batch.encoded for batch in batches))
+        case frames.Digest:
+            hashes = rng.randbytes(frames.MAX_BUCKETS * frames.BUCKET_HASH_BYTES)
+            return frames.Digest(hashes=hashes, wants_reply=True)
+        case frames.Claims:
+            return frames.Claims(messages=_invented_members(attacker, address))
+        case frames.Routed:
+            return _routed_packet(attacker, address)
+    return extreme_message(rng, cls)
+
+
+def _routed_packet(attacker: Attacker, address: Address) -> frames.Routed:
+    """Return a full packet that is either for the target or for it to forward."""
+    rng = attacker.rng
+    return replace(
+        extreme_message(rng, frames.Routed),
+        origin=rng.choice([attacker.key, AuthorKey(rng.randbytes(32))]),
+        target=rng.choice([attacker.target.key, attacker.key]),
+        parts=tuple(encoded_serf_messages(attacker, address)),
+    )
+
+
+def _inventory(attacker: Attacker) -> tuple[FeedRanges, ...]:
+    """List all of the honest feeds, and as many invented feeds with gaps as fit."""
+    honest_feeds = sorted({id.feed for id in attacker.target.message_ids})
+    listed = [FeedRanges.of(feed, ((1, 2**63 - 1),)) for feed in honest_feeds]
+    with_gaps = tuple((10 * low, 10 * low + 2) for low in range(1, frames.MAX_RANGES))
+    while len(listed) < frames.MAX_FEEDS_PER_FRAME:
+        listed.append(FeedRanges.of(_invented_feed(attacker), with_gaps))
+    return tuple(listed)
+
+
+def _invented_members(attacker: Attacker, address: Address) -> tuple[bytes, ...]:
+    """Announce a frame's worth of new members with the largest possible tags."""
+    claims = []
+    for _ in range(frames.MAX_CLAIMS):
+        tags = {attacker.rng.randbytes(2).hex(): "x" for _ in range(60)}
+        alive = memberlist.Alive(
+            1,
+            _invented_name(attacker),
+            address,
+            serf.encode_tags(tags),
+            memberlist.OUR_VSN,
+        )
+        claims.append(memberlist.encode(alive))
+    return tuple(claims)
+
+
+def _invented_feed(attacker: Attacker) -> FeedId:
+    rng = attacker.rng
+    author = rng.choice([attacker.key, AuthorKey(rng.randbytes(32))])
+    return FeedId(author, rng.getrandbits(60))
+
+
+def _invented_name(attacker: Attacker) -> NodeName:
+    return NodeName(attacker.rng.randbytes(64).hex())

@@ -1,0 +1,244 @@
+"""
+Tests that a member with modified software cannot exhaust a node or destroy its history.
+
+Anna's node has ``max_bytes`` set to 10 MB and is attacked directly. Ben's node has no
+limit on storage, so it keeps offering everything that Anna's node has deleted.
+"""
+
+import os
+import threading
+from collections.abc import Callable, Container, Iterator
+from contextlib import ExitStack, suppress
+from pathlib import Path
+
+import pytest
+
+from gossipchat.chat.messages import ENTRY_KINDS
+from gossipchat.log.batch import Batch
+from gossipchat.types import EntryId
+from gossipchat.wire.keyring import format_key
+from tests.e2e.faults.attackers import in_background
+from tests.e2e.harness import Lab, NodeProcess
+from tests.e2e.hostile.entries import (
+    BODY_GENERATORS,
+    SHARED_ROOM,
+    UNKNOWN_KIND,
+    Attacker,
+    Shape,
+    Target,
+)
+from tests.e2e.hostile.member import HostileMember
+
+CLUSTER_KEY = bytes(range(32))
+IDENTITIES = 50
+
+MB = 1_000_000
+MAX_BYTES = 10 * MB
+DIRECTORY_LIMIT = 15 * MB
+MEMORY_LIMIT = 200 * MB
+
+PRIVATE_ROOM = "&family"
+MODERATED_ROOM = "#ops"
+
+Flood = Callable[[Attacker], Iterator[Batch]]
+
+
+def test_every_kind_of_entry_has_a_flood() -> None:
+    """If this fails, add a generator for the new kind to ``BODY_GENERATORS``."""
+    assert BODY_GENERATORS.keys() == ENTRY_KINDS | {UNKNOWN_KIND}
+
+
+@pytest.mark.processes
+@pytest.mark.minute
+def test_node_withstands_every_kind_of_entry_and_frame_from_50_identities(
+    lab: Lab,
+) -> None:
+    run_attack(lab, every_kind(volume_per_kind=30_000), seed=1)
+
+
+@pytest.mark.soak
+@pytest.mark.parametrize("seed", range(2, 5))
+def test_node_withstands_a_prolonged_flood_of_every_kind(lab: Lab, seed: int) -> None:
+    run_attack(lab, every_kind(volume_per_kind=200_000), seed=seed)
+
+
+@pytest.mark.soak
+@pytest.mark.parametrize("kind", BODY_GENERATORS)
+def test_node_withstands_50_identities_that_all_flood_one_kind(
+    lab: Lab, kind: str
+) -> None:
+    """A flood of one kind fills one table, with nothing else to delete in its place."""
+
+    def flood(attacker: Attacker) -> Iterator[Batch]:
+        for shape in Shape:
+            volume = 1_000_000 if shape is Shape.LARGE else 150_000
+            yield from attacker.flood(kind, shape, volume)
+
+    run_attack(lab, flood, seed=1)
+
+
+def every_kind(volume_per_kind: int) -> Flood:
+    """Return a flood in which each attacker sends each kind in a random shape."""
+
+    def flood(attacker: Attacker) -> Iterator[Batch]:
+        for kind in attacker.rng.sample(list(BODY_GENERATORS), len(BODY_GENERATORS)):
+            shape = attacker.rng.choice(list(Shape))
+            yield from attacker.flood(kind, shape, volume_per_kind)
+
+    return flood
+
+
+def run_attack(lab: Lab, flood: Flood, seed: int) -> None:
+    """Attack Anna's node while the honest users chat, then check and restart it."""
+    team = HonestTeam(lab)
+    anna = team.anna
+    watchdog = Watchdog(anna)
+    hostile = HostileMember(
+        anna, team.target(), cluster_key=CLUSTER_KEY, identities=IDENTITIES, seed=seed
+    )
+    with ExitStack() as stack:
+        stack.enter_context(hostile)
+        stack.enter_context(in_background(hostile.ack_pings))
+        stack.enter_context(in_background(watchdog.run))
+        hostile.join()
+
+        sent_bytes = 0
+        for number, attacker in enumerate(hostile.attackers):
+            batches = [attacker.introduce(), *flood(attacker)]
+            sent_bytes += hostile.send_batches(attacker, batches)
+            hostile.send_every_other_message(attacker)
+            if number % 10 == 0:
+                team.chat(f"during the attack, round {number}")
+        lab.record_timing("MB of batches sent", sent_bytes / MB)
+        assert sent_bytes > MAX_BYTES
+
+        team.chat("after the attack")
+        team.check_history()
+        read_everything(anna)
+        for node in (anna, team.ben):
+            check_memory(node, "during the attack")
+
+    assert anna.stop() == 0
+    anna.restart()
+    with in_background(watchdog.run):
+        team.chat("after the restart")
+        team.check_history()
+        read_everything(anna)
+    check_memory(anna, "after the restart")
+
+    lab.record_timing("largest data directory in MB", watchdog.largest_size / MB)
+    assert watchdog.largest_size < DIRECTORY_LIMIT
+
+
+def check_memory(node: NodeProcess, when: str) -> None:
+    peak = node.peak_memory()
+    node.lab.record_timing(f"peak MB of {node.name}'s node {when}", peak / MB)
+    assert peak < MEMORY_LIMIT
+
+
+def read_everything(node: NodeProcess) -> None:
+    """Make the requests with which a client starts, so that their cost counts too."""
+    with node.connect() as client:
+        for request in ("members", "users", "rooms", "private_rooms", "marks"):
+            list(client.stream(request))
+        list(client.stream("tail", last=1000))
+        list(client.stream("search", words="x"))
+
+
+class HonestTeam:
+    """Two honest users, with a record of everything that they have written."""
+
+    def __init__(self, lab: Lab) -> None:
+        self._lab = lab
+        lab.install_key(format_key(CLUSTER_KEY), "anna", "ben")
+        limit = lab.config_option(f"store.max_bytes = {MAX_BYTES}")
+        self.anna = lab.start("anna", "--nick", "anna", "--irc", "tcp:0", *limit)
+        self.ben = lab.start("ben", "--nick", "ben", seeds=[self.anna])
+        self._nodes = (self.anna, self.ben)
+        self._sent: dict[str, dict[str, str]] = {}
+        """The text of each honest message, by Anna's name for its room and by ID."""
+
+        for node in self._nodes:
+            self._say(node, SHARED_ROOM, "hello")
+        lab.wait_for_each(self._nodes, lambda node: len(node.texts()) == 2)
+        self.anna.run_json("room", PRIVATE_ROOM, "--private")
+        self.anna.run_json("invite-to", PRIVATE_ROOM, "ben")
+        self.anna.run_json("room", MODERATED_ROOM)
+        self.anna.run_json("mode", MODERATED_ROOM, "+b", "troll!*@*")
+        lab.wait_for(
+            lambda: self.ben.run_in_process("room", PRIVATE_ROOM, "--json").rows
+        )
+        self.chat("before the attack")
+
+    def target(self) -> Target:
+        """Return what an attacker can learn about Anna's node."""
+        ids = [EntryId.parse(id) for id in self._sent[SHARED_ROOM]]
+        return Target(key=ids[0].author, nick="anna", message_ids=ids)
+
+    def chat(self, text: str) -> None:
+        """Have both users send a public, a private and a direct message."""
+        for node in self._nodes:
+            self._say(node, SHARED_ROOM, text)
+            self._say(node, PRIVATE_ROOM, text)
+        self._say(self.anna, "@ben", text)
+        self._say(self.ben, "@anna", text, room_on_annas_node="@ben")
+
+    def check_history(self) -> None:
+        """Check that Anna's node has every honest message, member and rule intact."""
+        self._lab.wait_for_each(
+            self._sent, self._is_intact, "every honest message is intact", timeout=120
+        )
+        (room,) = self.anna.run_json("room", PRIVATE_ROOM)
+        assert sorted(member["nick"] for member in room["members"]) == ["anna", "ben"]
+        assert "troll!*@*" in str(self.anna.run_json("mode", MODERATED_ROOM))
+
+    def _is_intact(self, room: str) -> bool:
+        expected = self._sent[room]
+        return current_texts(self.anna, room, expected) == expected
+
+    def _say(
+        self, node: NodeProcess, room: str, text: str, room_on_annas_node: str = ""
+    ) -> None:
+        id = node.say(text, room)
+        self._sent.setdefault(room_on_annas_node or room, {})[id] = text
+
+
+def current_texts(node: NodeProcess, room: str, ids: Container[str]) -> dict[str, str]:
+    """Page through a room's history, and return the current text of some messages."""
+    texts = {}
+    before = None
+    with node.connect() as client:
+        while page := list(
+            client.stream("history", room=room, before=before, limit=1000)
+        ):
+            before = page[0]["id"]
+            for row in page:
+                if row["id"] in ids:
+                    texts[row["id"]] = row.get("edited") or row["text"]
+    return texts
+
+
+class Watchdog:
+    """Keep asking a node for its status, and track the size of its data directory."""
+
+    def __init__(self, node: NodeProcess) -> None:
+        self._node = node
+        self.largest_size = 0
+
+    def run(self, stop: threading.Event) -> None:
+        """Poll until ``stop`` is set. This raises if the node does not answer."""
+        with self._node.connect() as client:
+            while not stop.wait(0.1):
+                assert client.request("status")["id"]
+                size = directory_size(self._node.data_dir)
+                self.largest_size = max(self.largest_size, size)
+
+
+def directory_size(directory: Path) -> int:
+    """Return the total size of the files in a directory, at any depth."""
+    total = 0
+    for parent, _, names in os.walk(directory):
+        for name in names:
+            with suppress(FileNotFoundError):
+                total += Path(parent, name).stat().st_size
+    return total
