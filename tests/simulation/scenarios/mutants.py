@@ -5,7 +5,7 @@ Each mutant is a subclass or a setting that is passed to the simulator. The prod
 code is never patched.
 """
 
-from collections.abc import Hashable, Sequence
+from collections.abc import Hashable, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 from itertools import filterfalse
@@ -35,10 +35,11 @@ from gossipchat.replication import events as replication
 from gossipchat.replication.machine import Replication
 from gossipchat.types import AuthorKey, EntryId, FeedId
 from gossipchat.wire.datagrams import DigestDatagram, SendDatagram
-from gossipchat.wire.frames import Batches, Digest, Frame, Have
-from gossipchat.wire.memberlist import Ack, Dead, PushPull, Suspect
+from gossipchat.wire.frames import Batches, Claims, Digest, Frame, Have
+from gossipchat.wire.memberlist import Ack, Dead, PushPull, Suspect, decode
 from simulator.cluster import Components
 from simulator.links import SimulatedLinks
+from simulator.scenarios import PAUSE_SCRIPT, Action
 
 
 @dataclass(frozen=True)
@@ -47,6 +48,8 @@ class Mutant:
 
     components: Components = field(default_factory=Components)
     config: MembershipConfig | None = None
+    script: Mapping[Action, int] | None = None
+    """The script to use, if the default one rarely catches this mutant."""
     known_seed: int = 0
     """A seed that has caught this mutant before. It is tried first to save time."""
 
@@ -62,6 +65,9 @@ class NeverRefutes(Membership):
             case membership.PacketReceived(messages=messages):
                 harmless = tuple(filterfalse(self._is_accusation, messages))
                 event = replace(event, messages=harmless)
+            case membership.MembershipFrameReceived(frame=Claims(claims)):
+                if any(self._is_accusation(decode(claim)) for claim in claims):
+                    return []
             case (
                 membership.StreamReceived(message=PushPull() as push_pull)
                 | membership.StreamResponseReceived(message=PushPull() as push_pull)
@@ -328,7 +334,7 @@ class ClosesWithoutReason(SimulatedLinks):
 
 
 MUTANTS = {
-    "never-refutes": Mutant(Components(membership=NeverRefutes), known_seed=5),
+    "never-refutes": Mutant(Components(membership=NeverRefutes), script=PAUSE_SCRIPT),
     "declares-suspects-dead": Mutant(
         Components(membership=DeclaresSuspectsDead),
         config=MembershipConfig(indirect_checks=0),

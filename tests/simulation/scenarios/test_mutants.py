@@ -19,7 +19,10 @@ def test_mutant_violates_a_guarantee_in_some_scenario(name: str) -> None:
     mutant = MUTANTS[name]
     for seed in (mutant.known_seed, *range(MAX_SEEDS)):
         scenario = FaultScenario(
-            seed, components=mutant.components, membership_config=mutant.config
+            seed,
+            script=mutant.script,
+            components=mutant.components,
+            membership_config=mutant.config,
         )
         if violations := scenario.run():
             report = "\n".join(map(str, violations))
