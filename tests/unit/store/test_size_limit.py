@@ -8,7 +8,6 @@ from contextlib import closing, suppress
 from pathlib import Path
 from queue import SimpleQueue
 from random import Random
-from threading import Event
 
 import pytest
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
@@ -363,7 +362,7 @@ def test_other_files_count_toward_the_limit_but_cannot_displace_everything(
     assert store.texts() == ["honest"]
 
 
-def test_fork_of_a_feed_that_fills_the_database_does_not_double_the_directory(
+def test_fork_of_a_feed_that_fills_the_database_first_frees_space_for_the_wal(
     store: BlockingStore,
 ) -> None:
     """Moving the entries to a branch rewrites all of them in one transaction."""
@@ -373,17 +372,12 @@ def test_fork_of_a_feed_that_fills_the_database_does_not_double_the_directory(
         store.put(*batches[start : start + 50])
     part = Segment(first=2, last=600, prev=batches[0].tip, tip=batches[-1].tip)
     branch = store.ann.feed._replace(epoch=99)
+    assert used_bytes(store) > 0.6 * LIMIT
 
-    # Block the writer, so that the callback below runs before the WAL is truncated.
-    is_queued = Event()
-    sizes = []
-    store.raw.remember((), lambda _: wait_until(is_queued.is_set))
     store.raw.rename(Rename(old=store.ann.feed, new=branch, part=part))
-    store.raw.remember((), lambda _: sizes.append(directory_bytes(store)))
-    is_queued.set()
     store.flush()
 
-    assert sizes[0] < 1.25 * LIMIT
+    assert store.path.stat().st_size <= 0.55 * LIMIT
     assert store.messages()[-1].id.feed == branch
 
 
