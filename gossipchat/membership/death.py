@@ -381,7 +381,11 @@ def _verifies_death(state: MembershipState, check: Verification) -> bool:
     if len(check.reached) < len(alive_members) or check.inconclusive:
         return False
     is_confirmed = any(name != state.local.name for name in check.accusers)
-    return is_confirmed or check.overdue
+    if is_confirmed or check.overdue:
+        return True
+    # Serf agents do not know a relayed member, so they can never confirm.
+    is_relayed = check.address.is_relayed
+    return is_relayed and not state.members.choose_alive(1, check.is_known_to)
 
 
 def _attempt(
@@ -408,7 +412,10 @@ def _attempt(
         effects.append(probe.ping_over_tcp(state, check, timeout))
     if check.pings >= 2:
         helpers = state.members.choose_alive(
-            HELPERS_PER_ATTEMPT, lambda member: member.name not in check.helpers
+            HELPERS_PER_ATTEMPT,
+            lambda member: (
+                member.name not in check.helpers and check.is_known_to(member)
+            ),
         )
         check.helpers.update(helper.name for helper in helpers)
         effects += probe.ping_indirectly(state, check, helpers)

@@ -262,7 +262,8 @@ def _send_indirect_pings(
 
     effects: list[Effect] = []
     helpers = state.members.choose_alive(
-        config.indirect_checks, lambda member: member.name != probe.name
+        config.indirect_checks,
+        lambda member: member.name != probe.name and probe.is_known_to(member),
     )
     for helper in helpers:
         supports_nack = helper.max_protocol >= NACK_PROTOCOL

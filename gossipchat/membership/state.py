@@ -92,6 +92,10 @@ class Check(Struct, eq=False):
     """Number of attempts so far."""
     answered: bool = False
 
+    def is_known_to(self, member: MemberRecord) -> bool:
+        """Return False if the target is relayed and ``member`` is a Serf agent."""
+        return member.key is not None or not self.address.is_relayed
+
 
 class ProbeRound(Check, kw_only=True):
     """One SWIM probe: a direct ping, followed by indirect and TCP pings if needed."""

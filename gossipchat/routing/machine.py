@@ -96,8 +96,9 @@ class Routing:
         return self.state.route_tag
 
     def relay_names(self) -> tuple[NodeName, ...]:
-        """Return the names of the relays to which this node currently has a link."""
-        return self.state.members.names_of(self.state.linked_relays())
+        """Return the names of the live relays to which this node has a link."""
+        members = map(self.state.members.get, self.state.linked_relays())
+        return tuple(member.name for member in members if member and member.is_live)
 
     def client_count(self) -> int:
         """Return the number of relayed members that have a link to this relay."""
@@ -182,7 +183,7 @@ class Routing:
         # reported, so this does not depend on whether any is known.
         if state.members.is_serf_agent(packet.to):
             return serf.filter_packet(packet)
-        return [packet, *udp.record_sent(state, packet, now)]
+        return [packet]
 
     def _open_stream(self, request: membership.OpenStream, now: float) -> list[Effect]:
         state = self.state
@@ -222,7 +223,7 @@ class Routing:
                 messages = [m for m in event.messages if not isinstance(m, Ping)]
                 return [PassUp(replace(event, messages=tuple(messages)))]
             case membership.PacketReceived():
-                return [*udp.record_received(state, now), PassUp(event)]
+                return [*udp.handle_packet(state, now), PassUp(event)]
             case membership.StreamReceived():
                 return self._handle_stream_request(event, now)
             case membership.StreamResponseReceived() | membership.StreamFailed():
@@ -243,6 +244,7 @@ class Routing:
                     return effects
                 if self.state.is_relayed:
                     return []
+                return [PassUp(event), *udp.handle_tcp_ping(self.state, ping, now)]
             case PushPull() as request:
                 self._push_pull_request = request
         return [PassUp(event)]

@@ -402,7 +402,7 @@ def _switch(state: RoutingState, now: float, *, is_relayed: bool) -> list[Effect
     effects: list[Effect] = []
     if not is_relayed:
         schedule.witness = None
-        state.unanswered_pings = 0
+        state.udp_received_at = now
         effects += relays.stop_using_relays(state)
     # A node that has only taken a neighbor's word for it should soon find out more.
     has_evidence = schedule.witness is not None

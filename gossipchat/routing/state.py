@@ -184,9 +184,8 @@ class RoutingState:
     # Used by ``udp``.
     lacks_udp: bool = False
     """Whether this node accepts connections, but no UDP packets are reaching it."""
-    unanswered_pings: int = 0
     udp_received_at: float = -inf
-    udp_checked_at: float = -inf
+    tcp_pinged_at: float = -inf
 
     # Used by ``reachability``.
     tests: BoundedDict[int, ReachabilityTest] = field(

@@ -8,53 +8,42 @@ UDP, so the node returns to normal as soon as one gets through.
 """
 
 from gossipchat.effects import Notify
-from gossipchat.membership.events import SendPacket
-from gossipchat.routing import reachability, relays
-from gossipchat.routing.events import Effect, SendIfRoom, UdpChanged
+from gossipchat.routing import relays
+from gossipchat.routing.events import Effect, UdpChanged
 from gossipchat.routing.state import RoutingState, after
-from gossipchat.types import AuthorKey
-from gossipchat.wire.frames import Keepalive
-from gossipchat.wire.streams import PING
-
-MIN_UNANSWERED_PINGS = 4
-"""Number of pings that must be sent without any UDP packet arriving from anyone."""
-
-MAX_CHECKED_LINKS = 3
-
-RESPONSE_WINDOW = 1.0
-"""Seconds within which a link must respond to show that TCP works."""
+from gossipchat.wire.memberlist import Ping
 
 VERDICT_DELAY = 2.5
-"""Seconds from checking the links until the verdict. If the links responded because a
-partition has just ended, the acks of the next probes arrive well within this time."""
+"""Seconds after a TCP ping within which some UDP packet must arrive. If the ping came
+at the end of a partition, the acks of the next probes arrive well within this time."""
+
+MIN_TCP_PING_GAP = 1.0
+MAX_TCP_PING_GAP = 30.0
+"""Limits on the seconds between two TCP pings that together suggest blocked UDP."""
 
 
-def record_sent(state: RoutingState, packet: SendPacket, now: float) -> list[Effect]:
-    """Count a plain ping, and check the links if UDP has been silent for too long."""
-    if state.lacks_udp or not packet.parts or packet.parts[0][0] != PING:
+def handle_tcp_ping(state: RoutingState, ping: Ping, now: float) -> list[Effect]:
+    """
+    Watch for UDP packets, because a member has had to fall back on a TCP ping.
+
+    One ping is not enough. The connection may have been lucky on a lossy network, or a
+    partition may have begun right after it.
+    """
+    # A relayed member never sends UDP, so its TCP pings say nothing about it.
+    if state.uses_relays or ping.source is None or ping.source.is_relayed:
         return []
-    state.unanswered_pings += 1
-    is_checking = now < state.udp_checked_at + VERDICT_DELAY
-    if state.unanswered_pings < MIN_UNANSWERED_PINGS or is_checking:
+    previous = state.tcp_pinged_at
+    if previous <= state.udp_received_at or now - previous > MAX_TCP_PING_GAP:
+        state.tcp_pinged_at = now
         return []
-    # Only a member that could have sent us UDP is evidence that something blocks it.
-    links = [
-        link
-        for peer, link in state.links.items()
-        if _could_send_udp(state, peer) and not link.is_silent(now)
-    ][:MAX_CHECKED_LINKS]
-    if not links:
+    if now - previous < MIN_TCP_PING_GAP:
         return []
-    state.udp_checked_at = now
-    effects: list[Effect] = [
-        SendIfRoom(link=link.number, frame=Keepalive()) for link in links
-    ]
-    return [*effects, after(RESPONSE_WINDOW, _check_responses, now)]
+    state.tcp_pinged_at = now
+    return [after(VERDICT_DELAY, _conclude, previous)]
 
 
-def record_received(state: RoutingState, now: float) -> list[Effect]:
+def handle_packet(state: RoutingState, now: float) -> list[Effect]:
     """Record that a UDP packet has arrived, and stop using relays if this node was."""
-    state.unanswered_pings = 0
     state.udp_received_at = now
     if not state.lacks_udp:
         return []
@@ -62,30 +51,11 @@ def record_received(state: RoutingState, now: float) -> list[Effect]:
     return [Notify(UdpChanged(is_blocked=False)), *relays.stop_using_relays(state)]
 
 
-def _check_responses(state: RoutingState, sent_at: float, now: float) -> list[Effect]:
-    has_response = any(
-        link.heard_at >= sent_at and _could_send_udp(state, peer)
-        for peer, link in state.links.items()
-    )
-    delay = VERDICT_DELAY - RESPONSE_WINDOW
-    return [after(delay, _conclude, sent_at)] if has_response else []
-
-
-def _conclude(state: RoutingState, sent_at: float, now: float) -> list[Effect]:
+def _conclude(state: RoutingState, since: float, now: float) -> list[Effect]:
     # After a stall, packets may be waiting in the socket.
-    is_outdated = max(state.udp_received_at, state.stalled_at) >= sent_at
+    is_outdated = max(state.udp_received_at, state.stalled_at) >= since
     if is_outdated or state.uses_relays or state.is_leaving:
         return []
     state.lacks_udp = True
     state.had_relay_at = now
-    return [
-        Notify(UdpChanged(is_blocked=True)),
-        *relays.schedule_review(state, now),
-        # The cause may also be a NAT, in which case TCP does not get through either.
-        *reachability.suspect_move(state, now),
-    ]
-
-
-def _could_send_udp(state: RoutingState, peer: AuthorKey) -> bool:
-    member = state.members.get(peer)
-    return member is not None and member.is_live and member.can_relay
+    return [Notify(UdpChanged(is_blocked=True)), *relays.schedule_review(state, now)]

@@ -144,8 +144,8 @@ def test_node_survives_blocked_udp_and_recovers_from_a_full_outage(
 
     lab.block(node, "udp")
     lab.wait_for(
-        lambda: "responds over TCP but not over UDP" in witness.output(),
-        "the witness warns that UDP is blocked",
+        lambda: "no UDP packets are reaching this node" in node.output(),
+        "the node warns that UDP is blocked",
         90,
     )
     lab.assert_holds(
@@ -154,7 +154,7 @@ def test_node_survives_blocked_udp_and_recovers_from_a_full_outage(
         OBSERVATION_SECONDS,
     )
     assert "node" not in follower.names("dead")
-    assert "node" in [warning["member"] for warning in witness.status()["warnings"]]
+    assert "no UDP packets" in str(node.status()["warnings"])
 
     lab.block(node, "tcp")
     lab.wait_for(lambda: "node" in follower.names("suspect"))
@@ -169,7 +169,11 @@ def test_node_survives_blocked_udp_and_recovers_from_a_full_outage(
         OBSERVATION_SECONDS,
     )
     assert "node" not in follower.names("dead")
-    lab.wait_for(lambda: not witness.status()["warnings"], "the warning is cleared")
+    lab.wait_for_each(
+        [node, witness],
+        lambda member: not member.status()["warnings"],
+        "the warnings are cleared",
+    )
 
 
 def test_firewall_that_rejects_connections_is_not_mistaken_for_a_crash(

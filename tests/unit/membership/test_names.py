@@ -20,7 +20,15 @@ from gossipchat.membership.identity import (
 )
 from gossipchat.membership.members import LocalNode
 from gossipchat.types import Address, NodeName, relayed_address
-from gossipchat.wire.memberlist import OUR_VSN, Ack, NodeState, Ping, PushPull, State
+from gossipchat.wire.memberlist import (
+    OUR_VSN,
+    Ack,
+    IndirectPing,
+    NodeState,
+    Ping,
+    PushPull,
+    State,
+)
 from gossipchat.wire.serf import encode_tags
 from tests.unit.membership import builders as b
 from tests.unit.membership.builders import BOB, EVE, ME, Harness, alive, dead
@@ -92,6 +100,21 @@ def test_relayed_node_never_contacts_a_serf_agent() -> None:
     addresses = {packet.to for packet in effects.of(events.SendPacket)}
     addresses |= {stream.to for stream in effects.of(OpenStream)}
     assert addresses == {b.address_of(BOB)}
+
+
+def test_relayed_member_is_declared_dead_without_the_help_of_serf_agents() -> None:
+    node = Harness(b.LAN_CONFIG, auto_ack=True).start(*b.numbered_names(2))
+    address = relayed_address(BOBS_KEY)
+    node.receive(alive(BOB, meta=b.signed_meta(BOB), address=address))
+    node.advance(5)
+
+    node.unresponsive.add(address)
+    for _ in range(24):
+        for opened in node.advance(0.5).of(OpenStream):
+            node.handle(events.StreamFailed(opened.stream, "timed out"))
+
+    assert node.status(BOB) is Status.DEAD
+    assert not node.effects.sent(IndirectPing)
 
 
 def test_member_that_responds_at_its_old_address_keeps_its_name() -> None:

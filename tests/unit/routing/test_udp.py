@@ -2,16 +2,24 @@
 
 from msgspec.structs import replace
 
-from gossipchat.membership.events import AddressChanged, PacketReceived
+from gossipchat.effects import Notify
+from gossipchat.membership.events import (
+    AddressChanged,
+    Member,
+    PacketReceived,
+    StreamReceived,
+)
 from gossipchat.routing.directory import RouteTag, relay_id
 from gossipchat.routing.events import Reachable
-from gossipchat.wire.memberlist import Ack, Ping, encode
+from gossipchat.types import NodeName
+from gossipchat.wire.memberlist import Ack, Ping
 from tests.unit.routing.builders import (
     LAN_ADDRESS,
     Output,
     RoutingHarness,
     key_of,
     reachable,
+    relayed,
 )
 
 BOB = reachable("bob")
@@ -28,11 +36,12 @@ def node_linked_to_bob() -> RoutingHarness:
     return node
 
 
-def probe(node: RoutingHarness, count: int) -> Output:
-    """Ping Bob once per second, without getting any acks."""
+def receive_tcp_pings(node: RoutingHarness, count: int, sender: Member = BOB) -> Output:
+    """Receive one TCP ping per second."""
+    ping = Ping(1, NodeName("me"), source=sender.address, source_node=sender.name)
     output = Output()
     for _ in range(count):
-        output += node.send(BOB, encode(Ping(1, BOB.name)))
+        output += node.handle(StreamReceived(1, BOB.address, ping))
         output += node.advance(1)
     return output
 
@@ -40,25 +49,30 @@ def probe(node: RoutingHarness, count: int) -> Output:
 def test_node_uses_relays_at_its_own_address_until_a_udp_packet_arrives() -> None:
     node = node_linked_to_bob()
 
-    assert probe(node, 8).of(AddressChanged) == [AddressChanged(LAN_ADDRESS, VIA_BOB)]
+    output = receive_tcp_pings(node, 8)
+
+    assert output.of(AddressChanged) == [AddressChanged(LAN_ADDRESS, VIA_BOB)]
     assert node.hops(node.send(EVE)) == ["bob", EVE.address]
 
     assert node.handle(ACK).of(AddressChanged) == [AddressChanged(LAN_ADDRESS)]
     assert node.hops(node.send(EVE)) == [EVE.address]
 
 
-def test_partition_is_not_mistaken_for_blocked_udp() -> None:
+def test_end_of_a_partition_is_not_mistaken_for_blocked_udp() -> None:
+    """Connections that were waiting get through a moment before the next packet."""
     node = node_linked_to_bob()
-    node.unresponsive.add("bob")
-    output = probe(node, 20)
 
-    # When the partition ends, the link may recover a moment before the next ack.
-    node.unresponsive.clear()
-    output += probe(node, 2)
+    output = receive_tcp_pings(node, 3)
     node.handle(ACK)
-    output += node.advance(10)
+    output += node.advance(60)
 
     assert not output.of(AddressChanged)
+
+
+def test_relay_whose_peers_are_all_relayed_does_not_expect_udp() -> None:
+    node = node_linked_to_bob()
+
+    assert not receive_tcp_pings(node, 20, relayed("anna", "me")).of(Notify)
 
 
 def test_reachable_member_that_names_relays_is_sent_packets_through_them() -> None:
