@@ -697,12 +697,16 @@ def _write_room_record(database: sqlite3.Connection, record: RoomRecord) -> None
     # flood to have it deleted. But signing keys are free to create, so the publisher
     # pays for a signer who is not a known author.
     is_known = fetch_value(database, "SELECT 1 FROM feeds WHERE author = ?", signer)
+    # New members must not depend on a copy in an outsider's feed. Chat filters such
+    # copies out for the rooms that it knows, but it cannot for other people's rooms.
     database.execute(
         """
         INSERT INTO room_records (hash, author, epoch, seq, kind, room, payer, body)
         VALUES (:hash, :author, :epoch, :seq, :kind, :room, :payer, :body)
         ON CONFLICT DO UPDATE SET author = :author, epoch = :epoch, seq = :seq,
             payer = iif(:payer = :signer AND NOT is_protected, :payer, payer)
+        WHERE :author = :signer
+            OR EXISTS (SELECT 1 FROM facts WHERE kind = 'room' AND key = :room)
         """,
         {
             "hash": digest,

@@ -280,6 +280,19 @@ def test_memory_that_a_flood_takes_is_counted_by_the_budgets(kind: str) -> None:
     assert real <= TOLERANCE * counted + UNCOUNTED_BYTES
 
 
+def test_ordinary_member_can_join_after_a_flood_of_members_with_many_tags() -> None:
+    target = Target()
+    for step in range(1500):
+        target.handle(*members_with_tags(target, step))
+
+    target.handle(packet(alive("honest", meta=encode_tags({"role": "web"}))))
+
+    assert "honest" in target.peer.membership.statuses()
+    members, gossip, *_ = target.peer.memory_usage()
+    assert members.is_exhausted
+    assert gossip.used <= gossip.limit
+
+
 def test_documented_limits_match_the_budgets() -> None:
     page = Path(__file__).parents[3] / "docs/explanation/memory.md"
     rows = re.findall(r"^\| `(\w+)` \| (\d+) \|", page.read_text(), re.MULTILINE)

@@ -131,3 +131,18 @@ def test_state_stays_bounded_when_many_members_join_and_die() -> None:
         node.update_members(invented_key(number), is_live=False)
 
     assert count_items(node.core) < FLOOD_SIZE
+
+
+def test_author_can_start_a_new_feed_after_another_has_flooded_the_index() -> None:
+    node = ReplicationHarness(1, max_feed_bytes=512_000)
+    node.receive_batches(1, next_batch(author(1, epoch=1)))
+    for epoch in range(FLOOD_SIZE):
+        node.receive_batches(1, next_batch(author(2, epoch)))
+
+    after_restart = next_batch(author(1, epoch=2))
+    node.receive_batches(1, after_restart)
+
+    assert node.core.contiguous_end(after_restart.feed) == 1
+    feeds, *_ = node.core.memory_usage()
+    assert feeds.is_exhausted
+    assert feeds.largest == feed_of(2).author

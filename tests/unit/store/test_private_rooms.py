@@ -865,3 +865,13 @@ def test_room_that_its_founder_makes_too_large_is_unloaded_but_keeps_its_name() 
 
     with pytest.raises(RefusedError, match="not a member of &family; did you mean"):
         bob.perform("say", "a secret")
+
+
+def test_outsiders_copy_does_not_replace_a_change_that_was_left_on_disk() -> None:
+    ann, *_, dan, eve = nodes = family("ann kick bob; sync")
+    *_, removal = ann.chat.private_rooms.by_name[ROOM].records.values()
+    dan.receive([eve.forge((removal.kind, removal.body))])
+
+    play("ann invite dan; sync", *nodes[:-1])
+
+    assert removal in dan.chat.private_rooms.by_name[ROOM].records.values()
