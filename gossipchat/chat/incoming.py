@@ -293,6 +293,7 @@ def decode_batch(
 def index_batch(state: ChatState, stored: StoredBatch) -> None:
     """Add a persisted batch to the directory and to the heads of its rooms."""
     author, epoch = stored.batch.feed
+    nicks: dict[str, None] = {}
     for message, entry in zip(stored.messages, stored.batch.entries(), strict=True):
         if message.kind == "open" and (
             introduction := messages.decode_introduction(entry.body)
@@ -303,7 +304,9 @@ def index_batch(state: ChatState, stored: StoredBatch) -> None:
         ):
             position = OrderKey(message.hlc, author, epoch, message.id.seq)
             state.heads.add(message.room, position, entry.after)
-            state.directory.record_nick(author, message.nick)
+            nicks[message.nick] = None
+    for nick in nicks:
+        state.directory.record_nick(author, nick)
 
 
 def decode_message(

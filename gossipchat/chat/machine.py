@@ -10,6 +10,7 @@ and ``private_rooms`` tracks who can read each private room. Their shared state 
 ``state``.
 """
 
+from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from math import inf
 
@@ -54,6 +55,10 @@ MAX_WRITE_BYTES = 256 * 1024
 MAX_WRITE_ENTRIES = 512
 """The limits for one ``Persist`` request, which the store writes in one transaction."""
 
+RULE_ENTRIES_PER_TURN = 8
+"""Number of rule entries from one write that are applied in one reactor turn. The order
+in which rules are applied does not affect the result."""
+
 REREAD_RETRY_DELAY = 5.0
 """Seconds before a reread is retried after a disk error."""
 
@@ -93,6 +98,9 @@ class Chat:
         """The time at which the next future-dated entry can be shown."""
         self._pending_writes: dict[int, Persist] = {}
         """The writes in progress, by number."""
+        self._rule_backlog: deque[ChatMessage | effects.BatchesPersisted] = deque()
+        """Rule entries that have yet to be applied, each write's followed by its notice
+        to replication. Until then the batches count as pending, which limits this."""
         self._next_write_number = 1
         self._last_write_after_failure = 0
         """The last write that was in progress when a write of remote batches failed."""
@@ -331,6 +339,12 @@ class Chat:
         shown = self._redeliver(done.messages)
         for room, rules in done.rules:
             self.rules.replace(room, rules)
+            # The backlog may contain an entry that has just become void.
+            self._rule_backlog = deque(
+                item
+                for item in self._rule_backlog
+                if not isinstance(item, ChatMessage) or item.room != room
+            )
         return [shown, *self._reread()]
 
     # --- Persistence ------------------------------------------------------------------
@@ -359,6 +373,7 @@ class Chat:
         self, write: Persist, done: events.Persisted
     ) -> list[Effect]:
         """Show the persisted messages, and publish them if they are local."""
+        backlog_before = len(self._rule_backlog)
         shown = self._index_and_deliver(write, done)
         if write.is_local:
             (stored,) = write.batches
@@ -378,14 +393,18 @@ class Chat:
         persisted = effects.BatchesPersisted(
             tuple(stored.batch for stored in write.batches)
         )
+        first: list[Effect] = [persisted]
+        if len(self._rule_backlog) > backlog_before:
+            self._rule_backlog.append(persisted)
+            first = self._state.call_later(0, self._apply_rule_backlog)
         room_effects = self._add_persisted_records(write)
-        return [persisted, *shown, *room_effects, *self._reveal_later(), *reports]
+        return [*first, *shown, *room_effects, *self._reveal_later(), *reports]
 
     def _index_and_deliver(
         self, write: Persist, done: events.Persisted
     ) -> list[Effect]:
         """Index and show persisted messages, and apply any rules among them."""
-        next_n, chat_messages, rule_effects = done.first_n, [], []
+        next_n, chat_messages, rule_entries = done.first_n, [], []
         may_have_gaps = (
             not write.is_local and write.number <= self._last_write_after_failure
         )
@@ -398,7 +417,7 @@ class Chat:
                         self._with_gap(batch, message) if may_have_gaps else message
                     )
                 if message.kind in RULE_KINDS:
-                    rule_effects += self._apply_rule(message)
+                    rule_entries.append(message)
             due = (
                 message.due_ms
                 for message in stored.messages
@@ -406,7 +425,24 @@ class Chat:
             )
             self._next_due_ms = min([self._next_due_ms, *due])
             next_n += batch.count
-        return [Deliver(tuple(chat_messages)), *rule_effects]
+        if not write.is_local:
+            self._rule_backlog += rule_entries[RULE_ENTRIES_PER_TURN:]
+            del rule_entries[RULE_ENTRIES_PER_TURN:]
+        result: list[Effect] = [Deliver(tuple(chat_messages))]
+        for message in rule_entries:
+            result += self._apply_rule(message)
+        return result
+
+    def _apply_rule_backlog(self) -> list[Effect]:
+        result: list[Effect] = []
+        for _ in range(min(RULE_ENTRIES_PER_TURN, len(self._rule_backlog))):
+            item = self._rule_backlog.popleft()
+            result += (
+                self._apply_rule(item) if isinstance(item, ChatMessage) else [item]
+            )
+        if self._rule_backlog:
+            result += self._state.call_later(0, self._apply_rule_backlog)
+        return result
 
     def _with_gap(self, batch: Batch, message: ChatMessage) -> ChatMessage:
         """Set ``gap`` on a message if one of its dependencies failed to persist."""

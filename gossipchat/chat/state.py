@@ -166,8 +166,10 @@ class Heads:
         if len(known) == MAX_AFTER and position < known[0]:
             return  # A backfilled entry that is older than all of the current heads.
         heads = []
+        is_charged = False
         for head in known:
             if head.epoch == position.epoch and head.author == position.author:
+                is_charged = True
                 position = head if head.seq > position.seq else position
             elif after and head.id in after:
                 self.budget.release(head.author, (room, head.epoch))
@@ -176,13 +178,14 @@ class Heads:
         heads.append(position)
         heads.sort()
         self._heads[room] = heads
+        if is_charged:
+            return
         self.budget.charge(position.author, (room, position.epoch), HEAD_BYTES)
         if len(heads) > MAX_AFTER:
             oldest = heads.pop(0)
             self.budget.release(oldest.author, (room, oldest.epoch))
-        if self.budget.used > self.budget.limit:
-            for author, (evicted_room, epoch) in self.budget.evict():
-                self._remove(evicted_room, FeedId(author, epoch))
+        for author, (evicted_room, epoch) in self.budget.evict():
+            self._remove(evicted_room, FeedId(author, epoch))
 
     def rename(self, old: FeedId, new: FeedId, moved: range) -> None:
         """Update the heads after some of a feed's entries have moved to a branch."""

@@ -8,8 +8,11 @@ from msgspec import msgpack
 from gossipchat import effects
 from gossipchat.chat import events
 from gossipchat.chat.incoming import MAX_RELEASED_ENTRIES
+from gossipchat.chat.machine import RULE_ENTRIES_PER_TURN
+from gossipchat.effects import BatchesPersisted
 from gossipchat.log.entry import Entry
 from gossipchat.log.feed import NEWEST_FIRST_ENTRIES, Author
+from gossipchat.types import RoomName
 from gossipchat.wire.datagrams import (
     DatagramMessage,
     ReceiptDatagram,
@@ -292,3 +295,20 @@ def test_batches_that_arrive_together_are_written_in_groups_of_limited_size() ->
 
     assert [len(write.batches) for write in writes] == [8, 8, 4]
     assert [stored.batch for write in writes for stored in write.batches] == batches
+
+
+def test_batch_full_of_rules_is_applied_over_several_turns() -> None:
+    """The batch counts as pending meanwhile, so the backlog cannot grow unnoticed."""
+    ann = FakeChatNode()
+    bodies = ({"room": "#lobby", "text": f"+b:{number}"} for number in range(100))
+    entries = [
+        Entry(WALL << 16, WALL, (), "mode", msgpack.encode(body)) for body in bodies
+    ]
+
+    ann.receive(Author(BOB, 9).compose(entries))
+    rules = ann.chat.rules.for_room(RoomName("#lobby"))
+    assert len(rules.masks("b")) == RULE_ENTRIES_PER_TURN
+
+    while not of_type(BatchesPersisted, ann.effects):
+        assert ann.fire_next_timer()
+    assert len(rules.masks("b")) == 100

@@ -145,4 +145,4 @@ def test_author_can_start_a_new_feed_after_another_has_flooded_the_index() -> No
     assert node.core.contiguous_end(after_restart.feed) == 1
     feeds, *_ = node.core.memory_usage()
     assert feeds.is_exhausted
-    assert feeds.largest == feed_of(2).author
+    assert feeds.largest == author(2).feed.author
