@@ -232,6 +232,10 @@ def _handle_suspicion_timeout(
     if suspicion.deadline(state.config) > due:
         # ``restart_suspicions`` has postponed the deadline.
         return _start_suspicion_timer(state, suspect, now)
+    if not state.members.can_reach(suspect):
+        # A relayed node hears of a Serf agent only secondhand, and may have missed its
+        # refutation. The verdict is left to the members that can ping it.
+        return []
     was_paused = suspect.is_paused
     if not was_paused and not _needs_verification(state, suspect):
         return apply_dead(state, state.death_of(suspect), now)

@@ -337,12 +337,27 @@ def _merge_node(state: MembershipState, node: NodeState, now: float) -> list[Eff
             incarnation=node.incarnation, node=node.name, by=node.name
         )
         return apply_dead(state, dead, now)
+    if other and node.state is State.DEAD and not state.members.can_reach(other):
+        return _accept_death_unchecked(state, node, now)
     if other is not None and other.state is State.ALIVE and state.config.check_deaths:
         return ping_accused(state, other, node.incarnation, now)
     suspicion = memberlist.Suspect(
         incarnation=node.incarnation, node=node.name, by=state.local.name
     )
     return apply_suspect(state, suspicion, now)
+
+
+def _accept_death_unchecked(
+    state: MembershipState, node: NodeState, now: float
+) -> list[Effect]:
+    """Trust a report about a Serf agent, because a relayed node cannot ping it."""
+    dead = memberlist.Dead(
+        incarnation=node.incarnation, node=node.name, by=state.local.name
+    )
+    effects = apply_dead(state, dead, now)
+    # The report may be outdated, so this node does not spread it.
+    state.broadcasts.claims.drop(node.name)
+    return effects
 
 
 def _as_alive(node: NodeState, address: Address) -> Alive:

@@ -23,6 +23,7 @@ from gossipchat.types import Address, NodeName, relayed_address
 from gossipchat.wire.memberlist import (
     OUR_VSN,
     Ack,
+    Dead,
     IndirectPing,
     NodeState,
     Ping,
@@ -100,6 +101,18 @@ def test_relayed_node_never_contacts_a_serf_agent() -> None:
     addresses = {packet.to for packet in effects.of(events.SendPacket)}
     addresses |= {stream.to for stream in effects.of(OpenStream)}
     assert addresses == {b.address_of(BOB)}
+
+
+def test_relayed_node_leaves_the_verdict_on_a_serf_agent_to_others() -> None:
+    local = LocalNode(ME, relayed_address(b.MY_KEY), b.MY_KEY)
+    node = Harness(b.LAN_CONFIG, local=local, auto_ack=True).start()
+    node.receive(b.signed_alive(BOB), alive(EVE), b.suspect(EVE, by=BOB))
+    assert node.status_after(120, EVE) is Status.SUSPECT
+
+    node.receive_push_pull(b.listed(EVE, state=State.DEAD))
+
+    assert node.status(EVE) is Status.DEAD
+    assert not node.advance(10).sent(Dead)
 
 
 def test_relayed_member_is_declared_dead_without_the_help_of_serf_agents() -> None:
