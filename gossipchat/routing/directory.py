@@ -13,6 +13,7 @@ import ipaddress
 from collections.abc import Iterable, Iterator
 from hashlib import sha256
 from typing import Self
+from zlib import crc32
 
 from msgspec import Struct
 
@@ -182,6 +183,11 @@ class RouteDirectory:
 def relay_id(key: AuthorKey) -> bytes:
     """Return the prefix of a key by which a tag refers to a relay."""
     return key[:RELAY_ID_BYTES]
+
+
+def address_hash(address: Address) -> int:
+    """Return a short form of an address, for frames that only need to compare it."""
+    return crc32(str(address).encode())
 
 
 def site_of(public_host: str) -> int:

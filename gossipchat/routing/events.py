@@ -103,7 +103,7 @@ Incoming = (
     membership.PacketReceived
     | membership.StreamEvent
     | membership.JoinClusterRequest
-    | membership.AddressChanged
+    | membership.AddressEvent
     | LinkEvent
 )
 """Events for the other state machines that pass through routing on their way in."""

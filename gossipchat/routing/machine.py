@@ -8,6 +8,7 @@ This module dispatches them to the parts of the package:
 - ``relays`` chooses them and keeps their links open.
 - ``paths`` sends, forwards and receives packets.
 - ``streams`` substitutes for the TCP connections that NAT prevents.
+- ``identities`` substitutes for the handshakes that verify new addresses.
 - ``udp`` notices a firewall that blocks only UDP.
 - ``serf`` hides relayed members from Serf agents.
 """
@@ -21,12 +22,21 @@ from gossipchat import effects as shared
 from gossipchat.membership import events as membership
 from gossipchat.membership.events import Member, Status
 from gossipchat.replication import events as replication
-from gossipchat.routing import events, paths, reachability, relays, serf, streams, udp
+from gossipchat.routing import (
+    events,
+    identities,
+    paths,
+    reachability,
+    relays,
+    serf,
+    streams,
+    udp,
+)
 from gossipchat.routing.directory import UNKNOWN_SITE
 from gossipchat.routing.events import Effect, Event, PassUp, Reachable, Route, RouteKind
 from gossipchat.routing.reachability import DialBackStream
 from gossipchat.routing.state import ReachabilityTest, RoutingState, RoutingTimer
-from gossipchat.types import Address, AuthorKey, NodeName, relayed_address
+from gossipchat.types import Address, AuthorKey, NodeName
 from gossipchat.wire import frames
 from gossipchat.wire.datagrams import DatagramMessage
 from gossipchat.wire.memberlist import Ping, PushPull
@@ -164,11 +174,8 @@ class Routing:
                 return self._open_stream(effect, now)
             case membership.RespondOnStream(message=PushPull() as response):
                 return [replace(effect, message=self._filter_response(response))]
-            case membership.CheckIdentity(key, address) if address.is_relayed:
-                # No other key can have this address, so there is nothing to dial.
-                found = address == relayed_address(key)
-                result = membership.IdentityChecked(key, address, found=found)
-                return [PassUp(result)]
+            case membership.CheckIdentity():
+                return identities.check(state, effect, now)
             case replication.Dial():
                 return self._dial(effect, now)
             case replication.EndLink(link):
@@ -232,6 +239,8 @@ class Routing:
                 return reachability.handle_join_request(state, event, now)
             case membership.AddressChanged(address):
                 return self._change_address(address, now)
+            case membership.IdentityChecked():
+                return identities.handle_result(state, event, now)
         return [PassUp(event)]
 
     def _handle_stream_request(
@@ -294,6 +303,8 @@ class Routing:
         match frame:
             case frames.Keepalive():
                 return relays.handle_keepalive(link, frame)
+            case frames.AddressQuery():
+                return identities.handle_query(self.state, peer, frame)
             case frames.StartPushPull():
                 return streams.handle_start_push_pull(self.state, peer, now)
         return self._handle_hop_message(peer, frame, now, by_link=True)

@@ -16,7 +16,7 @@ from collections.abc import Iterator, Sequence
 from gossipchat.effects import Count
 from gossipchat.errors import DecodeError
 from gossipchat.membership.events import PacketReceived, SendPacket
-from gossipchat.routing.directory import RELAY_COUNT, KnownNode
+from gossipchat.routing.directory import RELAY_COUNT, KnownNode, address_hash
 from gossipchat.routing.events import Effect, PassUp, Route, RouteKind, SendIfRoom
 from gossipchat.routing.state import RoutingState
 from gossipchat.types import Address, AuthorKey, relayed_address
@@ -62,7 +62,7 @@ def send_packet(state: RoutingState, packet: SendPacket, now: float) -> list[Eff
             target=target,
             serial=state.last_serial,
             parts=parts,
-            is_to_relayed=packet.to.is_relayed,
+            address_hash=address_hash(packet.to),
         )
         effects += _send_routed(state, routed, now)
     if not state.is_relayed and not packet.to.is_relayed:
@@ -199,7 +199,7 @@ def handle_routed(
     """
     if routed.target != state.key:
         return _forward(state, hop, routed, now, by_link=by_link)
-    if routed.is_to_relayed != state.is_relayed:
+    if routed.address_hash != address_hash(state.address):
         # This node no longer uses the address. Other members accept a move only after
         # the old address has stopped responding (see ``membership.names``).
         return [Count("dropped.routed_old_address")]

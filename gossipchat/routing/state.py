@@ -11,7 +11,7 @@ from typing import TypeVarTuple
 from msgspec import Struct
 
 from gossipchat.effects import StartTimer
-from gossipchat.membership.events import AddressChanged, OpenStream
+from gossipchat.membership.events import AddressChanged, CheckIdentity, OpenStream
 from gossipchat.replication.events import Link, LinkOpened
 from gossipchat.routing.directory import (
     UNKNOWN_SITE,
@@ -87,6 +87,14 @@ class LinkQuestion(Struct, eq=False):
     nonce: int
     has_report: bool = False
     is_acknowledged: bool = False
+
+
+class PendingCheck(Struct, eq=False):
+    """An identity check about which the relays are being asked (see ``identities``)."""
+
+    request: CheckIdentity
+    deadline: float = inf
+    """When to give up, which is set once this node's own handshake has failed."""
 
 
 class ReplyFromTester(Struct, frozen=True):
@@ -180,6 +188,9 @@ class RoutingState:
     keepalive_due: float = inf
     had_relay_at: float = 0.0
     announced: AddressChanged | None = None
+
+    # Used by ``identities``.
+    checks: dict[tuple[AuthorKey, int], PendingCheck] = field(default_factory=dict)
 
     # Used by ``udp``.
     lacks_udp: bool = False

@@ -303,8 +303,8 @@ class Routed(ArrayMessage, frozen=True, tag=40):
         tuple[_Message, ...], Meta(min_length=1, max_length=MAX_ROUTED_PARTS)
     ]
     """The messages, each encoded as in a memberlist packet."""
-    is_to_relayed: bool
-    """Whether the packet was sent to the target's relayed address."""
+    address_hash: _U32
+    """The CRC-32 of the address that the packet was sent to, as ``host:port``."""
 
     def is_valid(self) -> bool:
         """Check that the messages would fit in a packet."""
@@ -336,6 +336,15 @@ class StartPushPull(ArrayMessage, frozen=True, tag=44):
     """Ask a relayed member to start a push/pull, because the sender cannot."""
 
 
+class AddressQuery(ArrayMessage, frozen=True, tag=45):
+    """Ask a relay whether it has accepted an address for a member, or respond."""
+
+    target: Key
+    address_hash: _U32
+    is_confirmed: bool | None = None
+    """The relay's response, or None in a request."""
+
+
 class UnknownFrame(Struct, frozen=True):
     """A placeholder for a frame or datagram whose type this version does not know."""
 
@@ -346,7 +355,7 @@ MembershipFrame = Heal | Claims | Verify | Verified
 _ReplicationFrame = Have | Want | Lack | Batches | Graft | Prune | Digest
 HopMessage = Routed | LinkQuery | LinkReport
 """The routing frames that can also be sent as datagrams."""
-RoutingFrame = HopMessage | Keepalive | StartPushPull
+RoutingFrame = HopMessage | Keepalive | StartPushPull | AddressQuery
 _LinkFrame = Hello | Close | Clock
 Frame = _LinkFrame | _ReplicationFrame | MembershipFrame | RoutingFrame | UnknownFrame
 _CLASSES_BY_TAG = {cls.__struct_config__.tag: cls for cls in get_args(Frame)}

@@ -475,7 +475,7 @@ class FlowControlTests(LinkTestCase):
         self,
     ) -> None:
         bob = self.start_transport()
-        frame = Routed(bob.key, bob.key, 1, parts=(bytes(1400),), is_to_relayed=True)
+        frame = Routed(bob.key, bob.key, 1, parts=(bytes(1400),), address_hash=0)
         stalled_count = MAX_TOTAL_ROUTED_BACKLOG // MAX_ROUTED_BACKLOG + 1
         accepted = []
         for number in range(1, stalled_count + 1):

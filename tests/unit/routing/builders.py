@@ -17,9 +17,9 @@ from gossipchat.membership.events import (
     StreamReceived,
     StreamResponseReceived,
 )
-from gossipchat.membership.identity import ROUTE_TAG
+from gossipchat.membership.identity import KIND_TAG, MEMBER_KIND, ROUTE_TAG
 from gossipchat.replication.events import Dial, EndLink, LinkEnded, LinkOpened
-from gossipchat.routing.directory import RouteTag, relay_id, site_of
+from gossipchat.routing.directory import RouteTag, address_hash, relay_id, site_of
 from gossipchat.routing.events import (
     Effect,
     Event,
@@ -60,8 +60,11 @@ def name_of(key: AuthorKey) -> str:
     return key.rstrip(b"\0").decode()
 
 
-def reachable(name: str, status: Status = Status.ALIVE, **tags: str) -> Member:
+def reachable(
+    name: str, status: Status = Status.ALIVE, *, has_chat: bool = True
+) -> Member:
     """Build a member with a public address."""
+    tags = {} if has_chat else {KIND_TAG: MEMBER_KIND}
     digest = sha256(name.encode()).digest()
     address = Address(f"203.0.{digest[0]}.{digest[1]}", 7946)
     return Member(NodeName(name), address, status, 1, key=key_of(name), tags=tags)
@@ -87,12 +90,14 @@ def serf_agent(name: str) -> Member:
 
 
 def routed(origin: str, target: str, *parts: bytes, to_relayed: bool = True) -> Routed:
+    """Build a packet for the target's relayed address, or else for ``LAN_ADDRESS``."""
+    address = relayed_address(key_of(target)) if to_relayed else LAN_ADDRESS
     return Routed(
         origin=key_of(origin),
         target=key_of(target),
         serial=1,
         parts=parts or (PART,),
-        is_to_relayed=to_relayed,
+        address_hash=address_hash(address),
     )
 
 

@@ -3,6 +3,7 @@
 import pytest
 
 from gossipchat.membership.events import (
+    AddressChanged,
     CheckIdentity,
     IdentityChecked,
     OpenStream,
@@ -171,6 +172,40 @@ def test_node_does_not_respond_at_the_address_that_it_has_given_up() -> None:
     assert node.handle(StreamReceived(1, R1.address, ping)) == []
 
     assert not relay().receive("bob", routed("bob", "me")).of(PacketReceived)
+
+
+def test_reachable_node_that_has_moved_ignores_packets_for_its_previous_address() -> (
+    None
+):
+    """A relay forwards by key, so it delivers such packets to the new address."""
+    node = relay()
+    node.handle(AddressChanged(Address("10.1.2.3", 7946)))
+    node.link("anna", dialed=False)
+
+    output = node.receive("anna", routed("anna", "me", to_relayed=False))
+
+    assert not output.of(PacketReceived)
+
+
+@pytest.mark.parametrize(
+    ("address", "responder", "found"),
+    [(R2.address, "r1", True), (R1.address, "r1", False), (R2.address, "bob", False)],
+    ids=["confirmed", "wrong-address", "confirmed-by-a-non-relay"],
+)
+def test_node_that_cannot_connect_to_a_new_address_relies_on_its_relays(
+    address: Address, responder: str, found: bool
+) -> None:
+    node = laptop()
+    node.link("bob")
+    other = relay()
+
+    output = node.handle(CheckIdentity(key_of("r2"), address))
+    output += node.handle(IdentityChecked(key_of("r2"), address, found=False))
+    (response,) = other.receive("anna", output.of(SendIfRoom)[0].frame).of(SendIfRoom)
+    output += node.receive(responder, response.frame)
+    output += node.advance(10)
+
+    assert output.of(IdentityChecked) == [IdentityChecked(key_of("r2"), address, found)]
 
 
 @pytest.mark.parametrize("name", ["bob", "impostor"])

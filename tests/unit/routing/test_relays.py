@@ -38,7 +38,7 @@ def count_failing_dials(node: RoutingHarness, seconds: int) -> int:
 
 def test_node_prefers_relays_that_have_chat_and_that_others_use() -> None:
     node = RoutingHarness(Reachable.NO)
-    node.learn(reachable("a", **{"gc-kind": "member"}), reachable("b"), reachable("c"))
+    node.learn(reachable("a", has_chat=False), reachable("b"), reachable("c"))
     node.learn(reachable("d"), relayed("other", "d"))
 
     assert node.advance(1).dials() == ["d", "b"]

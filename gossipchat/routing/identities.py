@@ -1,0 +1,90 @@
+"""
+Check which key is at an address, when the usual TLS handshake is not possible.
+
+Membership accepts a member's new address or key only after such a check (see
+``membership.names``). A relayed node may be allowed to connect to nothing but its
+relays. It tries a handshake too, but also asks them what theirs have shown.
+"""
+
+from gossipchat.membership.events import CheckIdentity, IdentityChecked
+from gossipchat.routing.directory import address_hash
+from gossipchat.routing.events import Effect, PassUp, SendIfRoom
+from gossipchat.routing.state import PendingCheck, RoutingState, after
+from gossipchat.types import AuthorKey, relayed_address
+from gossipchat.wire.frames import AddressQuery
+
+QUERY_INTERVAL = 0.25
+"""Seconds between queries. The relays may not have finished their own checks yet."""
+
+GRACE_PERIOD = 1.0
+"""Seconds for which the relays can still overrule a failed handshake."""
+
+
+def check(state: RoutingState, request: CheckIdentity, now: float) -> list[Effect]:
+    """Start a handshake, unless the address itself shows which key it belongs to."""
+    if request.address.is_relayed:
+        found = request.address == relayed_address(request.key)
+        return [PassUp(IdentityChecked(request.key, request.address, found=found))]
+    if not state.is_relayed:
+        return [request]
+    # Membership limits the number of checks that are in progress.
+    pending = PendingCheck(request)
+    state.checks[request.key, address_hash(request.address)] = pending
+    return [request, *_ask_relays(state, pending, now)]
+
+
+def handle_result(
+    state: RoutingState, result: IdentityChecked, now: float
+) -> list[Effect]:
+    """Pass on the result of a handshake, unless a relay may yet overrule a failure."""
+    key = (result.key, address_hash(result.address))
+    if key in state.checks and not result.found:
+        state.checks[key].deadline = now + GRACE_PERIOD
+        return []
+    state.checks.pop(key, None)
+    return [PassUp(result)]
+
+
+def handle_query(
+    state: RoutingState, peer: AuthorKey, query: AddressQuery
+) -> list[Effect]:
+    """Respond to a relayed member's query, or handle a relay's response to ours."""
+    if query.is_confirmed is None:
+        response = AddressQuery(
+            target=query.target,
+            address_hash=query.address_hash,
+            is_confirmed=_has_accepted(state, query),
+        )
+        return [SendIfRoom(link=state.links[peer].number, frame=response)]
+    if not query.is_confirmed or peer not in state.relays:
+        return []
+    pending = state.checks.pop((query.target, query.address_hash), None)
+    if pending is None:
+        return []
+    # Membership ignores the result of the handshake when that arrives later.
+    return [PassUp(IdentityChecked(query.target, pending.request.address, found=True))]
+
+
+def _has_accepted(state: RoutingState, query: AddressQuery) -> bool:
+    if query.target == state.key:
+        return address_hash(state.address) == query.address_hash
+    member = state.members.get(query.target)
+    if member is None or not member.is_live:
+        return False
+    return address_hash(member.address) == query.address_hash
+
+
+def _ask_relays(state: RoutingState, pending: PendingCheck, now: float) -> list[Effect]:
+    request = pending.request
+    key = (request.key, address_hash(request.address))
+    if state.checks.get(key) is not pending:
+        return []
+    if now >= pending.deadline:
+        del state.checks[key]
+        return [PassUp(IdentityChecked(request.key, request.address, found=False))]
+    query = AddressQuery(target=request.key, address_hash=address_hash(request.address))
+    effects: list[Effect] = [
+        SendIfRoom(link=state.links[relay].number, frame=query)
+        for relay in state.linked_relays()
+    ]
+    return [*effects, after(QUERY_INTERVAL, _ask_relays, pending)]
