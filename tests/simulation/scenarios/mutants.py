@@ -334,14 +334,16 @@ class ClosesWithoutReason(SimulatedLinks):
 
 
 MUTANTS = {
-    "never-refutes": Mutant(Components(membership=NeverRefutes), script=PAUSE_SCRIPT),
+    "never-refutes": Mutant(
+        Components(membership=NeverRefutes), script=PAUSE_SCRIPT, known_seed=4
+    ),
     "declares-suspects-dead": Mutant(
         Components(membership=DeclaresSuspectsDead),
         config=MembershipConfig(indirect_checks=0),
     ),
     "no-failure-detection": Mutant(config=NO_FAILURE_DETECTION, known_seed=1),
     "no-active-healing": Mutant(
-        config=MembershipConfig(reconnect_pings=0.0, heal=False), known_seed=48
+        config=MembershipConfig(reconnect_pings=0.0, heal=False), known_seed=39
     ),
     "delivers-before-persisting": Mutant(Components(chat=DeliversBeforePersisting)),
     "delivers-only-local-messages": Mutant(Components(chat=DeliversOnlyLocalMessages)),
