@@ -91,6 +91,16 @@ class Address(NamedTuple):
         """Whether the address stands for a member that cannot accept connections."""
         return self.host.startswith(RELAYED_PREFIX)
 
+    @property
+    def is_loopback(self) -> bool:
+        """Whether the address refers to the local host."""
+        return self.host.startswith("127.") or self.host == "::1"
+
+    @property
+    def is_private(self) -> bool:
+        """Whether the address has a meaning only inside one organization's network."""
+        return _is_private_host(self.host)
+
     def __str__(self) -> str:
         """Format the address as ``host:port``, with brackets around an IPv6 host."""
         host = f"[{self.host}]" if ":" in self.host else self.host
@@ -100,6 +110,21 @@ class Address(NamedTuple):
 @lru_cache(maxsize=4096)
 def _pack_host(host: str) -> bytes:
     return ipaddress.ip_address(host).packed
+
+
+_PRIVATE_NETWORKS = tuple(
+    ipaddress.ip_network(network)
+    for network in (
+        *("10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16"),
+        *("100.64.0.0/10", "169.254.0.0/16", "fc00::/7"),
+    )
+)
+
+
+@lru_cache(maxsize=4096)
+def _is_private_host(host: str) -> bool:
+    address = ipaddress.ip_address(host)
+    return any(address in network for network in _PRIVATE_NETWORKS)
 
 
 @lru_cache(maxsize=4096)

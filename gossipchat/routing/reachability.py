@@ -11,8 +11,6 @@ a LAN it takes three round trips. A test whose request fails has no result, so a
 partition does not turn anyone into a relayed member.
 """
 
-import ipaddress
-from functools import lru_cache
 from math import inf
 
 from msgspec import Struct
@@ -82,14 +80,6 @@ FIRST_RELAYED_INTERVAL = 15.0
 
 MAX_RELAYED_INTERVAL = 300.0
 
-_PRIVATE_NETWORKS = tuple(
-    ipaddress.ip_network(network)
-    for network in (
-        *("10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16"),
-        *("100.64.0.0/10", "169.254.0.0/16", "fc00::/7"),
-    )
-)
-
 
 class DialBackStream(Struct, frozen=True, eq=False):
     """The handle for a stream that this node opens as a tester."""
@@ -105,7 +95,7 @@ def handle_ping(
     if ping.source_node == REQUEST_MARKER:
         return _handle_request(state, event, ping, now)
     if ping.source_node == RELAYED_REQUEST_MARKER:
-        effects = _follow_neighbor(state, event.source, now)
+        effects = _follow_neighbor(state, event.source, ping, now)
         return effects + _handle_request(state, event, ping, now)
     test = state.tests.get(ping.seq_no)
     if ping.node or test is None:
@@ -118,15 +108,20 @@ def handle_ping(
     return [ack, *_conclude(state, test, test.reply, now)] if test.reply else [ack]
 
 
-def _follow_neighbor(state: RoutingState, source: Address, now: float) -> list[Effect]:
+def _follow_neighbor(
+    state: RoutingState, source: Address, request: Ping, now: float
+) -> list[Effect]:
     """
     Become relayed if a relayed member on our LAN is about to bring us into its cluster.
 
     This happens when the member responds to our discovery beacon. It would otherwise
     gossip our private address.
     """
+    # A router or proxy on our subnet makes the members behind it look like neighbors.
+    if request.source is not None and request.source.host != source.host:
+        return []
     is_neighbor = _is_testable(state, source) and state.is_on_our_subnet(source)
-    if state.is_relayed or not is_neighbor or _knows_live_reachable_member(state):
+    if state.is_relayed or not is_neighbor or not _is_newcomer(state):
         return []
     return [*_switch(state, now, is_relayed=True), *state.announce()]
 
@@ -344,15 +339,14 @@ def _should_be_relayed(
     if reply.is_relayed:
         # A neighbor behind the same router can always connect to us. Assume that we
         # need relays as it does, until a reachable member shows otherwise.
-        is_newcomer = not _knows_live_reachable_member(state)
-        return state.is_relayed or (reply.has_relay and is_newcomer)
+        return state.is_relayed or (reply.has_relay and _is_newcomer(state))
     if test.was_reached:
         return state.is_relayed and not _speaks_for_everyone(state, test, reply)
     if state.is_relayed or not schedule.is_confirmed:
         return True
     # Other members can connect to us, so this one may be broken or lying. Believe it
     # only if it is evidently on the far side of a NAT.
-    is_public = _is_private(test.address) and not _is_private(test.tester)
+    is_public = test.address.is_private and not test.tester.is_private
     return _shows_nat(test) and (test.is_join or is_public)
 
 
@@ -385,8 +379,9 @@ def _is_outside(state: RoutingState, address: Address) -> bool:
     return _network_of(address) != _network_of(state.local_address)
 
 
-def _knows_live_reachable_member(state: RoutingState) -> bool:
-    return any(member.can_relay and member.is_live for member in state.members)
+def _is_newcomer(state: RoutingState) -> bool:
+    # Relayed members count too. A node that knows only those may be their only relay.
+    return not any(member.is_live for member in state.members)
 
 
 def _is_relayed_and_online(state: RoutingState, now: float) -> bool:
@@ -537,29 +532,19 @@ def _choose_tester(state: RoutingState, now: float) -> AuthorKey | None:
         reachable = [member for member in state.members if member.can_relay]
         live = [member for member in reachable if member.status is Status.ALIVE]
         # After a move, the members that we can still reach are probably public ones.
-        public = [member for member in reachable if not _is_private(member.address)]
+        public = [member for member in reachable if not member.address.is_private]
         preferred = (public or live) if schedule.turn % 2 == 1 else live
         candidates = [member.key for member in preferred or reachable]
     return state.rng.choice(candidates) if candidates else None
 
 
 def _is_testable(state: RoutingState, tester: Address) -> bool:
-    is_local = _is_loopback(tester) or _is_loopback(state.local_address)
+    is_local = tester.is_loopback or state.local_address.is_loopback
     return state.setting is Reachable.AUTO and not is_local
 
 
 def _shows_nat(test: ReachabilityTest) -> bool:
     return test.reply is not None and test.reply.observed_host != test.address.host
-
-
-def _is_loopback(address: Address) -> bool:
-    return address.host.startswith("127.") or address.host == "::1"
-
-
-@lru_cache(maxsize=4096)
-def _is_private(address: Address) -> bool:
-    host = ipaddress.ip_address(address.packed)
-    return any(host in network for network in _PRIVATE_NETWORKS)
 
 
 def _network_of(address: Address) -> bytes:

@@ -31,6 +31,7 @@ from tests.unit.routing.builders import (
     RoutingHarness,
     key_of,
     reachable,
+    relayed,
 )
 
 SEED = reachable("seed")
@@ -183,8 +184,29 @@ def test_node_that_joins_through_a_relayed_neighbor_follows_it_if_it_has_a_relay
     assert node.routing.is_relayed is has_relay
 
 
+def test_only_relay_stays_reachable_when_a_client_on_its_subnet_asks_for_a_test() -> (
+    None
+):
+    request = request_join(node_at_home(), LAN_ADDRESS)
+    relay = RoutingHarness()
+    relay.learn(relayed("anna"))
+
+    relay.handle(StreamReceived(1, LAN_ADDRESS, request.message))
+
+    assert not relay.routing.is_relayed
+
+
+def test_node_does_not_take_a_router_or_proxy_on_its_subnet_for_a_neighbor() -> None:
+    request = request_join(node_at_home(), LAN_ADDRESS)
+    restarted_relay = RoutingHarness()
+
+    restarted_relay.handle(StreamReceived(1, COLLEAGUE.address, request.message))
+
+    assert not restarted_relay.routing.is_relayed
+
+
 @pytest.mark.parametrize(
-    ("source", "follows"), [(COLLEAGUE.address, True), (Address(ROUTER, 50000), False)]
+    ("source", "follows"), [(LAN_ADDRESS, True), (Address(ROUTER, 50000), False)]
 )
 def test_newcomer_becomes_relayed_before_a_relayed_neighbor_joins_through_it(
     source: Address, follows: bool
