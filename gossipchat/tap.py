@@ -28,6 +28,7 @@ from gossipchat.chat.messages import clean_nick
 from gossipchat.client.connection import DATA_DIR_ENV_VAR, default_data_dir
 from gossipchat.errors import RefusedError, UsageError
 from gossipchat.locks import DATA_DIR_LOCK, is_locked
+from gossipchat.net.config import ProxyConfig
 from gossipchat.node import pid_file
 from gossipchat.node.data_dir import read_json
 from gossipchat.node.settings import (
@@ -66,6 +67,7 @@ HELP_SECTIONS = {
         "listen HOST[:PORT]",
         "advertise HOST[:PORT]",
         "reachable auto|yes|no",
+        "proxy URL",
         "discover yes|no",
         "label TEXT",
         "profile lan|wan|local",
@@ -177,6 +179,8 @@ class Options(usage.Options):
         ["reachable", None, None, "Whether other members can connect to this node. If"
          " not, it uses two of them as relays. Default: auto, which tests this, unless"
          " --advertise is given."],
+        ["proxy", None, None, "HTTP proxy for members that cannot be reached directly,"
+         " as http://[USER:PASSWORD@]HOST:PORT, or 'none'. Default: $HTTPS_PROXY."],
         ["discover", None, None, "Find members with the same key on the LAN. Default:"
          " yes if the node has a key and listens on the network."],
         ["name", None, None, "Name of this node, unique in the cluster. Default: the"
@@ -375,7 +379,11 @@ def build_settings(
         data_dir = default_data_dir()
     options |= _read_invite_options(data_dir, overridden=options)
 
-    values: dict[str, Any] = {"data": data_dir, "nick": _default_nick()}
+    values: dict[str, Any] = {
+        "data": data_dir,
+        "nick": _default_nick(),
+        "proxy": ProxyConfig.from_environment(os.environ),
+    }
     for name, value in options.items():
         if name not in ALL_TABLES:
             field_name = REPEATABLE_OPTIONS.get(name, name.replace("-", "_"))
@@ -523,7 +531,8 @@ def _parse_value(name: str, value: object) -> object:
             raise UsageError(f"--discover {value}: expected yes or no")
         return value == "yes"
     if not isinstance(value, str):
-        raise UsageError(f"{name} = {value!r}: expected a string")
+        shown = name if name == "proxy" else f"{name} = {value!r}"  # Hide any password.
+        raise UsageError(f"{shown}: expected a string")
     parser = _TEXT_PARSERS.get(name)
     return parser(name, value) if parser else value
 
@@ -550,10 +559,15 @@ def _parse_endpoint(name: str, text: str) -> str:
     return text
 
 
+def _parse_proxy(name: str, text: str) -> ProxyConfig | None:
+    return None if text == "none" else ProxyConfig.parse(text, os.environ)
+
+
 _TEXT_PARSERS: dict[str, Callable[[str, str], object]] = {
     "seed": _parse_address,
     "listen": _parse_address,
     "advertise": _parse_address,
+    "proxy": _parse_proxy,
     "data": _parse_path,
     "keyring": _parse_path,
     "irc": _parse_endpoint,

@@ -222,6 +222,7 @@ def status_object(node: ChatNode, status: NodeStatus) -> JsonObject:
         "relayed": status.is_relayed,
         "relays": list(status.relays),
         "relay_clients": status.relay_clients,
+        "proxy": status.proxy,
         "silent_seeds": list(status.silent_seeds),
         "links": len(status.linked),
         "linked": list(status.linked),

@@ -425,6 +425,8 @@ def format_status(status: JsonObject) -> list[str]:
     ]
     if "metrics" in frontends:
         rows.append(("metrics", frontends["metrics"]))
+    if status["proxy"]:
+        rows.append(("proxy", status["proxy"]))
     if status["unreachable"]:
         rows.append(("unreachable", ", ".join(status["unreachable"])))
     if status["healthy"]:

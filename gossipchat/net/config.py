@@ -1,6 +1,15 @@
-"""Timeouts and limits for the network transport."""
+"""Timeouts, limits and proxy settings for the network transport."""
 
+import ipaddress
+from collections.abc import Mapping
 from dataclasses import dataclass, field
+from typing import Self
+from urllib.parse import unquote_to_bytes, urlsplit
+
+from gossipchat.errors import UsageError
+from gossipchat.types import Address
+
+HTTP_PORT = 80
 
 
 @dataclass(frozen=True)
@@ -50,3 +59,82 @@ class NetConfig:
 
     receive_buffer_bytes: int = field(default=4 << 20, metadata={"least": 1})
     """Requested size of the UDP receive buffer. The operating system may grant less."""
+
+
+@dataclass(frozen=True)
+class ProxyConfig:
+    """An HTTP proxy. Neither ``str`` nor ``repr`` shows its credentials."""
+
+    host: str
+    port: int
+    credentials: bytes | None = field(default=None, repr=False)
+    """``USER:PASSWORD``, for basic authentication."""
+    exclusions: tuple[str, ...] = ()
+    """The entries of ``NO_PROXY``."""
+
+    @classmethod
+    def parse(cls, url: str, environment: Mapping[str, str]) -> Self:
+        """
+        Parse ``[http://][USER:PASSWORD@]HOST[:PORT]``, and read ``NO_PROXY``.
+
+        Raises:
+            UsageError: The URL is invalid. The message does not quote it, because it
+                may contain a password.
+        """
+        invalid = UsageError(
+            "--proxy: expected http://HOST:PORT, http://USER:PASSWORD@HOST:PORT or"
+            " none. Percent-encode any special characters in the password"
+        )
+        try:
+            parts = urlsplit(url if "://" in url else f"http://{url}")
+            port = parts.port or HTTP_PORT
+        except ValueError:
+            raise invalid from None
+        # An unescaped "/", "?" or "#" would turn part of the password into the address.
+        has_suffix = parts.path.strip("/") or parts.query or parts.fragment
+        if parts.scheme != "http" or not parts.hostname or has_suffix:
+            raise invalid
+
+        credentials = None
+        if parts.username is not None:
+            credentials = unquote_to_bytes(f"{parts.username}:{parts.password or ''}")
+        exclusions = _get_variable(environment, "no_proxy").lower().replace(",", " ")
+        return cls(
+            host=parts.hostname,
+            port=port,
+            credentials=credentials,
+            exclusions=tuple(exclusions.split()),
+        )
+
+    @classmethod
+    def from_environment(cls, environment: Mapping[str, str]) -> Self | None:
+        """
+        Return the proxy that ``HTTPS_PROXY`` names, if any.
+
+        An unusable value, such as a SOCKS proxy, is ignored. It was probably set for
+        another program, and must not keep the node from starting.
+        """
+        try:
+            return cls.parse(_get_variable(environment, "https_proxy"), environment)
+        except UsageError:
+            return None
+
+    def excludes(self, host: str) -> bool:
+        """Return whether ``NO_PROXY`` covers a host name or an IP address."""
+        return any(_matches(host.lower(), entry) for entry in self.exclusions)
+
+    def __str__(self) -> str:
+        return str(Address(self.host, self.port))
+
+
+def _get_variable(environment: Mapping[str, str], name: str) -> str:
+    """Look up both spellings of a variable. As in curl, lowercase takes precedence."""
+    return environment.get(name) or environment.get(name.upper(), "")
+
+
+def _matches(host: str, entry: str) -> bool:
+    try:
+        return ipaddress.ip_address(host) in ipaddress.ip_network(entry, strict=False)
+    except ValueError:
+        domain = entry.lstrip("*.")
+        return entry == "*" or host == domain or host.endswith(f".{domain}")

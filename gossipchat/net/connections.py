@@ -9,7 +9,6 @@ clients can tie up.
 from __future__ import annotations
 
 import ipaddress
-import os
 import time
 from collections import Counter
 from collections.abc import Callable
@@ -31,6 +30,7 @@ from gossipchat.log.entry import clamp_wall_ms
 from gossipchat.membership.events import PacketRejected
 from gossipchat.memory import MemoryUsage
 from gossipchat.net.config import NetConfig
+from gossipchat.net.proxy import ConnectionRace, Proxy, describe_connect_error
 from gossipchat.peer import Event
 from gossipchat.types import Address, AuthorKey, BoundedDict, NodeName
 from gossipchat.wire.keyring import KeyRing
@@ -95,6 +95,7 @@ class NetContext:
     has_log: bool = True
     """Whether this node stores chat messages. Peers learn this from its hello frame."""
     wall_ms: Callable[[], int] = wall_ms
+    proxy: Proxy | None = None
 
     def __post_init__(self) -> None:
         self.key = AuthorKey(self.identity.public_key().public_bytes_raw())
@@ -262,15 +263,26 @@ class TcpConnection(Protocol, ClientFactory):
         self.outcome: Deferred[Any] = Deferred()
         self.closed: Deferred[None] = Deferred()
         self.is_ended = False
-        self._connector: IConnector | None = None
+        self._connector: IConnector | ConnectionRace | None = None
         self._timer: IDelayedCall | None = None
         net.connections[self] = None
 
     def connect(self, timeout: float | None = None) -> None:
-        """Start connecting to the peer, with an optional timeout in seconds."""
+        """
+        Start connecting to the peer.
+
+        Args:
+            timeout: Seconds after which the attempt fails. An attempt that may use the
+                proxy continues until the connection is aborted.
+        """
+        proxy = self.net.proxy
         if self.net.is_stopped:
             self.abort(UnreachableError(NODE_STOPPED))
-        elif not self.is_ended:
+        elif self.is_ended:
+            return
+        elif proxy is not None and proxy.applies_to(self.address):
+            self._connector = ConnectionRace(proxy, self.address, factory=self)
+        else:
             host, port = self.address
             self._connector = self.net.reactor.connectTCP(host, port, self, timeout)
 
@@ -301,7 +313,7 @@ class TcpConnection(Protocol, ClientFactory):
         self.is_ended = True
         self.release_quotas()
         if exc is not None:
-            self.settle(Failure(exc))
+            self.settle(Failure(self._add_proxy_error(exc)))
         if self.transport is None:
             if self._connector is not None:
                 self._connector.disconnect()
@@ -336,15 +348,22 @@ class TcpConnection(Protocol, ClientFactory):
 
     def clientConnectionFailed(self, connector: IConnector, reason: Failure) -> None:
         """Fail ``outcome`` with an ``UnreachableError`` that describes the cause."""
-        self._connector = None
+        if not isinstance(self._connector, ConnectionRace):
+            self._connector = None
         refused = bool(reason.check(error.ConnectionRefusedError))
         if refused:
             message = f"{self.address} refused the connection: nothing is listening"
         else:
-            code = getattr(reason.value, "osError", None)
-            detail = os.strerror(code) if isinstance(code, int) else reason.value
-            message = f"{self.address} is unreachable: {detail}"
+            message = f"{self.address} is unreachable: {describe_connect_error(reason)}"
         self.abort(UnreachableError(message, refused=refused))
+
+    def _add_proxy_error(self, exc: PeerError) -> PeerError:
+        """Explain why the proxy did not help, if the peer could not be reached."""
+        race = self._connector
+        if self.transport is not None or not isinstance(race, ConnectionRace):
+            return exc
+        refused = isinstance(exc, UnreachableError) and exc.refused
+        return UnreachableError(f"{exc}, and {race.proxy_error}", refused=refused)
 
     def _cancel_timer(self) -> None:
         if self._timer is not None and self._timer.active():

@@ -48,6 +48,7 @@ from gossipchat.net.addresses import (
 )
 from gossipchat.net.connections import ClockOffsetMeasured, wall_ms
 from gossipchat.net.discovery import Discovery
+from gossipchat.net.proxy import Proxy
 from gossipchat.net.transport import Transport
 from gossipchat.node import data_dir
 from gossipchat.node.async_utils import (
@@ -275,6 +276,7 @@ class RunningMember:
             keyring=self.keyring,
             label=settings.label.encode(),
             has_log=self.has_chat,
+            proxy=Proxy(self._reactor, settings.proxy) if settings.proxy else None,
         )
         self.key = self.transport.key
         self.memory_sources += [
@@ -342,7 +344,7 @@ class RunningMember:
         errors = []
         for host, port in parsed_seeds:
             try:
-                addresses += await resolve(self._reactor, host, port)
+                addresses += await self._resolve_seed(host, port)
             except AddressUnavailableError as exc:
                 errors.append(str(exc))
 
@@ -672,6 +674,7 @@ class RunningMember:
             is_reachable=self._inbound.is_reachable,
             is_relayed=self.peer.routing.is_relayed,
             relays=self.peer.routing.relay_names(),
+            proxy=self._proxy_in_use(),
             relay_clients=self.peer.routing.client_count(),
         )
 
@@ -838,10 +841,20 @@ class RunningMember:
             return None
         return source_address_for(host)
 
+    async def _resolve_seed(self, host: str, port: int) -> Sequence[Address]:
+        addresses = await resolve(self._reactor, host, port)
+        if self.transport.proxy is not None:
+            self.transport.proxy.record_name(host, addresses)
+        return addresses
+
+    def _proxy_in_use(self) -> str | None:
+        proxy = self.transport.proxy
+        return str(proxy.config) if proxy is not None and proxy.is_needed else None
+
     def _schedule_joins(self, stored: StoredState) -> None:
         self._seeds = Seeds(
             reactor=self._reactor,
-            resolve=partial(resolve, self._reactor),
+            resolve=self._resolve_seed,
             request_join=self._request_join,
             is_live_at=self._has_live_member_at,
             warnings=self._warnings.local,

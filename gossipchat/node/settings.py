@@ -17,6 +17,7 @@ from typing import Any, NamedTuple, Self
 from gossipchat.chat.messages import validate_nick
 from gossipchat.errors import ConfigError, RefusedError, UsageError
 from gossipchat.membership.identity import MAX_NAME_BYTES, RESERVED_TAGS
+from gossipchat.net.config import ProxyConfig
 from gossipchat.routing.events import Reachable
 from gossipchat.types import DEFAULT_PORT, escape_invisible
 
@@ -110,6 +111,7 @@ class NodeSettings:
     ``gossipchat.node.auto_listen``."""
     advertise: HostPort | None = None
     reachable: str = "auto"
+    proxy: ProxyConfig | None = None
     name: str | None = None
     seeds: tuple[HostPort, ...] = ()
     discover: bool | None = None

@@ -112,6 +112,8 @@ class NodeStatus(Struct, frozen=True):
     """Whether this node cannot accept connections, and therefore uses relays."""
     relays: tuple[NodeName, ...] = ()
     """The relays to which this node has a link."""
+    proxy: str | None = None
+    """The proxy's HOST:PORT, if the latest connection to a public address used it."""
     relay_clients: int = 0
     """The number of relayed members that have a link to this reachable node."""
 

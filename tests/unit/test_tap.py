@@ -19,6 +19,8 @@ def isolated_environment(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Non
     (tmp_path / "etc").mkdir()
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("XDG_DATA_HOME", "/data")
+    for name in ("https_proxy", "HTTPS_PROXY", "no_proxy", "NO_PROXY"):
+        monkeypatch.delenv(name, raising=False)
 
 
 def parse(command_line: str = "", config: str = "") -> NodeSettings:
@@ -247,3 +249,24 @@ def test_help_lists_every_option_once_with_its_full_description() -> None:
     for name in listed:
         assert " ".join(options.docs[name].split()) in " ".join(help_text.split())
     assert max(len(line) for line in help_text.splitlines()) <= HELP_WIDTH
+
+
+def test_proxy_option_overrides_the_environment(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setenv("HTTPS_PROXY", "http://from-environment:3128")
+
+    assert str(parse().proxy) == "from-environment:3128"
+    assert str(parse(config='proxy = "from-file:1"').proxy) == "from-file:1"
+    assert str(parse("--proxy http://from-option").proxy) == "from-option:80"
+    assert parse("--proxy none").proxy is None
+
+
+@pytest.mark.parametrize(
+    "config", ['proxy = "socks5://al:secret@host"', 'proxy = ["al:secret@host"]']
+)
+def test_invalid_proxy_is_rejected_without_showing_its_password(config: str) -> None:
+    with pytest.raises(usage.UsageError, match="proxy: expected") as raised:
+        parse(config=config)
+
+    assert "secret" not in str(raised.value)
