@@ -9,6 +9,7 @@ import pytest
 
 from tests.e2e.harness import Lab
 from tests.e2e.harness.namespaces import NamespaceLab, namespaces_unavailable_reason
+from tests.e2e.harness.nat import NatLab, nat_unavailable_reason
 
 
 @pytest.fixture
@@ -37,6 +38,16 @@ def wired(request: pytest.FixtureRequest) -> Iterator[NamespaceLab]:
     if reason := namespaces_unavailable_reason():
         pytest.skip(reason)
     lab = NamespaceLab(noter(request))
+    yield lab
+    assert_clean(lab)
+
+
+@pytest.fixture
+def internet(request: pytest.FixtureRequest) -> Iterator[NatLab]:
+    """Provide a lab with public hosts and home routers, for testing NAT."""
+    if reason := nat_unavailable_reason():
+        pytest.skip(reason)
+    lab = NatLab(noter(request))
     yield lab
     assert_clean(lab)
 

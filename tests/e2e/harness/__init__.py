@@ -7,6 +7,7 @@ This package exports the most commonly used names. Import the rest from these mo
 - ``history``: generates a large message history.
 - ``irc_clients``: runs third-party IRC clients.
 - ``namespaces``: runs nodes in network namespaces that can be partitioned.
+- ``nat``: puts those namespaces behind the home routers of ``routers``.
 - ``processes``: inspects processes and skews their clocks.
 - ``serf``: runs Serf agents.
 - ``terminal``: drives programs through a pty or tmux.

@@ -43,12 +43,22 @@ def namespaces_unavailable_reason() -> str:
 
 
 class NamespaceLab(Lab):
-    """A lab with one namespace per node. Start the nodes with ``OPEN`` or a key."""
+    """
+    A lab with one namespace per node. Start the nodes with ``OPEN`` or a key.
 
-    def __init__(self, record_timing: Callable[[str, float], None]) -> None:
+    Args:
+        record_timing: Receives the time that each wait took.
+        network: The first three bytes of the hosts' addresses. By default, a random
+            private network is used.
+    """
+
+    def __init__(
+        self, record_timing: Callable[[str, float], None], network: str = ""
+    ) -> None:
         super().__init__(record_timing)
         self._bridge = random_namespace_name()
-        self._net = f"10.{SystemRandom().randrange(64, 128)}"
+        self._net = network or f"10.{SystemRandom().randrange(64, 128)}.0"
+        self._namespaces: list[str] = []
         self._hosts: list[str] = []
         build_bridge(self._bridge)
 
@@ -57,7 +67,7 @@ class NamespaceLab(Lab):
         if name not in self._hosts:
             self._hosts.append(name)
             self._create_host(name)
-        return f"{self._net}.0.{self._hosts.index(name) + 1}"
+        return f"{self._net}.{self._hosts.index(name) + 1}"
 
     def command_prefix(self, name: str) -> tuple[str, ...]:
         """Return the prefix that runs a command in the named node's namespace."""
@@ -116,21 +126,26 @@ class NamespaceLab(Lab):
     def close(self) -> None:
         """Close the lab and delete its namespaces."""
         super().close()
-        for name in self._hosts:
-            ip("netns", "delete", self._namespace(name))
+        for namespace in self._namespaces:
+            ip("netns", "delete", namespace)
         ip("netns", "delete", self._bridge)
 
     def _create_host(self, name: str) -> None:
-        namespace = self._namespace(name)
+        namespace = self._create_namespace(name)
         port = self._port(name)
-        ip("netns", "add", namespace)
         peer = ("type", "veth", "peer", "name", INTERFACE, "netns", namespace)
         ip("-n", self._bridge, "link", "add", port, *peer)
         ip("-n", self._bridge, "link", "set", port, "master", "bridge0", "up")
-        for interface in ("lo", INTERFACE):
-            ip("-n", namespace, "link", "set", interface, "up")
+        ip("-n", namespace, "link", "set", INTERFACE, "up")
         address = f"{self.host_of(name)}/16"
         ip("-n", namespace, "address", "add", address, "dev", INTERFACE)
+
+    def _create_namespace(self, name: str) -> str:
+        namespace = self._namespace(name)
+        ip("netns", "add", namespace)
+        self._namespaces.append(namespace)
+        ip("-n", namespace, "link", "set", "lo", "up")
+        return namespace
 
     def _namespace(self, name: str) -> str:
         return f"{self._bridge}-{name}"
