@@ -15,11 +15,14 @@ model of memberlist with Serf's reconnect logic. It ignores false positives in t
 round trip after the partition, when no member can know that it has ended.
 
 With --real, each member is a process in its own network namespace. This requires root,
-ip and nft, and can include Serf or kinship in the same run.
+ip and nft, and can include Serf or kinship in the same run. With --relayed, some
+members are behind masquerading routers. A side that loses its relays has to find new
+ones, and its members are isolated from each other if it has no reachable member.
 
 Examples:
     python bench/partition_recovery.py --members 16 --seeds 5
     sudo python bench/partition_recovery.py --real --durations 30 --seeds 3 --with serf
+    sudo python bench/partition_recovery.py --real --durations 30 --relayed 12
 """
 
 import statistics
@@ -208,6 +211,13 @@ def _parse_args(argv: Sequence[str] | None) -> Namespace:
         action="store_true",
         help="do not send messages during the partition (requires --real)",
     )
+    parser.add_argument(
+        "--relayed",
+        type=options.integer(0),
+        default=0,
+        metavar="COUNT",
+        help="put this many members behind NAT, each in its own home (requires --real)",
+    )
     options.add_network(parser, allow_loopback=False)
     options.add_name(parser)
     parser.add_argument(
@@ -218,6 +228,12 @@ def _parse_args(argv: Sequence[str] | None) -> Namespace:
     )
     args = options.parse(parser, argv)
     options.require_real(parser, args, "--no-messages", is_given=args.no_messages)
+    options.require_real(parser, args, "--relayed", is_given=bool(args.relayed))
+    if args.relayed >= args.members:
+        parser.error("--relayed must leave at least one member reachable")
+    systems = options.selected_systems(args)
+    if args.relayed and not all(system.is_gossipchat for system in systems):
+        parser.error("only gossipchat supports --relayed")
     return args
 
 

@@ -21,7 +21,7 @@ TEMP_DIR = Path("/tmp")
 
 NAMESPACE_DIR = Path("/run/netns")
 
-_NAMESPACE_PATTERN = re.compile(r"gcbench(?P<pid>[0-9a-f]+)n\d+(-\d+)?")
+_NAMESPACE_PATTERN = re.compile(r"gcbench(?P<pid>[0-9a-f]+)n\d+(-\d+r?)?")
 _WORK_DIR_PATTERN = re.compile(r"gcb-(?P<pid>[0-9a-f]+)-.*")
 
 _network_numbers = count()

@@ -62,6 +62,8 @@ class Host(ABC):
     ) -> None:
         self.name = name
         self.ip_address = ip_address
+        self.listen_address = ip_address
+        """The host's own address, which differs from ``ip_address`` behind NAT."""
         self.local_address = local_address
         self._command_prefix = command_prefix
         self._process: subprocess.Popen[bytes] | None = None

@@ -104,7 +104,8 @@ class Member:
         """Write the node's settings and keyring files, and return its command line."""
         command = [self.system.executable("gossipchat"), "node"]
         command += ["--name", self.name, "--data", str(self.data_dir)]
-        command += ["--listen", self.address, "--profile", PROFILE]
+        command += ["--listen", f"{self.host.listen_address}:{GOSSIP_PORT}"]
+        command += ["--profile", PROFILE]
         command += ["--irc", "none", "--web", "none"]
         if seed:
             command += ["--seed", seed]

@@ -36,6 +36,7 @@ from bench.harness.interfaces import (
 )
 from bench.harness.network_config import DEFAULT_NETWORK, NetworkConfig
 from bench.harness.packet_filter import PacketFilter, nft
+from tests.e2e.harness.routers import Router
 
 SKIPPED_EXIT_STATUS = int(os.environ.get("BENCH_SKIPPED_STATUS", "1"))
 """The exit status of a benchmark that cannot run any of the requested scenarios."""
@@ -48,9 +49,20 @@ CLONE_NEWNET = 0x40000000
 
 
 class NamespaceHost(Host):
-    """A network namespace with one interface that is connected to the bridge."""
+    """
+    A network namespace with one interface that is connected to the bridge.
 
-    def __init__(self, network_name: str, index: int, pairs: InterfacePairs) -> None:
+    A host behind NAT is connected through a router, which has its ``ip_address``.
+    """
+
+    def __init__(
+        self,
+        network_name: str,
+        index: int,
+        pairs: InterfacePairs,
+        *,
+        behind_nat: bool = False,
+    ) -> None:
         name = f"{network_name}-{index}"
         super().__init__(
             name=name,
@@ -63,12 +75,19 @@ class NamespaceHost(Host):
         self._bridge_port = f"{network_name[-8:]}.{index}"
         self._has_firewall = False
 
-        ip("netns", "add", name)
-        pairs.create(self._bridge_port, name, index)
+        # The edge is the namespace that is connected to the bridge.
+        edge = f"{name}r" if behind_nat else name
+        self._namespaces = {name, edge}
+        for namespace in self._namespaces:
+            ip("netns", "add", namespace)
+            ip("-n", namespace, "link", "set", "lo", "up")
+        pairs.create(self._bridge_port, edge, index)
         self._configure_bridge_port("master", "bridge0", "up")
-        for interface in ("lo", HOST_INTERFACE):
-            ip("-n", name, "link", "set", interface, "up")
-        ip("-n", name, "address", "add", f"{self.ip_address}/16", "dev", HOST_INTERFACE)
+        ip("-n", edge, "link", "set", HOST_INTERFACE, "up")
+        ip("-n", edge, "address", "add", f"{self.ip_address}/16", "dev", HOST_INTERFACE)
+        if behind_nat:
+            router = Router(edge, uplink=HOST_INTERFACE)
+            self.listen_address = router.attach(name, HOST_INTERFACE)
 
     def connect(self, port: int) -> socket.socket:
         """Open a TCP connection to a port on the namespace's loopback interface."""
@@ -117,9 +136,10 @@ class NamespaceHost(Host):
         )
 
     def close(self) -> None:
-        """Kill the host's processes and remove its namespace."""
+        """Kill the host's processes and remove its namespaces."""
         super().close()
-        remove_namespace(self.name)
+        for namespace in self._namespaces:
+            remove_namespace(namespace)
 
     def _configure_bridge_port(self, *settings: str) -> None:
         ip("-n", self._bridge_namespace, "link", "set", self._bridge_port, *settings)
@@ -182,9 +202,13 @@ class NamespaceNetwork:
 
     def add_host(self) -> NamespaceHost:
         """Create a host and connect it to the bridge."""
-        host = NamespaceHost(self.name, len(self.hosts), self.interface_pairs)
+        index = len(self.hosts)
+        behind_nat = self.config.is_behind_nat(index)
+        host = NamespaceHost(
+            self.name, index, self.interface_pairs, behind_nat=behind_nat
+        )
         loss = self.config.loss_percent / 100
-        if loss and self.config.is_sole_slow_host(len(self.hosts)):
+        if loss and self.config.is_sole_slow_host(index):
             self.packet_filter.make_lossy(loss, "saddr", host.ip_address)
             self.packet_filter.make_lossy(loss, "daddr", host.ip_address)
         elif loss and not self.config.one_slow_host:

@@ -23,6 +23,8 @@ class NetworkConfig:
     """The share of IP packets that are lost on every path that has the delay."""
     one_slow_host: bool = False
     """Whether the delay and loss apply only to the paths to and from one host."""
+    first_nat_host: int | None = None
+    """The index from which each host is behind a masquerading router of its own."""
     loopback: bool = False
     """Whether the members share the loopback interface instead of using namespaces."""
 
@@ -34,6 +36,10 @@ class NetworkConfig:
     def is_sole_slow_host(self, index: int) -> bool:
         """Return whether the host with this index is the only one that is delayed."""
         return self.one_slow_host and index == SLOW_HOST_INDEX
+
+    def is_behind_nat(self, index: int) -> bool:
+        """Return whether the host with this index is behind a router."""
+        return self.first_nat_host is not None and index >= self.first_nat_host
 
     @property
     def name_suffix(self) -> str:

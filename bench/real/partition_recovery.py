@@ -6,7 +6,7 @@ import statistics
 import time
 from argparse import Namespace
 from collections.abc import Callable, Sequence
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 from random import Random
 from typing import Any
@@ -77,6 +77,10 @@ class Recovery:
 def run(args: Namespace) -> None:
     """Run the benchmark, saving the results after each run, and print the table."""
     network = options.selected_network(args)
+    footnote = network.footnote
+    if args.relayed:
+        network = replace(network, first_nat_host=args.members - args.relayed)
+        footnote += f"\n{args.relayed} members were behind NAT, each in its own home.\n"
     name = _result_name(args, network)
     plan = [
         (duration, shape, system, seed)
@@ -102,10 +106,10 @@ def run(args: Namespace) -> None:
         )
         recoveries.append(recovery)
         data = {"network": asdict(network), "runs": list(map(asdict, recoveries))}
-        save_results(name, data, format_table(recoveries) + network.footnote)
+        save_results(name, data, format_table(recoveries) + footnote)
         report_progress(1, 1)
     draw_chart(name, recoveries)
-    print(format_table(recoveries) + network.footnote, end="")
+    print(format_table(recoveries) + footnote, end="")
 
 
 def measure(
@@ -300,6 +304,8 @@ def _result_name(args: Namespace, network: NetworkConfig) -> str:
     if args.shapes != list(PARTITION_SHAPES):
         name = "-".join([name, *args.shapes])
     name += network.name_suffix
+    if args.relayed:
+        name += f"-relayed{args.relayed}"
     if args.no_messages:
         name += "-no-messages"
     return name + options.name_suffix(args)
