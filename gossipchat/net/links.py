@@ -120,8 +120,9 @@ MAX_ROUTED_BACKLOG = 65_536
 """Bytes of routing frames that may be added to one link's write buffer once it is full.
 The allowance lets pings through while history is being transferred."""
 
-MAX_TOTAL_ROUTED_BACKLOG = 4 << 20
-"""The limit on such frames for all links together."""
+MAX_TOTAL_ROUTED_BACKLOG = 1 << 20
+"""The limit on such frames for all links together. It is well below
+``max_link_buffer_bytes``, so that packets are dropped before any link is closed."""
 
 KEY_MISMATCH = "has a different cluster key, or none: both nodes need the same key"
 

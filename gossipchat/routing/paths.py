@@ -16,7 +16,12 @@ from collections.abc import Iterator, Sequence
 from gossipchat.effects import Count
 from gossipchat.errors import DecodeError
 from gossipchat.membership.events import PacketReceived, SendPacket
-from gossipchat.routing.directory import RELAY_COUNT, KnownNode, address_hash
+from gossipchat.routing.directory import (
+    RELAY_COUNT,
+    UNKNOWN_SITE,
+    KnownNode,
+    address_hash,
+)
 from gossipchat.routing.events import Effect, PassUp, Route, RouteKind, SendIfRoom
 from gossipchat.routing.state import RoutingState
 from gossipchat.types import Address, AuthorKey, relayed_address
@@ -83,9 +88,11 @@ def describe(state: RoutingState, member: KnownNode, now: float) -> Route:
     if state.has_working_link(member.key, now):
         is_lan = state.is_relayed and member.address.is_relayed
         return Route(RouteKind.LAN if is_lan else RouteKind.LINK)
-    if state.lan_address_of(member, now) is not None:
-        return Route(RouteKind.LAN)
     via = state.members.names_of(choose_hops(state, member.key, now))
+    # Without a site to compare, a similar address is only a guess.
+    is_same_site = member.route.site == state.site != UNKNOWN_SITE
+    if state.lan_address_of(member, now) is not None and (is_same_site or not via):
+        return Route(RouteKind.LAN)
     return Route(RouteKind.RELAY, via=via) if via else Route(RouteKind.NONE)
 
 
