@@ -60,6 +60,10 @@ class UnsupportedError(RefusedError):
     """The request is unknown or is not implemented in this version."""
 
 
+class NoReachableMemberError(RefusedError):
+    """The request needs a member that accepts connections, and none is alive."""
+
+
 class NotAdmittedError(RefusedError):
     """
     A room mode prevents the user from entering the room.

@@ -8,6 +8,7 @@ from typing import Any
 
 from gossipchat.errors import (
     GossipChatError,
+    NoReachableMemberError,
     RateLimitError,
     RefusedError,
     StoreError,
@@ -24,6 +25,7 @@ JsonObject = dict[str, Any]
 ERROR_KINDS: dict[str, type[GossipChatError]] = {
     "unknown": UnsupportedError,
     "rate_limited": RateLimitError,
+    "no_reachable_member": NoReachableMemberError,
     "refused": RefusedError,
     "usage": UsageError,
     "store": StoreError,

@@ -11,7 +11,12 @@ import click
 
 from gossipchat.client.connection import Client, JsonObject, connect
 from gossipchat.client.formatting import escape_controls
-from gossipchat.errors import NodeNotRunningError, NodeStoppedError, RefusedError
+from gossipchat.errors import (
+    NodeNotRunningError,
+    NodeStoppedError,
+    NoReachableMemberError,
+    RefusedError,
+)
 from gossipchat.tui.background_node import BackgroundNode
 from gossipchat.tui.main import run_chat
 
@@ -30,6 +35,8 @@ def create_invite(client: Client, *, assume_yes: bool) -> JsonObject:
     """
     try:
         return client.request("invite")
+    except NoReachableMemberError:
+        raise  # A restart would not help.
     except RefusedError as exc:
         if not assume_yes:
             _confirm_restart(str(exc))

@@ -20,9 +20,18 @@ from urllib.parse import quote, unquote
 
 from msgspec import Struct
 
-from gossipchat.errors import GossipChatError, RefusedError, UsageError
+from gossipchat.errors import (
+    GossipChatError,
+    NoReachableMemberError,
+    RefusedError,
+    UsageError,
+)
 from gossipchat.membership.events import Member, Status
-from gossipchat.net.addresses import resolve_local_addresses
+from gossipchat.net.addresses import (
+    canonical_ip,
+    resolve_local_addresses,
+    source_address_for,
+)
 from gossipchat.node.data_dir import read_json, replace_file, write_json
 from gossipchat.node.settings import (
     ALL_INTERFACES,
@@ -75,8 +84,9 @@ class InviteManager(Struct):
             local_name: This node's name in the member list.
 
         Raises:
-            RefusedError: The node is not open to other hosts. See ``open``. Or it is
-                relayed, and no reachable member is alive.
+            RefusedError: The node is not open to other hosts. See ``open``.
+            NoReachableMemberError: The node is relayed, and no reachable member is
+                alive.
         """
         if self.keyring is None or not self.is_open:
             raise RefusedError(
@@ -93,7 +103,7 @@ class InviteManager(Struct):
             and not member.address.is_relayed
         ]
         if not nodes and any(member.address.is_relayed for member in self.members()):
-            raise RefusedError(NO_REACHABLE_MEMBER)
+            raise NoReachableMemberError(NO_REACHABLE_MEMBER)
         nodes.sort(key=lambda member: member.name != local_name)
         addresses = list(dict.fromkeys(str(member.address) for member in nodes))
 
@@ -113,7 +123,7 @@ class InviteManager(Struct):
         Raises:
             UsageError: The code is malformed.
             RefusedError: The node belongs to another cluster, or was started with
-                options that would override the invite.
+                options that would override the invite, or the code points to this node.
         """
         invite = _parse_invite(code)
         if self.keyring is not None and invite.key not in self.keyring.keys:
@@ -121,8 +131,22 @@ class InviteManager(Struct):
                 "this node has the key of another cluster; choose another directory"
                 " with --data DIR, or move keyring.json aside and restart the node"
             )
+        if self.keyring is None and all(map(self._is_our_address, invite.seeds)):
+            # Many homes use the same private addresses. The node would join itself,
+            # and report a healthy cluster of one.
+            raise RefusedError(
+                f"this code points to {invite.seeds[0]}, which is this node's own"
+                " address, so it was created on another private network; ask for a code"
+                " from a member that has a public address or a forwarded port"
+            )
         network = {"seed": invite.seeds, "label": invite.label}
         self._restart_with(network, key=invite.key)
+
+    def _is_our_address(self, seed: str) -> bool:
+        host, port = split_host_port(seed)
+        if port != self.settings.listen[1] or canonical_ip(host) is None:
+            return False
+        return source_address_for(host) == host
 
     def _restart_with(self, network: dict[str, Any], key: bytes) -> None:
         """Save network settings, and the key if the node has none, then restart."""

@@ -93,6 +93,7 @@ def test_refused_invite_operation_leaves_the_data_dir_unchanged(tmp_path: Path) 
         (node(member_hosts="a b").open, "other members and no key"),
         (partial(node(member_hosts="a b").accept, CODE), "other members and no key"),
         (partial(node(key=b"x" * 16).accept, CODE), "another cluster"),
+        (partial(node().accept, CODE.replace("10.0.0.2", "127.0.0.1")), "own address"),
         (node(listen="127.0.0.1:7000").open, "started with --listen"),
         (partial(node(seed="a:1").accept, CODE), "started with --seed"),
         (partial(node(label="x").accept, CODE), "started with --label"),

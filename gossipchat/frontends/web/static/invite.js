@@ -29,7 +29,7 @@ export class Invite extends Component {
     } catch (error) {
       if (error.kind === "lost") setTimeout(() => this.request("invite"), POLL_MS);
       else if (command === "accept") this.setState({ errorText: error.message });
-      else this.setState({ statusText: error.message, isClosed: true });
+      else this.setState({ statusText: error.message, isClosed: error.kind === "refused" });
     }
   }
 
