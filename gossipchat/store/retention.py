@@ -21,7 +21,7 @@ from typing import NamedTuple
 
 from msgspec import Struct, field
 
-from gossipchat.chat.messages import ROOM_CHANGE
+from gossipchat.chat.messages import ROOM_CHANGE, ROOM_KEY
 from gossipchat.log.clock import milliseconds
 from gossipchat.replication.events import FloorRaised
 from gossipchat.store import statements
@@ -47,6 +47,12 @@ MAX_STATE_BYTES = 16 << 20
 """Maximum size of an author's ``UsageAccount.STATE``. Deleting batches does not shrink
 that account, so the daily quota alone would not limit it."""
 
+ESTABLISHED_FRACTION = 1 / 2
+"""The part of all usage that belongs to established authors, at most."""
+
+MAX_ESTABLISHED_SHARE = 1 / 8
+"""The part of all usage that an established author may store, or have sent recently."""
+
 _BATCH_HLC = f"""coalesce(
     (SELECT hlc FROM entries WHERE feed = runs.feed AND seq = last), {2**63 - 1}
 )"""
@@ -64,7 +70,32 @@ _SELECT_USAGE = f"""
     SELECT author, sum(bytes),
         total(bytes) FILTER (WHERE account = '{UsageAccount.STATE}')
     FROM usage WHERE {EVICTABLE} GROUP BY author
+    ORDER BY (SELECT min(id) FROM feeds WHERE author = usage.author) NULLS LAST
 """
+"""A query for the usage of each author, starting with the one known the longest."""
+
+_KEYS = f"""
+    room_records WHERE payer = :author AND is_protected = 0 AND kind = '{ROOM_KEY}'
+"""
+
+_SELECT_KEY_BYTES = f"SELECT total({row_cost('room_records')}) FROM {_KEYS}"
+
+_DELETE_OBSOLETE_KEYS = f"""
+    DELETE FROM room_records WHERE rowid IN (
+        SELECT position FROM (
+            SELECT rowid AS position,
+                sum(length(body)) OVER (ORDER BY rowid) - length(body) AS bytes_before
+            FROM {_KEYS}
+            AND rowid NOT IN (SELECT max(rowid) FROM {_KEYS} GROUP BY room)
+            AND epoch NOT IN (
+                SELECT signed FROM feeds WHERE author = :author
+                AND EXISTS (SELECT 1 FROM runs WHERE feed = id)
+            )
+        ) WHERE bytes_before < :max_bytes LIMIT :limit
+    ) RETURNING {row_cost("room_records")}
+"""
+"""A statement that deletes the keys of feeds that have no batches left. It keeps an
+author's last key in each room, which shows that the author has joined."""
 
 _DELETE_NICKS = f"""
     DELETE FROM users WHERE author = :author
@@ -90,11 +121,12 @@ _DELETE_INTRODUCTION = f"""
 _SELECT_OLDEST_RECORDS = f"""
     SELECT rowid, {row_cost("room_records")}, kind = '{ROOM_CHANGE}'
         AND EXISTS (SELECT 1 FROM facts WHERE kind = 'room' AND key = room)
-    FROM room_records WHERE payer = ? AND is_protected = 0 ORDER BY rowid LIMIT ?
+    FROM room_records WHERE payer = ? AND is_protected = 0
+    ORDER BY kind = '{ROOM_CHANGE}', rowid LIMIT ?
 """
 """A query for an author's evictable room records, with their cost and whether they are
 statements. A change counts only if the room has a name on this node, which means that a
-local user has been invited to it."""
+local user has been invited to it. Changes come last, because a room depends on them."""
 
 
 class AuthorDay(NamedTuple):
@@ -132,6 +164,8 @@ class Step(Struct):
 class _Usage(NamedTuple):
     """An author's evictable data. The fields are in the order that ranks authors."""
 
+    pays_first: bool
+    """Whether the author is flooding and is not established."""
     flood_bytes: int
     """What the author has sent recently, or 0 if that is too little to be a flood."""
     total_bytes: int
@@ -253,6 +287,10 @@ class Retention:
         Authors who have recently sent a lot therefore come first, however much of that
         has already been deleted.
 
+        If many identities start at once, each has still sent little when the database
+        fills up. The authors that have been known the longest are therefore
+        *established*, and pay only after the others who have sent a lot.
+
         Every author keeps a *reserve* of half the average usage. A busy author thus
         never loses everything, and the reserves cannot add up to more than half of the
         space, so there is always an author to delete from.
@@ -274,11 +312,19 @@ class Retention:
     def _rank_authors(self) -> tuple[list[_Usage], int]:
         """Return the authors in the order in which they lose data, and the reserve."""
         rows = self._database.execute(_SELECT_USAGE).fetchall()
-        reserve = sum(total for _, total, _ in rows) // (2 * len(rows) or 1)
+        all_bytes = sum(total for _, total, _ in rows)
+        reserve = all_bytes // (2 * len(rows) or 1)
+        established_bytes_left = all_bytes * ESTABLISHED_FRACTION
+        max_share = all_bytes * MAX_ESTABLISHED_SHARE
         ranking = []
         for author, total, state in rows:
             recent = self._recent_bytes.get(author, 0)
+            is_modest = max(total, recent) <= max_share
+            is_established = is_modest and total <= established_bytes_left
+            if is_established:
+                established_bytes_left -= total
             usage = _Usage(
+                pays_first=recent > reserve and not is_established,
                 flood_bytes=recent if recent > reserve else 0,
                 total_bytes=total,
                 state_bytes=state,
@@ -291,8 +337,13 @@ class Retention:
         """Delete from an author's two evictable accounts, starting with the larger."""
         author = usage.author
         deleted = step.deleted_bytes
-        if usage.state_bytes > usage.total_bytes / 2:
-            self._delete_state(step, author, excess)
+        self._delete_rows(step, author, _DELETE_OBSOLETE_KEYS)
+        # Keys do not count, because deleting batches makes most of them obsolete.
+        (key_bytes,) = self._database.execute(
+            _SELECT_KEY_BYTES, {"author": author}
+        ).fetchone()
+        if usage.state_bytes - key_bytes - deleted[author] > usage.total_bytes / 2:
+            self._delete_state(step, author, excess - deleted[author])
         self._delete_batches(step, author, max_cost=excess - deleted[author])
         self._delete_state(step, author, excess - deleted[author])
 
@@ -401,10 +452,11 @@ class Retention:
 
         def delete(statement: str) -> None:
             if not is_enough():
-                parameters = {"author": author, "limit": step.remaining_deletions}
-                for (cost,) in self._database.execute(statement, parameters).fetchall():
-                    step.spend(author, cost)
+                self._delete_rows(step, author, statement)
 
+        if is_enough():
+            return
+        delete(_DELETE_OBSOLETE_KEYS)
         delete(_DELETE_NICKS)
         # The next local batch has to chain to the floor of its feed.
         if author != self._local_author:
@@ -423,6 +475,16 @@ class Retention:
             step.refused_statements += is_statement
             self._delete_record(record_row)
         delete(_DELETE_INTRODUCTION)
+
+    def _delete_rows(self, step: Step, author: AuthorKey, statement: str) -> None:
+        """Run a statement that deletes an author's rows and returns their costs."""
+        parameters = {
+            "author": author,
+            "limit": step.remaining_deletions,
+            "max_bytes": step.remaining_bytes,
+        }
+        for (cost,) in self._database.execute(statement, parameters).fetchall():
+            step.spend(author, cost)
 
     def _delete_record(self, record_row: int) -> None:
         """Delete a room record, and the room's name if no other record is left."""

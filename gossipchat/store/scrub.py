@@ -16,7 +16,7 @@ See https://www.sqlite.org/fileformat2.html#b_tree_pages.
 import os
 import sqlite3
 from pathlib import Path
-from struct import Struct
+from struct import Struct, unpack_from
 
 from gossipchat.store.database import fetch_value, stat_file
 
@@ -33,7 +33,8 @@ _LEAF_TYPES = (0x0A, 0x0D)
 
 _MAX_PAGES = min(_LEAF_TYPES) << 24
 """Overflow and freelist pages begin with a page number. In a database with this many
-pages (687 GB), they could be mistaken for leaves."""
+pages (687 GB), they could be mistaken for leaves. The first byte of a pointer-map page
+is at most 5, so it never can."""
 
 
 def scrub(
@@ -82,6 +83,10 @@ def _unused_range(chunk: bytes, start: int, page_size: int) -> range:
     """Return the space between a leaf's cell pointers and its cells."""
     page_type, cells, cells_offset = _LEAF_HEADER.unpack_from(chunk, start)
     pointers_end = _LEAF_HEADER.size + _CELL_POINTER_BYTES * cells
-    if page_type in _LEAF_TYPES and pointers_end < cells_offset <= page_size:
-        return range(start + pointers_end, start + cells_offset)
-    return range(0)
+    if page_type not in _LEAF_TYPES or not pointers_end < cells_offset <= page_size:
+        return range(0)
+    # If the header is corrupt, trusting it would destroy rows that can be salvaged.
+    pointers = unpack_from(f">{cells}H", chunk, start + _LEAF_HEADER.size)
+    if min(pointers, default=page_size) < cells_offset:
+        return range(0)
+    return range(start + pointers_end, start + cells_offset)

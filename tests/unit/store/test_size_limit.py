@@ -30,9 +30,11 @@ from gossipchat.store.accounting import DiskBudget, UsageAccount
 from gossipchat.store.config import MIN_MAX_BYTES, StoreConfig
 from gossipchat.store.database import get_mark
 from gossipchat.store.retention import DAY_MS
+from gossipchat.store.scrub import scrub
 from gossipchat.store.tables import read_room_records, read_rule_changes
 from gossipchat.types import Address, NodeName, RoomName
 from tests.unit.store.builders import (
+    ANN,
     BOB,
     DUE,
     TIMEOUT,
@@ -275,6 +277,59 @@ def test_flood_spares_a_history_that_is_larger_than_each_flooders_share(
     assert len(store.texts()) == 20
 
 
+def test_flood_from_identities_that_start_together_spares_a_busy_author(
+    store: BlockingStore,
+) -> None:
+    """When the database fills up, Ann has sent more today than any of the flooders."""
+    store.write(*(make_entry("x" * 1000) for _ in range(60)))
+    store.enforce(max_bytes=LIMIT)
+
+    flood_with(store, FLOODS["huge entries"], identities=50, writes=300)
+
+    assert len(store.texts()) == 60
+
+
+def test_author_who_has_been_known_the_longest_pays_for_their_own_flood(
+    store: BlockingStore,
+) -> None:
+    store.write("hello")
+    bob = make_author(BOB)
+    store.write(*(make_entry("x" * 1000, nick="bob") for _ in range(60)), by=bob)
+    for number in range(20):
+        store.write("hello", by=make_author(identity(number + 1)))
+    floors = store.enforce(max_bytes=LIMIT)
+
+    for _ in range(200):
+        store.write(raw_entry("x-pad", bytes(31_000)))
+
+    assert {floor.feed for floor in floors} == {store.ann.feed}
+
+
+def test_keys_of_past_restarts_are_reclaimed_before_changes_and_floors(
+    store: BlockingStore,
+) -> None:
+    """
+    Each restart leaves a key behind, which outlives the messages that it encrypted.
+
+    Ann's changes are in a room to which no local user has been invited yet, so they are
+    not protected. Without its floors, the node would fetch her old messages again.
+    """
+    rng = Random(1)
+    envelope = Envelope(pen=bytes(32), keys={}, sum=bytes(32), box=bytes(10_000))
+    key = msgpack.encode(RoomKey(room=OUR_ROOM, by=bytes(32), envelope=envelope))
+    change = change_entry(store.ann, OUR_ROOM)
+    store.persist(request_for(store.ann.compose([change])))
+    store.enforce(max_bytes=LIMIT)
+
+    for _ in range(400):
+        store.persist(request_for(new_feed(ANN, rng, [raw_entry(ROOM_KEY, key)])))
+
+    bodies = store.read(lambda r: [row.body for row in read_room_records(r.database)])
+    assert 1 < bodies.count(key) < 400
+    assert change.body in bodies
+    assert store.fetch_value("SELECT count(*) FROM feeds") == 401
+
+
 def test_rows_of_authors_who_have_no_batches_left_are_reclaimed(
     store: BlockingStore,
 ) -> None:
@@ -415,7 +470,8 @@ def test_statements_outlive_their_authors_flood_and_everyone_elses(
     store.persist(request_for(store.ann.compose([removal, foreign, ban])))
     rng = Random(1)
     for _ in range(150):
-        store.persist(request_for(store.ann.compose([room_key(store.ann, rng)])))
+        flood = change_entry(store.ann, rng.randbytes(48), bytes(20_000))
+        store.persist(request_for(store.ann.compose([flood])))
 
     bodies = store.read(lambda r: [row.body for row in read_room_records(r.database)])
     rules = store.read(lambda r: [row.text for row in read_rule_changes(r.database)])
@@ -483,7 +539,8 @@ def test_republishing_a_removal_and_then_flooding_does_not_delete_it(
 
     store.persist(request_for(bob.compose([*filler, removal])))
     for _ in range(200):
-        store.persist(request_for(bob.compose([room_key(bob, rng)])))
+        flood = change_entry(bob, rng.randbytes(48), bytes(20_000))
+        store.persist(request_for(bob.compose([flood])))
 
     bodies = store.read(lambda r: [row.body for row in read_room_records(r.database)])
     assert filler[-1].body not in bodies
@@ -517,3 +574,19 @@ def test_deleted_text_leaves_every_file(store: BlockingStore, restarts: bool) ->
     assert files_containing(store.path.parent, "zsecretz") == []
     assert store.fetch_value("PRAGMA integrity_check") == "ok"
     assert len(store.search("public", limit=9999)) == 3000
+
+
+def test_scrub_leaves_a_page_with_a_corrupt_header_alone(tmp_path: Path) -> None:
+    """The header claims that the rows are unused space, but they can be salvaged."""
+    path = tmp_path / "corrupt.db"
+    with closing(sqlite3.connect(path, isolation_level=None)) as database:
+        database.execute("CREATE TABLE notes (text)")
+        database.executemany("INSERT INTO notes VALUES (?)", [("minutes",)] * 50)
+        with path.open("r+b", buffering=0) as file:
+            cells_offset_field = 4096 + 5
+            file.seek(cells_offset_field)
+            file.write((4090).to_bytes(2))
+
+            scrub(database, path, file.fileno(), offset=0)
+
+    assert path.read_bytes().count(b"minutes") == 50
