@@ -425,9 +425,15 @@ class RoomLoaded(Struct, frozen=True):
     failed: bool = False
 
 
+class KeysLoaded(Struct, frozen=True):
+    """The response to ``LoadKeys``. It omits the keys that could not be read."""
+
+    records: tuple[RoomRecord, ...] = ()
+
+
 _FromUsers = SayRequest | SessionsChanged | ReceiptRequest | OwnerRenamed
 _FromNode = effects.Started | effects.LeaveRequest | effects.TimerFired
-_FromStore = Persisted | PersistFailed | Revealed | RereadDone | RoomLoaded
+_FromStore = Persisted | PersistFailed | Revealed | RereadDone | RoomLoaded | KeysLoaded
 _FromPeers = effects.MemberIdentified | effects.MemberForgotten | ClocksCompared
 _FromLogs = effects.BatchesArrived | effects.RegisterChanged | effects.Rename
 Event = _FromUsers | _FromNode | _FromStore | _FromPeers | _FromLogs | DatagramMessage
@@ -483,6 +489,13 @@ class LoadRoom(Struct, frozen=True):
     """0 at the start, and then the ``resume_after`` of the previous response."""
 
 
+class LoadKeys(Struct, frozen=True):
+    """Read keys of private rooms that may have been evicted from memory."""
+
+    ids: tuple[EntryId, ...]
+    """The IDs that the keys were signed with."""
+
+
 class RereadsFinished(Struct, frozen=True):
     """Tell the store that no more messages need to be decoded again."""
 
@@ -514,7 +527,9 @@ class Reveal(Struct, frozen=True):
 
 _ToUsers = effects.RequestCompleted | effects.RequestRejected | Deliver
 _ToNode = effects.StartTimer | effects.Notify
-_ToStore = Persist | Reveal | Reread | RereadsFinished | RememberRoom | LoadRoom
+_ToStore = (
+    Persist | Reveal | Reread | RereadsFinished | RememberRoom | LoadRoom | LoadKeys
+)
 _ToPeers = effects.Publish | SendDatagram
 _ToLogs = (
     effects.BatchesPersisted | effects.BatchesNotPersisted | effects.BackfillRequest

@@ -133,6 +133,9 @@ class Chat:
                 return self._handle_reread_done(event)
             case events.RoomLoaded():
                 return self._handle_room_loaded(event)
+            case events.KeysLoaded():
+                self.private_rooms.handle_keys_loaded(event)
+                return [*self._apply_room_changes(), *self._sign(), *self._reread()]
             case events.OwnerRenamed(nick):
                 self.room_actions.owner_nick = nick
             case events.ClocksCompared(ahead_ms):
@@ -308,8 +311,9 @@ class Chat:
             return []
         load = self.private_rooms.next_load()
         reread = self.private_rooms.next_reread(self._state.wall_ms)
-        if load or reread:
-            return [step for step in (load, reread) if step]
+        keys = self.private_rooms.next_key_load()
+        if load or reread or keys:
+            return [step for step in (load, reread, keys) if step]
         if not (self._needs_reread and self.private_rooms.is_up_to_date):
             return []
         self._needs_reread = any(

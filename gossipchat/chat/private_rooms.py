@@ -11,6 +11,9 @@ someone who was invited. If an invitation makes stored records relevant, they ar
 back from disk (``LoadRoom``). A room that exceeds its memory budget is unloaded as a
 whole, because a room that lacked one removal would encrypt for the removed member.
 
+Every restart of every member adds a key, so most rooms eventually have more keys than
+fit in memory. An evicted key is read back when a message needs it (``LoadKeys``).
+
 The membership rules are in ``room_members``, the ciphers in ``encryption``, and the
 actions of local users in ``room_actions``.
 """
@@ -19,7 +22,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from hashlib import sha256
-from itertools import chain
+from itertools import chain, islice
 from typing import Annotated, NamedTuple
 
 from msgspec import Meta, Struct, field, msgpack
@@ -55,15 +58,28 @@ from gossipchat.types import (
     new_private_room_name,
 )
 
-MAX_JOINED_BYTES = 8 * MIB
-"""Memory for the changes and welcomes of all rooms that a local user has joined."""
+MAX_JOINED_BYTES = 24 * MIB
+"""Memory for the changes and welcomes of all rooms that a local user has joined. An
+invitation takes 2 kB, plus 80 bytes for each member of the room."""
+
+MAX_ROOM_BYTES = 8 * MIB
+"""Size at which a room is unloaded, because its members are computed in one turn."""
 
 MAX_INVITED_BYTES = 3 * MIB
 """Memory for the changes and welcomes of all other rooms that invite this node. It is
 separate because anyone can send an invitation."""
 
 MAX_KEY_BYTES = 6 * MIB
-"""Memory for the keys and encrypted welcomes of all rooms."""
+"""Memory for the keys of all rooms."""
+
+MAX_WELCOME_BYTES = 4 * MIB
+"""Memory for the encrypted welcomes of all rooms. It is separate because an inviter's
+keys would otherwise evict a welcome before it has been opened."""
+
+MAX_WANTED_KEYS = 1024
+"""Maximum number of keys that wait to be read from disk."""
+
+KEYS_PER_LOAD = 8
 
 MAX_MEMBER_BYTES = 2 * MIB
 """The budget, within one room, for the members other than the founder. It stops them
@@ -156,6 +172,8 @@ class KnownRoom(Struct, eq=False):
     """The latest entry that carried each change."""
     keys: dict[tuple[bytes, AuthorKey], dict[RoomRecord, RoomKey]] = {}
     """The published keys, by invitation ID and author."""
+    seats_with_evicted_keys: set[bytes] = set()
+    """The seats that have published more keys than those in ``keys``."""
     welcomes: dict[RoomRecord, RoomKey] = {}
     """Welcomes for this node that have not been decrypted yet."""
     key_records: dict[RoomRecord, None] = {}
@@ -211,7 +229,8 @@ class KnownRoom(Struct, eq=False):
 
     def has_joined(self, seat: Seat) -> bool:
         """Return whether an invitation was accepted. Joining publishes a key."""
-        return seat.is_founder or bool(self.keys_of(seat))
+        has_key = bool(self.keys_of(seat)) or seat.id in self.seats_with_evicted_keys
+        return seat.is_founder or has_key
 
     def precedence(self, seat: Seat) -> tuple[bool, ...]:
         """
@@ -243,9 +262,17 @@ class PrivateRooms:
         self._taken_names = set(self._names.values())
         self._joined = Budget[AuthorKey, bytes]("private_rooms", MAX_JOINED_BYTES)
         self._invited = Budget[AuthorKey, bytes]("room_invitations", MAX_INVITED_BYTES)
-        self._key_budget = Budget[AuthorKey, RoomRecord]("room_keys", MAX_KEY_BYTES)
+        self._key_budget = Budget[AuthorKey, RoomRecord](
+            "room_keys", MAX_KEY_BYTES, is_cache=True
+        )
+        self._welcome_budget = Budget[AuthorKey, RoomRecord](
+            "room_welcomes", MAX_WELCOME_BYTES
+        )
         self._key_records: dict[RoomRecord, RoomKey] = {}
-        """The decoded form of each record that is charged to ``_key_budget``."""
+        """The decoded form of each key and welcome that is charged to a budget."""
+        self._wanted_keys = BoundedDict[EntryId, None](MAX_WANTED_KEYS)
+        """The keys that messages refer to, and that may have been evicted."""
+        self._is_loading_keys = False
         self._loads: dict[KnownRoom, int] = {}
         """The rooms that are being read from disk, each with its position there."""
         self._loading_room: KnownRoom | None = None
@@ -280,7 +307,8 @@ class PrivateRooms:
 
     def memory_usage(self) -> list[MemoryUsage]:
         """Return the usage of the budgets for private rooms."""
-        return [self._joined.usage(), self._invited.usage(), self._key_budget.usage()]
+        budgets = (self._joined, self._invited, self._key_budget, self._welcome_budget)
+        return [budget.usage() for budget in budgets]
 
     def _restore(self, stored: events.StoredChat) -> None:
         by_room: dict[bytes | None, list[RoomRecord]] = {}
@@ -374,11 +402,15 @@ class PrivateRooms:
             room.notes.pop(room_key.by, None)
             self._schedule_reread(room, record.id, room_key)
         size = RECORD_OVERHEAD_BYTES + 2 * len(record.body)
-        self._key_budget.charge(author, record, size)
-        for _, evicted in self._key_budget.evict():
+        budget = self._budget_for(record)
+        budget.charge(author, record, size)
+        for _, evicted in budget.evict():
             self._forget_key(evicted)
         self._charge_room(room, author)
         return record
+
+    def _budget_for(self, record: RoomRecord) -> Budget[AuthorKey, RoomRecord]:
+        return self._key_budget if record.kind == ROOM_KEY else self._welcome_budget
 
     def _add_change(
         self, room: KnownRoom, record: RoomRecord, change: RoomChange
@@ -432,13 +464,16 @@ class PrivateRooms:
     def _forget_key(self, record: RoomRecord) -> None:
         """Evict a key or welcome. Messages that it already decrypted stay readable."""
         room_key = self._key_records.pop(record)
-        self._key_budget.release(record.id.author, record)
+        self._budget_for(record).release(record.id.author, record)
         room = self._rooms[room_key.room]
         del room.key_records[record]
         room.welcomes.pop(record, None)
         if record.kind != ROOM_KEY:
             return
         id = record.id
+        invitation = room.changes.get(room_key.by)
+        if invitation is not None and invitation.to == id.author:
+            room.seats_with_evicted_keys.add(room_key.by)
         owner = room_key.by, id.author
         del room.keys[owner][record]
         if not room.keys[owner]:
@@ -473,6 +508,12 @@ class PrivateRooms:
         """Update a room's size after a new record, and unload rooms that do not fit."""
         if publisher == self._local_key:
             room.is_joined = True
+        if room.size > MAX_ROOM_BYTES:
+            self._joined.record_overflow()
+            self._joined.release(room.founder, room.id)
+            self._invited.release(room.inviter, room.id)
+            self._unload(room)
+            return
         if room.is_joined:
             self._invited.release(room.inviter, room.id)
             self._joined.charge(room.founder, room.id, room.size)
@@ -524,6 +565,21 @@ class PrivateRooms:
         elif room.is_loading:
             room.is_loading = False
             self._dirty_rooms[room] = True
+
+    def next_key_load(self) -> events.LoadKeys | None:
+        """Return the next read of evicted keys, unless one is in progress."""
+        if self._is_loading_keys or not self._wanted_keys:
+            return None
+        ids = tuple(islice(self._wanted_keys, KEYS_PER_LOAD))
+        for id in ids:
+            del self._wanted_keys[id]
+        self._is_loading_keys = True
+        return events.LoadKeys(ids)
+
+    def handle_keys_loaded(self, loaded: events.KeysLoaded) -> None:
+        """Add keys, and schedule rereads for them. Call ``apply_changes`` next."""
+        self._is_loading_keys = False
+        self.add_stored(loaded.records)
 
     def apply_changes(self) -> list[events.Effect]:
         """Update members and open welcomes in the rooms that have new records."""
@@ -651,6 +707,10 @@ class PrivateRooms:
         Decrypt entry ``seq`` of a batch, or return None if that is not possible yet.
         """
         key = EntryId(*batch.signed, key_seq(batch.entries()[seq - batch.first].body))
+        # The cache also remembers missing keys, such as those of other people's rooms.
+        is_unknown = key not in self._key_cache and key not in self._keys
+        if is_unknown and self._key_budget.usage().overflows:
+            self._wanted_keys.put(key, None)
         return _decrypt_message(self._readable_keys(key), batch, batch.tip, {}, seq)
 
     def _readable_keys(self, id: EntryId) -> Sequence[ReadableKey]:

@@ -621,6 +621,8 @@ class RoomActions:
         if len(retained) > MAX_RETAINED_CHANGES:
             retained = [id for id in room.changes if id in changes]
         feeds = dict.fromkeys(record.id.feed for record in reversed(room.keys_of(seat)))
+        if act == "remove":
+            feeds |= dict.fromkeys(self._feeds_with_lost_keys(room, seat))
         spans = [span for feed in feeds for span in self._held_spans(feed)]
         for leave in seat.leaves[:1]:
             spans += [span for span in leave.spans if span.tip]
@@ -633,6 +635,19 @@ class RoomActions:
         change = self._change(room, by, act, seat.id)
         rank = min(by.ranks, default=b"")
         return replace(change, rank=rank, kept=tuple(retained), spans=tuple(fitting))
+
+    def _feeds_with_lost_keys(self, room: KnownRoom, seat: Seat) -> Iterator[FeedId]:
+        """
+        Yield the feeds in which a member may have keys that are not in memory.
+
+        A removal that omitted them would void the member's earlier messages.
+        """
+        has_evicted_keys = seat.id in room.seats_with_evicted_keys
+        if room.has_joined(seat):
+            for feed in reversed(self._state.log.feeds_by(seat.node)):
+                # Retention deletes the keys of empty feeds.
+                if has_evicted_keys or not feed.segments:
+                    yield feed.signed
 
     def _held_spans(self, signed: FeedId) -> Iterator[HeldSpan]:
         size = room_members.TIP_BYTES

@@ -54,8 +54,8 @@ MAX_CHANGES_PER_ENTRY = 32
 """Number of words of a ``mode`` entry that count. A batch could otherwise contain
 50,000 changes, which would all be applied in one reactor turn."""
 
-MAX_RULE_BYTES = 4 * MIB
-"""Memory for the rules of all rooms, which is enough for about 4,500 rules."""
+MAX_RULE_BYTES = 8 * MIB
+"""Memory for the rules of all rooms, which is enough for about 9,000 rules."""
 
 REGISTER_BYTES = 800
 """Approximate memory for one rule and its share of the room, without its text."""
@@ -397,6 +397,8 @@ class Rules:
         if entry.kind == "mode":
             for change in parse_mode_entry(entry.text):
                 changes[change.register] = change.value if change.on else None
+        elif (entry.room or "").startswith("&"):
+            return  # Access to a private room depends only on its member list.
         elif entry.kind in RULE_KINDS and (id := parse_target(entry.text)[1]):
             # A kick cancels any earlier invitation.
             changes[f"invite {id}"] = "" if entry.kind == "invite" else None

@@ -50,6 +50,9 @@ class LogView(Protocol):
     def feeds_of(self, signed: FeedId) -> Sequence[Feed]:
         """Return the feed that was signed with this ID, and its branches."""
 
+    def feeds_by(self, author: AuthorKey) -> Sequence[Feed]:
+        """Return an author's feeds, ending with the one that changed most recently."""
+
     def registers_of(self, author: AuthorKey) -> Sequence[Batch]:
         """Return the latest batch of each of an author's registers."""
 

@@ -296,6 +296,7 @@ class Driver:
             chat.Reveal: self._reveal,
             chat.Reread: self._reread,
             chat.LoadRoom: self._load_room,
+            chat.LoadKeys: self._load_keys,
             chat.RememberRoom: self._remember,
             chat.RereadsFinished: self._remember,
             effects.Rename: self._rename_feed,
@@ -447,6 +448,10 @@ class Driver:
     def _load_room(self, request: chat.LoadRoom) -> None:
         failed = chat.RoomLoaded(failed=True)
         self._store.load_room(request, partial(self._feed_result, on_error=failed))
+
+    def _load_keys(self, request: chat.LoadKeys) -> None:
+        failed = chat.KeysLoaded()
+        self._store.load_keys(request, partial(self._feed_result, on_error=failed))
 
     def _feed_result(self, result: Event | GossipChatError, *, on_error: Event) -> None:
         self.feed_from_thread(

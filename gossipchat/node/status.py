@@ -38,6 +38,15 @@ warnings about hosts that send undecodable packets."""
 MAX_CONTRIBUTOR_CHARACTERS = 64
 """Length at which a name is truncated in a warning about memory."""
 
+FEED_WARNING_FRACTION = 0.4
+"""The part of the budget for feeds at which the status warns. Refusals begin at one
+half, and ordinary use gets there eventually, because feeds are never released."""
+
+FEED_WARNING = (
+    "the index of feeds is filling up; raise replication.max_feed_bytes and restart, or"
+    " this node will refuse new messages from the nodes that have restarted most often"
+)
+
 UNDECODABLE_WARNING_TTL = 60.0
 """Seconds after a host's last undecodable packet until its warning is cleared. A node
 with the wrong key retries its seeds four times in this period."""
@@ -135,9 +144,11 @@ def name_contributor(
 
 
 def memory_warnings(budgets: Iterable[MemoryUsage]) -> list[str]:
-    """Return a warning for each memory budget that is dropping data."""
+    """Return a warning for each memory budget that is dropping data, or soon will."""
     warnings = []
     for usage in budgets:
+        if usage.name == "feeds" and usage.used > usage.limit * FEED_WARNING_FRACTION:
+            warnings.append(FEED_WARNING)
         if not usage.is_exhausted:
             continue
         warning = (

@@ -81,10 +81,11 @@ class ReplicationConfig:
     """Number of stored authors at which this node stops accepting new authors that it
     has never seen as members. The rest of `max_authors` is reserved for members."""
 
-    max_feed_bytes: int = field(default=16 * MIB, metadata={"least": 1})
-    """Memory for the index of feeds. A node begins a new feed each time it starts, and
-    each feed takes about 800 bytes. Once half of this memory is in use, new feeds are
-    refused from authors that use more than 1/256 of it."""
+    max_feed_bytes: int = field(default=32 * MIB, metadata={"least": 1})
+    """Memory for the index of feeds. A node begins a new feed with its first message
+    after each start, and each feed takes about 800 bytes. Once half of this memory is
+    in use, new feeds are refused from authors that use more than 1/256 of it. `status`
+    warns before that happens."""
 
     max_link_ranges: int = 16384
     """Maximum number of ranges that the node tracks for all neighbors together, at

@@ -122,6 +122,10 @@ class Inventory:
         budgets = (self._feed_budget, self._register_budget)
         return [*(budget.usage() for budget in budgets), *self.cache.memory_usage()]
 
+    def feeds_by(self, author: AuthorKey) -> list[Feed]:
+        """Return an author's feeds, ending with the one that changed most recently."""
+        return [self.feeds[feed_id] for feed_id in self._feed_budget.items_of(author)]
+
     def describe(self, feed_id: FeedId, ranges: Ranges) -> FeedRanges:
         """Build the item of a ``Have`` frame that advertises some ranges of a feed."""
         feed = self[feed_id]

@@ -194,6 +194,10 @@ class Replication:
             return []
         return self._inventory.branches(signed) or [feed]
 
+    def feeds_by(self, author: AuthorKey) -> list[Feed]:
+        """Return an author's feeds, ending with the one that changed most recently."""
+        return self._inventory.feeds_by(author)
+
     def registers_of(self, author: AuthorKey) -> list[Batch]:
         """Return the current value of each of an author's registers."""
         values = self._inventory.registers_of(author)

@@ -176,6 +176,8 @@ SCHEMA = f"""
         body BLOB NOT NULL
     ) STRICT;
     CREATE INDEX records_by_room ON room_records (room);
+    CREATE INDEX keys_by_id ON room_records (author, epoch, seq)
+        WHERE kind = 'room-key';
     CREATE INDEX records_by_payer ON room_records (payer, is_protected);
 
     -- Members, counters and the names of private rooms, as JSON. For a member, alive is

@@ -4,11 +4,18 @@ import sqlite3
 from collections.abc import Iterator
 from contextlib import closing
 
-from gossipchat.chat.events import LoadRoom, RoomLoaded, RoomRecord, StoredRoom
-from gossipchat.chat.messages import ROOM_CHANGE
+from gossipchat.chat.events import (
+    KeysLoaded,
+    LoadKeys,
+    LoadRoom,
+    RoomLoaded,
+    RoomRecord,
+    StoredRoom,
+)
+from gossipchat.chat.messages import ROOM_CHANGE, ROOM_KEY
 from gossipchat.chat.private_rooms import RECORD_OVERHEAD_BYTES
 from gossipchat.memory import KIB, MIB
-from gossipchat.store.database import to_unsigned
+from gossipchat.store.database import to_signed, to_unsigned
 from gossipchat.types import AuthorKey, EntryId
 
 PAGE_BYTES = 64 * KIB
@@ -22,6 +29,9 @@ by page once the node is running."""
 MAX_STARTUP_ROOMS = 4096
 """Maximum number of rooms that are considered at startup. This is more than chat's
 budgets hold."""
+
+MAX_KEYS_PER_ID = 2
+"""Maximum number of keys that are read for one ID. Only a fork creates a second."""
 
 # Searching the body for our key also finds a few changes that are not invitations. That
 # only makes chat look at the room. Joined rooms come first, and then the inviters take
@@ -74,6 +84,19 @@ def load_room(database: sqlite3.Connection, request: LoadRoom) -> RoomLoaded:
         if free_bytes <= 0:
             return RoomLoaded(records=tuple(records), resume_after=position)
     return RoomLoaded(records=tuple(records))
+
+
+def load_keys(database: sqlite3.Connection, request: LoadKeys) -> KeysLoaded:
+    """Return those of the requested keys that are stored."""
+    records = []
+    for key_id in request.ids:
+        rows = database.execute(
+            f"SELECT body FROM room_records WHERE kind = '{ROOM_KEY}'"
+            " AND author = ? AND epoch = ? AND seq = ? LIMIT ?",
+            (key_id.author, to_signed(key_id.epoch), key_id.seq, MAX_KEYS_PER_ID),
+        )
+        records += [RoomRecord(id=key_id, kind=ROOM_KEY, body=body) for (body,) in rows]
+    return KeysLoaded(records=tuple(records))
 
 
 def _read_records(

@@ -20,9 +20,10 @@ SELECT_RULE_CHANGES = """
     SELECT author, epoch, seq, hlc, wall, name AS room, nick, kind, text
     FROM entries INDEXED BY {index}
     JOIN feeds ON feeds.id = feed JOIN rooms ON rooms.id = entries.room
-    WHERE kind IN ('mode', 'invite', 'kick')
+    WHERE kind IN ('mode', 'invite', 'kick') AND (kind = 'mode' OR name NOT LIKE '&%')
 """
-"""A query for the entries that change room rules, with the columns of ``old_rules``."""
+"""A query for the entries that change room rules, with the columns of ``old_rules``. In
+a private room, an invitation or kick only announces a membership change."""
 
 _EXPIRING_RULES = f"""(
     {SELECT_RULE_CHANGES.format(index="entries_by_id")}

@@ -55,7 +55,7 @@ from gossipchat.store.database import (
 )
 from gossipchat.store.reader import Reader
 from gossipchat.store.retention import Step
-from gossipchat.store.room_records import load_room
+from gossipchat.store.room_records import load_keys, load_room
 from gossipchat.store.scrub import scrub
 from gossipchat.store.search import INDEX_STEP
 from gossipchat.store.size_limit import SizeLimit
@@ -367,6 +367,12 @@ class Store:
     ) -> None:
         """Read a page of a private room's records, after all earlier writes."""
         self._queue_write(lambda: load_room(self._connection, request), done)
+
+    def load_keys(
+        self, request: events.LoadKeys, done: Callback[events.KeysLoaded]
+    ) -> None:
+        """Read keys of private rooms, after all earlier writes."""
+        self._queue_write(lambda: load_keys(self._connection, request), done)
 
     def rename(self, change: Rename) -> None:
         """Move batches to another feed ID before any later write is applied."""

@@ -75,7 +75,7 @@ WAL_BYTES_PER_ROW = 1_500
 MAX_ENTRIES_PER_STEP = 256
 """Approximate number of entries that are revealed or reread in one transaction."""
 
-MAX_LOADED_RULE_BYTES = 6 * MIB
+MAX_LOADED_RULE_BYTES = 12 * MIB
 """Memory for the rule changes that are read from disk at one time."""
 
 LOADED_RULE_BYTES = 700

@@ -242,6 +242,9 @@ class _LogThatHoldsEverything:
     def feeds_of(self, signed: FeedId) -> Sequence[Feed]:
         return self._log.feeds_of(signed)
 
+    def feeds_by(self, author: AuthorKey) -> Sequence[Feed]:
+        return self._log.feeds_by(author)
+
     def registers_of(self, author: AuthorKey) -> Sequence[Batch]:
         return self._log.registers_of(author)
 

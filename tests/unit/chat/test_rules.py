@@ -118,7 +118,7 @@ def test_flood_of_rules_evicts_only_the_flooders_rules_even_in_the_same_room() -
     table = Rules([entry(1, f"+o:{format_user('a', ANN)} +m")])
     flooder = AuthorKey(b"f" * 32)
 
-    for number in range(2, 10_000):
+    for number in range(2, 11_000):
         flood = entry(number, f"+b:{number}!*@*")
         table.add(replace(flood, id=flood.id._replace(author=flooder)))
 

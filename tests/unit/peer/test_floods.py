@@ -97,6 +97,8 @@ class Target:
                         waiting.append(chat.Persisted(number, first_n=1))
                     case chat.LoadRoom():
                         waiting.append(chat.RoomLoaded())
+                    case chat.LoadKeys():
+                        waiting.append(chat.KeysLoaded())
                     case chat.Reread():
                         waiting.append(chat.RereadDone((), remaining=None))
                     case Notify(HandlingFailed(exc=exc)):

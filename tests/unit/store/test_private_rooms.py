@@ -28,7 +28,9 @@ from gossipchat.chat.encryption import NodeCipher, RoomKey
 from gossipchat.chat.machine import Chat
 from gossipchat.chat.messages import AuthorIntroduction, MessageBody
 from gossipchat.chat.private_rooms import (
+    MAX_KEY_BYTES,
     MAX_MEMBER_BYTES,
+    MAX_ROOM_BYTES,
     PrivateRooms,
     RoomWelcome,
     SeatNote,
@@ -50,9 +52,9 @@ from gossipchat.store.config import StoreConfig
 from gossipchat.store.database import SCHEMA
 from gossipchat.store.reader import Reader
 from gossipchat.store.repair import move_aside, verify_batches
-from gossipchat.store.room_records import load_room
+from gossipchat.store.room_records import load_keys, load_room
 from gossipchat.store.search import search, update_index
-from gossipchat.store.tables import LogTables, write_fact
+from gossipchat.store.tables import LogTables, read_rule_changes, write_fact
 from gossipchat.types import EntryId, RoomName
 from tests.unit.chat.builders import WALL, at, key_of
 from tests.unit.store.builders import make_entry
@@ -109,8 +111,8 @@ class Node:
                 return [self.tables.put(item)]
             case events.Reread() if self.runs_rereads:
                 return [self.tables.reread(item)]
-            case events.LoadRoom():
-                return [load_room(self.database, item)]
+            case events.LoadRoom() | events.LoadKeys():
+                return [self._load(item)]
             case events.RememberRoom() | events.RereadsFinished():
                 write_fact(self.database, item)
             case effects.Rename():
@@ -123,6 +125,11 @@ class Node:
             case effects.Notify(effects.HandlingFailed(_, exc)):
                 raise exc
         return self.chat.handle(item, at(next(TICKS) / 1000))
+
+    def _load(self, request: events.LoadRoom | events.LoadKeys) -> events.Event:
+        if isinstance(request, events.LoadRoom):
+            return load_room(self.database, request)
+        return load_keys(self.database, request)
 
     def request(self, kind: str, text: str = "", room: str = ROOM) -> events.SayRequest:
         return events.SayRequest(object(), kind, room, self.nick, text)
@@ -847,7 +854,7 @@ def test_flood_of_invitations_displaces_only_the_flooders_rooms() -> None:
         bob.receive([eve.forge(bulky_change(eve, room, "invite", bob.key))])
 
     for _ in range(2):
-        _, invitations, _ = bob.chat.private_rooms.memory_usage()
+        _, invitations, *_ = bob.chat.private_rooms.memory_usage()
         assert invitations.is_exhausted
         assert invitations.largest == eve.key
         assert bob.members() == ann.members()
@@ -867,6 +874,21 @@ def test_room_that_its_founder_makes_too_large_is_unloaded_but_keeps_its_name() 
         bob.perform("say", "a secret")
 
 
+def test_joined_rooms_together_can_be_larger_than_the_limit_for_one_room() -> None:
+    ann, bob, *_ = family("bob join; sync")
+    ann.perform("found", room="&work")
+    ann.perform("invite", "bob", room="&work")
+    sync(ann, bob)
+    bob.perform("join", room="&work")
+
+    for room in ann.chat.private_rooms.by_name.values():
+        for _ in range(5):
+            bob.receive([ann.forge(bulky_change(ann, room.id, "remove", bytes(32)))])
+
+    assert bytes_in_memory(bob) > MAX_ROOM_BYTES
+    assert len(bob.chat.private_rooms.by_name) == 2
+
+
 def test_outsiders_copy_does_not_replace_a_change_that_was_left_on_disk() -> None:
     ann, *_, dan, eve = nodes = family("ann kick bob; sync")
     *_, removal = ann.chat.private_rooms.by_name[ROOM].records.values()
@@ -875,3 +897,76 @@ def test_outsiders_copy_does_not_replace_a_change_that_was_left_on_disk() -> Non
     play("ann invite dan; sync", *nodes[:-1])
 
     assert removal in dan.chat.private_rooms.by_name[ROOM].records.values()
+
+
+# --- More keys than fit in memory -----------------------------------------------------
+
+
+def publish_keys_of_many_restarts(author: Node, *readers: Node) -> None:
+    """Fill the memory for keys with the author's keys for another room."""
+    author.perform("found", room="&work")
+    for reader in readers:
+        author.perform("invite", reader.nick, room="&work")
+    sync(author, *readers)
+    room, seat = author.chat.room_actions.require_member("&work", author.nick)
+    cipher = author.chat.private_rooms.cipher
+    key_bytes = 30_000
+    nodes = [reader.key for reader in readers]
+    _, envelope = cipher.make_envelope(room.id, nodes, b"", pad=key_bytes)
+    body = msgpack.encode(RoomKey(room.id, seat.id, envelope))
+    for _ in range(MAX_KEY_BYTES // key_bytes // 2 + 1):
+        restarted = Author(author.signing_key, next(TICKS))
+        batch = restarted.compose([Entry(1, WALL, (), "room-key", body)])
+        for reader in readers:
+            reader.receive([batch])
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+def test_key_that_is_in_use_is_read_again_after_it_was_evicted(restarts: bool) -> None:
+    ann, bob, *_ = family("bob say first; sync")
+    publish_keys_of_many_restarts(bob, ann)
+    if restarts:
+        ann.start()
+
+    play("bob say second; sync; bob say third; sync", ann, bob)
+
+    assert ann.texts() == ann.delivered_texts() == ["first", "second", "third"]
+    assert not any(usage.is_exhausted for usage in ann.chat.memory_usage())
+
+
+def test_member_whose_keys_were_evicted_has_still_joined() -> None:
+    ann, bob, *_ = family("bob join; sync")
+
+    publish_keys_of_many_restarts(bob, ann)
+
+    joined = [member.nick for member in ann.view().members if member.joined]
+    assert sorted(joined) == ["ann", "bob"]
+
+
+def test_removal_retains_messages_whose_keys_were_evicted() -> None:
+    ann, bob, cat, *_ = family("bob say first; sync")
+    publish_keys_of_many_restarts(bob, ann)
+
+    ann.perform("kick", "bob")
+    cat.receive(ann.batches()[-1:])
+
+    assert cat.members() == "ann cat"
+    assert cat.texts() == ["first"]
+
+
+def test_rules_in_a_welcome_survive_a_restart_with_many_keys_of_the_inviter() -> None:
+    ann, _, _, dan, _ = family("ann mode +m; ann invite dan; sync")
+    publish_keys_of_many_restarts(ann, dan)
+
+    dan.start()
+
+    with pytest.raises(RefusedError, match=r"\+m"):
+        dan.perform("say", "hello")
+
+
+def test_invitations_and_kicks_take_no_space_from_the_rules_of_rooms() -> None:
+    """They only announce changes. Years of them would displace bans and modes."""
+    ann, *_ = family("ann kick bob")
+
+    assert not ann.chat.rules.for_room(ROOM).registers
+    assert not list(read_rule_changes(ann.database))
