@@ -5,7 +5,6 @@ from collections.abc import Iterable
 from contextlib import suppress
 from random import Random
 
-from gossipchat.log.batch import Batch
 from gossipchat.membership.identity import IDENTITY_TAG, identity_tag
 from gossipchat.wire import frames
 from gossipchat.wire.keyring import KeyRing
@@ -69,17 +68,16 @@ class HostileMember(FakeMember):
                 if isinstance(message, Ping):
                     self.send_packet(source, Ack(message.seq_no))
 
-    def send_batches(self, attacker: Attacker, batches: Iterable[Batch]) -> int:
+    def send_batches(self, attacker: Attacker, batches: Iterable[bytes]) -> None:
         """
-        Send batches, wait until the node has handled them, and return their total size.
+        Send anyone's batches on an attacker's link, and wait until they are handled.
 
         If the node closes the link, all of the batches are sent again on a new one.
         """
         encoded = b"".join(
-            frames.encode_frame(frames.Batches((batch.encoded,))) for batch in batches
+            frames.encode_frame(frames.Batches((batch,))) for batch in batches
         )
         self._node.lab.wait_for(lambda: self._deliver(attacker, encoded), timeout=300)
-        return len(encoded)
 
     def send_every_other_message(self, attacker: Attacker) -> None:
         """Send every type of frame and datagram, and Serf's events and queries."""

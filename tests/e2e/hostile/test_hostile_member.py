@@ -2,13 +2,17 @@
 Tests that a member with modified software cannot exhaust a node or destroy its history.
 
 Anna's node has ``max_bytes`` set to 10 MB and is attacked directly. Ben's node has no
-limit on storage, so it keeps offering everything that Anna's node has deleted.
+limit on storage, so it keeps offering everything that Anna's node has deleted. An IRC
+client and ``tail --follow`` are attached to Anna's node throughout the attack.
 """
 
 import os
+import socket
 import threading
-from collections.abc import Callable, Container, Iterator
+from collections import Counter
+from collections.abc import Callable, Container, Iterator, Sequence
 from contextlib import ExitStack, suppress
+from math import ceil
 from pathlib import Path
 
 import pytest
@@ -18,7 +22,7 @@ from gossipchat.log.batch import Batch
 from gossipchat.types import EntryId
 from gossipchat.wire.keyring import format_key
 from tests.e2e.faults.attackers import in_background
-from tests.e2e.harness import Lab, NodeProcess
+from tests.e2e.harness import Follower, Lab, NodeProcess
 from tests.e2e.hostile.entries import (
     BODY_GENERATORS,
     SHARED_ROOM,
@@ -28,9 +32,16 @@ from tests.e2e.hostile.entries import (
     Target,
 )
 from tests.e2e.hostile.member import HostileMember
+from tests.e2e.usage.test_irc import irc_port
 
 CLUSTER_KEY = bytes(range(32))
 IDENTITIES = 50
+
+HISTORY_LENGTH = 400
+"""Number of messages that each honest user sends just before the attack. That is more
+than any one attacker has sent at the moment when the database first fills up."""
+
+LAST_MESSAGE = "after the attack"
 
 MB = 1_000_000
 MAX_BYTES = 10 * MB
@@ -57,9 +68,12 @@ def test_node_withstands_every_kind_of_entry_and_frame_from_50_identities(
 
 
 @pytest.mark.soak
-@pytest.mark.parametrize("seed", range(2, 5))
-def test_node_withstands_a_prolonged_flood_of_every_kind(lab: Lab, seed: int) -> None:
-    run_attack(lab, every_kind(volume_per_kind=200_000), seed=seed)
+@pytest.mark.parametrize(("seed", "is_interleaved"), [(2, True), (3, True), (4, False)])
+def test_node_withstands_a_prolonged_flood_of_every_kind(
+    lab: Lab, seed: int, is_interleaved: bool
+) -> None:
+    flood = every_kind(volume_per_kind=200_000)
+    run_attack(lab, flood, seed=seed, is_interleaved=is_interleaved)
 
 
 @pytest.mark.soak
@@ -88,7 +102,28 @@ def every_kind(volume_per_kind: int) -> Flood:
     return flood
 
 
-def run_attack(lab: Lab, flood: Flood, seed: int) -> None:
+def schedule(
+    attackers: Sequence[Attacker], flood: Flood, *, is_interleaved: bool
+) -> list[bytes]:
+    """
+    Return every attacker's batches in the order in which they are sent.
+
+    Interleaved attackers advance at the same rate, so none of them stands out.
+    """
+    batches: list[tuple[int, bytes]] = []
+    for attacker in attackers:
+        sent_bytes = 0
+        for batch in [attacker.introduce(), *flood(attacker)]:
+            batches.append((sent_bytes, batch.encoded))
+            sent_bytes += len(batch.encoded)
+    if is_interleaved:
+        batches.sort()
+    return [encoded for _, encoded in batches]
+
+
+def run_attack(
+    lab: Lab, flood: Flood, seed: int, *, is_interleaved: bool = True
+) -> None:
     """Attack Anna's node while the honest users chat, then check and restart it."""
     team = HonestTeam(lab)
     anna = team.anna
@@ -96,24 +131,30 @@ def run_attack(lab: Lab, flood: Flood, seed: int) -> None:
     hostile = HostileMember(
         anna, team.target(), cluster_key=CLUSTER_KEY, identities=IDENTITIES, seed=seed
     )
+    batches = schedule(hostile.attackers, flood, is_interleaved=is_interleaved)
+    lab.record_timing("MB of batches sent", sum(map(len, batches)) / MB)
+    tail = anna.follow("tail", SHARED_ROOM, "--since", "0")
+    irc = IrcListener(anna)
     with ExitStack() as stack:
+        stack.enter_context(in_background(irc.run))
         stack.enter_context(hostile)
         stack.enter_context(in_background(hostile.ack_pings))
         stack.enter_context(in_background(watchdog.run))
         hostile.join()
 
-        sent_bytes = 0
+        per_link = ceil(len(batches) / IDENTITIES)
         for number, attacker in enumerate(hostile.attackers):
-            batches = [attacker.introduce(), *flood(attacker)]
-            sent_bytes += hostile.send_batches(attacker, batches)
+            start = number * per_link
+            hostile.send_batches(attacker, batches[start : start + per_link])
             hostile.send_every_other_message(attacker)
             if number % 10 == 0:
                 team.chat(f"during the attack, round {number}")
-        lab.record_timing("MB of batches sent", sent_bytes / MB)
-        assert sent_bytes > MAX_BYTES
 
-        team.chat("after the attack")
+        team.chat(LAST_MESSAGE)
         team.check_history()
+        team.check_shown_once(tail)
+        lab.wait_for(irc.has_last_message.is_set, timeout=120)
+        check_limit_was_reached(anna)
         read_everything(anna)
         for node in (anna, team.ben):
             check_memory(node, "during the attack")
@@ -128,6 +169,11 @@ def run_attack(lab: Lab, flood: Flood, seed: int) -> None:
 
     lab.record_timing("largest data directory in MB", watchdog.largest_size / MB)
     assert watchdog.largest_size < DIRECTORY_LIMIT
+
+
+def check_limit_was_reached(node: NodeProcess) -> None:
+    """The attack proves nothing if the node has simply dropped its batches."""
+    assert "has reached max_bytes, so" in str(node.status()["warnings"])
 
 
 def check_memory(node: NodeProcess, when: str) -> None:
@@ -151,9 +197,11 @@ class HonestTeam:
     def __init__(self, lab: Lab) -> None:
         self._lab = lab
         lab.install_key(format_key(CLUSTER_KEY), "anna", "ben")
-        limit = lab.config_option(f"store.max_bytes = {MAX_BYTES}")
+        limit = lab.config_option(f"store.max_bytes = {MAX_BYTES}\nchat.say_rate = 0")
         self.anna = lab.start("anna", "--nick", "anna", "--irc", "tcp:0", *limit)
-        self.ben = lab.start("ben", "--nick", "ben", seeds=[self.anna])
+        self.ben = lab.start(
+            "ben", "--nick", "ben", *lab.no_rate_limit(), seeds=[self.anna]
+        )
         self._nodes = (self.anna, self.ben)
         self._sent: dict[str, dict[str, str]] = {}
         """The text of each honest message, by Anna's name for its room and by ID."""
@@ -168,7 +216,10 @@ class HonestTeam:
         lab.wait_for(
             lambda: self.ben.run_in_process("room", PRIVATE_ROOM, "--json").rows
         )
+        for node in self._nodes:
+            self._write_history(node)
         self.chat("before the attack")
+        self.check_history()
 
     def target(self) -> Target:
         """Return what an attacker can learn about Anna's node."""
@@ -191,6 +242,25 @@ class HonestTeam:
         (room,) = self.anna.run_json("room", PRIVATE_ROOM)
         assert sorted(member["nick"] for member in room["members"]) == ["anna", "ben"]
         assert "troll!*@*" in str(self.anna.run_json("mode", MODERATED_ROOM))
+
+    def check_shown_once(self, tail: Follower) -> None:
+        """Check that a client has seen each honest message in the shared room once."""
+        expected = self._sent[SHARED_ROOM]
+
+        def shown() -> Counter[str]:
+            return Counter(row["id"] for row in tail.rows if row["id"] in expected)
+
+        self._lab.wait_for(lambda: shown().keys() == expected.keys(), timeout=120)
+        assert set(shown().values()) == {1}
+
+    def _write_history(self, node: NodeProcess) -> None:
+        texts = [
+            f"{number}: the notes of today's meeting are in the usual place, and"
+            f" {node.name} would like everyone to read them before the next one"
+            for number in range(HISTORY_LENGTH)
+        ]
+        for row, text in zip(node.say_many(texts, SHARED_ROOM), texts, strict=True):
+            self._sent[SHARED_ROOM][row["id"]] = text
 
     def _is_intact(self, room: str) -> bool:
         expected = self._sent[room]
@@ -216,6 +286,31 @@ def current_texts(node: NodeProcess, room: str, ids: Container[str]) -> dict[str
                 if row["id"] in ids:
                     texts[row["id"]] = row.get("edited") or row["text"]
     return texts
+
+
+class IrcListener:
+    """An IRC client that joins the shared room and reads whatever it is sent."""
+
+    def __init__(self, node: NodeProcess) -> None:
+        self._socket = socket.create_connection(("127.0.0.1", irc_port(node)))
+        self._socket.settimeout(0.2)
+        registration = f"NICK ida\r\nUSER ida 0 * :Ida\r\nJOIN {SHARED_ROOM}\r\n"
+        self._socket.sendall(registration.encode())
+        self.has_last_message = threading.Event()
+
+    def run(self, stop: threading.Event) -> None:
+        """Read until ``stop`` is set. This raises if the node disconnects."""
+        partial_line = b""
+        with self._socket:
+            while not stop.is_set():
+                with suppress(TimeoutError):
+                    received = self._socket.recv(1 << 20)
+                    assert received, "the node has disconnected the IRC client"
+                    lines, _, partial_line = (partial_line + received).rpartition(b"\n")
+                    if b"\nPING " in b"\n" + lines:
+                        self._socket.sendall(b"PONG :ida\r\n")
+                    if LAST_MESSAGE.encode() in lines:
+                        self.has_last_message.set()
 
 
 class Watchdog:
