@@ -128,7 +128,7 @@ async def test_help_command_is_equivalent_to_the_help_option(
 
 
 async def test_invalid_node_option_exits_with_status_2_and_points_to_help() -> None:
-    for args in (["--nonsense"], ["--listen", "nonsense"], ["surplus"]):
+    for args in (["--nonsense"], ["--listen", "host:nonsense"], ["surplus"]):
         command = await run("node", *args)
         assert command.status == 2
         assert "gossipchat node --help" in command.error_line
@@ -139,7 +139,7 @@ async def test_invalid_config_file_exits_with_status_1_and_names_the_file(
 ) -> None:
     """A bad file is not a usage error, because the command line itself is valid."""
     config_file = tmp_path / "node.toml"
-    for text in ("listen = ", 'listen = "nonsense"', "nonsense = 1"):
+    for text in ("listen = ", 'listen = "host:nonsense"', "nonsense = 1"):
         config_file.write_text(text, encoding="utf-8")
 
         command = await run("node", "--config", str(config_file))
