@@ -49,6 +49,7 @@ from gossipchat.membership.identity import (
     KIND_TAG,
     fallback_name,
     identity_tag,
+    with_route,
 )
 from gossipchat.membership.machine import Membership
 from gossipchat.membership.members import LocalNode
@@ -57,6 +58,8 @@ from gossipchat.peer import Effect, Event, Peer
 from gossipchat.replication import events as replication
 from gossipchat.replication.config import ReplicationConfig
 from gossipchat.replication.machine import Replication
+from gossipchat.routing.events import Reachable, SendIfRoom
+from gossipchat.routing.machine import Routing
 from gossipchat.types import Address, AuthorKey, EntryId, NodeName
 from gossipchat.wire.keyring import KeyRing, format_key
 from gossipchat.wire.memberlist import Message
@@ -67,6 +70,7 @@ from simulator.host import Host, Process, Reply, Traffic
 from simulator.links import SimulatedLinks
 from simulator.network import Network, NetworkConditions
 from simulator.scheduler import Scheduler
+from simulator.sites import PORT, Site
 from simulator.streams import StreamError, send_request
 
 EPOCH_MS = 1_790_000_000_000
@@ -85,6 +89,10 @@ MAX_DIAL_RETRIES = 4
 
 HANDSHAKE_DELAYS = 3
 """Duration of a link handshake, as a multiple of the one-way delay."""
+
+ADDRESS_CHECK_DELAY = 2.0
+"""Seconds until a node notices that its host has a new address. This is the worst case
+of the periodic check in ``gossipchat.node.seeds``."""
 
 KEY_FILE_LATENCY = 0.02
 """Seconds that an operation on the keyring file takes."""
@@ -107,6 +115,7 @@ class Components:
     membership: type[Membership] = Membership
     replication: type[Replication] = Replication
     chat: type[Chat] = Chat
+    routing: type[Routing] = Routing
     author: type[Author] = Author
     links: type[SimulatedLinks] = SimulatedLinks
 
@@ -159,8 +168,9 @@ class SimulatedCluster:
 
     Attributes:
         nodes: All nodes by hostname, including those that are not running.
+        sites: The private networks by name. All other hosts have public addresses.
         notifications: The time, node name and event of every ``Notify`` effect so far.
-        membership_only: If set, nodes start without links, replication or chat. This
+        membership_only: If set, nodes start with only membership. This
             is used for comparisons with other membership protocols.
         observer: If set, is told about everything that users can see.
         on_effect: If set, is called with each effect before a node performs it.
@@ -197,6 +207,7 @@ class SimulatedCluster:
         self.links = self.components.links(self.network)
         self.packets = PacketCodec(None, label)
         self.nodes: dict[str, SimulatedNode] = {}
+        self.sites: dict[str, Site] = {}
         self.notifications: list[tuple[float, str, object]] = []
 
         self.observer: Observer | None = None
@@ -205,10 +216,18 @@ class SimulatedCluster:
 
         # Each item is the dialer's key, its process generation and the peer's key.
         self.pending_dials: set[tuple[AuthorKey, int, AuthorKey]] = set()
-        self._nodes_by_address: dict[Address, SimulatedNode] = {}
+        self._nodes_by_address: dict[tuple[Site | None, Address], SimulatedNode] = {}
+        self._sites_by_public_host: dict[str, Site] = {}
         self._last_unconverged: SimulatedNode | None = None
 
     # --- Starting nodes ---------------------------------------------------------------
+
+    def add_site(self, name: str, **settings: Any) -> Site:
+        """Create a private network, with the given attributes of ``Site``."""
+        site = Site(name, public_host=_nth_router(len(self.sites) + 1), **settings)
+        self.sites[name] = site
+        self._sites_by_public_host[site.public_host] = site
+        return site
 
     def start(
         self,
@@ -217,6 +236,7 @@ class SimulatedCluster:
         *,
         silent: bool = False,
         tags: Mapping[str, str] | None = None,
+        site: Site | None = None,
     ) -> SimulatedNode:
         """
         Start or restart a node, creating it first if necessary.
@@ -228,14 +248,22 @@ class SimulatedCluster:
             silent: Whether a new node should postpone its introduction entry until it
                 sends its first message.
             tags: Tags to add to the node.
+            site: The private network to put the host on. By default, a new host gets a
+                public address and an existing one stays where it is.
         """
         self._record_action("start", name, *seeds)
         node = self.nodes.get(name) or self.add_node(name, hostname=name)
         node.tags |= tags or {}
-        self._nodes_by_address[node.address] = node
+        if site is not None:
+            self._attach(node, site)
+        self._nodes_by_address[node.site, node.address] = node
         node.start(silent=silent)
         seed_addresses = [self.nodes[seed].address for seed in seeds]
-        stored_addresses = [member.address for member in node.disk.members.values()]
+        stored_addresses = [
+            member.address
+            for member in node.disk.members.values()
+            if not member.address.is_relayed
+        ]
         _join(node, seed_addresses, stored_addresses, INITIAL_JOIN_RETRY_DELAY)
         return node
 
@@ -342,9 +370,38 @@ class SimulatedCluster:
         self.nodes[name].host.pause()
 
     def resume(self, name: str) -> None:
-        """Resume a node's process if it is paused."""
+        """Resume a node's process if it is paused, and wake its host if it sleeps."""
         self._record_action("resume", name)
+        self.network.set_asleep(name, is_asleep=False)
         self.nodes[name].host.resume()
+
+    def sleep(self, name: str) -> None:
+        """Suspend a whole host until ``resume``. Even its kernel stops responding."""
+        self._record_action("sleep", name)
+        self.network.set_asleep(name, is_asleep=True)
+        self.nodes[name].host.pause()
+
+    def move(self, name: str, site: Site | None) -> None:
+        """
+        Move a host to another site, or with None to its public address.
+
+        Its connections go silent. The node is notified only if its address changes, and
+        two sites may well give it the same one.
+        """
+        self._record_action("move", name, site.name if site else "public")
+        node = self.nodes[name]
+        self._attach(node, site)
+        node.call_later(ADDRESS_CHECK_DELAY, node.check_address)
+
+    def set_uplink(self, site: Site, *, is_online: bool) -> None:
+        """Disconnect a site from the rest of the network, or reconnect it."""
+        self._record_action("uplink", site.name, "up" if is_online else "down")
+        site.is_online = is_online
+
+    def forget_mappings(self, site: Site) -> None:
+        """Make a site's router forget all connections, without notifying anyone."""
+        self._record_action("forget_mappings", site.name)
+        site.forget_mappings(self.scheduler.now)
 
     def partition(self, side: Iterable[str], other: Iterable[str]) -> None:
         """Silently drop all traffic between two groups of nodes."""
@@ -369,6 +426,12 @@ class SimulatedCluster:
         """Remove all partitions and firewalls."""
         self._record_action("heal")
         self.network.heal()
+
+    def _attach(self, node: SimulatedNode, site: Site | None) -> None:
+        self._nodes_by_address.pop((node.site, node.address), None)
+        self.network.attach(node.hostname, site)
+        node.address = site.lease(node.hostname) if site else node.public_address
+        self._nodes_by_address[site, node.address] = node
 
     def _record_action(self, *words: str) -> None:
         if self.on_action is not None:
@@ -437,9 +500,34 @@ class SimulatedCluster:
         hosts = [node.host for node in self.nodes.values()]
         return Traffic.of(hosts, self.links.total_bytes)
 
-    def node_at(self, address: Address) -> SimulatedNode | None:
-        """Return the node with an address, even if it is no longer running."""
-        return self._nodes_by_address.get(address)
+    def node_at(
+        self, address: Address, site: Site | None = None
+    ) -> SimulatedNode | None:
+        """Return the node that an address refers to at a site, running or not."""
+        nodes = self._nodes_by_address
+        return nodes.get((site, address)) or nodes.get((None, address))
+
+    def route_datagram(
+        self, sender: SimulatedNode, to: Address
+    ) -> tuple[Address, SimulatedNode] | None:
+        """
+        Pass a datagram through the routers on its path.
+
+        Returns:
+            Its source address on arrival and its recipient, or None if it is dropped.
+        """
+        site = sender.site
+        target = self._nodes_by_address.get((site, to))
+        if target is not None:
+            return sender.address, target
+        now = self.scheduler.now
+        source = site.send_datagram(sender.address, to, now) if site else sender.address
+        if source is None:
+            return None
+        target_site = self._sites_by_public_host.get(to.host)
+        address = target_site.admit_datagram(to, source, now) if target_site else to
+        target = self.node_at(address, target_site) if address else None
+        return None if target is None else (source, target)
 
 
 class SimulatedNode(Process):
@@ -453,6 +541,9 @@ class SimulatedNode(Process):
     Attributes:
         name: The member name, which other nodes may share.
         hostname: The unique name of the node's host.
+        address: The host's current address, which is private if it is at a site.
+        public_address: The address that the host has when it is not at a site.
+        reachable: The node's ``--reachable`` setting.
         key: The public identity key.
         key_file: The contents of the keyring file, which is loaded at startup.
         clock_offset_ms: How far the host's wall clock is ahead of the true time.
@@ -481,6 +572,8 @@ class SimulatedNode(Process):
         self.name = NodeName(name)
         self.hostname = hostname
         self.address = address
+        self.public_address = address
+        self.reachable = Reachable.AUTO
         key_bytes = sha256(secret.encode()).digest()
         self.signing_key = Ed25519PrivateKey.from_private_bytes(key_bytes)
         self.key = AuthorKey(self.signing_key.public_key().public_bytes_raw())
@@ -524,6 +617,7 @@ class SimulatedNode(Process):
             membership.QueryReplyReceived: self._record_query_reply,
             replication.Dial: self._dial,
             replication.SendFrames: self._send_frames,
+            SendIfRoom: self._send_if_room,
             replication.EndLink: self._close_link,
             replication.Load: self._load,
             chat.Persist: self._persist,
@@ -537,6 +631,16 @@ class SimulatedNode(Process):
     def is_running(self) -> bool:
         """Whether the node's process exists. It may be paused."""
         return self.peer is not None
+
+    @property
+    def site(self) -> Site | None:
+        """The private network that the host is on, if any."""
+        return self.cluster.network.site_of(self.hostname)
+
+    @property
+    def advertised_address(self) -> Address:
+        """The address under which a running node lists itself as a member."""
+        return self.running_peer.membership.state.local.address
 
     @property
     def has_log(self) -> bool:
@@ -597,6 +701,8 @@ class SimulatedNode(Process):
             self.packets = PacketCodec(self.keyring, self.cluster.label)
         peer = self._create_peer(silent=silent)
         self.host.run(self)
+        self.cluster.network.set_asleep(self.hostname, is_asleep=False)
+        self.cluster.links.power_restored(self)
         self.peer = peer
         self.has_left = False
         if self.cluster.observer is not None:
@@ -611,12 +717,23 @@ class SimulatedNode(Process):
         config = cluster.replication_config
         rng = Random(cluster.scheduler.rng.getrandbits(64))
         if cluster.membership_only:
-            return MembershipOnlyPeer(self._create_membership(rng))
+            return MembershipOnlyPeer(self._create_membership(rng, self.address))
+        routing = components.routing(
+            key=self.key,
+            local_address=self.address,
+            setting=self.reachable,
+            rng=Random(f"{cluster.seed}/{self.hostname}/{self.host.generation}"),
+            counters=self.disk.counters,
+            has_log=self.has_log,
+        )
+        create_membership = partial(
+            self._create_membership, rng, routing.address, routing.route_tag
+        )
         if not self.has_log:
             replicator = components.replication(
                 self.key, config, rng, {}, has_log=False
             )
-            return Peer(self._create_membership(rng), replicator, None)
+            return Peer(create_membership(), replicator, None, routing)
 
         author = self.cloned_author
         if author is None:
@@ -626,21 +743,24 @@ class SimulatedNode(Process):
         feeds = self.disk.feeds()
         replicator = components.replication(self.key, config, rng, feeds, author)
         return Peer(
-            self._create_membership(rng),
+            create_membership(),
             replicator,
             self._create_chat(author, replicator, rng, silent=silent),
+            routing,
         )
 
-    def _create_membership(self, rng: Random) -> Membership:
+    def _create_membership(
+        self, rng: Random, address: Address, route: str = ""
+    ) -> Membership:
         cluster = self.cluster
         identity = identity_tag(self.signing_key, self.name, cluster.label)
         fallback = fallback_name(self.name, self.key)
         fallback_identity = identity_tag(self.signing_key, fallback, cluster.label)
         local_node = LocalNode(
             name=self.name,
-            address=self.address,
+            address=address,
             key=self.key,
-            tags={IDENTITY_TAG: identity, **self.tags},
+            tags=with_route({IDENTITY_TAG: identity, **self.tags}, route),
             counters=self.disk.counters,
             fallback=(fallback, fallback_identity),
             started_ms=self.moment.wall_ms,
@@ -741,6 +861,10 @@ class SimulatedNode(Process):
     def resumed(self, gap: float) -> None:
         """Tell the state machines that the process was paused for ``gap`` seconds."""
         self.handle(Stalled(gap))
+
+    def check_address(self) -> None:
+        """Report the host's address. The state machines ignore it if it is not new."""
+        self.handle(membership.AddressChanged(self.address))
 
     def _report_invalid_input(self, sender: Address, exc: DecodeError) -> None:
         unknown_key = exc.where == "encryption"
@@ -867,18 +991,22 @@ class SimulatedNode(Process):
     # --- Effects on packets and streams -----------------------------------------------
 
     def _send_packet(self, effect: membership.SendPacket) -> None:
-        target = self.cluster.node_at(effect.to)
-        if target is not None:
+        route = self.cluster.route_datagram(self, effect.to)
+        if route is not None:
+            source, target = route
             data = self.packets.pack(effect.parts, effect.crc)
-            self.host.send(target.host, (self.address, data), len(data))
+            self.host.send(target.host, (source, data), len(data))
 
     def _open_stream(self, effect: membership.OpenStream) -> None:
-        target = self.cluster.node_at(effect.to)
+        target = self.cluster.node_at(effect.to, self.site)
+        source = self.address
+        if self.site is not None and target is not None and target.site is None:
+            source = self.site.public_address_of(source)
         data = self._encode_stream(effect.message, is_response=False)
         send_request(
             self.host,
             None if target is None else target.host,
-            (self.address, data),
+            (source, data),
             size=len(data),
             timeout=effect.timeout,
             callback=partial(self._stream_finished, effect),
@@ -921,12 +1049,15 @@ class SimulatedNode(Process):
     def _send_frames(self, effect: replication.SendFrames) -> None:
         self.cluster.links.send(effect.link, effect.frames)
 
+    def _send_if_room(self, effect: SendIfRoom) -> None:
+        self.cluster.links.send_if_room(effect.link, effect.frame)
+
     def _close_link(self, effect: replication.EndLink) -> None:
         self.cluster.links.close(effect.link, effect.reason)
 
     def _check_identity(self, effect: membership.CheckIdentity) -> None:
         """Simulate a handshake, and report whether an address has the expected key."""
-        target = self.cluster.node_at(effect.address)
+        target = self.cluster.node_at(effect.address, self.site)
         found = (
             target is not None
             and target.is_running
@@ -941,28 +1072,23 @@ class SimulatedNode(Process):
         dial = (self.key, self.host.generation, effect.peer)
         if dial not in self.cluster.pending_dials:
             self.cluster.pending_dials.add(dial)
-            target = self.cluster.node_at(effect.address)
-            self._attempt_dial(effect.peer, target, MAX_DIAL_RETRIES)
+            self._attempt_dial(effect, MAX_DIAL_RETRIES)
 
-    def _attempt_dial(
-        self, peer: AuthorKey, target: SimulatedNode | None, retries_left: int
-    ) -> None:
-        self._after_handshake(partial(self._finish_dial, peer, target, retries_left))
+    def _attempt_dial(self, dial: replication.Dial, retries_left: int) -> None:
+        self._after_handshake(partial(self._finish_dial, dial, retries_left))
 
-    def _finish_dial(
-        self, peer: AuthorKey, target: SimulatedNode | None, retries_left: int
-    ) -> None:
-        if target is None or target.key != peer:
-            self._fail_dial(peer, "the peer is not listening")
-        elif self.cluster.network.rejects(self.hostname, target.hostname):
+    def _finish_dial(self, dial: replication.Dial, retries_left: int) -> None:
+        peer = dial.peer
+        target = self.cluster.node_at(dial.address, self.site)
+        if target and self.cluster.network.rejects(self.hostname, target.hostname):
             self._fail_dial(peer, "connection refused")
-        elif not self._can_reach(target):
+        elif target is None or not self._can_reach(target):
             if retries_left:
-                retry = partial(self._attempt_dial, peer, target, retries_left - 1)
+                retry = partial(self._attempt_dial, dial, retries_left - 1)
                 self.call_later(DIAL_RETRY_DELAY, retry)
             else:
                 self._fail_dial(peer, "connection timed out")
-        elif not target.is_running:
+        elif not target.is_running or target.key != peer:
             self._fail_dial(peer, "the peer is not listening")
         else:
             self._clear_pending_dial(peer)
@@ -1003,7 +1129,12 @@ class MembershipOnlyPeer(Peer):
 
 
 def _nth_address(number: int) -> Address:
-    return Address(f"10.{number >> 16}.{number >> 8 & 255}.{number & 255}", 7946)
+    """Return an address from a range that is reserved for tests but is not private."""
+    return Address(f"198.18.{number >> 8}.{number & 255}", PORT)
+
+
+def _nth_router(number: int) -> str:
+    return f"198.19.{number >> 8}.{number & 255}"
 
 
 def _join(

@@ -1,12 +1,13 @@
 """
 Simulated links: the long-lived connections that carry frames between two nodes.
 
-A link delivers frames in order, at a limited bandwidth, and is not affected by packet
-loss. During a partition it retransmits with exponential backoff, as TCP does, so it may
-stay silent for some time after the partition ends. A link breaks if the partition lasts
-too long or if the process at either end exits.
+A link delivers frames in order and at a limited bandwidth. A lost write is retransmitted
+with exponential backoff, as in TCP, and holds up everything behind it. After a partition
+a link may therefore stay silent for some time. A link breaks if its data goes
+unacknowledged for too long, or if the process at either end exits.
 """
 
+from collections import Counter, deque
 from collections.abc import Callable
 from functools import partial
 from itertools import count
@@ -23,13 +24,14 @@ from gossipchat.replication.events import (
 )
 from gossipchat.types import AuthorKey
 from gossipchat.wire.frames import Close, Frame, encode_frame, take_frame
-from simulator.network import Network
+from simulator.network import Connection, Network
 
 LINK_TIMEOUT = 10.0
-"""Seconds after which a partition breaks a link, as in ``gossipchat.net.config``."""
+"""Seconds without an acknowledgment that break a link, as in ``gossipchat.net.config``."""
 
 INITIAL_RETRANSMIT_DELAY = 0.2
-"""Seconds until the first retransmission. The delay doubles with each attempt."""
+"""Seconds, in addition to a round trip, until the first retransmission. The delay
+doubles with each attempt."""
 
 MAX_RETRANSMIT_DELAY = 3.2
 
@@ -44,6 +46,9 @@ BANDWIDTH = 12_500_000.0
 
 SEND_BUFFER_BYTES = 128 * 1024
 """Number of bytes in flight above which the ``Drained`` event is held back."""
+
+MAX_ROUTED_BACKLOG = 65_536
+"""Bytes of routing frames that a full link accepts, as in ``gossipchat.net.links``."""
 
 ABORT_REASONS = ("replaced", "silent")
 """Close reasons for which a stalled link is aborted, as in ``gossipchat.net.links``."""
@@ -76,30 +81,41 @@ class LinkEnd:
 
     Attributes:
         number: The ID by which the owner refers to the link.
+        connection: The network's state for the link, which both ends share.
         remote: The other end of the link.
         is_open: Whether the owner still receives events for the link.
         is_aborted: Whether unsent data is discarded and incoming data causes a reset.
+        is_powered_off: Whether the host has lost power and has not restarted.
+        arrivals: The callback of each write that has not arrived yet, oldest first.
+        routed_backlog: The bytes of routing frames sent since the buffer became full.
         bytes_in_flight: The bytes that have been sent but have not arrived yet.
         owes_drained: Whether the owner is waiting for a ``Drained`` event.
         last_arrival: The arrival time of the most recently sent data.
         busy_until: When a bandwidth-limited link will have transmitted its backlog.
-        retransmits: The number of consecutive retransmissions.
+        retransmits: The number of consecutive retransmissions that were scheduled
+            because there is no path.
         retransmit_at: The time of the next retransmission.
+        stalled_at: When the first of those retransmissions was scheduled.
     """
 
     remote: "LinkEnd"
 
-    def __init__(self, owner: LinkOwner, number: int) -> None:
+    def __init__(self, owner: LinkOwner, number: int, connection: Connection) -> None:
         self.owner = owner
         self.number = number
+        self.connection = connection
         self.is_open = True
         self.is_aborted = False
+        self.is_powered_off = False
+        self.arrivals: deque[Callable[[], None]] = deque()
+        self.routed_backlog = 0
         self.bytes_in_flight = 0
         self.owes_drained = False
         self.last_arrival = 0.0
         self.busy_until = 0.0
         self.retransmits = 0
         self.retransmit_at = 0.0
+        self.stalled_at = 0.0
 
 
 class SimulatedLinks:
@@ -107,13 +123,13 @@ class SimulatedLinks:
     All of the links in a simulated cluster.
 
     Attributes:
-        total_bytes: The bytes sent over all links so far.
+        bytes_sent: The bytes that each host has sent over links so far.
         bandwidth_limits: Bytes per second, by hostname, for hosts with slow links.
         tamper: If set, every frame passes through this function before it is sent.
     """
 
     def __init__(self, network: Network) -> None:
-        self.total_bytes = 0
+        self.bytes_sent: Counter[str] = Counter()
         self.bandwidth_limits: dict[str, float] = {}
         self.tamper: Tamper | None = None
         self._network = network
@@ -122,10 +138,16 @@ class SimulatedLinks:
         self._ends: dict[int, LinkEnd] = {}
         network.on_partition = self._start_timeouts
 
+    @property
+    def total_bytes(self) -> int:
+        """The bytes sent over all links so far."""
+        return self.bytes_sent.total()
+
     def connect(self, client: LinkOwner, server: LinkOwner) -> None:
         """Establish a link between two running nodes and notify both of them."""
-        client_end = LinkEnd(client, next(self._numbers))
-        server_end = LinkEnd(server, next(self._numbers))
+        connection = self._network.open_connection(client.hostname, server.hostname)
+        client_end = LinkEnd(client, next(self._numbers), connection)
+        server_end = LinkEnd(server, next(self._numbers), connection)
         client_end.remote = server_end
         server_end.remote = client_end
         self._ends[client_end.number] = client_end
@@ -140,27 +162,23 @@ class SimulatedLinks:
     def send(self, number: int, frames: tuple[Frame, ...]) -> None:
         """Send frames over a link, and emit ``Drained`` once there is room for more."""
         end = self._ends.get(number)
+        if end is not None:
+            end.owes_drained = True
+            self._write(end, self._encode(end, frames))
+
+    def send_if_room(self, number: int, frame: Frame) -> None:
+        """Send a frame without a ``Drained`` event, unless the link is far behind."""
+        end = self._ends.get(number)
         if end is None:
             return
-        if self.tamper is not None:
-            source = end.owner.hostname
-            target = end.remote.owner.hostname
-            tampered = [self.tamper(source, target, frame) for frame in frames]
-            frames = tuple(frame for frame in tampered if frame is not None)
-
-        data = b"".join(map(encode_frame, frames))
-        self.total_bytes += len(data)
-        end.bytes_in_flight += len(data)
-        end.owes_drained = True
-
-        def on_arrival() -> None:
-            end.bytes_in_flight -= len(data)
-            self._receive(end.remote, data)
-            self._notify_if_drained(end)
-
-        duration = self._reserve_bandwidth(end, len(data))
-        self._transmit(end, duration, on_arrival)
-        self._scheduler.call_later(duration, partial(self._notify_if_drained, end))
+        data = self._encode(end, (frame,))
+        if end.bytes_in_flight <= SEND_BUFFER_BYTES:
+            end.routed_backlog = 0
+        elif end.routed_backlog < MAX_ROUTED_BACKLOG:
+            end.routed_backlog += len(data)
+        else:
+            return
+        self._write(end, data)
 
     def remote_hostname(self, number: int) -> str:
         """Return the hostname at the other end of a link, or "" if it has closed."""
@@ -189,11 +207,41 @@ class SimulatedLinks:
             end.is_open = False
             reset_remote = partial(self._connection_lost, end.remote)
             if powered_off:
+                end.is_aborted = True
+                end.is_powered_off = True
                 self._scheduler.call_later(LINK_TIMEOUT, reset_remote)
             else:
                 self._transmit(end, 0.0, reset_remote)
 
+    def power_restored(self, owner: LinkOwner) -> None:
+        """Let a host that has started again reset the connections from before."""
+        for end in self._ends.values():
+            if end.remote.owner is owner:
+                end.remote.is_powered_off = False
+
     # --- Sending ----------------------------------------------------------------------
+
+    def _encode(self, end: LinkEnd, frames: tuple[Frame, ...]) -> bytes:
+        if self.tamper is not None:
+            source = end.owner.hostname
+            target = end.remote.owner.hostname
+            tampered = [self.tamper(source, target, frame) for frame in frames]
+            frames = tuple(frame for frame in tampered if frame is not None)
+        return b"".join(map(encode_frame, frames))
+
+    def _write(self, end: LinkEnd, data: bytes) -> None:
+        self.bytes_sent[end.owner.hostname] += len(data)
+        end.bytes_in_flight += len(data)
+
+        def on_arrival() -> None:
+            end.bytes_in_flight -= len(data)
+            self._receive(end.remote, data)
+            self._notify_if_drained(end)
+
+        duration = self._reserve_bandwidth(end, len(data))
+        self._transmit(end, duration, on_arrival)
+        if end.owes_drained:
+            self._scheduler.call_later(duration, partial(self._notify_if_drained, end))
 
     def _reserve_bandwidth(self, end: LinkEnd, size: int) -> float:
         """Return the seconds until ``size`` more bytes will have been transmitted."""
@@ -213,41 +261,85 @@ class SimulatedLinks:
         delay = self._network.sample_delay(
             end.owner.hostname, end.remote.owner.hostname
         )
-        earliest_arrival = now + duration + delay
-        end.last_arrival = max(end.last_arrival, earliest_arrival)
-        attempt = partial(self._attempt_delivery, end, on_arrival)
+        sent_at = now + duration + self._sample_loss_delay(end, 2 * delay)
+        end.last_arrival = max(end.last_arrival, sent_at + delay)
+        end.arrivals.append(on_arrival)
+        attempt = partial(self._attempt_delivery, end, 2 * delay)
         self._scheduler.call_later(end.last_arrival - now, attempt)
 
-    def _attempt_delivery(self, end: LinkEnd, on_arrival: Callable[[], None]) -> None:
+    def _sample_loss_delay(self, end: LinkEnd, round_trip: float) -> float:
+        """
+        Return the seconds until a write is transmitted without being lost.
+
+        A write counts as one segment. TCP repairs a loss in the middle of a large write
+        quickly, but a lost last segment has to wait for the retransmission timer.
+        """
+        route = (end.owner.hostname, end.remote.owner.hostname)
+        waited = 0.0
+        retransmits = 0
+        while waited < LINK_TIMEOUT and self._network.loses(*route):
+            waited += _retransmit_delay(round_trip, retransmits)
+            retransmits += 1
+            if retransmits >= RETRANSMITS_UNTIL_SILENT:
+                self._scheduler.call_later(waited, partial(self._notify_silent, end))
+        return waited
+
+    def _attempt_delivery(self, end: LinkEnd, round_trip: float) -> None:
+        """Deliver the oldest write, or arrange another attempt if there is no path."""
         if end.is_aborted:
             return
-        if self._is_partitioned(end):
-            if end.remote.is_open or end.remote.is_aborted:
-                self._retransmit(end, on_arrival)
+        now = self._scheduler.now
+        connection = end.connection
+        if end.remote.is_powered_off or not self._network.has_path(connection):
+            self._retransmit(end, round_trip)
+        elif connection.router is not None and connection.has_lost_mapping(now):
+            if connection.router.resets_unknown_connections:
+                self._abort(end)
+            else:
+                self._retransmit(end, round_trip)
         elif end.remote.is_aborted:
-            self._connection_lost(end)
+            self._abort(end)
         else:
             end.retransmits = 0
-            on_arrival()
+            connection.used_at = now
+            end.arrivals.popleft()()
 
-    def _retransmit(self, end: LinkEnd, on_arrival: Callable[[], None]) -> None:
+    def _retransmit(self, end: LinkEnd, round_trip: float) -> None:
         """Retry a delivery. All data on a link shares one retransmission timer."""
         now = self._scheduler.now
-        if end.retransmits == 0 or end.retransmit_at <= now:
-            backoff = INITIAL_RETRANSMIT_DELAY * 2**end.retransmits
-            end.retransmit_at = now + min(backoff, MAX_RETRANSMIT_DELAY)
-            end.last_arrival = end.retransmit_at
-            end.retransmits += 1
+        if end.retransmits == 0:
+            end.stalled_at = now
+            time_out = partial(self._abort_if_still_stalled, end, now)
+            self._scheduler.call_later(LINK_TIMEOUT, time_out)
+        if end.retransmits == 0 or end.retransmit_at <= now + _TIME_TOLERANCE:
             if end.retransmits == RETRANSMITS_UNTIL_SILENT:
-                self._report_silence(end)
-        attempt = partial(self._attempt_delivery, end, on_arrival)
+                # A real node polls its sockets, so it notices a little later.
+                report = partial(self._report_silence, end, end.stalled_at)
+                self._scheduler.call_later(SILENCE_REPORT_INTERVAL / 2, report)
+            end.retransmit_at = now + _retransmit_delay(round_trip, end.retransmits)
+            end.last_arrival = max(end.last_arrival, end.retransmit_at)
+            end.retransmits += 1
+        attempt = partial(self._attempt_delivery, end, round_trip)
         self._scheduler.call_later(end.retransmit_at - now, attempt)
 
-    def _report_silence(self, end: LinkEnd) -> None:
-        if end.is_open and end.retransmits >= RETRANSMITS_UNTIL_SILENT:
-            end.owner.handle(LinkSilent(end.number))
-            report_again = partial(self._report_silence, end)
+    def _report_silence(self, end: LinkEnd, stalled_at: float) -> None:
+        if end.is_open and end.retransmits and end.stalled_at == stalled_at:
+            self._notify_silent(end)
+            report_again = partial(self._report_silence, end, stalled_at)
             self._scheduler.call_later(SILENCE_REPORT_INTERVAL, report_again)
+
+    def _notify_silent(self, end: LinkEnd) -> None:
+        if end.is_open:
+            end.owner.handle(LinkSilent(end.number))
+
+    def _abort_if_still_stalled(self, end: LinkEnd, stalled_at: float) -> None:
+        if end.retransmits and end.stalled_at == stalled_at:
+            self._abort(end)
+
+    def _abort(self, end: LinkEnd) -> None:
+        """End a link on one side. The other side finds out when it sends something."""
+        end.is_aborted = True
+        self._connection_lost(end)
 
     def _notify_if_drained(self, end: LinkEnd) -> None:
         is_idle = end.busy_until <= self._scheduler.now + _TIME_TOLERANCE
@@ -301,3 +393,8 @@ class SimulatedLinks:
         return not self._network.is_reachable_both_ways(
             end.owner.hostname, end.remote.owner.hostname
         )
+
+
+def _retransmit_delay(round_trip: float, retransmits: int) -> float:
+    delay = (round_trip + INITIAL_RETRANSMIT_DELAY) * 2.0**retransmits
+    return min(delay, MAX_RETRANSMIT_DELAY)

@@ -1,5 +1,5 @@
 """
-A simulated network with latency, packet loss, partitions and firewalls.
+A simulated network with latency, packet loss, partitions, firewalls and NAT.
 
 The network only decides whether and when data gets from one hostname to another. The
 data itself is carried by ``host`` (UDP), ``streams`` (short TCP exchanges) and
@@ -11,9 +11,11 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from itertools import product
+from math import inf
 from typing import NamedTuple
 
 from simulator.scheduler import Scheduler
+from simulator.sites import Site
 
 Route = tuple[str, str]
 """One direction between two hosts: the source and target hostnames."""
@@ -28,7 +30,7 @@ class NetworkConditions:
     jitter: float = 0.0005
     """Mean of an exponentially distributed extra delay, which reorders packets."""
     loss: float = 0.0
-    """Probability that a packet is lost. Streams retransmit, so they only slow down."""
+    """Probability that a packet is lost. TCP retransmits, so it only slows down."""
     duplication: float = 0.0
     """Probability that a datagram arrives twice."""
     spread: float = 0.0
@@ -55,6 +57,26 @@ class _HostLoss(NamedTuple):
 _NO_LOSS = _HostLoss(inbound=0.0, outbound=0.0)
 
 
+@dataclass(slots=True)
+class Connection:
+    """A long-lived TCP connection, as the network sees it."""
+
+    client: str
+    server: str
+    router: Site | None
+    """The site whose router has a mapping for the connection, if any."""
+    opened_at: float
+    used_at: float
+
+    def has_lost_mapping(self, now: float) -> bool:
+        """Return whether a router on the path no longer knows this connection."""
+        router = self.router
+        if router is None:
+            return False
+        has_expired = now - self.used_at > router.mapping_timeout
+        return has_expired or router.forgot_at >= self.opened_at
+
+
 class Network:
     """
     The connectivity between hosts, and the faults that currently affect it.
@@ -75,6 +97,41 @@ class Network:
         self._firewalled: set[Route] = set()
         self._host_loss: dict[str, _HostLoss] = {}
         self._host_delay: dict[str, float] = {}
+        self._sites: dict[str, Site] = {}
+        self._moved_at: dict[str, float] = {}
+        self._asleep: set[str] = set()
+
+    # --- Sites ------------------------------------------------------------------------
+
+    def site_of(self, hostname: str) -> Site | None:
+        """Return the site of a host, or None if the host has a public address."""
+        return self._sites.get(hostname)
+
+    def attach(self, hostname: str, site: Site | None) -> None:
+        """Put a host at a site or on the public network, which ends its connections."""
+        self._moved_at[hostname] = self.scheduler.now
+        if site is None:
+            self._sites.pop(hostname, None)
+        else:
+            self._sites[hostname] = site
+
+    def router_between(self, source: str, target: str) -> Site | None:
+        """Return the source's site if traffic to the target has to leave it."""
+        site = self._sites.get(source)
+        return None if site is self._sites.get(target) else site
+
+    def open_connection(self, client: str, server: str) -> Connection:
+        """Create the state that the network holds for a new connection."""
+        now = self.scheduler.now
+        router = self.router_between(client, server)
+        return Connection(client, server, router, opened_at=now, used_at=now)
+
+    def has_path(self, connection: Connection) -> bool:
+        """Return whether both ends are where they were, and can reach each other."""
+        for hostname in (connection.client, connection.server):
+            if self._moved_at.get(hostname, -inf) > connection.opened_at:
+                return False
+        return self.is_reachable_both_ways(connection.client, connection.server)
 
     # --- Injecting faults -------------------------------------------------------------
 
@@ -111,8 +168,19 @@ class Network:
         """Add a one-way delay to all traffic to and from one host."""
         self._host_delay[hostname] = seconds
 
+    def set_asleep(self, hostname: str, *, is_asleep: bool) -> None:
+        """Turn a host's network interface off for a sleep, or on again."""
+        if is_asleep:
+            self._asleep.add(hostname)
+        else:
+            self._asleep.discard(hostname)
+
+    def is_asleep(self, hostname: str) -> bool:
+        """Return whether a host is asleep."""
+        return hostname in self._asleep
+
     def heal(self) -> None:
-        """Remove all partitions and firewalls. Packet loss is unaffected."""
+        """Remove all partitions and firewalls. Loss and uplinks are unaffected."""
         self._blocked.clear()
         self._rejected.clear()
         self._firewalled.clear()
@@ -121,22 +189,38 @@ class Network:
 
     def is_reachable(self, source: str, target: str) -> bool:
         """Return whether the route from source to target is free of partitions."""
-        return (source, target) not in self._blocked
+        return (source, target) not in self._blocked and self._is_up(source, target)
 
     def is_reachable_both_ways(self, first: str, second: str) -> bool:
         """Return whether both routes between two hosts are free of partitions."""
         blocked = self._blocked
-        return (first, second) not in blocked and (second, first) not in blocked
+        if (first, second) in blocked or (second, first) in blocked:
+            return False
+        return self._is_up(first, second)
 
     def can_connect(self, source: str, target: str) -> bool:
         """Return whether the source can open a connection to the target."""
         if (source, target) in self._firewalled:
+            return False
+        if self.router_between(target, source) is not None:
             return False
         return self.is_reachable_both_ways(source, target)
 
     def rejects(self, source: str, target: str) -> bool:
         """Return whether a firewall refuses connections from source to target."""
         return (source, target) in self._rejected
+
+    def _is_up(self, first: str, second: str) -> bool:
+        """Return whether both hosts are awake, and any uplinks between them work."""
+        if first in self._asleep or second in self._asleep:
+            return False
+        first_site = self._sites.get(first)
+        second_site = self._sites.get(second)
+        if first_site is second_site:
+            return True
+        if first_site is not None and not first_site.is_online:
+            return False
+        return second_site is None or second_site.is_online
 
     # --- Random outcomes --------------------------------------------------------------
 
@@ -152,16 +236,18 @@ class Network:
 
         Stateful firewalls do not block these segments.
         """
-        if (source, target) in self._blocked:
-            return False
+        return self.is_reachable(source, target) and not self.loses(source, target)
+
+    def loses(self, source: str, target: str) -> bool:
+        """Decide at random whether a packet is lost on a route that works."""
         rng = self.scheduler.rng
         if rng.random() < self.conditions.loss:
-            return False
-        if not self._host_loss:
             return True
-        if rng.random() < self._host_loss.get(source, _NO_LOSS).outbound:
+        if not self._host_loss:
             return False
-        return rng.random() >= self._host_loss.get(target, _NO_LOSS).inbound
+        if rng.random() < self._host_loss.get(source, _NO_LOSS).outbound:
+            return True
+        return rng.random() < self._host_loss.get(target, _NO_LOSS).inbound
 
     def sample_delay(self, *hostnames: str) -> float:
         """Draw a random one-way delay in seconds, for traffic between some hosts."""

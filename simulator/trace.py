@@ -19,6 +19,7 @@ from gossipchat.effects import Notify
 from gossipchat.membership.events import MemberChanged, OpenStream, SendPacket, Status
 from gossipchat.peer import Effect
 from gossipchat.replication.events import SendFrames
+from gossipchat.routing.events import SendIfRoom
 from gossipchat.types import Address
 from gossipchat.wire.memberlist import decode
 from simulator.cluster import SimulatedCluster, SimulatedNode
@@ -90,13 +91,16 @@ class Trace:
         match effect:
             case SendPacket(to, parts):
                 detail = _type_names(map(decode, parts))
-                self._record(PACKET, node.name, self._name_at(to), detail)
+                self._record(PACKET, node.name, self._name_at(to, node), detail)
             case OpenStream(to=to, message=message):
                 detail = _type_names([message])
-                self._record(STREAM, node.name, self._name_at(to), detail)
+                self._record(STREAM, node.name, self._name_at(to, node), detail)
             case SendFrames(link, frames):
                 target = self.cluster.links.remote_hostname(link)
                 self._record(FRAME, node.name, target, _type_names(frames))
+            case SendIfRoom(link, frame):
+                target = self.cluster.links.remote_hostname(link)
+                self._record(FRAME, node.name, target, _type_names([frame]))
             case Notify(MemberChanged(member, previous, reason)):
                 detail = f"{member.status.value} ({reason})"
                 if previous is not None:
@@ -110,8 +114,8 @@ class Trace:
                         detail = f"{delivered.nick}: {delivered.text}"
                         self._record(DELIVERY, node.name, delivered.room, detail)
 
-    def _name_at(self, address: Address) -> str:
-        node = self.cluster.node_at(address)
+    def _name_at(self, address: Address, sender: SimulatedNode) -> str:
+        node = self.cluster.node_at(address, sender.site)
         return str(address) if node is None else node.name
 
     def _record(
