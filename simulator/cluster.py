@@ -643,6 +643,12 @@ class SimulatedNode(Process):
         return self.running_peer.membership.state.local.address
 
     @property
+    def bytes_sent(self) -> int:
+        """The payload bytes sent so far in packets, streams and links together."""
+        link_bytes = self.cluster.links.bytes_sent[self.hostname]
+        return self.host.bytes_sent + self.host.stream_bytes + link_bytes
+
+    @property
     def has_log(self) -> bool:
         """Whether the node replicates the log. Nodes without chat do not."""
         return KIND_TAG not in self.tags

@@ -164,6 +164,33 @@ class InvariantChecker:
                 self._check_unexplained_link_loss(node, peer)
             case MemberChanged(member) if member.status is Status.DEAD:
                 self._check_death_during_pause(node, member.name)
+                self._check_death_behind_relay(node, member.name)
+
+    def _check_death_behind_relay(self, observer: SimulatedNode, name: str) -> None:
+        """Check that the failure of one relay did not cause a verdict on others."""
+        namesakes = self._nodes_named(name)
+        if len(namesakes) != 1 or (observer.site or namesakes[0].site) is None:
+            return
+        involved = (observer, *namesakes)
+        if all(map(self._is_undisturbed, involved)) and self._has_steady_relay():
+            self._report(
+                Guarantee.ACCURATE_MEMBERSHIP,
+                f"{observer.name} declared {name} dead although a relay was working",
+            )
+
+    def _is_undisturbed(self, node: SimulatedNode) -> bool:
+        """Return whether no fault has recently affected a node or its network."""
+        now = self._cluster.scheduler.now
+        was_stopped = node.host.was_stopped_since(now - SETTLING_TIME)
+        return not was_stopped and not self._links_may_drop(node, now)
+
+    def _has_steady_relay(self) -> bool:
+        """Return whether every member has a relay that no fault has affected."""
+        public = [node for node in self._cluster.nodes.values() if node.site is None]
+        return (
+            len(public) > 1
+            and sum(map(self._is_undisturbed, public)) >= len(public) - 1
+        )
 
     def _check_death_during_pause(self, observer: SimulatedNode, name: str) -> None:
         """Check that a short pause, with no other fault, did not cause a verdict."""
@@ -177,6 +204,8 @@ class InvariantChecker:
         now = self._cluster.scheduler.now
         # This is the case during and after partitions, and after a restart.
         if any(self._links_may_drop(node, now) for node in (subject, observer)):
+            return
+        if (subject.site or observer.site) and not self._has_steady_relay():
             return
         settled_by = now - paused_for - SETTLING_TIME
         if all(ended_at < settled_by for _, ended_at in subject.host.downtimes):
@@ -319,6 +348,8 @@ class InvariantChecker:
 
     def _has_contact(self, node: SimulatedNode, other: SimulatedNode) -> bool:
         network = self._cluster.network
+        if node.site and other.site and node.site is not other.site:
+            return False
         return (
             network.is_reachable(node.hostname, other.hostname)
             or network.is_reachable(other.hostname, node.hostname)
@@ -377,7 +408,7 @@ def false_positives(cluster: SimulatedCluster, since: float) -> list[Violation]:
     destroyed clone dead. This can happen as late as ten seconds after the clone's
     destruction, because only a few nodes know the clone's address and probe it.
     """
-    running = {(node.name, node.address) for node in cluster.running_nodes}
+    running = {(node.name, node.advertised_address) for node in cluster.running_nodes}
     violations = []
     for time, observer, change in cluster.notifications_of(MemberChanged):
         member = change.member

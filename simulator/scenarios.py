@@ -137,7 +137,7 @@ class FaultScenario:
     def run(self) -> list[Violation]:
         """Run the scenario and return the violations, including any exception."""
         try:
-            self.cluster.start_all(self._size)
+            self.start_nodes(self._size)
             self.cluster.run_until(self.cluster.membership_converged, timeout=10)
             self._perform_actions()
             self._repair_everything()
@@ -145,6 +145,10 @@ class FaultScenario:
         except Exception as exc:
             description = f"a node crashed with {exc!r}"
             return [Violation(Guarantee.SECURITY, description, self._now)]
+
+    def start_nodes(self, size: int) -> None:
+        """Start the cluster. A subclass can put the nodes on other networks."""
+        self.cluster.start_all(size)
 
     @property
     def _now(self) -> float:
@@ -246,6 +250,19 @@ class FaultScenario:
         self.allow_link_drops([node.hostname])
         self.cluster.crash(node.hostname)
 
+    def power_off(self, node: SimulatedNode) -> None:
+        """Turn off a node's host, and tell the checker what was lost."""
+        self.allow_link_drops([node.hostname])
+        self.cluster.lose_power(node.hostname)
+        self.checker.unsynced_writes_lost(node)
+        self.record_lost_entries()
+
+    def pause(self, node: SimulatedNode, seconds: float) -> None:
+        """Pause a node's process, and schedule the end of the pause."""
+        cluster = self.cluster
+        cluster.pause(node.hostname)
+        cluster.scheduler.call_later(seconds, partial(cluster.resume, node.hostname))
+
     def destroy(self, node: SimulatedNode) -> None:
         """Kill a node permanently and erase its disk."""
         self.destroyed.add(node.hostname)
@@ -259,10 +276,14 @@ class FaultScenario:
         self.record_lost_entries()
 
     def allow_link_drops(
-        self, hostnames: Sequence[str], *, until_healed: bool = False
+        self,
+        hostnames: Sequence[str],
+        *,
+        duration: float = 0.0,
+        until_healed: bool = False,
     ) -> None:
         """Tell the checker that the links of these hosts may end without a reason."""
-        deadline = inf if until_healed else self._now + LINK_DROP_GRACE
+        deadline = inf if until_healed else self._now + duration + LINK_DROP_GRACE
         deadlines = self.checker.links_may_drop_until
         for hostname in hostnames:
             deadlines[hostname] = max(deadlines.get(hostname, 0.0), deadline)
@@ -285,12 +306,15 @@ class FaultScenario:
     # --- Repairs, which are also used as actions --------------------------------------
 
     def heal(self) -> None:
-        """End all partitions."""
+        """End all partitions, and reconnect all uplinks."""
         deadlines = self.checker.links_may_drop_until
         for hostname, deadline in deadlines.items():
             if deadline == inf:
                 deadlines[hostname] = self._now + LINK_DROP_GRACE
         self.cluster.heal()
+        for site in self.cluster.sites.values():
+            if not site.is_online:
+                self.cluster.set_uplink(site, is_online=True)
 
     def repair_disks(self) -> None:
         """Make all full and failing disks writable again."""
@@ -391,13 +415,8 @@ def crash(scenario: FaultScenario) -> None:
 
 def lose_power(scenario: FaultScenario) -> None:
     """Turn off a host, which may lose its unsynced writes."""
-    if not scenario.can_stop_a_node():
-        return
-    node = scenario.random_node()
-    scenario.allow_link_drops([node.hostname])
-    scenario.cluster.lose_power(node.hostname)
-    scenario.checker.unsynced_writes_lost(node)
-    scenario.record_lost_entries()
+    if scenario.can_stop_a_node():
+        scenario.power_off(scenario.random_node())
 
 
 def leave(scenario: FaultScenario) -> None:
@@ -425,19 +444,14 @@ def restart(scenario: FaultScenario) -> None:
 def pause(scenario: FaultScenario) -> None:
     """Pause a node's process for up to 12 seconds."""
     node = scenario.random_node()
-    _pause_for(scenario.cluster, node, scenario.rng.uniform(0.3, 12.0))
+    scenario.pause(node, scenario.rng.uniform(0.3, 12.0))
 
 
 def pause_around_the_limit(scenario: FaultScenario) -> None:
     """Pause a process for 3 or 8 seconds, which is tolerated, or for much longer."""
     node = scenario.random_node()
     if not node.host.paused:
-        _pause_for(scenario.cluster, node, scenario.rng.choice([3.0, 8.0, 30.0]))
-
-
-def _pause_for(cluster: SimulatedCluster, node: SimulatedNode, seconds: float) -> None:
-    cluster.pause(node.hostname)
-    cluster.scheduler.call_later(seconds, partial(cluster.resume, node.hostname))
+        scenario.pause(node, scenario.rng.choice([3.0, 8.0, 30.0]))
 
 
 def destroy_host(scenario: FaultScenario) -> None:

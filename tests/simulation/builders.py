@@ -71,6 +71,19 @@ def members_reported_as(
     }
 
 
+def count_suspicions(cluster: SimulatedCluster, since: float = 0.0) -> int:
+    """Count each suspicion once, however many nodes learned of it."""
+    changes = cluster.notifications_of(MemberChanged, since)
+    suspects = [change.member for _, _, change in changes]
+    return len(
+        {
+            (member.name, member.incarnation)
+            for member in suspects
+            if member.status is SUSPECT
+        }
+    )
+
+
 def nodes_notified_of(cluster: SimulatedCluster, kind: type) -> set[str]:
     """Return the names of the nodes that have emitted a given notification type."""
     return {name for _, name, event in cluster.notifications if isinstance(event, kind)}

@@ -4,13 +4,12 @@ from collections.abc import Callable
 
 import pytest
 
-from gossipchat.membership.events import MemberChanged
 from simulator.cluster import SimulatedCluster
 from simulator.network import NetworkConditions
 from tests.simulation.builders import (
     DEAD,
-    SUSPECT,
     all_delivered,
+    count_suspicions,
     members_reported_as,
     seeds,
 )
@@ -43,19 +42,6 @@ def start_slow_cluster(seed: int, slow_down: SlowDown) -> SimulatedCluster:
     cluster.start_all(SIZE)
     cluster.run(15)
     return cluster
-
-
-def count_suspicions(cluster: SimulatedCluster, since: float = 0.0) -> int:
-    """Count each suspicion once, however many nodes learned of it."""
-    changes = cluster.notifications_of(MemberChanged, since)
-    suspects = [change.member for _, _, change in changes]
-    return len(
-        {
-            (member.name, member.incarnation)
-            for member in suspects
-            if member.status is SUSPECT
-        }
-    )
 
 
 def is_declared_dead(cluster: SimulatedCluster, victim: str) -> bool:

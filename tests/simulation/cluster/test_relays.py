@@ -1,0 +1,266 @@
+"""Test members behind NAT: relays, routers, uplinks and laptops."""
+
+from functools import partial
+
+import pytest
+
+from gossipchat.chat.events import ReceiptChanged
+from gossipchat.effects import LinkLost
+from gossipchat.membership import events
+from gossipchat.routing.events import ReachabilityChanged
+from simulator.cluster import SimulatedCluster
+from simulator.network import NetworkConditions
+from tests.simulation.builders import (
+    DEAD,
+    SUSPECT,
+    count_suspicions,
+    delivered_texts,
+    members_reported_as,
+    nodes_notified_of,
+    seeds,
+)
+
+INTERNET = NetworkConditions.uniform(latency=0.02, spread=0.005)
+
+RELAYED = ["ann", "amy", "bob"]
+"""Ann and Amy share a home. Bob has Ann's private address, in another home."""
+
+
+def start_team(
+    seed: int, relay_count: int = 2, **router_settings: object
+) -> SimulatedCluster:
+    """Start the public nodes ``relay0`` and so on, and the members in ``RELAYED``."""
+    cluster = SimulatedCluster(seed, INTERNET)
+    for number in range(relay_count):
+        cluster.start(f"relay{number}", ["relay0"] if number else [])
+    home = cluster.add_site("home", **router_settings)
+    other_home = cluster.add_site("other home", **router_settings)
+    for name, site in zip(RELAYED, [home, home, other_home], strict=True):
+        cluster.start(name, ["relay0"], site=site)
+    assert cluster.run_until(cluster.membership_converged, timeout=10)
+    cluster.run(10)
+    return cluster
+
+
+def delivers_within(
+    cluster: SimulatedCluster, seconds: float, sender: str, *recipients: str
+) -> bool:
+    """Send a message, and wait for the recipients or else all running nodes."""
+    text = f"{sender} at {cluster.scheduler.now}"
+    nodes = [cluster.nodes[name] for name in recipients] or cluster.running_nodes
+    cluster.say(sender, text)
+    return cluster.run_until(
+        lambda: all(text in delivered_texts(node) for node in nodes), seconds
+    )
+
+
+def is_relayed(cluster: SimulatedCluster, name: str) -> bool:
+    """Return whether every running node lists a member at a relayed address."""
+    members = [node.member(name) for node in cluster.running_nodes]
+    return all(member and member.address.is_relayed for member in members)
+
+
+@seeds(2)
+@pytest.mark.parametrize("allows_udp", [True, False])
+def test_homes_with_the_same_address_have_no_suspicions_and_complete_receipts(
+    seed: int, allows_udp: bool
+) -> None:
+    """The two minutes are four times as long as the routers retain an idle mapping."""
+    cluster = start_team(seed, relay_count=1, allows_udp=allows_udp)
+    assert cluster.nodes["ann"].address == cluster.nodes["bob"].address
+    settled_at = cluster.scheduler.now
+
+    cluster.run(120)
+    for name in cluster.nodes:
+        assert delivers_within(cluster, 1, name)
+    cluster.run(5)
+
+    assert not members_reported_as(cluster, SUSPECT)
+    assert not cluster.notifications_of(LinkLost, since=settled_at)
+    changes = cluster.notifications_of(ReachabilityChanged)
+    assert sorted(name for _, name, _ in changes) == sorted(RELAYED)
+    receipts = {
+        name: set(change.receipt.have)
+        for _, name, change in cluster.notifications_of(ReceiptChanged, settled_at)
+    }
+    assert receipts == {name: set(cluster.nodes) for name in cluster.nodes}
+
+
+@seeds(2)
+def test_events_and_queries_of_a_relayed_member_reach_everyone(seed: int) -> None:
+    cluster = start_team(seed, allows_udp=False)
+    bob = cluster.nodes["bob"]
+
+    bob.handle(events.UserEventRequest("event", name="deploy", payload=b""))
+    bob.handle(events.QueryRequest("query", name="load", payload=b"", acks=True))
+    cluster.run(5)
+
+    assert nodes_notified_of(cluster, events.UserEventReceived) == set(cluster.nodes)
+    assert set(cluster.nodes) == {
+        response.reply.sender
+        for response in bob.responses
+        if isinstance(response, events.QueryReplyReceived)
+    }
+
+
+@seeds(2)
+@pytest.mark.parametrize("relay", ["relay0", "relay1"])
+@pytest.mark.parametrize("fault", ["crash", "lose_power", "pause"])
+def test_failure_of_one_relay_causes_no_verdict_and_delays_messages_under_a_second(
+    seed: int, relay: str, fault: str
+) -> None:
+    cluster = start_team(seed)
+    for name in RELAYED:
+        assert delivers_within(cluster, 1, name)
+
+    getattr(cluster, fault)(relay)
+    for sender in RELAYED * 6:
+        assert delivers_within(cluster, 1, sender, *RELAYED)
+        cluster.run(1)
+
+    assert members_reported_as(cluster, DEAD) == {relay}
+
+
+@seeds(3)
+def test_partition_between_the_relays_causes_no_verdict_on_relayed_members(
+    seed: int,
+) -> None:
+    cluster = start_team(seed)
+
+    cluster.partition(["relay0"], ["relay1"])
+    cluster.run(30)
+
+    assert members_reported_as(cluster, DEAD).isdisjoint(RELAYED)
+    assert delivers_within(cluster, 2, "relay0")
+
+
+def is_dead_to_others(cluster: SimulatedCluster, name: str) -> bool:
+    others = [node for node in cluster.running_nodes if node.name != name]
+    return all(node.status_of(name) is DEAD for node in others)
+
+
+@seeds(3)
+@pytest.mark.parametrize(
+    ("fault", "deadline"),
+    [("crash", 6), ("lose_power", 6), ("sleep", 6), ("pause", 13)],
+)
+def test_failed_relayed_member_is_declared_dead(
+    seed: int, fault: str, deadline: float
+) -> None:
+    cluster = start_team(seed)
+
+    getattr(cluster, fault)("bob")
+
+    assert cluster.run_until(partial(is_dead_to_others, cluster, "bob"), deadline)
+    assert members_reported_as(cluster, DEAD) == {"bob"}
+
+
+@seeds(3)
+@pytest.mark.parametrize("paused", ["bob", "relay0"])
+def test_pause_of_8_seconds_in_a_relayed_member_or_the_only_relay_causes_no_verdict(
+    seed: int, paused: str
+) -> None:
+    cluster = start_team(seed, relay_count=1)
+
+    cluster.pause(paused)
+    cluster.run(8)
+    cluster.resume(paused)
+    cluster.run(15)
+
+    assert not members_reported_as(cluster, DEAD)
+
+
+@seeds(5)
+def test_offline_home_keeps_chatting_across_a_restart_and_converges_within_3_seconds(
+    seed: int,
+) -> None:
+    cluster = start_team(seed)
+    home = cluster.sites["home"]
+
+    cluster.set_uplink(home, is_online=False)
+    cluster.run(20)
+    assert delivers_within(cluster, 1, "ann", "amy")
+    assert delivers_within(cluster, 1, "bob", "relay0")
+    cluster.crash("amy")
+    cluster.run(10)
+    cluster.start("amy", ["relay0"])
+    cluster.run(10)
+    assert delivers_within(cluster, 1, "amy", "ann")
+    assert cluster.nodes["amy"].alive_members() == {"amy", "ann"}
+    cluster.run(20)
+    cluster.set_uplink(home, is_online=True)
+
+    assert cluster.run_until(
+        lambda: cluster.membership_converged() and cluster.histories_match(), timeout=3
+    )
+
+
+@seeds(3)
+@pytest.mark.parametrize("resets", [False, True])
+@pytest.mark.parametrize("sender", ["bob", "ann"])
+def test_messages_flow_within_10_seconds_after_a_router_forgets_its_mappings(
+    seed: int, sender: str, resets: bool
+) -> None:
+    cluster = start_team(seed, resets_unknown_connections=resets)
+
+    cluster.forget_mappings(cluster.sites["other home"])
+
+    assert delivers_within(cluster, 10, sender)
+    assert cluster.run_until(cluster.membership_converged, timeout=10)
+
+
+@seeds(3)
+@pytest.mark.parametrize("asleep_for", [0, 60])
+def test_messages_flow_within_10_seconds_after_a_laptop_moves_home_and_back(
+    seed: int, asleep_for: float
+) -> None:
+    cluster = start_team(seed)
+    cluster.start("laptop", ["relay0"])
+    cluster.run(10)
+
+    for site in (cluster.sites["home"], cluster.sites["other home"], None):
+        if asleep_for:
+            cluster.sleep("laptop")
+            cluster.run(asleep_for)
+        cluster.move("laptop", site)
+        cluster.resume("laptop")
+
+        assert delivers_within(cluster, 10, "laptop")
+        assert delivers_within(cluster, 1, "bob")
+        cluster.run(20)
+        assert cluster.membership_converged()
+        assert is_relayed(cluster, "laptop") == (site is not None)
+
+
+@pytest.mark.parametrize(
+    ("member_count", "seconds"),
+    [(10, 120), pytest.param(100, 3600, marks=pytest.mark.soak)],
+)
+def test_relayed_members_on_a_slow_lossy_network_have_no_false_positives(
+    member_count: int, seconds: int
+) -> None:
+    """
+    Each member has its own home. Every hop takes 100 ms and loses 2% of its packets.
+
+    Someone sends a message every ten seconds. Pass ``-s`` to see the relays' traffic.
+    """
+    cluster = SimulatedCluster(0, NetworkConditions.uniform(0.1, 0.01, loss=0.02))
+    relays = [cluster.start("relay0"), cluster.start("relay1", ["relay0"])]
+    names = [f"n{number}" for number in range(member_count)]
+    for name in names:
+        cluster.run(0.5)
+        cluster.start(name, ["relay0"], site=cluster.add_site(f"home of {name}"))
+    cluster.run(30)
+    assert all(is_relayed(cluster, name) for name in names)
+    sent_before = [relay.bytes_sent for relay in relays]
+
+    for number in range(seconds // 10):
+        cluster.say(names[number % member_count], f"message {number}")
+        cluster.run(10)
+
+    assert not members_reported_as(cluster, DEAD)
+    assert cluster.histories_match()
+    for relay, before in zip(relays, sent_before, strict=True):
+        rate = (relay.bytes_sent - before) / seconds
+        print(f"{relay.name} sent {rate / 1000:.1f} kB/s")
+    print(f"{count_suspicions(cluster)} suspicions")
