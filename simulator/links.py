@@ -1,9 +1,9 @@
 """
 Simulated links: the long-lived connections that carry frames between two nodes.
 
-A link delivers frames in order and at a limited bandwidth. A lost write is retransmitted
-with exponential backoff, as in TCP, and holds up everything behind it. After a partition
-a link may therefore stay silent for some time. A link breaks if its data goes
+A link delivers frames in order and at a limited bandwidth. As in TCP, a lost write is
+retransmitted with exponential backoff and holds up everything behind it. A link may
+therefore stay silent for some time after a partition ends. It breaks if its data goes
 unacknowledged for too long, or if the process at either end exits.
 """
 
@@ -27,7 +27,7 @@ from gossipchat.wire.frames import Close, Frame, encode_frame, take_frame
 from simulator.network import Connection, Network
 
 LINK_TIMEOUT = 10.0
-"""Seconds without an acknowledgment that break a link, as in ``gossipchat.net.config``."""
+"""Seconds after which a stalled link breaks, as in ``gossipchat.net.config``."""
 
 INITIAL_RETRANSMIT_DELAY = 0.2
 """Seconds, in addition to a round trip, until the first retransmission. The delay

@@ -61,6 +61,19 @@ class NatScenario(FaultScenario):
             cluster.run(0.1)
         cluster.run(STARTUP_TIME)
 
+    def start(self, node: SimulatedNode) -> None:
+        """
+        Restart a node, with seeds for any relays that its disk has lost.
+
+        Nobody can contact a node behind NAT, so it has to know whom to dial.
+        """
+        seeds = [
+            hostname
+            for hostname in _relay_hostnames(self)
+            if node.site is not None and hostname not in node.disk.members
+        ]
+        self.cluster.start(node.hostname, seeds)
+
 
 # --- Routers and uplinks --------------------------------------------------------------
 

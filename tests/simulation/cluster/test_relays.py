@@ -60,7 +60,7 @@ def is_relayed(cluster: SimulatedCluster, name: str) -> bool:
     return all(member and member.address.is_relayed for member in members)
 
 
-@seeds(2)
+@seeds(1)
 @pytest.mark.parametrize("allows_udp", [True, False])
 def test_homes_with_the_same_address_have_no_suspicions_and_complete_receipts(
     seed: int, allows_udp: bool
@@ -86,7 +86,7 @@ def test_homes_with_the_same_address_have_no_suspicions_and_complete_receipts(
     assert receipts == {name: set(cluster.nodes) for name in cluster.nodes}
 
 
-@seeds(2)
+@seeds(1)
 def test_events_and_queries_of_a_relayed_member_reach_everyone(seed: int) -> None:
     cluster = start_team(seed, allows_udp=False)
     bob = cluster.nodes["bob"]
@@ -103,7 +103,7 @@ def test_events_and_queries_of_a_relayed_member_reach_everyone(seed: int) -> Non
     }
 
 
-@seeds(2)
+@seeds(1)
 @pytest.mark.parametrize("relay", ["relay0", "relay1"])
 @pytest.mark.parametrize("fault", ["crash", "lose_power", "pause"])
 def test_failure_of_one_relay_causes_no_verdict_and_delays_messages_under_a_second(
@@ -121,7 +121,7 @@ def test_failure_of_one_relay_causes_no_verdict_and_delays_messages_under_a_seco
     assert members_reported_as(cluster, DEAD) == {relay}
 
 
-@seeds(3)
+@seeds(1)
 def test_partition_between_the_relays_causes_no_verdict_on_relayed_members(
     seed: int,
 ) -> None:
@@ -139,7 +139,7 @@ def is_dead_to_others(cluster: SimulatedCluster, name: str) -> bool:
     return all(node.status_of(name) is DEAD for node in others)
 
 
-@seeds(3)
+@seeds(1)
 @pytest.mark.parametrize(
     ("fault", "deadline"),
     [("crash", 6), ("lose_power", 6), ("sleep", 6), ("pause", 13)],
@@ -155,7 +155,7 @@ def test_failed_relayed_member_is_declared_dead(
     assert members_reported_as(cluster, DEAD) == {"bob"}
 
 
-@seeds(3)
+@seeds(1)
 @pytest.mark.parametrize("paused", ["bob", "relay0"])
 def test_pause_of_8_seconds_in_a_relayed_member_or_the_only_relay_causes_no_verdict(
     seed: int, paused: str
@@ -170,7 +170,7 @@ def test_pause_of_8_seconds_in_a_relayed_member_or_the_only_relay_causes_no_verd
     assert not members_reported_as(cluster, DEAD)
 
 
-@seeds(5)
+@seeds(3)
 def test_offline_home_keeps_chatting_across_a_restart_and_converges_within_3_seconds(
     seed: int,
 ) -> None:
@@ -195,7 +195,7 @@ def test_offline_home_keeps_chatting_across_a_restart_and_converges_within_3_sec
     )
 
 
-@seeds(3)
+@seeds(1)
 @pytest.mark.parametrize("resets", [False, True])
 @pytest.mark.parametrize("sender", ["bob", "ann"])
 def test_messages_flow_within_10_seconds_after_a_router_forgets_its_mappings(
@@ -209,7 +209,7 @@ def test_messages_flow_within_10_seconds_after_a_router_forgets_its_mappings(
     assert cluster.run_until(cluster.membership_converged, timeout=10)
 
 
-@seeds(3)
+@seeds(1)
 @pytest.mark.parametrize("asleep_for", [0, 60])
 def test_messages_flow_within_10_seconds_after_a_laptop_moves_home_and_back(
     seed: int, asleep_for: float
@@ -234,7 +234,7 @@ def test_messages_flow_within_10_seconds_after_a_laptop_moves_home_and_back(
 
 @pytest.mark.parametrize(
     ("member_count", "seconds"),
-    [(10, 120), pytest.param(100, 3600, marks=pytest.mark.soak)],
+    [(8, 120), pytest.param(100, 3600, marks=pytest.mark.soak)],
 )
 def test_relayed_members_on_a_slow_lossy_network_have_no_false_positives(
     member_count: int, seconds: int

@@ -33,12 +33,15 @@ from gossipchat.membership.config import MembershipConfig
 from gossipchat.membership.machine import Membership
 from gossipchat.replication import events as replication
 from gossipchat.replication.machine import Replication
+from gossipchat.routing import events as routing
+from gossipchat.routing.machine import Routing
 from gossipchat.types import AuthorKey, EntryId, FeedId
 from gossipchat.wire.datagrams import DigestDatagram, SendDatagram
-from gossipchat.wire.frames import Batches, Claims, Digest, Frame, Have
-from gossipchat.wire.memberlist import Ack, Dead, PushPull, Suspect, decode
+from gossipchat.wire.frames import Batches, Claims, Digest, Frame, Have, Routed
+from gossipchat.wire.memberlist import Ack, Dead, Ping, PushPull, Suspect, decode
 from simulator.cluster import Components
 from simulator.links import SimulatedLinks
+from simulator.nat_scenarios import RELAY_SCRIPT
 from simulator.scenarios import PAUSE_SCRIPT, Action
 
 
@@ -335,6 +338,49 @@ class ClosesWithoutReason(SimulatedLinks):
             end.is_open = False
             self._transmit(end, 0.0, partial(self._connection_lost, end.remote))
 
+
+# --- Routing --------------------------------------------------------------------------
+
+
+class UsesOnePath(Routing):
+    """Send each routed packet along its first path only, so one relay is essential."""
+
+    def handle(self, event: routing.Event, now: float) -> list[routing.Effect]:
+        effects = super().handle(event, now)
+        return effects[:1] if isinstance(event, membership.SendPacket) else effects
+
+
+class NeverForwardsPackets(Routing):
+    """Accept links from relayed members, but discard their packets for others."""
+
+    def handle(self, event: routing.Event, now: float) -> list[routing.Effect]:
+        match event:
+            case routing.RoutingFrameReceived(frame=Routed(target=target)):
+                if target != self.state.key:
+                    return []
+        return super().handle(event, now)
+
+
+class VouchesForVanishedMembers(Routing):
+    """Answer a TCP ping for a relayed member as if the member itself had acked."""
+
+    def handle(self, event: routing.Event, now: float) -> list[routing.Effect]:
+        match event:
+            case membership.OpenStream(stream=stream, to=to, message=Ping() as ping):
+                if to.is_relayed:
+                    ack = membership.StreamResponseReceived(stream, Ack(ping.seq_no))
+                    return [routing.PassUp(ack)]
+        return super().handle(event, now)
+
+
+ROUTING_MUTANTS = {
+    "never-forwards-packets": Mutant(Components(routing=NeverForwardsPackets)),
+    "uses-one-path": Mutant(Components(routing=UsesOnePath), script=RELAY_SCRIPT),
+    "vouches-for-vanished-members": Mutant(
+        Components(routing=VouchesForVanishedMembers)
+    ),
+}
+"""Mutants that behave correctly unless some members are behind NAT."""
 
 MUTANTS = {
     "never-refutes": Mutant(

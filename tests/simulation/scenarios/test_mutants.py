@@ -1,12 +1,19 @@
 """Test the invariant checks by confirming that they detect deliberate bugs."""
 
+
 import pytest
 
 from gossipchat.membership.config import MembershipConfig
 from simulator.invariants import DETECTION_DEADLINE, Guarantee, InvariantChecker
+from simulator.nat_scenarios import NatScenario
 from simulator.scenarios import FaultScenario
 from tests.simulation.builders import start_cluster
-from tests.simulation.scenarios.mutants import MUTANTS, NO_FAILURE_DETECTION
+from tests.simulation.scenarios.mutants import (
+    MUTANTS,
+    NO_FAILURE_DETECTION,
+    ROUTING_MUTANTS,
+    Mutant,
+)
 
 MAX_SEEDS = 200
 
@@ -16,9 +23,17 @@ STALE_MUTANT_ERRORS = ("AttributeError", "TypeError", "NameError")
 
 @pytest.mark.parametrize("name", MUTANTS)
 def test_mutant_violates_a_guarantee_in_some_scenario(name: str) -> None:
-    mutant = MUTANTS[name]
+    assert_caught(MUTANTS[name], FaultScenario)
+
+
+@pytest.mark.parametrize("name", ROUTING_MUTANTS)
+def test_routing_mutant_violates_a_guarantee_in_some_scenario(name: str) -> None:
+    assert_caught(ROUTING_MUTANTS[name], NatScenario)
+
+
+def assert_caught(mutant: Mutant, create: type[FaultScenario]) -> None:
     for seed in (mutant.known_seed, *range(MAX_SEEDS)):
-        scenario = FaultScenario(
+        scenario = create(
             seed,
             script=mutant.script,
             components=mutant.components,

@@ -8,6 +8,7 @@ to try new ones. See docs/explanation/simulator.md.
 
 import pytest
 
+from simulator.nat_scenarios import RELAY_SCRIPT, NatScenario
 from simulator.scenarios import (
     FIRST_SCRIPT,
     PAUSE_SCRIPT,
@@ -90,6 +91,16 @@ def assert_no_violations(scenario: FaultScenario) -> None:
 @seeds(100)
 def test_random_fault_scenario_violates_no_guarantee(seed: int) -> None:
     assert_no_violations(FaultScenario(seed))
+
+
+@seeds(10)
+def test_random_fault_scenario_with_nat_violates_no_guarantee(seed: int) -> None:
+    assert_no_violations(NatScenario(seed))
+
+
+@seeds(3)
+def test_random_failures_of_one_relay_violate_no_guarantee(seed: int) -> None:
+    assert_no_violations(NatScenario(seed, script=RELAY_SCRIPT))
 
 
 @seeds(4)
