@@ -381,7 +381,8 @@ def _is_outside(state: RoutingState, address: Address) -> bool:
 
 def _is_newcomer(state: RoutingState) -> bool:
     # Relayed members count too. A node that knows only those may be their only relay.
-    return not any(member.is_live for member in state.members)
+    # After a restart, they have links to it before it lists them as alive.
+    return not state.links and not any(member.is_live for member in state.members)
 
 
 def _is_relayed_and_online(state: RoutingState, now: float) -> bool:

@@ -232,6 +232,21 @@ def test_messages_flow_within_10_seconds_after_a_laptop_moves_home_and_back(
         assert is_relayed(cluster, "laptop") == (site is not None)
 
 
+@seeds(1)
+def test_only_relay_stays_reachable_when_a_relayed_laptop_moves_to_its_subnet(
+    seed: int,
+) -> None:
+    """The relay must not take the laptop for a neighbor behind the same router."""
+    cluster = start_team(seed, relay_count=1)
+
+    cluster.move("bob", None)
+    cluster.run(20)
+
+    assert not cluster.nodes["relay0"].running_peer.routing.is_relayed
+    assert not is_relayed(cluster, "bob")
+    assert cluster.membership_converged()
+
+
 @pytest.mark.parametrize(
     ("member_count", "seconds"),
     [(8, 120), pytest.param(100, 3600, marks=pytest.mark.soak)],

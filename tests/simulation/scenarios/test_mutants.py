@@ -1,6 +1,5 @@
 """Test the invariant checks by confirming that they detect deliberate bugs."""
 
-
 import pytest
 
 from gossipchat.membership.config import MembershipConfig
