@@ -65,12 +65,12 @@ class NatScenario(FaultScenario):
         """
         Restart a node, with seeds for any relays that its disk has lost.
 
-        Nobody can contact a node behind NAT, so it has to know whom to dial.
+        Nobody can contact a laptop that is behind NAT or has moved, so it has to dial.
         """
         seeds = [
             hostname
             for hostname in _relay_hostnames(self)
-            if node.site is not None and hostname not in node.disk.members
+            if not _is_relay(node) and hostname not in node.disk.members
         ]
         self.cluster.start(node.hostname, seeds)
 

@@ -247,6 +247,53 @@ def test_only_relay_stays_reachable_when_a_relayed_laptop_moves_to_its_subnet(
     assert cluster.membership_converged()
 
 
+@seeds(2)
+def test_office_becomes_relayed_when_one_of_its_members_joins_a_public_node(
+    seed: int,
+) -> None:
+    """Until then, the members of the office have no reason to think they need relays."""
+    cluster = SimulatedCluster(seed, INTERNET)
+    office = cluster.add_site("office", subnet="10.1.0")
+    cluster.start("ann", site=office)
+    cluster.start("amy", ["ann"], site=office)
+    cluster.start("abe", ["ann"], site=office)
+    relay = cluster.start("relay0")
+    cluster.start("bob", ["relay0"], site=cluster.add_site("home"))
+    cluster.run(10)
+
+    cluster.nodes["amy"].handle(events.JoinClusterRequest(relay.address))
+    cluster.run(20)
+
+    assert cluster.membership_converged()
+    assert all(is_relayed(cluster, name) for name in ("ann", "amy", "abe"))
+    assert delivers_within(cluster, 1, "abe")
+
+
+@seeds(2)
+def test_members_move_to_a_third_relay_when_both_of_theirs_vanish(seed: int) -> None:
+    cluster = start_team(seed, relay_count=4)
+
+    for relay in cluster.nodes["bob"].running_peer.routing.relay_names():
+        cluster.lose_power(relay)
+
+    assert delivers_within(cluster, 10, "bob")
+    assert cluster.run_until(cluster.membership_converged, timeout=15)
+
+
+@seeds(2)
+def test_homes_that_reach_different_relays_exchange_messages_and_stay_alive(
+    seed: int,
+) -> None:
+    cluster = start_team(seed)
+
+    cluster.partition(["relay0"], ["ann", "amy"])
+    cluster.partition(["relay1"], ["bob"])
+    cluster.run(40)
+
+    assert not members_reported_as(cluster, DEAD)
+    assert delivers_within(cluster, 1, "bob")
+
+
 @pytest.mark.parametrize(
     ("member_count", "seconds"),
     [(8, 120), pytest.param(100, 3600, marks=pytest.mark.soak)],
