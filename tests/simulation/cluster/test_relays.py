@@ -251,7 +251,7 @@ def test_only_relay_stays_reachable_when_a_relayed_laptop_moves_to_its_subnet(
 def test_office_becomes_relayed_when_one_of_its_members_joins_a_public_node(
     seed: int,
 ) -> None:
-    """Until then, the members of the office have no reason to think they need relays."""
+    """Until then, the members of the office see no sign that they need relays."""
     cluster = SimulatedCluster(seed, INTERNET)
     office = cluster.add_site("office", subnet="10.1.0")
     cluster.start("ann", site=office)

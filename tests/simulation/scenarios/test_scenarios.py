@@ -8,7 +8,7 @@ to try new ones. See docs/explanation/simulator.md.
 
 import pytest
 
-from simulator.nat_scenarios import RELAY_SCRIPT, NatScenario
+from simulator.nat_scenarios import NAT_SCRIPT, RELAY_SCRIPT, NatScenario
 from simulator.scenarios import (
     FIRST_SCRIPT,
     PAUSE_SCRIPT,
@@ -82,6 +82,14 @@ THIRD_SCRIPT_REGRESSIONS = (
     1798231635141,
 )
 
+NAT_SCRIPT_REGRESSIONS = (
+    # The last relay became relayed itself when a relayed laptop moved to its subnet.
+    12,
+    # A laptop lost its member list in a power failure, and had no seed.
+    19,
+    27,
+)
+
 
 def assert_no_violations(scenario: FaultScenario) -> None:
     violations = scenario.run()
@@ -120,3 +128,8 @@ def test_regression_seed_violates_no_guarantee(
     script: dict[Action, int], seed: int
 ) -> None:
     assert_no_violations(FaultScenario(seed, script=script))
+
+
+@pytest.mark.parametrize("seed", NAT_SCRIPT_REGRESSIONS)
+def test_regression_seed_with_nat_violates_no_guarantee(seed: int) -> None:
+    assert_no_violations(NatScenario(seed, script=NAT_SCRIPT))
