@@ -14,13 +14,19 @@ from collections.abc import Mapping
 from functools import partial
 from typing import Any
 
+from gossipchat.chat.events import ReceiptChanged
+from gossipchat.types import NodeName
 from simulator import scenarios
 from simulator.cluster import SimulatedNode
+from simulator.invariants import Guarantee, Violation
 from simulator.scenarios import SECOND_SCRIPT, Action, FaultScenario
 from simulator.sites import Site
 
 STARTUP_TIME = 20.0
 """Seconds without faults at the start, after which the checker expects no verdicts."""
+
+RECEIPT_DEADLINE = 15.0
+"""Seconds within which a recovered cluster must confirm the delivery of a message."""
 
 
 class NatScenario(FaultScenario):
@@ -60,6 +66,33 @@ class NatScenario(FaultScenario):
             cluster.start(f"n{number}", [seed], site=homes[number % len(homes)])
             cluster.run(0.1)
         cluster.run(STARTUP_TIME)
+
+    def check_recovery(self) -> list[Violation]:
+        """Check the recovery, and then that packets get from every node to the rest."""
+        return super().check_recovery() or self._check_receipts()
+
+    def _check_receipts(self) -> list[Violation]:
+        # Indirect pings can hide a missing route from membership, but receipts go
+        # straight from each recipient to the author.
+        cluster = self.cluster
+        sent_at = cluster.scheduler.now
+        for node in cluster.running_nodes:
+            cluster.say(node.hostname, "ok", next(self.request_ids))
+        cluster.run(RECEIPT_DEADLINE)
+
+        everyone = {node.name for node in cluster.running_nodes}
+        missing = dict.fromkeys(sorted(everyone), everyone)
+        for _, name, change in cluster.notifications_of(ReceiptChanged, sent_at):
+            missing[NodeName(name)] = everyone - set(change.receipt.have)
+        return [
+            Violation(
+                Guarantee.HONEST_STATUS,
+                f"{author} got no receipt from {sorted(recipients)}",
+                cluster.scheduler.now,
+            )
+            for author, recipients in missing.items()
+            if recipients
+        ]
 
     def start(self, node: SimulatedNode) -> None:
         """

@@ -141,7 +141,7 @@ class FaultScenario:
             self.cluster.run_until(self.cluster.membership_converged, timeout=10)
             self._perform_actions()
             self._repair_everything()
-            return self._check_recovery()
+            return self.check_recovery()
         except Exception as exc:
             description = f"a node crashed with {exc!r}"
             return [Violation(Guarantee.SECURITY, description, self._now)]
@@ -174,7 +174,8 @@ class FaultScenario:
             if not node.is_running and node.hostname not in self.destroyed:
                 self.start(node)
 
-    def _check_recovery(self) -> list[Violation]:
+    def check_recovery(self) -> list[Violation]:
+        """Wait for the repaired cluster to recover, and return all violations."""
         clone_grace_ends = self._clone_destroyed_at + CLONE_GRACE
         membership_deadline = MEMBERSHIP_DEADLINE
         if self._now < clone_grace_ends:

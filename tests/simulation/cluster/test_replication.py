@@ -7,6 +7,7 @@ import pytest
 from gossipchat.effects import BackfillRequest, LinkLost
 from gossipchat.replication.config import ReplicationConfig
 from gossipchat.replication.machine import INVALID_BATCH_REASON
+from gossipchat.routing.events import Reachable
 from gossipchat.types import EntryId
 from gossipchat.wire.frames import Batches, FeedRanges, Frame, Have, Lack
 from simulator.cluster import SimulatedCluster
@@ -260,7 +261,10 @@ def test_ring_successor_behind_a_firewall_is_asked_to_dial_back(seed: int) -> No
     cluster.start("n0")
     cluster.run(0.1)
     for number in range(1, 12):
-        cluster.start(f"n{number}", seeds=["n0"])
+        name = f"n{number}"
+        # Skip the reachability test, so that the join begins before the firewalls.
+        cluster.add_node(name, hostname=name).reachable = Reachable.YES
+        cluster.start(name, seeds=["n0"])
     ring = sorted(cluster.nodes.values(), key=lambda node: node.key)
     blocked_pairs = list(zip(ring[::2], ring[1::2], strict=True))
     for node, successor in blocked_pairs:

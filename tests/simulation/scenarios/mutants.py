@@ -342,12 +342,23 @@ class ClosesWithoutReason(SimulatedLinks):
 # --- Routing --------------------------------------------------------------------------
 
 
-class UsesOnePath(Routing):
-    """Send each routed packet along its first path only, so one relay is essential."""
+class UsesOneRelay(Routing):
+    """Send a relayed member's packets only to the first relay that it ever had."""
+
+    first_relay: AuthorKey | None = None
 
     def handle(self, event: routing.Event, now: float) -> list[routing.Effect]:
         effects = super().handle(event, now)
-        return effects[:1] if isinstance(event, membership.SendPacket) else effects
+        state = self.state
+        if not state.relays or not isinstance(event, membership.SendPacket):
+            return effects
+        self.first_relay = self.first_relay or state.relays[0]
+        return [
+            effect
+            for effect in effects
+            if isinstance(effect, routing.SendIfRoom)
+            and state.peers_by_link[effect.link] == self.first_relay
+        ]
 
 
 class NeverForwardsPackets(Routing):
@@ -375,7 +386,7 @@ class VouchesForVanishedMembers(Routing):
 
 ROUTING_MUTANTS = {
     "never-forwards-packets": Mutant(Components(routing=NeverForwardsPackets)),
-    "uses-one-path": Mutant(Components(routing=UsesOnePath), script=RELAY_SCRIPT),
+    "uses-one-relay": Mutant(Components(routing=UsesOneRelay), script=RELAY_SCRIPT),
     "vouches-for-vanished-members": Mutant(
         Components(routing=VouchesForVanishedMembers)
     ),
