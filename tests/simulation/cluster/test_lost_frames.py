@@ -20,10 +20,14 @@ NOT_SIMULATED = (frames.Hello, frames.Close, frames.Clock, frames.UnknownFrame)
 missing ``Close`` as a broken link and sends ``Clock`` periodically."""
 
 MEMBERSHIP_KINDS = get_args(frames.MembershipFrame)
+
+ROUTING_KINDS = get_args(frames.RoutingFrame)
+"""A flat cluster does not use these frames, and replication does not depend on them."""
+
 OTHER_KINDS = [
     kind
     for kind in get_args(frames.Frame)
-    if kind not in (*NOT_SIMULATED, *MEMBERSHIP_KINDS)
+    if kind not in (*NOT_SIMULATED, *MEMBERSHIP_KINDS, *ROUTING_KINDS)
 ]
 
 
