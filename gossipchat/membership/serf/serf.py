@@ -289,7 +289,7 @@ def merge_remote_state(
     for intents in batched(_implied_intents(remote), MESSAGES_PER_STEP):
         yield partial(_merge_intents, state, intents)
 
-    is_agent = not any(slot.age_ms for slot in remote.events)
+    is_agent = not remote.is_gossipchat
     is_first_agent = is_agent and not state.serf.has_synced_with_agent
     if is_agent:
         state.serf.has_synced_with_agent = True

@@ -173,7 +173,7 @@ def test_only_events_sent_since_the_node_started_are_delivered_by_a_push_pull() 
         EventsAt(6, (("lost", None),), age_ms=11_000),
     )
 
-    push_serf_state(node, SerfState(ltime=1, events=slots))
+    push_serf_state(node, SerfState(ltime=1, events=slots, is_gossipchat=True))
 
     received = node.effects.notified(UserEventReceived)
     assert [event.name for event in received] == ["lost"]
@@ -186,7 +186,7 @@ def test_only_events_sent_since_the_node_started_are_delivered_by_a_push_pull() 
 def test_events_of_the_first_serf_agent_are_not_delivered_but_later_ones_are() -> None:
     """The node's first push/pull is with a node that has just restarted too."""
     node = Harness(b.quiet_config()).start(synced=False)
-    push_serf_state(node, SerfState(ltime=1, events=(EventsAt(0, (), age_ms=1),)))
+    push_serf_state(node, SerfState(ltime=1, is_gossipchat=True))
 
     for ltime, name in [(5, "missed"), (6, "lost")]:
         slot = EventsAt(ltime, ((name, None),))
