@@ -118,6 +118,7 @@ class FakeNode(ChatNode):
         """If set, the next call to ``say`` fails with this error."""
         self.replies: list[QueryReply] = []
         """The replies that every query receives."""
+        self.member_listings = 0
         self.ambiguous_nicks: set[tuple[AuthorKey, str]] = set()
         """The authors and nicks that are displayed as ``nick~abcd``."""
         self.receipt_watchers = self._watching[ReceiptChanged]
@@ -492,6 +493,7 @@ class FakeNode(ChatNode):
         return [self._members[name] for name in sorted(self._members)]
 
     def names(self) -> list[NodeName]:
+        self.member_listings += 1
         return sorted(map(NodeName, self._members))
 
     def member_named(self, name: str) -> Member | None:

@@ -190,9 +190,11 @@ def _check_text(text: str, *, verbatim: bool) -> str | None:
     Explain why text should not be posted, or return None.
 
     Only commands for direct messages are refused. Scripts routinely send lines such as
-    ``/tmp is full``, and nobody is there to confirm them.
+    ``/tmp is full`` or ``./query``, and nobody is there to confirm them.
     """
-    lines = [] if verbatim else text.split("\n")
+    if verbatim or len(text.split(maxsplit=1)) < 2:
+        return None
+    lines = text.split("\n")
     if not any(starts_with_command(line, DIRECT_MESSAGE_COMMANDS) for line in lines):
         return None
     return (
@@ -211,6 +213,9 @@ def _reject_name_of_person(session: Session, room: str) -> None:
     if room.startswith(("#", "&", "@")):
         return
     client = session.client
+    # Listing everyone is slow in a large cluster, and most rooms already have messages.
+    if list(client.stream("history", room=room, limit=1)):
+        return
     names = [user["nick"].partition("~")[0] for user in client.stream("users")]
     names += [member["name"] for member in client.stream("members")]
     if room.partition("@")[0].partition("~")[0].casefold() not in map(

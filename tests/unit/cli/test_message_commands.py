@@ -50,6 +50,18 @@ async def test_slip_that_would_publish_a_direct_message_is_refused(
     assert not served.node.stored_messages
 
 
+async def test_say_does_not_list_the_members_if_the_room_has_messages(
+    served: ServedNode,
+) -> None:
+    served.node.receive_message("ops", "bob", "hello")
+    listings_before = served.node.member_listings
+
+    command = await run_on(served, "say", "ops", "done")
+
+    assert command.lines == ["Sent to ops."]
+    assert served.node.member_listings == listings_before
+
+
 async def test_existing_room_can_have_the_same_name_as_a_user(
     served: ServedNode,
 ) -> None:
@@ -64,14 +76,14 @@ async def test_existing_room_can_have_the_same_name_as_a_user(
 async def test_pipe_stops_at_a_direct_message_command_unless_it_is_verbatim(
     served: ServedNode,
 ) -> None:
-    lines = ["/tmp is full", "/msg bob psst", "more"]
+    lines = ["/tmp is full", "./query", "/msg bob psst", "more"]
 
     stopped = await run_on(served, "say", "lobby", "-", stdin="\n".join(lines))
-    assert "line 2 was not sent" in stopped.error_line
+    assert "line 3 was not sent" in stopped.error_line
     await run_on(served, "say", "lobby", "-", "--verbatim", stdin="\n".join(lines))
 
     texts = [message.text for message in served.node.stored_messages]
-    assert texts == ["/tmp is full", *lines]
+    assert texts == ["/tmp is full", "./query", *lines]
 
 
 async def test_say_with_json_prints_the_message_id(served: ServedNode) -> None:
