@@ -8,7 +8,7 @@ A command that is posted by mistake publishes its arguments, and the arguments o
 from __future__ import annotations
 
 import re
-from collections.abc import Container
+from collections.abc import Callable, Container
 from itertools import dropwhile
 
 from gossipchat.types import is_invisible
@@ -21,12 +21,14 @@ DIRECT_MESSAGE_COMMANDS = frozenset(
 _COMMAND = re.compile(r"/\w[\w-]*(?=\s|$)")
 """A slash and a word. This does not match a path such as ``/usr/bin``."""
 
-_MISTYPED_COMMAND = re.compile(r"[^/]?[/\\\uff0f]\s*(\w[\w-]{2,})(?=\s|$)")
+_MISTYPED_COMMAND = re.compile(
+    r"(?:[^/]?[/\\\uff0f]|[/\\\uff0f]\s+)(\w[\w-]{2,})(?=\s|$)"
+)
 """A word after a stray character and a slash, a slash and a space, a backslash or a
-full-width slash. Short words are excluded, because of text such as ``y/n``."""
+full-width slash. This does not match ordinary text such as ``y/n`` or ``w/ help``."""
 
 _EMBEDDED_DIRECT_MESSAGE = re.compile(
-    r"(?<=[^/])/(msg|query)\s+\S+\s+\S", re.IGNORECASE
+    r"(?<=[^/])/(?:msg(?=\s+\S+\s+\S)|query(?=\s+@?(?P<nick>\S+)\s+\S))", re.IGNORECASE
 )
 
 
@@ -57,10 +59,13 @@ def starts_with_command(line: str, commands: Container[str]) -> bool:
     return mistyped is not None and f"/{mistyped[1]}" in commands
 
 
-def has_embedded_direct_message(line: str) -> bool:
+def has_embedded_direct_message(line: str, is_person: Callable[[str], bool]) -> bool:
     """
     Return whether ``/msg NICK TEXT`` follows other text.
 
     This happens when the user does not notice that the input box already has a draft.
+    Many URLs and paths end in ``/query``, so that command counts only if ``is_person``
+    recognizes the next word.
     """
-    return _EMBEDDED_DIRECT_MESSAGE.search(strip_invisible(line)) is not None
+    matches = _EMBEDDED_DIRECT_MESSAGE.finditer(strip_invisible(line))
+    return any(match["nick"] is None or is_person(match["nick"]) for match in matches)

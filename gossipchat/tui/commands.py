@@ -103,6 +103,8 @@ NEWLINE_SYMBOL = "↵"
 EMPTY_ARGUMENT = '""'
 """What the user types to pass an empty string to a command, as in a shell."""
 
+VERBATIM_HINT = "To send the text as it is, start it with /say."
+
 HELP_LABEL_WIDTH = 24
 
 
@@ -236,16 +238,18 @@ class ChatSession:
 
         problem = self._find_problem(lines)
         if problem is not None:
-            self.may_be_in_wrong_room = True
+            if self._is_stray_command(first_line):
+                self.may_be_in_wrong_room = True
             return self._hold_back(text, problem)
-        if COMMAND_PATTERN.match(first_line):
-            return self._run_command(strip_invisible(text).rstrip())
-        if self.may_be_in_wrong_room:
+        command = _command_name(first_line)
+        if self.may_be_in_wrong_room and command in ("", "/me"):
             self.may_be_in_wrong_room = False
             name = self._view.current_name
             return self._hold_back(
                 text, f"a command failed, and you are still in {name}."
             )
+        if command:
+            return self._run_command(strip_invisible(text).rstrip())
         if first_line.startswith("/") and COMMAND_PATTERN.match(first_line[1:]):
             # The command is escaped: "//me" sends the text "/me".
             lines[0] = first_line[1:]
@@ -268,41 +272,47 @@ class ChatSession:
             )
         if command == "/say":
             return None
-        verbatim_hint = "To send the text as it is, start it with /say."
         if command and len(lines) > 1 and command not in MULTILINE_COMMANDS:
-            return f"{command} does not accept several lines. {verbatim_hint}"
+            return f"{command} does not accept several lines. {VERBATIM_HINT}"
         for number, line in enumerate(lines, start=1):
-            is_command_line = bool(command) and number == 1
-            check = (
-                has_embedded_direct_message
-                if is_command_line
-                else self._is_stray_command
-            )
-            if check(line):
+            if command and number == 1:
+                is_stray = has_embedded_direct_message(line, self._is_person)
+            else:
+                is_stray = self._is_stray_command(line)
+            if is_stray:
                 subject = f"line {number}" if len(lines) > 1 else "this"
-                return f"{subject} looks like a command. {verbatim_hint}"
+                return f"{subject} looks like a command. {VERBATIM_HINT}"
         return None
 
     def _is_stray_command(self, line: str) -> bool:
         """Return whether a line that would be sent was probably meant as a command."""
         match line.casefold().split(maxsplit=2):
-            case ["msg", nick, _] if self._users.is_online(nick.removeprefix("@")):
+            case ["msg", nick, _] if self._is_person(nick.removeprefix("@")):
                 return True  # The slash is missing.
         names = {*self.commands, *ALIASES, *ALIASES.values()}
-        return looks_like_command(line, names) or has_embedded_direct_message(line)
+        if looks_like_command(line, names):
+            return True
+        return has_embedded_direct_message(line, self._is_person)
+
+    def _is_person(self, name: str) -> bool:
+        """Return whether a name belongs to an online user or to a node."""
+        node_names = map(str.casefold, self._members.by_name)
+        return self._users.is_online(name) or name.casefold() in node_names
 
     def _run_command(self, text: str) -> list[str]:
         typed_name, *rest = text.split(maxsplit=1)
         arguments = "".join(rest)
         name = _command_name(text)
         command = self.commands.get(name)
+        is_path = "/" in name[1:]
         # A successful switch resets this. An unknown command may be a mistyped /join.
-        may_switch = command is None or name in SWITCHING_COMMANDS
+        may_switch = (command is None and not is_path) or name in SWITCHING_COMMANDS
         self.may_be_in_wrong_room = may_switch and bool(arguments)
         if command is None:
             if arguments and self.has_input_history:
                 self.draft.remember(text, is_unsent=True)
-            return [notice(f"Unknown command {typed_name}. Type /help for a list.")]
+            hint = VERBATIM_HINT if is_path else "Type /help for a list."
+            return [notice(f"Unknown command {typed_name}. {hint}")]
         if command.requires_arguments and not arguments:
             return [notice(f"Usage: {typed_name} {command.usage}")]
         if typed_name.lower() in ("/ignore", "/unignore") and arguments[:1].isalnum():
@@ -442,9 +452,13 @@ class ChatSession:
     def do_msg(self, arguments: str) -> list[str]:
         """Send a direct message without leaving the current conversation."""
         nick, text = self._members.split_recipient(arguments)
+        is_room = nick.startswith(("#", "&"))
+        # In the web UI, "/msg bob" opens the conversation, so the user may expect their
+        # next message to go to Bob.
+        self.may_be_in_wrong_room = is_room or not text
         if not text:
             return [notice("Usage: /msg NICK TEXT")]
-        if nick.startswith(("#", "&")):
+        if is_room:
             return [notice(f"/msg is for direct messages. Use /join {nick} instead.")]
         conversation = self._users.direct_conversation(nick.removeprefix("@"))
         return self._send_messages(split_messages(text.strip()), conversation)

@@ -405,6 +405,13 @@ class FullScreenSession(ChatSession):
                 raise UsageError(f"There is no conversation number {target}.")
             return conversation.name
         name = conversation_name(target)
+        is_unprefixed = not target.startswith(("#", "&", "@"))
+        if is_unprefixed and name not in self.conversations.by_name:
+            # "/go bob" must not open a public room that passes for the conversation
+            # with Bob, even if somebody has created such a room.
+            direct_name = f"@{target.casefold()}"
+            if direct_name in self.conversations.by_name or self._is_person(target):
+                name = conversation_name(direct_name)
         if name.startswith("@") and name not in self.conversations.by_name:
             return self._users.direct_conversation(name.removeprefix("@"))
         return name

@@ -55,6 +55,7 @@ def test_text_meant_for_another_conversation_is_never_posted(ui: Browser) -> Non
             "/ msg ben psst",
             "msg ben psst",
             "half a thought/msg ben psst",
+            "half a thought/query ben psst",
             "hello\n/msg ben psst",
             "/join ops\npsst",
         ):
@@ -76,15 +77,19 @@ def test_text_meant_for_another_conversation_is_never_posted(ui: Browser) -> Non
         """)
         wait_for_conversation(ui, "#lobby")
 
-        ui.say("/join a,b")
-        wait_for_problem(ui, "invalid room name")
-        ui.say("psst")
-        wait_for_problem(ui, "still in #lobby")
+        for text in ("psst", "/me whispers"):
+            fill(ui, "")
+            ui.say("/join a,b")
+            wait_for_problem(ui, "invalid room name")
+            ui.say(text)
+            wait_for_problem(ui, "still in #lobby")
 
-        fill(ui, "/say /etc is full")
-        ui.composer.send_keys(Keys.ENTER)
-        ui.wait_for(lambda: ui.node.texts(), "the public message")
-        assert ui.node.texts() == ["/etc is full"]
+        ordinary = ["POST /query returns 500", "w/ help from ben"]
+        for text in ("/say /etc is full", *ordinary):
+            fill(ui, text)
+            ui.composer.send_keys(Keys.ENTER)
+        ui.wait_for(lambda: len(ui.node.texts()) >= 3, "the public messages")
+        assert ui.node.texts() == ["/etc is full", *ordinary]
 
 
 def test_refused_message_stays_in_its_conversation_until_it_is_retried(

@@ -183,6 +183,7 @@ def test_invalid_command_prints_one_error_and_sends_no_request(
         "msg bob psst",
         "half a thought/msg bob psst",
         "/me waves /msg bob psst",
+        "see /api/query and/query Bob psst",
         "hello\n/msg bob psst",
         "\n  /mgs bob\npsst",
         "/join &club\npsst",
@@ -212,12 +213,53 @@ def test_text_for_a_private_room_that_is_being_created_does_not_go_to_the_lobby(
     assert chat.session.describe_unsent() == ["-- Unsent in #lobby: psst"]
 
 
-@pytest.mark.parametrize("command", ["/jion &club", "/join a,b", "\\join &club"])
-def test_message_after_a_failed_switch_is_held_back_once(command: str) -> None:
+@pytest.mark.parametrize(
+    "text",
+    [
+        "see https://example.com/api/query for details",
+        "POST /query returns 500",
+        "w/ help from bob",
+    ],
+)
+def test_ordinary_text_with_a_slash_is_sent(text: str) -> None:
+    chat = SessionDriver()
+    chat.update_user("bob", "#lobby")
+
+    chat.type(text)
+
+    assert chat.requests_since_startup == [("say", {"room": "#lobby", "text": text})]
+
+
+@pytest.mark.parametrize(
+    "refused",
+    [
+        "/var/log is full",
+        "run this:\n/reset now",
+        pytest.param("line\n" * 1001, id="too-many-lines"),
+    ],
+)
+def test_refusal_that_is_not_a_failed_switch_does_not_affect_the_next_message(
+    refused: str,
+) -> None:
+    chat = SessionDriver()
+    assert chat.type(refused)
+
+    chat.type("hello")
+
+    assert chat.requests_since_startup == [("say", {"room": "#lobby", "text": "hello"})]
+
+
+@pytest.mark.parametrize("message", ["psst", "/me whispers"])
+@pytest.mark.parametrize(
+    "command", ["/jion &club", "/join a,b", "\\join &club", "/msg bob", "/msg &club hi"]
+)
+def test_message_after_a_failed_switch_is_held_back_once(
+    command: str, message: str
+) -> None:
     chat = SessionDriver()
     chat.type(command)
 
-    (output,) = chat.type("psst")
+    (output,) = chat.type(message)
     assert "you are still in #lobby" in output
     assert chat.requests_since_startup == []
 

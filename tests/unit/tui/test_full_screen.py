@@ -214,6 +214,20 @@ def test_alt_a_visits_unread_rooms_in_priority_order() -> None:
     assert ui.title_bar == " #lobby"
 
 
+def test_go_with_a_bare_nick_opens_the_person_unless_that_room_is_open() -> None:
+    node = FakeNode()
+    node.add_user("bob", "desk")
+    ui = ScreenDriver(node)
+
+    ui.type("/go Bob")
+    assert ui.session.prompt == "@bob> "
+
+    ui.type("/join bob")
+    ui.type("/go lobby")
+    ui.type("/go bob")
+    assert ui.session.prompt == "#bob> "
+
+
 def test_automatic_opening_of_rooms_is_limited() -> None:
     """At most ten rooms open automatically. Only a mention reopens a closed room."""
     ui = ScreenDriver(size=(150, 24))

@@ -236,16 +236,26 @@ class InputMachine(RuleBasedStateMachine):
         self.handle_responses()
         self.words_reach_only_their_recipient()
         for conversation in sorted({self.written_in[w] for w in self.unsent_words}):
-            self.go_to(conversation)
-            found = set(WORD.findall(self.box))
-            for key in ("down", "up"):
-                for _ in range(MAX_HISTORY_STEPS):
-                    self.press(key)
-                    found.update(WORD.findall(self.box))
+            found: set[str] = set()
+            for name in self.names_of(conversation):
+                self.go_to(name)
+                found.update(self.words_in_history())
             missing = {
                 w for w in self.unsent_words if self.written_in[w] == conversation
             }
             assert missing <= found
+
+    def names_of(self, conversation: str) -> list[str]:
+        """Return the names under which the UI shows a conversation."""
+        return [conversation]
+
+    def words_in_history(self) -> set[str]:
+        words = set(WORD.findall(self.box))
+        for key in ("down", "up"):
+            for _ in range(MAX_HISTORY_STEPS):
+                self.press(key)
+                words.update(WORD.findall(self.box))
+        return words
 
 
 class FullScreenMachine(InputMachine):
@@ -272,8 +282,13 @@ class FullScreenMachine(InputMachine):
             self.ui.disconnect()
 
     def go_to(self, conversation: str) -> None:
-        name = f"@{self.bob.nick}" if conversation == "@bob" else conversation
-        self.ui.session.do_go(name)
+        self.ui.session.do_go(conversation)
+
+    def names_of(self, conversation: str) -> list[str]:
+        # A message to Bob's former nick opens a second conversation.
+        open_names = self.ui.session.conversations.by_name
+        matches = [name for name in open_names if identity(name) == conversation]
+        return matches or [conversation]
 
     @rule(key=st.sampled_from(["meta 1", "meta 2", "meta 3", "ctrl n", "ctrl p"]))
     def switch(self, key: str) -> None:

@@ -13,8 +13,8 @@ const LEADING_INVISIBLE = /^[\s\p{C}\p{Default_Ignorable_Code_Point}\u2800]+/u;
 
 // These patterns are explained in client/slash.py, which the terminal UI uses.
 const COMMAND = /^\/[\p{L}\p{N}_][\p{L}\p{N}_-]*(?=\s|$)/u;
-const MISTYPED_COMMAND = /^[^/]?[/\\\uff0f]\s*(\w[\w-]{2,})(?=\s|$)/u;
-const EMBEDDED_DIRECT_MESSAGE = /[^/]\/(msg|query)\s+\S+\s+\S/u;
+const MISTYPED_COMMAND = /^(?:[^/]?[/\\\uff0f]|[/\\\uff0f]\s+)(\w[\w-]{2,})(?=\s|$)/u;
+const EMBEDDED_DIRECT_MESSAGE = /(?<=[^/])\/(?:msg(?=\s+\S+\s+\S)|query(?=\s+@?(\S+)\s+\S))/gu;
 const MISSING_SLASH = /^msg\s+@?(\S+)\s+\S/u;
 
 const VERBATIM_HINT = "To send the text as it is, start it with /say.";
@@ -71,10 +71,10 @@ export class Speaker {
     const [first, ...others] = text.replace(LEADING_INVISIBLE, "").split("\n");
     if (command && others.length && !command.isMultiline)
       return `Not sent: ${word} does not accept several lines. ${VERBATIM_HINT}`;
-    const isFirstStray = command ? EMBEDDED_DIRECT_MESSAGE.test(first.toLowerCase()) : this.isStrayCommand(first);
+    const isFirstStray = command ? this.hasEmbeddedDirectMessage(first) : this.isStrayCommand(first);
     if (isFirstStray || others.some(this.isStrayCommand))
       return `Not sent: this looks like a command. ${VERBATIM_HINT}`;
-    if (mayBeInWrongRoom && !command)
+    if (mayBeInWrongRoom && (!command || name === "/me"))
       return `Not sent: you are still in ${app.room}. Send the message again to post it here.`;
     return null;
   }
@@ -93,11 +93,20 @@ export class Speaker {
     const recipient = text.match(MISSING_SLASH)?.[1];
     return (
       COMMAND.test(text) ||
-      EMBEDDED_DIRECT_MESSAGE.test(text) ||
+      this.hasEmbeddedDirectMessage(text) ||
       `/${text.match(MISTYPED_COMMAND)?.[1]}` in COMMANDS ||
-      (recipient && this.app.chat.people.some(({ nick }) => nick.toLowerCase() === recipient))
+      (recipient && this.isPerson(recipient))
     );
   };
+
+  hasEmbeddedDirectMessage(line) {
+    const matches = [...line.toLowerCase().matchAll(EMBEDDED_DIRECT_MESSAGE)];
+    return matches.some(([, nick]) => !nick || this.isPerson(nick));
+  }
+
+  isPerson(lowercaseName) {
+    return this.app.chat.people.some(({ nick }) => nick.toLowerCase() === lowercaseName);
+  }
 
   // --- drafts ----------------------------------------------------------------------
 
