@@ -395,7 +395,7 @@ ROUTING_MUTANTS = {
 
 MUTANTS = {
     "never-refutes": Mutant(
-        Components(membership=NeverRefutes), script=PAUSE_SCRIPT, known_seed=4
+        Components(membership=NeverRefutes), script=PAUSE_SCRIPT, known_seed=10
     ),
     "declares-suspects-dead": Mutant(
         Components(membership=DeclaresSuspectsDead),
@@ -416,7 +416,7 @@ MUTANTS = {
     "ignores-write-errors": Mutant(Components(chat=IgnoresWriteErrors)),
     "deduplicates-by-text": Mutant(Components(chat=DeduplicatesByText)),
     "orders-by-wall-clock": Mutant(Components(chat=OrdersByWallClock), known_seed=51),
-    "ignores-dependencies": Mutant(Components(chat=IgnoresDependencies), known_seed=18),
+    "ignores-dependencies": Mutant(Components(chat=IgnoresDependencies), known_seed=4),
     "reuses-epoch": Mutant(Components(author=ReusesEpoch)),
     "never-advertises-history": Mutant(Components(replication=NeverAdvertisesHistory)),
     "skips-anti-entropy": Mutant(
