@@ -299,6 +299,10 @@ def _apply_result(
         state.relays = state.relays or (reply.key,)
         if test.is_join:
             state.seed_addresses.put(reply.key, test.tester)
+    if not is_relayed and not reply.is_connecting and _shows_nat(test):
+        # A whole office asks the first outside member at once, which keeps it busy.
+        state.next_testers.put(reply.key, None)
+        effects += _schedule(state, MAX_DIRECT_INTERVAL, now)
     return [*effects, *state.announce(), *relays.schedule_review(state, now)]
 
 

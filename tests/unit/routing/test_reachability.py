@@ -267,6 +267,17 @@ def test_confirmed_node_believes_a_failure_only_from_a_public_member(
     assert node.routing.is_relayed is is_believed
 
 
+def test_office_node_asks_again_if_the_first_outside_member_is_busy() -> None:
+    node = node_in_office()
+    node.learn(SEED)
+    (request,) = node.advance(1).of(OpenStream)
+    node.answer_test(request, "seed", connects=False, is_busy=True)
+
+    (retry,) = node.advance(10).of(OpenStream)
+
+    assert retry.to == SEED.address
+
+
 def test_only_the_member_that_failed_can_show_that_the_node_is_reachable() -> None:
     node = node_at_home()
     node.learn(COLLEAGUE)
