@@ -10,7 +10,8 @@ The tag is not signed, so its contents are only hints about where to send packet
 """
 
 import ipaddress
-from collections.abc import Iterable, Iterator
+from bisect import insort
+from collections.abc import Hashable, Iterable, Iterator
 from hashlib import sha256
 from typing import Self
 from zlib import crc32
@@ -20,7 +21,13 @@ from msgspec import Struct
 from gossipchat.errors import UsageError
 from gossipchat.membership.events import Member, Status
 from gossipchat.membership.identity import KIND_TAG, ROUTE_TAG
-from gossipchat.types import Address, AuthorKey, NodeName, split_host_port
+from gossipchat.types import (
+    Address,
+    AuthorKey,
+    NodeName,
+    relayed_address,
+    split_host_port,
+)
 
 RELAY_COUNT = 2
 """Number of relays that a member uses. Packets travel through both of them."""
@@ -31,6 +38,8 @@ RELAY_ID_BYTES = 8
 UNKNOWN_SITE = 0
 
 _EMPTY_FIELD = "-"
+
+_PRECEDENCE = {Status.ALIVE: 2, Status.SUSPECT: 1}
 
 
 class RouteTag(Struct, frozen=True):
@@ -86,12 +95,38 @@ class KnownNode(Struct, frozen=True):
         return not self.address.is_relayed and self.status is not Status.LEFT
 
 
+class _MemberIndex:
+    """
+    Members by an attribute that several of them can share, such as the address.
+
+    An alive member takes precedence over a suspect, and a suspect over any other
+    member. Among equals, the latest update wins.
+    """
+
+    def __init__(self) -> None:
+        self._members: dict[Hashable, list[Member]] = {}
+
+    def get(self, value: Hashable) -> Member | None:
+        members = self._members.get(value)
+        return members[-1] if members else None
+
+    def add(self, value: Hashable, member: Member) -> None:
+        insort(self._members.setdefault(value, []), member, key=_precedence)
+
+    def discard(self, value: Hashable, member: Member) -> None:
+        others = [
+            other for other in self._members.pop(value, ()) if other is not member
+        ]
+        if others:
+            self._members[value] = others
+
+
 class RouteDirectory:
     """
     The other members, indexed by key and by address.
 
-    A key can have several names, and an address can be reused. In both cases a live
-    member takes precedence over a dead one, and otherwise the latest update wins.
+    A key can have several names, and an address can be reused. ``_MemberIndex``
+    decides which member counts in those cases.
 
     Attributes:
         relayed: The members that use relays, including dead ones.
@@ -100,7 +135,8 @@ class RouteDirectory:
     def __init__(self) -> None:
         self.relayed: dict[AuthorKey, KnownNode] = {}
         self._by_name: dict[NodeName, Member] = {}
-        self._by_address: dict[Address, Member] = {}
+        self._by_address = _MemberIndex()
+        self._names_by_key = _MemberIndex()
         self._by_key: dict[AuthorKey, KnownNode] = {}
         self._by_relay_id: dict[bytes, KnownNode] = {}
 
@@ -140,30 +176,30 @@ class RouteDirectory:
         """Add a member, or replace what is known about it."""
         self.forget(member.name)
         self._by_name[member.name] = member
-        is_live = _is_live(member)
-        occupant = self._by_address.get(member.address)
-        if is_live or occupant is None or not _is_live(occupant):
-            self._by_address[member.address] = member
-        if member.key is None:
-            return
-        existing = self._by_key.get(member.key)
-        if is_live or existing is None or not existing.is_live:
-            self._index(member.key, member)
+        # Otherwise an invented member could take over a relayed member's packets.
+        if _may_use_address(member):
+            self._by_address.add(member.address, member)
+        if member.key is not None:
+            self._names_by_key.add(member.key, member)
+            self._reindex(member.key)
 
     def forget(self, name: NodeName) -> None:
         """Remove a member. Unknown names are ignored."""
         member = self._by_name.pop(name, None)
         if member is None:
             return
-        if self._by_address.get(member.address) is member:
-            del self._by_address[member.address]
-        entry = self._by_key.get(member.key) if member.key else None
-        if entry is not None and entry.name == name:
-            del self._by_key[entry.key]
-            self._by_relay_id.pop(relay_id(entry.key), None)
-            self.relayed.pop(entry.key, None)
+        self._by_address.discard(member.address, member)
+        if member.key is not None:
+            self._names_by_key.discard(member.key, member)
+            self._reindex(member.key)
 
-    def _index(self, key: AuthorKey, member: Member) -> None:
+    def _reindex(self, key: AuthorKey) -> None:
+        member = self._names_by_key.get(key)
+        if member is None:
+            del self._by_key[key]
+            self._by_relay_id.pop(relay_id(key), None)
+            self.relayed.pop(key, None)
+            return
         entry = KnownNode(
             key=key,
             name=member.name,
@@ -196,8 +232,15 @@ def site_of(public_host: str) -> int:
     return int.from_bytes(digest[:4]) or 1
 
 
-def _is_live(member: Member) -> bool:
-    return member.status in (Status.ALIVE, Status.SUSPECT)
+def _precedence(member: Member) -> int:
+    return _PRECEDENCE.get(member.status, 0)
+
+
+def _may_use_address(member: Member) -> bool:
+    """Return False if a member claims a relayed address that is not its key's."""
+    if not member.address.is_relayed:
+        return True
+    return member.key is not None and member.address == relayed_address(member.key)
 
 
 def _parse_relays(text: str) -> tuple[bytes, ...]:

@@ -100,20 +100,16 @@ def choose_hops(state: RoutingState, target: AuthorKey, now: float) -> list[Auth
     """Return the members that are most likely to get a packet to the target."""
     member = state.members.get(target)
     named = state.members.relays_in(member.route) if member else []
-    candidates = [relay.key for relay in named]
-    last_hop = state.last_hops.get(target)
-    if last_hop is not None and last_hop not in candidates:
-        # The member may have changed its relays since we last heard about its tag.
-        candidates.insert(1, last_hop)
     # Our own relays reach every reachable member, and most members share their relays.
-    candidates += state.relays
+    candidates = [*(relay.key for relay in named), *state.relays]
+    hops = _usable_hops(state, candidates, target, now)[:RELAY_COUNT]
 
-    ranks = {
-        hop: _rank_hop(state, hop, now)
-        for hop in candidates
-        if hop != target and _can_send_to(state, hop)
-    }
-    return sorted(ranks, key=lambda hop: ranks[hop])[:RELAY_COUNT]
+    # The member may have changed its relays since we last heard about its tag. Any peer
+    # can pose as the last hop, so that is an extra path and never replaces a relay.
+    last_hop = state.last_hops.get(target)
+    if last_hop is None:
+        return hops
+    return _usable_hops(state, [*hops, last_hop], target, now)
 
 
 def send_to_hop(
@@ -162,6 +158,18 @@ def _split(parts: Sequence[bytes]) -> Iterator[tuple[bytes, ...]]:
         size += len(part)
     if group:
         yield tuple(group)
+
+
+def _usable_hops(
+    state: RoutingState, candidates: list[AuthorKey], target: AuthorKey, now: float
+) -> list[AuthorKey]:
+    """Return the distinct candidates that this node can send to, best first."""
+    ranks = {
+        hop: _rank_hop(state, hop, now)
+        for hop in candidates
+        if hop != target and _can_send_to(state, hop)
+    }
+    return sorted(ranks, key=lambda hop: ranks[hop])
 
 
 def _rank_hop(state: RoutingState, hop: AuthorKey, now: float) -> int:

@@ -331,7 +331,7 @@ def _choose_foreign_relays(state: RoutingState) -> list[AuthorKey]:
         if covered.isdisjoint(theirs):
             chosen += theirs
             covered.update(theirs)
-    return chosen
+    return chosen[:MAX_FOREIGN_RELAYS]
 
 
 def _choose_lan_peers(state: RoutingState, now: float) -> list[AuthorKey]:

@@ -1,7 +1,9 @@
 """Tests for sending, forwarding and receiving packets, and for substitute streams."""
 
 import pytest
+from msgspec.structs import replace
 
+from gossipchat.effects import MemberForgotten
 from gossipchat.membership.events import (
     AddressChanged,
     CheckIdentity,
@@ -132,6 +134,53 @@ def test_unknown_member_is_answered_through_the_relay_that_its_ping_came_by() ->
     node.receive("r2", routed("stranger", "me", ping, to_relayed=False))
 
     assert node.hops(node.send(stranger)) == ["r2"]
+
+
+@pytest.mark.parametrize("has_key", [True, False])
+def test_invented_member_cannot_take_over_a_relayed_address(has_key: bool) -> None:
+    node = laptop()
+    key = key_of("impostor") if has_key else None
+
+    node.learn(replace(relayed("impostor", "r1"), address=BOB.address, key=key))
+
+    frames = [sent.frame for sent in node.send(BOB).of(SendIfRoom)]
+    assert [frame.target for frame in frames if isinstance(frame, Routed)] == [
+        BOB.key,
+        BOB.key,
+    ]
+
+
+def test_member_keeps_its_route_when_the_previous_user_of_its_address_fails() -> None:
+    """A new container often gets the address of the container that it replaces."""
+    node = laptop()
+    old = reachable("old")
+    new = replace(reachable("new"), address=old.address)
+    node.learn(old, new)
+
+    for status in (Status.SUSPECT, Status.DEAD):
+        node.learn(replace(old, status=status))
+        frame = node.send(new).of(SendIfRoom)[0].frame
+        assert isinstance(frame, Routed)
+        assert frame.target == new.key
+
+
+def test_renamed_member_keeps_its_route_when_its_previous_name_is_forgotten() -> None:
+    node = relay()
+    node.learn(replace(BOB, name=NodeName("robert")))
+    node.learn(replace(BOB, status=Status.SUSPECT), replace(BOB, status=Status.DEAD))
+
+    node.handle(MemberForgotten(BOB.name))
+
+    assert node.hops(node.receive("anna", routed("anna", "bob"))) == ["bob"]
+
+
+def test_peer_that_poses_as_a_relay_does_not_displace_the_real_relays() -> None:
+    node = laptop()
+    node.link("mallory")
+
+    node.receive("mallory", routed("bob", "me"))
+
+    assert node.hops(node.send(BOB))[:2] == ["r1", "r2"]
 
 
 # --- Receiving ------------------------------------------------------------------------
