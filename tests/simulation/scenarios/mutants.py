@@ -403,7 +403,7 @@ MUTANTS = {
     ),
     "no-failure-detection": Mutant(config=NO_FAILURE_DETECTION, known_seed=1),
     "no-active-healing": Mutant(
-        config=MembershipConfig(reconnect_pings=0.0, heal=False), known_seed=39
+        config=MembershipConfig(reconnect_pings=0.0, heal=False), known_seed=55
     ),
     "delivers-before-persisting": Mutant(Components(chat=DeliversBeforePersisting)),
     "delivers-only-local-messages": Mutant(Components(chat=DeliversOnlyLocalMessages)),
