@@ -10,10 +10,17 @@ from typing import get_args
 
 import pytest
 
+from gossipchat.membership.events import SyncRequest
 from gossipchat.wire import frames
 from simulator.cluster import SimulatedCluster
-from tests.simulation.builders import delivered_texts, start_cluster
+from tests.simulation.builders import (
+    DEAD,
+    delivered_texts,
+    members_reported_as,
+    start_cluster,
+)
 from tests.simulation.cluster.test_forks import fork_feed, wait_for_convergence
+from tests.simulation.cluster.test_relays import delivers_within, start_team
 
 NOT_SIMULATED = (frames.Hello, frames.Close, frames.Clock, frames.UnknownFrame)
 """``gossipchat.net.links`` handles these frames. It times out the handshake, treats a
@@ -22,7 +29,7 @@ missing ``Close`` as a broken link and sends ``Clock`` periodically."""
 MEMBERSHIP_KINDS = get_args(frames.MembershipFrame)
 
 ROUTING_KINDS = get_args(frames.RoutingFrame)
-"""A flat cluster does not use these frames, and replication does not depend on them."""
+"""Only a cluster with relayed members uses these frames."""
 
 OTHER_KINDS = [
     kind
@@ -112,3 +119,30 @@ def test_membership_converges_if_the_first_frame_of_a_kind_is_lost(kind: type) -
 
     assert cluster.run_until(cluster.membership_converged, timeout=60)
     assert dropper.count > 0, "the scenario does not use this kind of frame"
+
+
+@pytest.mark.parametrize("kind", ROUTING_KINDS, ids=lambda kind: kind.__name__)
+def test_relayed_members_stay_alive_if_the_first_routing_frame_of_a_kind_is_lost(
+    kind: type,
+) -> None:
+    cluster = start_team(seed=1)
+    dropper = FrameDropper(kind)
+    cluster.links.tamper = dropper
+
+    # A push/pull needs ``StartPushPull``, and a pause leads to link queries.
+    bob = cluster.nodes["bob"]
+    cluster.nodes["relay0"].handle(SyncRequest(bob.advertised_address))
+    cluster.pause("bob")
+    cluster.run(5)
+    cluster.resume("bob")
+    cluster.run(25)
+    assert not members_reported_as(cluster, DEAD)
+
+    # Bob cannot check Amy's new address himself, so he has to ask his relays.
+    cluster.partition(["amy"], ["bob"])
+    cluster.move("amy", None)
+    cluster.run(20)
+
+    assert dropper.count > 0, "the scenario does not use this kind of frame"
+    assert cluster.membership_converged()
+    assert delivers_within(cluster, 1, "bob")
