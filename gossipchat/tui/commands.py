@@ -242,7 +242,7 @@ class ChatSession:
                 self.may_be_in_wrong_room = True
             return self._hold_back(text, problem)
         command = _command_name(first_line)
-        if self.may_be_in_wrong_room and command in ("", "/me"):
+        if self.may_be_in_wrong_room and command in ("", "/me", "/say"):
             self.may_be_in_wrong_room = False
             name = self._view.current_name
             return self._hold_back(

@@ -77,7 +77,7 @@ def test_text_meant_for_another_conversation_is_never_posted(ui: Browser) -> Non
         """)
         wait_for_conversation(ui, "#lobby")
 
-        for text in ("psst", "/me whispers"):
+        for text in ("psst", "/me whispers", "/say psst"):
             fill(ui, "")
             ui.say("/join a,b")
             wait_for_problem(ui, "invalid room name")

@@ -249,7 +249,7 @@ def test_refusal_that_is_not_a_failed_switch_does_not_affect_the_next_message(
     assert chat.requests_since_startup == [("say", {"room": "#lobby", "text": "hello"})]
 
 
-@pytest.mark.parametrize("message", ["psst", "/me whispers"])
+@pytest.mark.parametrize("message", ["psst", "/me whispers", "/say psst"])
 @pytest.mark.parametrize(
     "command", ["/jion &club", "/join a,b", "\\join &club", "/msg bob", "/msg &club hi"]
 )

@@ -65,6 +65,8 @@ export class Speaker {
     if (this.isCreatingRoom) return "Not sent: the new room is still being created.";
     if (word && !command) return `Unknown command ${word}. See /help. ${VERBATIM_HINT}`;
     if (command?.needs && !rest) return `Usage: ${word} ${command.needs}`;
+    if (mayBeInWrongRoom && (!command || name === "/me" || name === "/say"))
+      return `Not sent: you are still in ${app.room}. Send the message again to post it here.`;
     if (name === "/say") return null;
     if (name === "/edit" && !app.chat.lastSentMessage(app.room)) return "There is no message to edit.";
 
@@ -74,8 +76,6 @@ export class Speaker {
     const isFirstStray = command ? this.hasEmbeddedDirectMessage(first) : this.isStrayCommand(first);
     if (isFirstStray || others.some(this.isStrayCommand))
       return `Not sent: this looks like a command. ${VERBATIM_HINT}`;
-    if (mayBeInWrongRoom && (!command || name === "/me"))
-      return `Not sent: you are still in ${app.room}. Send the message again to post it here.`;
     return null;
   }
 
