@@ -75,6 +75,8 @@ setup(
         "cryptography>=50",
         "PyNaCl>=1.6",
         "click>=8.1",
+        "markdown-it-py>=4",
+        "linkify-it-py>=2.2",
         "prometheus_client>=0.26",
         "urwid>=5.3,<6",
         *(["google-re2>=1.1.20251105"] if has_re2_wheel() else []),

@@ -17,7 +17,7 @@ ROOT = Path(__file__).parents[2]
 LAYERS = (
     ("types", "errors", "memory"),
     ("wire", "log"),
-    ("effects",),
+    ("effects", "identity"),
     ("membership", "replication", "chat"),
     ("routing",),
     ("peer",),
@@ -69,6 +69,7 @@ SANS_IO.add("simulator")
 SANS_IO_DEPENDENCIES = {
     *("gossipchat", "simulator"),
     *("cryptography", "msgpack", "msgspec", "nacl", "re2"),
+    *("linkify_it", "markdown_it"),
 }
 """Packages outside the standard library that sans-I/O code may import."""
 

@@ -1,0 +1,205 @@
+"""
+The kinds of chat message, and one struct for the body of each kind.
+
+A body is the same in a public room, a private room and a direct message. The encoding
+is described in docs/reference/wire-format.md.
+"""
+
+from __future__ import annotations
+
+from enum import StrEnum
+from typing import Annotated, ClassVar
+
+from msgspec import Meta, Struct, field
+
+from gossipchat.identity.person import CheckedPersonId
+from gossipchat.types import Reference
+
+MAX_MENTIONS = 50
+"""Maximum number of different people that one message can mention."""
+
+MAX_MODE_CHANGES = 32
+"""Maximum number of changes in one message, which are applied in one reactor turn."""
+
+Mentions = Annotated[dict[str, CheckedPersonId], Meta(max_length=MAX_MENTIONS)]
+"""The person that each casefolded nick in a text meant when the text was written."""
+
+
+class MessageKind(StrEnum):
+    """The kind of a chat message."""
+
+    SAY = "say"
+    EMOTE = "emote"
+    NOTICE = "notice"
+    TOPIC = "topic"
+    TAGMSG = "tagmsg"
+    EDIT = "edit"
+    REACT = "react"
+    REDACT = "redact"
+    HIDE = "hide"
+    MODE = "mode"
+    INVITE = "invite"
+    KICK = "kick"
+    ARCHIVE = "archive"
+    VOID = "void"
+
+
+class _Body(Struct, frozen=True, kw_only=True, omit_defaults=True, tag_field="kind"):
+    """The options that all bodies share. The tag of a body is its kind."""
+
+    kind: ClassVar[MessageKind]
+
+
+class _Written(_Body, frozen=True, kw_only=True):
+    """A message that a person wrote, in Markdown or with IRC formatting codes."""
+
+    text: str
+    mentions: Mentions = field(default_factory=dict)
+
+
+class Say(_Written, frozen=True, kw_only=True, tag="say"):
+    """An ordinary message."""
+
+    kind = MessageKind.SAY
+
+
+class Emote(_Written, frozen=True, kw_only=True, tag="emote"):
+    """An action, as sent with ``/me``."""
+
+    kind = MessageKind.EMOTE
+
+
+class Notice(_Written, frozen=True, kw_only=True, tag="notice"):
+    """An automated message that expects no answer."""
+
+    kind = MessageKind.NOTICE
+
+
+class Topic(_Body, frozen=True, kw_only=True, tag="topic"):
+    """A room's new topic. An empty text removes the topic."""
+
+    kind = MessageKind.TOPIC
+    text: str = ""
+
+
+class TagsOnly(_Body, frozen=True, kw_only=True, tag="tagmsg"):
+    """A message that has IRC client-only tags but no text."""
+
+    kind = MessageKind.TAGMSG
+
+
+class Edit(_Body, frozen=True, kw_only=True, tag="edit"):
+    """The new text of one of the sender's messages."""
+
+    kind = MessageKind.EDIT
+    target: Reference
+    text: str
+    mentions: Mentions = field(default_factory=dict)
+
+
+class Reaction(_Body, frozen=True, kw_only=True, tag="react"):
+    """A reaction to a message. The sender withdraws it with a ``Redaction``."""
+
+    kind = MessageKind.REACT
+    target: Reference
+    emoji: str
+
+
+class Redaction(_Body, frozen=True, kw_only=True, tag="redact"):
+    """The deletion of one of the sender's messages, which erases it on every node."""
+
+    kind = MessageKind.REDACT
+    target: Reference
+
+
+class Hide(_Body, frozen=True, kw_only=True, tag="hide"):
+    """A room operator's request to hide someone's message. Nothing is erased."""
+
+    kind = MessageKind.HIDE
+    target: Reference
+    reason: str = ""
+
+
+class ModeChange(Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """One change to a room's modes, such as ``+m`` or ``-o bert``."""
+
+    mode: str
+    """The mode's letter, as in IRC."""
+    is_set: bool
+    value: str = ""
+    """The key, the limit or the mask, if the mode has one."""
+    person: CheckedPersonId | None = None
+    """The person that a rank, a ban or an exception applies to."""
+
+
+class ModeChanges(_Body, frozen=True, kw_only=True, tag="mode"):
+    """Changes to a room's modes."""
+
+    kind = MessageKind.MODE
+    changes: Annotated[tuple[ModeChange, ...], Meta(max_length=MAX_MODE_CHANGES)]
+
+
+class Invitation(_Body, frozen=True, kw_only=True, tag="invite"):
+    """An invitation to a room."""
+
+    kind = MessageKind.INVITE
+    person: CheckedPersonId
+    shares_history: bool = False
+    """Whether the person can also read a private room's earlier messages."""
+
+
+class Kick(_Body, frozen=True, kw_only=True, tag="kick"):
+    """The removal of a person from a room."""
+
+    kind = MessageKind.KICK
+    person: CheckedPersonId
+    reason: str = ""
+
+
+class Archive(_Body, frozen=True, kw_only=True, tag="archive"):
+    """The archiving of a room, which removes it from everyone's list, or its return."""
+
+    kind = MessageKind.ARCHIVE
+    is_archived: bool
+
+
+class Void(_Body, frozen=True, kw_only=True, tag="void"):
+    """Stands in for a private room message that its author had no right to send."""
+
+    kind = MessageKind.VOID
+
+
+Written = Say | Emote | Notice
+"""The messages that count as unread and can be edited."""
+
+Amendment = Edit | Reaction | Redaction | Hide
+"""The messages that change how another message is shown."""
+
+RuleChange = ModeChanges | Invitation | Kick | Archive
+"""The messages that change a room's rules."""
+
+SendableBody = Written | Topic | TagsOnly | Amendment | RuleChange
+"""Every body that can be in a log entry."""
+
+Body = SendableBody | Void
+
+HISTORY_KINDS = (
+    MessageKind.SAY,
+    MessageKind.EMOTE,
+    MessageKind.NOTICE,
+    MessageKind.TOPIC,
+)
+"""The kinds that have text of their own and therefore appear in history."""
+
+
+def text_of(body: Body) -> str:
+    """Return the text, emoji or reason in a body, or an empty string if it has none."""
+    match body:
+        case Say() | Emote() | Notice() | Topic() | Edit():
+            return body.text
+        case Reaction():
+            return body.emoji
+        case Hide() | Kick():
+            return body.reason
+        case _:
+            return ""

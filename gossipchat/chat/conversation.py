@@ -1,0 +1,102 @@
+"""
+The three types of conversation, and their IDs.
+
+Code distinguishes conversations by type. Their text form is parsed only where it enters
+the program: in a request, in an IRC command and in a database row.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import NewType
+
+from msgspec import Struct
+
+from gossipchat.errors import UsageError
+from gossipchat.identity.person import PersonId
+from gossipchat.types import RoomName, any_room_name
+
+ConversationId = NewType("ConversationId", str)
+"""The text form of a conversation. It never changes, and clients treat it as opaque."""
+
+_DIRECT_ID = re.compile(r"@([0-9a-f]{32}):([0-9a-f]{32})")
+
+
+class PublicRoom(Struct, frozen=True, tag="public"):
+    """A room that everyone in the cluster can read."""
+
+    name: RoomName
+    """The canonical name, such as ``#lobby``."""
+
+    @property
+    def id(self) -> ConversationId:
+        """The room's ID, which is its name."""
+        return ConversationId(self.name)
+
+
+class PrivateRoom(Struct, frozen=True, tag="private"):
+    """An encrypted room that only its members can read."""
+
+    name: RoomName
+    """The permanent name that this node has given the room, such as ``&family``."""
+
+    @property
+    def id(self) -> ConversationId:
+        """The room's ID, which is its name on this node."""
+        return ConversationId(self.name)
+
+
+class DirectConversation(Struct, frozen=True, tag="direct"):
+    """The direct messages between two people. Create it with ``between``."""
+
+    people: tuple[PersonId, PersonId]
+    """The two people, sorted. They are the same person in notes to oneself."""
+
+    @classmethod
+    def between(cls, first: PersonId, second: PersonId) -> DirectConversation:
+        """Return the conversation between two people, given in either order."""
+        return cls(people=(min(first, second), max(first, second)))
+
+    @property
+    def id(self) -> ConversationId:
+        """The conversation's ID, which is the same for both people on every node."""
+        return ConversationId("@" + ":".join(self.people))
+
+    def other(self, person: PersonId) -> PersonId:
+        """Return the person whom ``person`` talks to in this conversation."""
+        first, second = self.people
+        return second if person == first else first
+
+
+Room = PublicRoom | PrivateRoom
+Conversation = PublicRoom | PrivateRoom | DirectConversation
+
+
+def parse_room(text: str) -> Room:
+    """
+    Parse ``&name`` as a private room, and ``#name`` or ``name`` as a public room.
+
+    Raises:
+        UsageError: The text is not a valid room name.
+    """
+    if text.startswith("@"):
+        raise UsageError(f"{text!r} is a person; a room is required")
+    name = any_room_name(text)
+    return PrivateRoom(name) if name.startswith("&") else PublicRoom(name)
+
+
+def parse_conversation(text: str) -> Conversation | str:
+    """
+    Parse a conversation's ID, a room's name or ``@NICK``.
+
+    Returns:
+        The conversation, or for ``@NICK`` the nick, which the caller has to look up.
+
+    Raises:
+        UsageError: The text is not a valid room name.
+    """
+    if match := _DIRECT_ID.fullmatch(text):
+        return DirectConversation.between(PersonId(match[1]), PersonId(match[2]))
+    if text.startswith("@"):
+        return text.removeprefix("@")
+    return parse_room(text)

@@ -1,0 +1,96 @@
+"""A chat message, as the node stores it and hands it to frontends."""
+
+from __future__ import annotations
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from gossipchat.chat.bodies import Amendment, Body, MessageKind, text_of
+from gossipchat.chat.conversation import Conversation
+from gossipchat.chat.spans import Spans, Text
+from gossipchat.identity.person import PersonId
+from gossipchat.types import EntryId, Reference
+
+_REACTION_BYTES = 100
+_BYTES_PER_FORMATTED_CHARACTER = 24
+
+
+class ChatMessage(Struct, frozen=True, kw_only=True):
+    """
+    A log entry that belongs to a conversation, decoded for display.
+
+    A message contains no names. Look up ``sender`` to get the current one.
+    """
+
+    id: EntryId
+    hlc: int
+    """The hybrid logical timestamp, which references to this message also carry."""
+    wall_ms: int
+    """The time at which the message was sent, according to its author's clock."""
+    conversation: Conversation
+    sender: PersonId
+    body: Body
+    """The body. When the store returns an edited message, this has the latest text."""
+    formatting: Spans | None = None
+    """The parsed text, or None if it is plain. Read it through ``spans``."""
+    tags: str = ""
+    """The client-only tags that an IRC client attached."""
+    n: int = 0
+    """The arrival number on this node. Like ``arrived_ms``, it is 0 until persisted."""
+    arrived_ms: int = 0
+    late: bool = False
+    """Whether the message arrived over 10 s after it was sent, and sorts before a
+    message that was already shown."""
+    gap: bool = False
+    """Whether the message was shown before all of the entries it depends on arrived."""
+    fork: bool = False
+    """Whether the message is in a branch of a forked feed."""
+    edited: bool = False
+    redacted: bool = False
+    """Whether the message has been deleted or hidden. Its text is then empty."""
+    reactions: tuple[tuple[str, tuple[PersonId, ...]], ...] = ()
+    """Each emoji and the people who reacted with it, in message order."""
+    token: str | None = None
+    """The sender's idempotency token. Set only until the message is persisted."""
+    due_ms: int | None = None
+    """The time before which the message is hidden. Set only until it is persisted."""
+    is_elided: bool = False
+    """Whether the content was left out because the page that was read had grown too
+    large. The message can be read again by its arrival number."""
+
+    @property
+    def kind(self) -> MessageKind:
+        """The kind of the body."""
+        return self.body.kind
+
+    @property
+    def text(self) -> str:
+        """The text as it was typed, or an empty string if the body has none."""
+        return text_of(self.body)
+
+    @property
+    def spans(self) -> Spans:
+        """The text as a tree of spans."""
+        if self.formatting is not None:
+            return self.formatting
+        return (Text(self.text),) if self.text else ()
+
+    @property
+    def target(self) -> Reference | None:
+        """The message that an edit, reaction, redaction or ``hide`` applies to."""
+        return self.body.target if isinstance(self.body, Amendment) else None
+
+    @property
+    def content_size(self) -> int:
+        """The approximate memory in bytes that the text, tags and reactions take."""
+        # A string takes four bytes per character if it contains an emoji.
+        size = sum(
+            len(text) * (1 if text.isascii() else 4) for text in (self.text, self.tags)
+        )
+        if self.formatting is not None:
+            size += _BYTES_PER_FORMATTED_CHARACTER * len(self.text)
+        return size + _REACTION_BYTES * sum(len(people) for _, people in self.reactions)
+
+    def with_arrival(self, n: int, wall_ms: int) -> ChatMessage:
+        """Return the message as it is shown once persisted with arrival number ``n``."""
+        return replace(self, n=n, arrived_ms=wall_ms, token=None, due_ms=None)

@@ -1,0 +1,1 @@
+"""People: their permanent IDs, their names, and the devices that they use."""

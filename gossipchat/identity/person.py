@@ -1,0 +1,74 @@
+"""The permanent ID of a person, and the description that clients show."""
+
+from enum import StrEnum
+from functools import lru_cache
+from hashlib import sha256
+from typing import Annotated, NewType
+
+from msgspec import Meta, Struct
+
+from gossipchat.types import AuthorKey
+
+PersonId = NewType("PersonId", str)
+"""A person's permanent ID, as 32 lowercase hex digits."""
+
+AccountId = NewType("AccountId", str)
+"""Distinguishes the people who use one node. It is random and never reused."""
+
+OWNER = AccountId("")
+"""The account of the node's own person."""
+
+CheckedPersonId = Annotated[PersonId, Meta(pattern=r"^[0-9a-f]{32}\Z")]
+"""A ``PersonId`` in a struct that is decoded from untrusted input."""
+
+CheckedAccountId = Annotated[AccountId, Meta(pattern=r"^[0-9a-f]{0,32}\Z")]
+"""An ``AccountId`` in a struct that is decoded from untrusted input."""
+
+_ID_DOMAIN = b"gossipchat person 1\0"
+
+
+class PersonKind(StrEnum):
+    """How a person is connected to the cluster."""
+
+    OWNER = "owner"
+    """The person runs a node."""
+    ACCOUNT = "account"
+    """The person signs in to someone else's node."""
+    BOT = "bot"
+    """A program that a node's owner runs under a name of its own."""
+    GUEST = "guest"
+    """An IRC client that connected without an account."""
+
+
+class Person(Struct, frozen=True, kw_only=True):
+    """A person, as this node currently knows them. Only ``id`` is permanent."""
+
+    id: PersonId
+    handle: str
+    """The handle that the person has claimed."""
+    nick: str
+    """The name to show and to type: the handle, with a suffix such as ``~1a2b`` unless
+    the handle belongs to this person alone. No two people have the same nick."""
+    name: str = ""
+    """The display name, such as "Cara Jones", or empty if there is none."""
+    kind: PersonKind = PersonKind.OWNER
+    devices: tuple[AuthorKey, ...] = ()
+    """The nodes that can sign for the person and read their direct messages."""
+    is_removed: bool = False
+    """Whether the person's account has been removed. Their messages remain."""
+    has_changed_key: bool = False
+    """Whether this node knew the handle as someone else's, and its user has not yet
+    accepted the change."""
+
+
+# Cached because the ID is derived for every message, and few people write at a time.
+@lru_cache(maxsize=4096)
+def person_id(device: AuthorKey, account: AccountId) -> PersonId:
+    """
+    Return the ID of the person who uses an account on a device.
+
+    An entry names only the account, and its signature proves the device. A node
+    therefore cannot write as a person on another node.
+    """
+    digest = sha256(_ID_DOMAIN + device + account.encode())
+    return PersonId(digest.hexdigest()[:32])
