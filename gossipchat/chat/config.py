@@ -2,6 +2,7 @@
 
 from dataclasses import dataclass, field
 
+from gossipchat.chat.entries import MAX_TEXT_BYTES
 from gossipchat.errors import ConfigError
 from gossipchat.log.feed import REGISTER_ENTRIES, REGISTERS
 
@@ -10,8 +11,8 @@ from gossipchat.log.feed import REGISTER_ENTRIES, REGISTERS
 class ChatConfig:
     """Chat settings. Sizes are in bytes and durations are in seconds."""
 
-    max_text_bytes: int = field(default=8192, metadata={"least": 1})
-    """Maximum size of a message's text, at most 16384. Every node stores every message,
+    max_text_bytes: int = field(default=MAX_TEXT_BYTES, metadata={"least": 1})
+    """Maximum size of a message's text, at most 30000. Every node stores every message,
     so this affects the disk usage of the whole cluster."""
 
     max_pending: int = 10_000
@@ -52,9 +53,10 @@ class ChatConfig:
     """Maximum number of users who can be logged in on this node, at most 1024."""
 
     def __post_init__(self) -> None:
-        if self.max_text_bytes > 16384:
-            reason = "must be at most 16384, so that a message fits in a log entry"
+        if self.max_text_bytes > MAX_TEXT_BYTES:
+            reason = f"must be at most {MAX_TEXT_BYTES}, the most that nodes accept"
             raise ConfigError("chat.max_text_bytes", self.max_text_bytes, reason)
-        if self.max_local_users > (limit := len(REGISTERS) * REGISTER_ENTRIES):
+        limit = len(REGISTERS) * REGISTER_ENTRIES
+        if self.max_local_users > limit:
             reason = f"must be at most {limit}, the most users a node can announce"
             raise ConfigError("chat.max_local_users", self.max_local_users, reason)

@@ -14,17 +14,14 @@ from msgspec import Meta, Struct, field
 from msgspec.structs import replace
 
 from gossipchat import effects
-from gossipchat.chat.messages import (
-    AuthorIntroduction,
-    MessageBody,
-    clean_nick,
-    clean_text,
-)
+from gossipchat.chat.bodies import Invitation, SendableBody
+from gossipchat.chat.conversation import Conversation, ConversationId, PrivateRoom
+from gossipchat.chat.entries import AuthorIntroduction
+from gossipchat.chat.message import ChatMessage
 from gossipchat.chat.room_members import HashChain, HeldSpan
-from gossipchat.chat.users import UserId
+from gossipchat.identity.person import PersonId
 from gossipchat.log.batch import Batch
-from gossipchat.log.entry import Entry
-from gossipchat.types import AuthorKey, EntryId, FeedId, NodeName, Reference, RoomName
+from gossipchat.types import AuthorKey, EntryId, FeedId, NodeName, RoomName
 from gossipchat.wire.datagrams import DatagramMessage, SendDatagram
 
 LATE_MS = 10_000
@@ -37,80 +34,14 @@ MAX_JOINED_ROOMS = 128
 # --- Values that frontends show -------------------------------------------------------
 
 
-class ChatMessage(Struct, frozen=True):
-    """A log entry, decoded for display."""
+class Broadcast(Struct, frozen=True, kw_only=True):
+    """A payload that a program sent to every member with ``Cluster.broadcast``."""
 
-    n: int
-    """The arrival number on this node. Like ``arrived_ms``, it is 0 until persisted."""
     id: EntryId
-    room: RoomName | None
-    """None for an entry that belongs to no room, such as ``open``."""
-    nick: str
-    kind: str
-    text: str
     wall_ms: int
-    """The time at which the message was sent, according to its author's clock."""
-    arrived_ms: int
-    late: bool
-    """Whether it arrived over 10 s after it was sent and sorts before a shown
-    message."""
-    target: Reference | None = None
-    """The entry that an ``edit``, ``redact``, ``react`` or ``hide`` applies to."""
-    gap: bool = False
-    """Whether the message was shown before all of the entries it depends on arrived."""
-    peer: AuthorKey | None = None
-    """For a direct message, the other node in the conversation."""
-    edited: str | None = None
-    """The text of the latest edit, or None if the message has not been edited."""
-    redacted: bool = False
-    """Whether the message has been redacted, in which case ``text`` is empty."""
-    reactions: tuple[tuple[str, tuple[str, ...]], ...] = ()
-    """Each emoji and the nicks that reacted with it, in message order."""
-    fork: bool = False
-    """Whether the message is in a branch of a forked feed."""
-    hlc: int = 0
-    """The hybrid logical timestamp, which references to this message also carry."""
-    to: str = ""
-    """For a direct message, the user or node that it was addressed to."""
-    tags: str = ""
-    """The client-only tags that an IRC client attached."""
-    token: str | None = None
-    """See ``SayRequest``. Set only until the message is persisted."""
-    due_ms: int | None = None
-    """The time before which the message is hidden. Set only until it is persisted."""
-    is_elided: bool = False
-    """Whether the content was left out because the page that was read had grown too
-    large. The message can be read again by its arrival number."""
-
-    @property
-    def content_size(self) -> int:
-        """The approximate memory in bytes that the text, tags and reactions take."""
-        texts = (self.text, self.edited or "", self.tags)
-        # A string takes four bytes per character if it contains an emoji.
-        text_size = sum(len(text) * (1 if text.isascii() else 4) for text in texts)
-        return text_size + 100 * sum(len(nicks) for _, nicks in self.reactions)
-
-    @classmethod
-    def from_entry(
-        cls,
-        id: EntryId,
-        entry: Entry,
-        room: RoomName | None,
-        kind: str,
-        body: MessageBody,
-    ) -> ChatMessage:
-        """Build a message from an entry and its decoded body, sanitizing the text."""
-        nick, text = clean_nick(body.nick), clean_text(body.text)
-        tags = body.tags if body.tags.isprintable() else ""
-        target = body.target and Reference(EntryId._make(body.target), body.of)
-        fields = room, nick, kind, text, entry.wall_ms, 0, False, target
-        return cls(0, id, *fields, hlc=entry.hlc, tags=tags, token=body.token)
-
-    def with_arrival(self, n: int, wall_ms: int) -> ChatMessage:
-        """
-        Return the message as it is shown once persisted with arrival number ``n``.
-        """
-        return replace(self, n=n, arrived_ms=wall_ms, token=None, due_ms=None)
+    """The time of sending, according to the author's clock."""
+    topic: str
+    payload: bytes
 
 
 class Profile(Struct, frozen=True, omit_defaults=True):
@@ -161,44 +92,8 @@ class User(Profile, frozen=True, kw_only=True):
     """False in the update that removes the user from the list."""
 
 
-class RoomMember(Struct, frozen=True):
-    """A user who can read a private room."""
-
-    id: UserId
-    nick: str
-    node: NodeName
-    founder: bool
-    operator: bool
-    joined: bool
-    """Whether the user has accepted the invitation. Their node can read the room either
-    way."""
-
-    @property
-    def qualified_nick(self) -> str:
-        """An unambiguous name for this user, accepted wherever a nick is."""
-        return self.id.to_token(self.nick)
-
-
-class PrivateRoom(Struct, frozen=True):
-    """A private room, as one local user sees it."""
-
-    name: RoomName
-    id: bytes
-    state: str
-    """One of ``invited``, ``joined``, ``left`` and ``removed``."""
-    invited_by: RoomMember
-    members: tuple[RoomMember, ...] = ()
-    """Empty if the user is no longer a member."""
-    not_invited: tuple[RoomMember, ...] = ()
-    not_removed: tuple[RoomMember, ...] = ()
-    """``not_invited`` and ``not_removed`` list the users whose invitation or removal is
-    void because its author had lost the right to make it. It can be repeated."""
-
-
 class PrivateRoomChanged(Struct, frozen=True):
-    """
-    A notification that a private room's members may have changed, or one has joined.
-    """
+    """A notification that a private room's members or their states may have changed."""
 
     room: RoomName
 
@@ -216,9 +111,9 @@ class Receipt(Struct, frozen=True):
 
 
 class Kicked(Struct, frozen=True):
-    """A notification that a local user was kicked from a room."""
+    """A notification that a local person was kicked from a room."""
 
-    account: str
+    person: PersonId
     room: RoomName
 
 
@@ -256,11 +151,14 @@ class RoomRecord(NamedTuple):
 
 
 class StoredBatch(Struct, frozen=True):
-    """A batch, with one decoded message for each of its entries."""
+    """A batch, together with the values that its entries decode to."""
 
     batch: Batch
     messages: tuple[ChatMessage, ...]
+    """The chat messages that this node can read, in order. There may be none."""
     records: tuple[RoomRecord, ...] = ()
+    broadcasts: tuple[Broadcast, ...] = ()
+    """The store ignores these, because a broadcast is delivered only on arrival."""
 
 
 class StoredRoom(NamedTuple):
@@ -276,9 +174,9 @@ class StoredRoom(NamedTuple):
 class StoredChat(Struct, frozen=True, kw_only=True):
     """The state that chat loads from disk at startup."""
 
-    rooms: Mapping[RoomName, list[OrderKey]] = field(default_factory=dict)
-    """The last ``RECENT_MESSAGES_PER_ROOM`` messages of each room, newest first. The
-    most recently active room comes last."""
+    conversations: Mapping[ConversationId, list[OrderKey]] = field(default_factory=dict)
+    """The last ``RECENT_MESSAGES_PER_ROOM`` messages of each conversation, newest
+    first. The most recently active conversation comes last."""
     highest_hlc: int = 0
     """The highest timestamp among the visible entries, or 0 if there are none. Local
     entries are left out if the newest of them is dated more than a day ahead."""
@@ -306,35 +204,74 @@ class StoredChat(Struct, frozen=True, kw_only=True):
 # --- Events ---------------------------------------------------------------------------
 
 
-class SayRequest(Struct, frozen=True):
+class SendRequest(Struct, frozen=True):
     """
-    A local user's request to send a message.
+    A local person's request to send a message.
 
-    The request completes with the message's ID once the message is on disk.
-
-    Attributes:
-        room: A room name, or ``@NICK``, ``@NODE`` or ``@NICK@NODE`` for a direct
-            message.
-        token: Stored with the message, so that a client can check whether it was sent.
-        target: The entry that an ``edit``, ``redact``, ``react`` or ``hide`` applies
-            to. The caller has checked that it exists and that the user may do this.
-        peer: The other node in a direct conversation, if the caller knows it.
-        tags: The client-only tags that an IRC client attached.
-        topic: In an invitation to a private room, the topic to give to the invitee.
-        account: The sender's account in a private room. Chat fills this in.
+    The request completes with the message's ID once the message is on disk. If the body
+    has a target, the caller has checked that it exists and the sender may amend it.
     """
 
     request_id: Hashable
-    kind: str
-    room: str
-    nick: str
-    text: str
+    sender: PersonId
+    conversation: Conversation
+    body: SendableBody
+    """The body. Chat fills in its mentions."""
     token: str | None = None
-    target: Reference | None = None
-    peer: AuthorKey | None = None
+    """Stored with the message, so that a client can check whether it was sent."""
     tags: str = ""
+    """The client-only tags that an IRC client attached."""
+
+
+class BroadcastRequest(Struct, frozen=True, kw_only=True):
+    """A request to send a ``Broadcast``. It completes with the ID, once on disk."""
+
+    request_id: Hashable
+    topic: str
+    payload: bytes
+
+
+class CreateRoomRequest(Struct, frozen=True):
+    """A request to create a private room. It completes with its first entry's ID."""
+
+    request_id: Hashable
+    sender: PersonId
+    name: str
+
+
+class JoinRoomRequest(Struct, frozen=True):
+    """A request to accept the invitation to a private room."""
+
+    request_id: Hashable
+    sender: PersonId
+    room: PrivateRoom
+
+
+class LeaveRoomRequest(Struct, frozen=True):
+    """A request to give up membership of a private room."""
+
+    request_id: Hashable
+    sender: PersonId
+    room: PrivateRoom
+
+
+class InviteRequest(Struct, frozen=True):
+    """A request to add a person to a private room."""
+
+    request_id: Hashable
+    sender: PersonId
+    room: PrivateRoom
+    invitation: Invitation
     topic: str = ""
-    account: str = ""
+    """The room's topic, which the invitee may be unable to read from its history."""
+    token: str | None = None
+
+
+RoomRequest = CreateRoomRequest | JoinRoomRequest | LeaveRoomRequest | InviteRequest
+"""The requests that change the members of a private room."""
+
+WriteRequest = SendRequest | BroadcastRequest | RoomRequest
+"""The requests that append entries to the local feed."""
 
 
 class OwnerRenamed(Struct, frozen=True):
@@ -359,22 +296,19 @@ class SessionsChanged(Struct, frozen=True):
 
 
 class ReceiptRequest(Struct, frozen=True):
-    """
-    A request to find out which nodes have an entry. It completes with a ``Receipt``.
-    """
+    """A request for the nodes that have an entry. It completes with a ``Receipt``."""
 
     request_id: Hashable
     id: EntryId
-    room: RoomName | None = None
-    """The entry's room. If it is private, only its members' nodes are queried."""
+    room: PrivateRoom | None = None
+    """The entry's room if it is private. Only its members' nodes are then queried."""
 
 
 class ClocksCompared(Struct, frozen=True):
-    """
-    The median of our clock and our neighbors' clocks is ``ahead_ms`` ahead of ours.
-    """
+    """A new comparison of our wall clock with those of our neighbors."""
 
     ahead_ms: int
+    """How far the median of all those clocks is ahead of ours."""
 
 
 class Persisted(Struct, frozen=True):
@@ -389,9 +323,7 @@ class Persisted(Struct, frozen=True):
 
 
 class PersistFailed(Struct, frozen=True):
-    """
-    The response to a ``Persist`` that wrote nothing. ``reason`` is shown to users.
-    """
+    """The response to a ``Persist`` that wrote nothing. Users see the reason."""
 
     number: int
     reason: str
@@ -431,7 +363,7 @@ class KeysLoaded(Struct, frozen=True):
     records: tuple[RoomRecord, ...] = ()
 
 
-_FromUsers = SayRequest | SessionsChanged | ReceiptRequest | OwnerRenamed
+_FromUsers = WriteRequest | SessionsChanged | ReceiptRequest | OwnerRenamed
 _FromNode = effects.Started | effects.LeaveRequest | effects.TimerFired
 _FromStore = Persisted | PersistFailed | Revealed | RereadDone | RoomLoaded | KeysLoaded
 _FromPeers = effects.MemberIdentified | effects.MemberForgotten | ClocksCompared
@@ -513,6 +445,12 @@ class Deliver(Struct, frozen=True):
     messages: tuple[ChatMessage, ...]
 
 
+class DeliverBroadcasts(Struct, frozen=True):
+    """Hand these broadcasts to the application. They are already on disk."""
+
+    broadcasts: tuple[Broadcast, ...]
+
+
 class Reveal(Struct, frozen=True):
     """
     Ask the store for future-dated messages that are now due. It responds ``Revealed``.
@@ -525,7 +463,9 @@ class Reveal(Struct, frozen=True):
     wall_ms: int
 
 
-_ToUsers = effects.RequestCompleted | effects.RequestRejected | Deliver
+_ToUsers = (
+    effects.RequestCompleted | effects.RequestRejected | Deliver | DeliverBroadcasts
+)
 _ToNode = effects.StartTimer | effects.Notify
 _ToStore = (
     Persist | Reveal | Reread | RereadsFinished | RememberRoom | LoadRoom | LoadKeys

@@ -1,29 +1,20 @@
-"""
-State shared by all parts of chat: identity, clocks, timers and the heads of rooms.
-"""
+"""The state that all parts of chat share: identity, clocks, timers and heads."""
 
-from collections.abc import Callable, Hashable, Mapping, Sequence
+from collections.abc import Callable, Hashable, Sequence
 from math import inf
 from typing import NamedTuple, Protocol
 
 from gossipchat.chat.config import ChatConfig
 from gossipchat.chat.directory import Directory
-from gossipchat.chat.events import ChatMessage, Effect, OrderKey, StoredChat
-from gossipchat.chat.messages import AuthorIntroduction
+from gossipchat.chat.entries import AuthorIntroduction
+from gossipchat.chat.events import Effect, StoredChat
+from gossipchat.chat.heads import Heads
 from gossipchat.chat.rules import Rules
 from gossipchat.effects import StartTimer
 from gossipchat.log.batch import Batch
 from gossipchat.log.clock import MIN_PLAUSIBLE_WALL_MS, HybridClock
-from gossipchat.log.entry import MAX_AFTER
 from gossipchat.log.feed import Author, Feed
-from gossipchat.memory import MIB, Budget
-from gossipchat.types import AuthorKey, EntryId, FeedId, NodeName, RoomName
-
-MAX_HEAD_BYTES = 2 * MIB
-"""Memory for the heads of all rooms."""
-
-HEAD_BYTES = 800
-"""Approximate memory for one head and its share of the room."""
+from gossipchat.types import AuthorKey, EntryId, FeedId, NodeName
 
 TimerCallback = Callable[..., list[Effect]]
 
@@ -77,21 +68,21 @@ class ChatState:
         stored: StoredChat,
         log: LogView,
     ) -> None:
-        self.author, self.introduction, self.config, self.log = (
-            author,
-            introduction,
-            config,
-            log,
-        )
-        self.local_key, self.name = author.feed.author, NodeName(introduction.name)
-        self.now, self.wall_ms = 0.0, 0
-        """The ``Moment`` of the event that is being handled."""
+        self.author = author
+        self.introduction = introduction
+        self.config = config
+        self.log = log
+        self.local_key = author.feed.author
+        self.name = NodeName(introduction.name)
+        self.now = 0.0
+        """The monotonic time of the event that is being handled."""
+        self.wall_ms = 0
+        """The wall time of that event."""
         self.ahead_ms: int | None = None
-        """The offset from the last ``ClocksCompared``, or None if there has been
-        none."""
+        """The offset from the last ``ClocksCompared``, or None before the first."""
         self.clock = HybridClock(stored.highest_hlc, stored.highest_local_hlc)
         self.timers: set[ChatTimer] = set()
-        self.heads = Heads(stored.rooms)
+        self.heads = Heads(stored.conversations)
         self.rules = Rules(stored.rules)
         self.directory = Directory(stored)
         self.directory.record_introduction(
@@ -102,10 +93,15 @@ class ChatState:
         self, delay: float, callback: TimerCallback, *args: Hashable
     ) -> list[Effect]:
         """Start a timer, unless it is already running or the delay is infinite."""
-        if (timer := ChatTimer(callback, args)) in self.timers or delay == inf:
+        timer = ChatTimer(callback, args)
+        if timer in self.timers or delay == inf:
             return []
         self.timers.add(timer)
         return [StartTimer(timer, delay)]
+
+    def is_scheduled(self, callback: TimerCallback) -> bool:
+        """Return whether a timer is running for a callback that takes no arguments."""
+        return ChatTimer(callback) in self.timers
 
     def tick(self) -> int:
         """Return a hybrid timestamp that is later than all previous ones."""
@@ -113,9 +109,7 @@ class ChatState:
 
     @property
     def reference_ms(self) -> int:
-        """
-        The wall time, adjusted to the median of our clock and our neighbors' clocks.
-        """
+        """The wall time, adjusted to the median of ours and our neighbors' clocks."""
         return self.wall_ms + (self.ahead_ms or 0)
 
     def correct_clock(self) -> None:
@@ -127,81 +121,3 @@ class ChatState:
         """
         if self.ahead_ms is not None or self.wall_ms >= MIN_PLAUSIBLE_WALL_MS:
             self.clock.correct(self.reference_ms)
-
-
-class Heads:
-    """
-    The *heads* of each room: the entries that no other known entry depends on.
-
-    A new entry lists up to four heads in its ``after`` field, so that other nodes show
-    those entries first, regardless of their clocks.
-    """
-
-    def __init__(self, newest: Mapping[RoomName, list[OrderKey]]) -> None:
-        self._heads: dict[RoomName, list[OrderKey]] = {}
-        """Each list is sorted."""
-        # Without its heads, a room's messages are still ordered by their timestamps.
-        self.budget = Budget[AuthorKey, tuple[RoomName, int]](
-            "room_heads", MAX_HEAD_BYTES, is_cache=True
-        )
-        """Charges each head, identified by its room and epoch, to its author."""
-        for room in newest:
-            for position in newest[room]:
-                self.add(room, position, ())
-
-    def has_newer(self, message: ChatMessage) -> bool:
-        """Return whether the message's room has a known message that sorts after it."""
-        heads = self._heads.get(message.room) if message.room else None
-        return heads is not None and (message.hlc, *message.id) < heads[-1]
-
-    def dependencies_for(self, feed: FeedId, room: RoomName) -> tuple[EntryId, ...]:
-        """
-        Return the heads to reference, omitting the feed's own, which its chain implies.
-        """
-        ids = {position.id for position in self._heads.get(room, ())}
-        return tuple(sorted(id for id in ids if id.feed != feed))
-
-    def add(self, room: RoomName, position: OrderKey, after: Sequence[EntryId]) -> None:
-        """
-        Add a head, which replaces those in ``after`` and earlier ones from its feed.
-        """
-        known = self._heads.get(room, [])
-        if len(known) == MAX_AFTER and position < known[0]:
-            return  # A backfilled entry that is older than all of the current heads.
-        heads = []
-        is_charged = False
-        for head in known:
-            if head.epoch == position.epoch and head.author == position.author:
-                is_charged = True
-                position = head if head.seq > position.seq else position
-            elif after and head.id in after:
-                self.budget.release(head.author, (room, head.epoch))
-            else:
-                heads.append(head)
-        heads.append(position)
-        heads.sort()
-        self._heads[room] = heads
-        if is_charged:
-            return
-        self.budget.charge(position.author, (room, position.epoch), HEAD_BYTES)
-        if len(heads) > MAX_AFTER:
-            oldest = heads.pop(0)
-            self.budget.release(oldest.author, (room, oldest.epoch))
-        for author, (evicted_room, epoch) in self.budget.evict():
-            self._remove(evicted_room, FeedId(author, epoch))
-
-    def rename(self, old: FeedId, new: FeedId, moved: range) -> None:
-        """Update the heads after some of a feed's entries have moved to a branch."""
-        items = self.budget.items_of(old.author)
-        for room in [room for room, epoch in items if epoch == old.epoch]:
-            for head in self._heads[room]:
-                if (head.author, head.epoch) == old and head.seq in moved:
-                    self._remove(room, old)
-                    self.add(room, head._replace(epoch=new.epoch), ())
-
-    def _remove(self, room: RoomName, feed: FeedId) -> None:
-        self.budget.release(feed.author, (room, feed.epoch))
-        heads = self._heads.pop(room)
-        remaining = [head for head in heads if (head.author, head.epoch) != feed]
-        if remaining:
-            self._heads[room] = remaining

@@ -1,0 +1,72 @@
+"""
+Turn the payload of a log entry into a ``ChatMessage``.
+
+These functions use no state, so the store can call them from its own thread.
+"""
+
+from gossipchat.chat.bodies import Amendment, Body, Edit, Written, text_of
+from gossipchat.chat.conversation import Conversation
+from gossipchat.chat.entries import MAX_TEXT_BYTES, MessagePayload, try_decode
+from gossipchat.chat.markup import parse_markup
+from gossipchat.chat.message import ChatMessage
+from gossipchat.chat.spans import Spans
+from gossipchat.chat.validation import clean_body
+from gossipchat.identity.person import PersonId
+from gossipchat.log.entry import MAX_SEQ, Entry
+from gossipchat.types import EntryId, Reference
+
+_AUTHOR_KEY_BYTES = 32
+
+
+def decode_payload(packed: bytes) -> MessagePayload | None:
+    """Decode a message's payload, or return None if it is malformed."""
+    payload = try_decode(packed, MessagePayload)
+    if payload is None:
+        return None
+    body = payload.body
+    if len(packed) > MAX_TEXT_BYTES and len(text_of(body).encode()) > MAX_TEXT_BYTES:
+        return None
+    if isinstance(body, Amendment) and not _is_valid_reference(body.target):
+        return None
+    return payload
+
+
+def build_message(
+    id: EntryId,
+    entry: Entry,
+    payload: MessagePayload,
+    *,
+    conversation: Conversation,
+    sender: PersonId,
+) -> ChatMessage:
+    """Build a message from a remote entry, cleaning and parsing its text."""
+    body = clean_body(payload.body)
+    return ChatMessage(
+        id=id,
+        hlc=entry.hlc,
+        wall_ms=entry.wall_ms,
+        conversation=conversation,
+        sender=sender,
+        body=body,
+        formatting=formatting_of(body),
+        tags=payload.tags if payload.tags.isprintable() else "",
+        token=payload.token,
+    )
+
+
+def formatting_of(body: Body) -> Spans | None:
+    """Parse the text of a body, or return None if it is plain or has no markup."""
+    if isinstance(body, Written | Edit):
+        return parse_markup(body.text, body.mentions)
+    return None
+
+
+def _is_valid_reference(reference: Reference) -> bool:
+    """Return whether an entry with this ID and timestamp could exist."""
+    id = reference.id
+    return (
+        len(id.author) == _AUTHOR_KEY_BYTES
+        and id.epoch >= 0
+        and 1 <= id.seq <= MAX_SEQ
+        and (reference.hlc is None or reference.hlc >= 0)
+    )

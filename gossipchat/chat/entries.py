@@ -1,0 +1,115 @@
+"""
+The kinds of log entry, and the formats of their bodies.
+
+A body is a msgpack map (docs/reference/wire-format.md) in which unknown keys are
+ignored. An entry with an unknown kind or a malformed body is still stored and
+forwarded, but shows nothing.
+"""
+
+from enum import StrEnum
+from typing import Annotated, NamedTuple, TypeVar
+
+from msgspec import DecodeError, Meta, Struct, msgpack
+
+from gossipchat.chat.bodies import SendableBody
+from gossipchat.identity.person import OWNER, CheckedAccountId, CheckedPersonId
+from gossipchat.types import Reference
+
+MAX_TEXT_BYTES = 30_000
+MAX_TOKEN_CHARACTERS = 64
+MAX_TAGS_BYTES = 4094
+
+Value = TypeVar("Value")
+Bytes32 = Annotated[bytes, Meta(min_length=32, max_length=32)]
+Unsigned = Annotated[int, Meta(ge=0)]
+
+
+class EntryKind(StrEnum):
+    """
+    The kinds of entry that this version writes.
+
+    The tests in ``tests/e2e/hostile`` require a flood for each of them.
+    """
+
+    INTRODUCTION = "open"
+    """The first entry of each feed: an ``AuthorIntroduction``."""
+    PERSON = "person"
+    """A statement of a person's handle and display name."""
+    PRESENCE = "presence"
+    """An entry in a presence register."""
+    MESSAGE = "message"
+    """A ``MessagePayload`` for a public room."""
+    DIRECT_MESSAGE = "direct"
+    """A ``MessagePayload`` that is encrypted to the devices of two people."""
+    DELETION = "delete"
+    """The erasure of an earlier entry's body."""
+    BROADCAST = "broadcast"
+    """A ``BroadcastPayload``, which a program sent through the library."""
+    ROOM_MESSAGE = "room-message"
+    """A ``MessagePayload`` that is encrypted with the key of a private room."""
+    ROOM_CHANGE = "room-change"
+    """A change to the members of a private room."""
+    ROOM_KEY = "room-key"
+    """A key with which one member encrypts messages for a private room."""
+    ROOM_WELCOME = "room-welcome"
+    """The state of a private room, encrypted for a person who is being invited."""
+
+
+class EntryDraft(NamedTuple):
+    """The content of a local entry that does not have an ID or a timestamp yet."""
+
+    kind: EntryKind
+    body: bytes
+    target: Reference | None = None
+    """The entry that this one edits or deletes."""
+
+
+class MessagePayload(Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """A chat message in the log. It has the same format when it is encrypted."""
+
+    account: CheckedAccountId = OWNER
+    """The sender's account on the node that signed the entry."""
+    body: SendableBody
+    room: str = ""
+    """The name of the room, if it is public."""
+    to: CheckedPersonId | None = None
+    """The recipient of a direct message."""
+    token: Annotated[str, Meta(max_length=MAX_TOKEN_CHARACTERS)] | None = None
+    """The sender's idempotency token."""
+    tags: Annotated[str, Meta(max_length=MAX_TAGS_BYTES)] = ""
+    """The client-only tags that an IRC client attached."""
+
+
+class BroadcastPayload(Struct, frozen=True, kw_only=True):
+    """The arguments of ``Cluster.broadcast``."""
+
+    topic: str
+    payload: bytes
+
+
+class AuthorIntroduction(Struct, frozen=True):
+    """The body of the entry that starts each epoch and describes its author."""
+
+    name: Annotated[str, Meta(max_length=512)]
+    """The name of the author's node."""
+    last: tuple[int, int, bytes] | None = None
+    """The epoch, sequence number and hash of the author's last known previous entry."""
+    program: str = ""
+
+
+def try_decode(packed: bytes, kind: type[Value]) -> Value | None:
+    """Decode msgpack as the given type, or return None if it is malformed."""
+    try:
+        return msgpack.decode(packed, type=kind)
+    except (DecodeError, ValueError, RecursionError):
+        return None
+
+
+def decode_introduction(body: bytes) -> AuthorIntroduction | None:
+    """
+    Decode an introduction, or return None if it is malformed.
+
+    Only the name is returned, because the other fields can be arbitrarily large.
+    """
+    introduction = try_decode(body, AuthorIntroduction)
+    return None if introduction is None else AuthorIntroduction(introduction.name)
