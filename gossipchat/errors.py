@@ -79,6 +79,22 @@ class NotAdmittedError(RefusedError):
         self.mode = mode
 
 
+class UnknownPersonError(RefusedError):
+    """No known person has the given nick or ID."""
+
+
+class AmbiguousHandleError(RefusedError):
+    """Several people claim the given handle, and it belongs to none of them."""
+
+
+class HandleTakenError(RefusedError):
+    """Another person has the handle, or one that looks like it."""
+
+
+class ChangedKeyError(RefusedError):
+    """A known handle has appeared with a new key that has not been accepted."""
+
+
 class RateLimitError(RefusedError):
     """
     A user is sending messages faster than the rate limit allows.

@@ -61,6 +61,12 @@ class Person(Struct, frozen=True, kw_only=True):
     accepted the change."""
 
 
+class PersonChanged(Struct, frozen=True):
+    """A notification that a person is new, or that their description has changed."""
+
+    person: Person
+
+
 # Cached because the ID is derived for every message, and few people write at a time.
 @lru_cache(maxsize=4096)
 def person_id(device: AuthorKey, account: AccountId) -> PersonId:

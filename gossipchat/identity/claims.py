@@ -1,0 +1,116 @@
+"""Decide who holds each handle, and which suffix tells the other claimants apart."""
+
+from bisect import bisect_left, insort
+from collections.abc import Iterator
+from enum import IntEnum
+from typing import NamedTuple
+
+from gossipchat.identity.handles import skeletons
+from gossipchat.identity.person import PersonId
+
+MIN_SUFFIX_DIGITS = 4
+
+
+class Rank(IntEnum):
+    """The strength of a claim to a handle. A lower value wins."""
+
+    ADMISSION = 0
+    """The handle with which the owner of a node joined."""
+    RENAME = 1
+    HOSTED = 2
+    """The handle of an account or a bot."""
+    GUEST = 3
+    LAPSED = 4
+    """The last handle of a removed person or an offline guest. Anyone may take it."""
+
+
+class Claim(NamedTuple):
+    """A person's claim to a handle. Instances sort with the strongest first."""
+
+    rank: Rank
+    tiebreak: int
+    """Decides between claims of one rank. A lower value wins."""
+    person: PersonId
+    handle: str
+
+
+class Claims:
+    """
+    The claims of all known people, indexed by skeleton.
+
+    Thousands of people may claim one handle, so a change never visits all of them.
+    """
+
+    def __init__(self) -> None:
+        self._by_person: dict[PersonId, Claim] = {}
+        self._by_skeleton: dict[str, list[Claim]] = {}
+        """Each list is sorted."""
+        self._ids: list[PersonId] = []
+        """Sorted, so that the IDs most similar to any ID are next to it."""
+
+    def add(self, claim: Claim) -> list[PersonId]:
+        """Add or replace a claim, and return the people whose nicks may change."""
+        affected = self.remove(claim.person)
+        self._by_person[claim.person] = claim
+        insort(self._ids, claim.person)
+        for skeleton in skeletons(claim.handle):
+            claims = self._by_skeleton.setdefault(skeleton, [])
+            affected += [leader.person for leader in claims[:1]]
+            insort(claims, claim)
+        return [*affected, *self._neighbors(claim.person), claim.person]
+
+    def remove(self, person: PersonId) -> list[PersonId]:
+        """Remove any claim, and return the people whose nicks may change."""
+        claim = self._by_person.pop(person, None)
+        if claim is None:
+            return []
+        affected = self._neighbors(person)
+        del self._ids[bisect_left(self._ids, person)]
+        for skeleton in skeletons(claim.handle):
+            claims = self._by_skeleton[skeleton]
+            del claims[bisect_left(claims, claim)]
+            if claims:
+                affected.append(claims[0].person)
+            else:
+                del self._by_skeleton[skeleton]
+        return affected
+
+    def on(self, handle: str) -> Iterator[Claim]:
+        """Yield the claims on a handle and its look-alikes. Some may be repeated."""
+        for skeleton in skeletons(handle):
+            yield from self._by_skeleton.get(skeleton, ())
+
+    def strongest_rival(self, person: PersonId) -> Claim | None:
+        """Return the strongest of the other claims on a person's handle, if any."""
+        rivals = [
+            claim
+            for skeleton in skeletons(self._by_person[person].handle)
+            for claim in self._by_skeleton[skeleton][:2]
+            if claim.person != person
+        ]
+        return min(rivals, default=None)
+
+    def beats(self, person: PersonId, rival: Claim) -> bool:
+        """Return whether a person's claim is strictly stronger than another."""
+        claim = self._by_person[person]
+        return (claim.rank, claim.tiebreak) < (rival.rank, rival.tiebreak)
+
+    def suffix(self, person: PersonId) -> str:
+        """
+        Return the shortest prefix of an ID that no other known ID has.
+
+        A fixed length would not do: a key whose ID starts with four given digits can be
+        generated in seconds.
+        """
+        length = MIN_SUFFIX_DIGITS
+        for neighbor in self._neighbors(person):
+            while neighbor[:length] == person[:length]:
+                length += 1
+        return person[:length]
+
+    def _neighbors(self, person: PersonId) -> list[PersonId]:
+        """Return the adjacent IDs that are similar enough to lengthen a suffix."""
+        index = bisect_left(self._ids, person)
+        prefix = person[:MIN_SUFFIX_DIGITS]
+        nearby = self._ids[max(index - 1, 0) : index + 2]
+        return [id for id in nearby if id != person and id.startswith(prefix)]

@@ -1,0 +1,645 @@
+"""
+The table of everyone that this node knows, online or not.
+
+See docs/explanation/people.md for the rules. The methods that change the table take
+effect immediately and return no effects. The caller collects the changes with
+``take_changes``, and then persists, publishes and reports them.
+"""
+
+from collections.abc import Iterable, Iterator
+from hashlib import sha256
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+from gossipchat.errors import (
+    AmbiguousHandleError,
+    ChangedKeyError,
+    HandleTakenError,
+    RefusedError,
+    UnknownPersonError,
+    short_repr,
+)
+from gossipchat.identity.capacity import MAX_LOCAL_PEOPLE, Capacity
+from gossipchat.identity.claims import MIN_SUFFIX_DIGITS, Claim, Claims, Rank
+from gossipchat.identity.handles import (
+    ID_PATTERN,
+    SUFFIX_SEPARATOR,
+    casefold_handle,
+    skeletons,
+    validate_display_name,
+    validate_handle,
+)
+from gossipchat.identity.person import (
+    OWNER,
+    AccountId,
+    Person,
+    PersonId,
+    PersonKind,
+    person_id,
+)
+from gossipchat.identity.statements import (
+    MAX_STATEMENT_NUMBER,
+    NameStatement,
+    PersistPeople,
+    PersonRecord,
+)
+from gossipchat.memory import MemoryUsage
+from gossipchat.types import AuthorKey, EntryId
+
+MAX_FORMER_HANDLES = 3
+"""Number of a person's former handles that are still recognized as theirs."""
+
+MAX_LISTED_CLAIMANTS = 8
+"""Maximum number of nicks in the error for an ambiguous handle."""
+
+UNKNOWN_HANDLE = "unknown"
+UNKNOWN_SUFFIX_DIGITS = 12
+"""Length of a placeholder's suffix. There is no list of unknown IDs to compare with."""
+
+_FINGERPRINT_DOMAIN = b"gossipchat fingerprint 1\0"
+
+
+class Changes(NamedTuple):
+    """Everything that has changed since the previous call of ``take_changes``."""
+
+    people: list[Person]
+    """The people who are new or are now described differently."""
+    statements: list[NameStatement]
+    """The new statements about local people, which have to be published."""
+    write: PersistPeople | None
+
+
+class People:
+    """
+    The people on all nodes, with their handles and nicks.
+
+    Args:
+        local_key: The key of this node.
+        stored: The persisted records.
+
+    Attributes:
+        owner: The ID of this node's own person.
+    """
+
+    def __init__(
+        self, local_key: AuthorKey, stored: Iterable[PersonRecord] = ()
+    ) -> None:
+        self.owner = person_id(local_key, OWNER)
+        self._local_key = local_key
+        self._records: dict[PersonId, PersonRecord] = {}
+        self._people: dict[PersonId, Person] = {}
+        self._by_nick: dict[str, PersonId] = {}
+        self._local: dict[PersonId, AccountId] = {}
+        self._online_guests: set[PersonId] = set()
+        self._claims = Claims()
+        self._capacity = Capacity()
+        self._known_as: dict[tuple[str, bool], dict[PersonId, AuthorKey]] = {}
+        """The people who have or had a handle, by skeleton and by being a bot."""
+        self._counter = 0
+        """The highest ``first_seen`` or ``accepted`` of any record."""
+        self._changed: dict[PersonId, None] = {}
+        self._unsaved: dict[PersonId, None] = {}
+        self._unpublished: dict[PersonId, None] = {}
+
+        for record in sorted(stored, key=lambda record: record.first_seen):
+            self._counter = max(self._counter, record.first_seen, record.accepted)
+            self._put(record)
+        self._changed.clear()
+        self._unsaved = {id: None for id in self._unsaved if id not in self._records}
+
+    # --- Reading ----------------------------------------------------------------------
+
+    def __contains__(self, id: PersonId) -> bool:
+        return id in self._records
+
+    def get(self, id: PersonId) -> Person:
+        """Return a person, or a placeholder without devices if the ID is unknown."""
+        person = self._people.get(id)
+        if person is not None:
+            return person
+        nick = UNKNOWN_HANDLE + SUFFIX_SEPARATOR + id[:UNKNOWN_SUFFIX_DIGITS]
+        devices = (self._local_key,) if id == self.owner else ()
+        return Person(id=id, handle=UNKNOWN_HANDLE, nick=nick, devices=devices)
+
+    def all(self) -> list[Person]:
+        """Return everyone except removed people and offline guests, sorted by nick."""
+        ids = (self._by_nick[nick] for nick in sorted(self._by_nick))
+        return [self._people[id] for id in ids if not self._has_lapsed(id)]
+
+    def find(self, nick: str) -> Person | None:
+        """Return the person who is shown with exactly this nick, ignoring case."""
+        id = self._by_nick.get(casefold_handle(nick))
+        return None if id is None else self._people[id]
+
+    def resolve(self, nick: str) -> Person:
+        """
+        Return the person that a user means by a nick or an ID.
+
+        A suffix may be longer than necessary, so a nick still works after it has lost
+        its suffix.
+
+        Raises:
+            UnknownPersonError: Nobody has the nick or ID.
+            AmbiguousHandleError: The nick could mean several people.
+        """
+        candidates = self._candidates(nick)
+        if len(candidates) > 1:
+            raise _ambiguity_error(nick, candidates)
+        return candidates[0]
+
+    def resolve_for_verification(self, nick: str) -> Person:
+        """
+        Resolve a nick as ``resolve`` does, but let a disputed handle mean its new key.
+
+        On the reinstalled node itself, the new key is that of the local person.
+        """
+        candidates = self._candidates(nick)
+        local = [person for person in candidates if person.id in self._local]
+        changed = [person for person in candidates if person.has_changed_key]
+        preferred = local or changed or candidates
+        if len(preferred) > 1:
+            raise _ambiguity_error(nick, candidates)
+        return preferred[0]
+
+    def require_trusted(self, id: PersonId) -> None:
+        """
+        Check that private text may be sent to a person.
+
+        Raises:
+            ChangedKeyError: This node knew the person's handle with another key.
+        """
+        person = self.get(id)
+        if person.has_changed_key:
+            raise ChangedKeyError(describe_changed_key(person))
+
+    def sender_of(self, device: AuthorKey, account: AccountId) -> PersonId:
+        """Return the person on whose behalf a device wrote an entry."""
+        return person_id(device, account)
+
+    def devices_of(self, id: PersonId) -> tuple[AuthorKey, ...]:
+        """Return a person's devices. An unknown person has none."""
+        return self.get(id).devices
+
+    def local_account(self, id: PersonId) -> AccountId | None:
+        """Return a person's account on this node, or None if remote or removed."""
+        if id == self.owner:
+            return OWNER
+        if id not in self._local or self._people[id].is_removed:
+            return None
+        return self._local[id]
+
+    def find_local(self, handle: str) -> Person | None:
+        """Return the person on this node who claims a handle, ignoring case."""
+        wanted = casefold_handle(handle)
+        for claim in self._claims.on(handle):
+            is_current = claim.person in self._local and claim.rank is not Rank.LAPSED
+            if is_current and casefold_handle(claim.handle) == wanted:
+                return self._people[claim.person]
+        return None
+
+    def fingerprint(self, id: PersonId) -> str:
+        """Return a person's safety number: 40 digits that are the same on all nodes."""
+        digest = sha256(_FINGERPRINT_DOMAIN + id.encode()).digest()
+        digits = f"{int.from_bytes(digest) % 10**40:040d}"
+        return " ".join(digits[start : start + 5] for start in range(0, 40, 5))
+
+    def record(self, id: PersonId) -> PersonRecord | None:
+        """Return the record of a person, or None if the ID is unknown."""
+        return self._records.get(id)
+
+    def local_records(self) -> list[PersonRecord]:
+        """Return the records of the local people whose names others should learn."""
+        records = (self._records[id] for id in self._local)
+        return [
+            record
+            for record in records
+            if record.entry is None or not self._has_lapsed(record.id)
+        ]
+
+    def memory_usage(self) -> MemoryUsage:
+        """Return how much of the room for remote people is in use."""
+        return self._capacity.usage()
+
+    # --- Changes by local users -------------------------------------------------------
+
+    def name_owner(self, handle: str, *, is_default: bool = False) -> None:
+        """
+        Set the owner's handle at startup, even if someone else claims it.
+
+        Args:
+            handle: A valid handle.
+            is_default: Whether the handle applies only if the owner has none yet.
+        """
+        record = self._records.get(self.owner)
+        if record is None:
+            # If the database was lost, a name that peers still have beats the default.
+            self._issue(NameStatement(number=0 if is_default else 1, handle=handle))
+        elif not is_default:
+            self._revise(record.statement, _with_handle(record.statement, handle))
+
+    def create(
+        self, account: AccountId, kind: PersonKind, handle: str, name: str = ""
+    ) -> Person:
+        """
+        Add an account, bot or guest to this node.
+
+        Raises:
+            UsageError: The handle or display name is invalid.
+            HandleTakenError: Someone else has the handle.
+            RefusedError: This node has too many people.
+        """
+        if kind is PersonKind.OWNER:
+            raise RefusedError("a node has only one owner")
+        id = person_id(self._local_key, account)
+        statement = NameStatement(
+            account=account,
+            number=1,
+            handle=validate_handle(handle),
+            name=validate_display_name(name),
+            kind=kind,
+        )
+        self._require_available(id, statement)
+        self._make_room_for_local_person()
+        if kind is PersonKind.GUEST:
+            self._online_guests.add(id)
+        self._issue(statement)
+        return self._people[id]
+
+    def rename(
+        self, id: PersonId, handle: str | None = None, name: str | None = None
+    ) -> Person:
+        """
+        Change a local person's handle or display name. None leaves a value unchanged.
+
+        Raises:
+            UsageError: The handle or display name is invalid.
+            HandleTakenError: Someone else has the handle.
+            UnknownPersonError: The person is not on this node.
+        """
+        previous = self._local_statement(id)
+        statement = previous
+        if name is not None:
+            statement = replace(statement, name=validate_display_name(name))
+        if handle is not None:
+            statement = _with_handle(statement, validate_handle(handle))
+        if statement.handle != previous.handle:
+            self._require_available(id, statement)
+        self._revise(previous, statement)
+        return self._people[id]
+
+    def remove(self, id: PersonId) -> None:
+        """
+        Remove an account, bot or guest from this node, and release its handle.
+
+        Raises:
+            RefusedError: The person is the owner, or is not on this node.
+        """
+        if id == self.owner:
+            raise RefusedError("the owner of a node cannot be removed")
+        statement = self._local_statement(id)
+        self._revise(statement, replace(statement, is_removed=True))
+
+    def accept_key(self, id: PersonId) -> Person:
+        """
+        Trust a person's key, and let them win a tie for their handle on this node.
+
+        Raises:
+            UnknownPersonError: The ID is unknown.
+        """
+        record = self._records.get(id)
+        if record is None:
+            raise UnknownPersonError(f"no user with the ID {id}")
+        # Accepting in advance would hide a later dispute, in which the user has to
+        # compare safety numbers again.
+        if record.has_changed_key or self._claims.strongest_rival(id):
+            self._counter += 1
+            self._put(replace(record, has_changed_key=False, accepted=self._counter))
+        return self._people[id]
+
+    # --- Changes from the log and from presence ---------------------------------------
+
+    def apply(self, statement: NameStatement, entry: EntryId) -> None:
+        """Apply the statement in an entry, unless a later one is already known."""
+        device = entry.author
+        known = self._records.get(person_id(device, statement.account))
+        if known is None or statement.supersedes(known.statement):
+            record = self._updated_record(known, device, statement)
+        elif statement == known.statement:
+            # Saving it again repairs a write that was lost while the disk was failing.
+            record = known
+        else:
+            return
+        if device == self._local_key:
+            if known is None and not self._has_room_for_local_person():
+                return
+            record = replace(record, entry=entry)
+        self._put(record)
+
+    def mark_unpublished(self, id: PersonId) -> None:
+        """Record that the entry with a local person's statement was not written."""
+        if id in self._local:
+            self._put(replace(self._records[id], entry=None))
+
+    def set_online(self, id: PersonId, *, is_online: bool) -> None:
+        """Record whether a person is online. A guest's claim depends on it."""
+        if is_online == (id in self._online_guests):
+            return
+        record = self._records.get(id)
+        if not is_online:
+            self._online_guests.discard(id)
+        elif record is None or record.statement.kind is PersonKind.GUEST:
+            # Presence can arrive before the statement that says who is a guest.
+            self._online_guests.add(id)
+        if record is not None and record.statement.kind is PersonKind.GUEST:
+            self._refresh(self._claims.add(self._claim_of(record)))
+
+    def take_changes(self) -> Changes:
+        """Return the changes since the previous call, and forget them."""
+        records = self._records
+        write = PersistPeople(
+            records=tuple(records[id] for id in self._unsaved if id in records),
+            forgotten=tuple(id for id in self._unsaved if id not in records),
+        )
+        changes = Changes(
+            people=[self.get(id) for id in self._changed],
+            statements=[
+                records[id].statement for id in self._unpublished if id in records
+            ],
+            write=write if self._unsaved else None,
+        )
+        self._changed.clear()
+        self._unsaved.clear()
+        self._unpublished.clear()
+        return changes
+
+    @property
+    def has_changes(self) -> bool:
+        """Whether ``take_changes`` would return anything."""
+        return bool(self._changed or self._unsaved)
+
+    # --- Looking up nicks -------------------------------------------------------------
+
+    def _candidates(self, nick: str) -> list[Person]:
+        """Return the people that a nick or ID could mean. There is at least one."""
+        if ID_PATTERN.fullmatch(nick) and nick in self._people:
+            return [self._people[PersonId(nick)]]
+        exact = self.find(nick)
+        if exact is not None:
+            return [exact]
+
+        handle, separator, suffix = casefold_handle(nick).partition(SUFFIX_SEPARATOR)
+        is_valid = not separator or len(suffix) >= MIN_SUFFIX_DIGITS
+        claims = [
+            claim
+            for claim in dict.fromkeys(self._claims.on(handle))
+            if claim.person.startswith(suffix)
+        ]
+        # A look-alike makes a handle ambiguous, but a typo never selects one.
+        is_claimed = any(casefold_handle(claim.handle) == handle for claim in claims)
+        if not is_valid or not is_claimed:
+            raise UnknownPersonError(f"no user named {short_repr(nick)[1:-1]}")
+        # The spelling that was typed may look like a handle only in its original case.
+        rivals = (self._claims.strongest_rival(claim.person) for claim in claims[:1])
+        claims += [rival for rival in rivals if rival and not separator]
+        return [self._people[claim.person] for claim in dict.fromkeys(claims)]
+
+    # --- Local statements -------------------------------------------------------------
+
+    def _local_statement(self, id: PersonId) -> NameStatement:
+        if self.local_account(id) is None:
+            nick = self.get(id).nick
+            raise UnknownPersonError(f"{nick} has no account on this node")
+        return self._records[id].statement
+
+    def _require_available(self, id: PersonId, statement: NameStatement) -> None:
+        for claim in self._claims.on(statement.handle):
+            if claim.person == id or not self._stands_in_way(claim, statement):
+                continue
+            if casefold_handle(claim.handle) == casefold_handle(statement.handle):
+                problem = "is already taken"
+            else:
+                problem = f"looks too much like {claim.handle}"
+            raise HandleTakenError(
+                f"the nick {statement.handle} {problem}; choose a different one"
+            )
+
+    def _stands_in_way(self, claim: Claim, statement: NameStatement) -> bool:
+        if claim.rank is Rank.LAPSED:
+            return False
+        if claim.rank is Rank.GUEST:
+            return statement.kind is PersonKind.GUEST
+        # The same script often runs on many nodes.
+        rival_kind = self._people[claim.person].kind
+        are_bots = statement.kind is rival_kind is PersonKind.BOT
+        return not are_bots or claim.person in self._local
+
+    def _make_room_for_local_person(self) -> None:
+        if self._has_room_for_local_person():
+            return
+        oldest = next(filter(self._has_lapsed, self._local), None)
+        if oldest is None:
+            raise RefusedError(
+                f"this node already has {MAX_LOCAL_PEOPLE} accounts, bots and guests"
+            )
+        self._forget(oldest)
+
+    def _has_room_for_local_person(self) -> bool:
+        return len(self._local) < MAX_LOCAL_PEOPLE
+
+    def _revise(self, previous: NameStatement, statement: NameStatement) -> None:
+        if statement != previous:
+            number = min(previous.number + 1, MAX_STATEMENT_NUMBER)
+            self._issue(replace(statement, number=number))
+
+    def _issue(self, statement: NameStatement) -> None:
+        id = person_id(self._local_key, statement.account)
+        known = self._records.get(id)
+        self._put(self._updated_record(known, self._local_key, statement))
+        self._unpublished[id] = None
+
+    # --- Changed keys -----------------------------------------------------------------
+
+    def _updated_record(
+        self, known: PersonRecord | None, device: AuthorKey, statement: NameStatement
+    ) -> PersonRecord:
+        """Return a person's record after a new statement, judging any new handle."""
+        if known is None:
+            self._counter += 1
+            return PersonRecord(
+                device=device,
+                statement=statement,
+                first_seen=self._counter,
+                has_changed_key=self._is_known_elsewhere(device, statement, own=()),
+            )
+        previous = known.statement
+        if (previous.handle, previous.kind) == (statement.handle, statement.kind):
+            return replace(known, statement=statement, entry=None)
+
+        # A disputed handle never becomes a former one. Otherwise an impostor could
+        # clear the warning by renaming away and back, or by starting out as a bot.
+        own = known.former_handles
+        if previous.kind is not statement.kind:
+            own = ()
+        elif not known.has_changed_key:
+            own = tuple(dict.fromkeys((*own, previous.handle)))
+        return PersonRecord(
+            device=device,
+            statement=statement,
+            first_seen=known.first_seen,
+            former_handles=own[-MAX_FORMER_HANDLES:],
+            has_changed_key=self._is_known_elsewhere(device, statement, own),
+        )
+
+    def _is_known_elsewhere(
+        self, device: AuthorKey, statement: NameStatement, own: Iterable[str]
+    ) -> bool:
+        """Return whether a handle that is not in ``own`` is known on another device."""
+        if device == self._local_key:
+            return False
+        own_skeletons = {skeleton for handle in own for skeleton in skeletons(handle)}
+        bot_flags = (False,) if statement.kind is PersonKind.BOT else (False, True)
+        return any(
+            other_device != device
+            for skeleton in skeletons(statement.handle)
+            if skeleton not in own_skeletons
+            for is_bot in bot_flags
+            for other_device in self._known_as.get((skeleton, is_bot), {}).values()
+        )
+
+    # --- The table and its indexes ----------------------------------------------------
+
+    def _put(self, record: PersonRecord) -> None:
+        id = record.id
+        previous = self._records.get(id)
+        self._unsaved[id] = None
+        if record == previous:
+            return
+        if previous is not None:
+            self._unindex(previous)
+        self._records[id] = record
+        for key in _index_keys(record):
+            self._known_as.setdefault(key, {})[id] = record.device
+        self._refresh(self._claims.add(self._claim_of(record)))
+
+        if record.device == self._local_key:
+            self._local[id] = record.statement.account
+        elif previous is None:
+            dropped = self._capacity.add(record)
+            if dropped is not None:
+                self._forget(dropped)
+
+    def _forget(self, id: PersonId) -> None:
+        self._unindex(self._records.pop(id))
+        del self._by_nick[casefold_handle(self._people.pop(id).nick)]
+        if self._local.pop(id, None) is not None:
+            self._online_guests.discard(id)
+        self._unsaved[id] = None
+        self._changed[id] = None
+        self._refresh(self._claims.remove(id))
+
+    def _unindex(self, record: PersonRecord) -> None:
+        for key in _index_keys(record):
+            del self._known_as[key][record.id]
+            if not self._known_as[key]:
+                del self._known_as[key]
+
+    def _refresh(self, ids: Iterable[PersonId]) -> None:
+        """Rebuild the descriptions of some people, and note those that changed."""
+        described = (self._describe(id) for id in dict.fromkeys(ids))
+        changed = [
+            person for person in described if person != self._people.get(person.id)
+        ]
+        # One person may get the nick that another gives up, so release all of the nicks
+        # first. For the same reason, those with a suffix are reported first.
+        for person in changed:
+            if person.id in self._people:
+                del self._by_nick[casefold_handle(self._people[person.id].nick)]
+        for person in sorted(changed, key=lambda person: person.nick == person.handle):
+            self._people[person.id] = person
+            self._by_nick[casefold_handle(person.nick)] = person.id
+            self._changed[person.id] = None
+
+    def _describe(self, id: PersonId) -> Person:
+        record = self._records[id]
+        statement = record.statement
+        nick = statement.handle
+        if not self._holds_handle(id):
+            nick += SUFFIX_SEPARATOR + self._claims.suffix(id)
+        return Person(
+            id=id,
+            handle=statement.handle,
+            nick=nick,
+            name=statement.name,
+            kind=statement.kind,
+            devices=(record.device,),
+            is_removed=statement.is_removed,
+            has_changed_key=record.has_changed_key,
+        )
+
+    def _holds_handle(self, id: PersonId) -> bool:
+        rival = self._claims.strongest_rival(id)
+        if rival is None:
+            return True
+        # Anyone with the cluster key can make a claim of the highest rank, so rank
+        # alone must not let a new key appear under a familiar name.
+        is_disputed = self._records[id].has_changed_key
+        return self._claims.beats(id, rival) and not is_disputed
+
+    def _claim_of(self, record: PersonRecord) -> Claim:
+        return Claim(
+            rank=self._rank_of(record),
+            tiebreak=-record.accepted,
+            person=record.id,
+            handle=record.statement.handle,
+        )
+
+    def _rank_of(self, record: PersonRecord) -> Rank:
+        statement = record.statement
+        if self._has_lapsed(record.id):
+            return Rank.LAPSED
+        if statement.kind is PersonKind.OWNER:
+            return Rank.RENAME if statement.is_renamed else Rank.ADMISSION
+        return Rank.GUEST if statement.kind is PersonKind.GUEST else Rank.HOSTED
+
+    def _has_lapsed(self, id: PersonId) -> bool:
+        statement = self._records[id].statement
+        is_guest = statement.kind is PersonKind.GUEST
+        return statement.is_removed or (is_guest and id not in self._online_guests)
+
+
+def describe_changed_key(person: Person) -> str:
+    """Explain that a person's key is new, and how to accept it."""
+    return (
+        f"{person.handle} has a new key: their node was reinstalled, or someone else is"
+        f" using the name. Compare safety numbers with `gossipchat verify {person.nick}`,"
+        " and add --accept if they match"
+    )
+
+
+def _ambiguity_error(nick: str, candidates: list[Person]) -> AmbiguousHandleError:
+    listed = sorted(
+        person.nick + (" (new key)" if person.has_changed_key else "")
+        for person in candidates[:MAX_LISTED_CLAIMANTS]
+    )
+    message = f"{nick} is ambiguous; use one of {', '.join(listed)}"
+    changed = [person for person in candidates if person.has_changed_key]
+    if len(changed) == 1:
+        message += ". " + describe_changed_key(changed[0])
+    return AmbiguousHandleError(message)
+
+
+def _with_handle(statement: NameStatement, handle: str) -> NameStatement:
+    is_new = casefold_handle(handle) != casefold_handle(statement.handle)
+    return replace(statement, handle=handle, is_renamed=statement.is_renamed or is_new)
+
+
+def _index_keys(record: PersonRecord) -> Iterator[tuple[str, bool]]:
+    """Yield the keys of a record in ``People._known_as``. A guest has none."""
+    statement = record.statement
+    if statement.kind is PersonKind.GUEST:
+        return
+    handles = (*record.former_handles, statement.handle)
+    unique = {skeleton: None for handle in handles for skeleton in skeletons(handle)}
+    for skeleton in unique:
+        yield skeleton, statement.kind is PersonKind.BOT

@@ -1,0 +1,94 @@
+"""Name statements, and the record that a node keeps of each person."""
+
+from __future__ import annotations
+
+from hashlib import sha256
+from typing import Annotated
+
+from msgspec import DecodeError, Meta, Struct, msgpack
+
+from gossipchat.errors import UsageError
+from gossipchat.identity.handles import validate_display_name, validate_handle
+from gossipchat.identity.person import (
+    OWNER,
+    CheckedAccountId,
+    PersonId,
+    PersonKind,
+    person_id,
+)
+from gossipchat.types import AuthorKey, EntryId
+
+MAX_STATEMENT_NUMBER = 2**53
+
+
+class NameStatement(Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """The body of a ``person`` entry, in which a node names one of its people."""
+
+    account: CheckedAccountId = OWNER
+    number: Annotated[int, Meta(ge=0, le=MAX_STATEMENT_NUMBER)]
+    """Increases with every change. A handle that nobody has chosen has number 0."""
+    handle: str
+    name: str = ""
+    kind: PersonKind = PersonKind.OWNER
+    is_renamed: bool = False
+    """Whether the handle differs from the one that the person started with."""
+    is_removed: bool = False
+
+    def encode(self) -> bytes:
+        """Return the statement as the body of an entry."""
+        return msgpack.encode(self)
+
+    @classmethod
+    def decode(cls, body: bytes) -> NameStatement | None:
+        """Decode the body of an entry, or return None if it is invalid."""
+        try:
+            statement = msgpack.decode(body, type=cls)
+            is_normalized = (
+                validate_handle(statement.handle) == statement.handle
+                and validate_display_name(statement.name) == statement.name
+            )
+        except (DecodeError, UsageError, ValueError, RecursionError):
+            return None
+        # Otherwise, one node could make any number of claims with an owner's rank.
+        is_owner = statement.kind is PersonKind.OWNER
+        if is_owner != (statement.account == OWNER):
+            return None
+        return statement if is_normalized else None
+
+    def supersedes(self, other: NameStatement) -> bool:
+        """Return whether this statement has a higher number, or else a lower hash."""
+        if self.number != other.number:
+            return self.number > other.number
+        return sha256(self.encode()).digest() < sha256(other.encode()).digest()
+
+
+class PersonRecord(Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """
+    A person's latest statement, and this node's own observations about the person.
+
+    Records are persisted, so the field names are part of the storage format.
+    """
+
+    device: AuthorKey
+    statement: NameStatement
+    first_seen: int
+    """The person's position in the order in which this node learned of people."""
+    former_handles: tuple[str, ...] = ()
+    """The last few handles that the person had undisputed, oldest first."""
+    has_changed_key: bool = False
+    accepted: int = 0
+    """The position of the handle in the order of acceptances, or 0 if it has none."""
+    entry: EntryId | None = None
+    """For a local person, the latest entry that contains the statement."""
+
+    @property
+    def id(self) -> PersonId:
+        """The person's permanent ID."""
+        return person_id(self.device, self.statement.account)
+
+
+class PersistPeople(Struct, frozen=True, kw_only=True):
+    """Ask the store to save some records and to delete others."""
+
+    records: tuple[PersonRecord, ...] = ()
+    forgotten: tuple[PersonId, ...] = ()
