@@ -612,8 +612,8 @@ def describe_changed_key(person: Person) -> str:
     """Explain that a person's key is new, and how to accept it."""
     return (
         f"{person.handle} has a new key: their node was reinstalled, or someone else is"
-        f" using the name. Compare safety numbers with `gossipchat verify {person.nick}`,"
-        " and add --accept if they match"
+        " using the name. Compare safety numbers with"
+        f" `gossipchat verify {person.nick}`, and add --accept if they match"
     )
 
 
