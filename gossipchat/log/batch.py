@@ -1,10 +1,11 @@
 """
 Batches: consecutive log entries under one signature.
 
-A batch is sent and stored exactly as its author encoded it. The signature covers the
-first and last sequence numbers and the hash of the last entry. Through the hash chain,
-it therefore covers every entry in the batch and all earlier entries in the feed. Only
-the author can truncate or split a batch.
+A batch is sent and stored as its author encoded it, except that the bodies of deleted
+entries are erased. The signature covers the first and last sequence numbers and the
+hash of the last entry. Through the hash chain, it therefore covers every entry in the
+batch and all earlier entries in the feed. Only the author can truncate or split a
+batch.
 
 An author can sign the same entries in several batches with different boundaries, and a
 feed can fork in the middle of a batch. A node then needs only part of the batch, which
@@ -17,7 +18,7 @@ The format is described in docs/reference/wire-format.md.
 from __future__ import annotations
 
 import struct
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from functools import cached_property
 from hashlib import sha256
 
@@ -28,10 +29,10 @@ from nacl.bindings import crypto_sign_open
 from nacl.exceptions import BadSignatureError
 
 from gossipchat.errors import DecodeError, UsageError
-from gossipchat.log.entry import GENESIS, MAX_ENTRY_BYTES, MAX_SEQ, Entry
+from gossipchat.log.entry import GENESIS, MAX_ENTRY_BYTES, MAX_SEQ, Entry, content_hash
 from gossipchat.types import AuthorKey, FeedId
 
-VERSION = 1
+VERSION = 2
 MAX_BATCH_ENTRIES = 256
 MAX_BATCH_BYTES = 262144
 """Maximum size of an encoded batch, including its header."""
@@ -50,11 +51,12 @@ _HEADER = struct.Struct(">B32sQQH32s64s")
 _EXCERPT_HEADER = struct.Struct(">B32sQQH32s")
 """Marker, author, epoch, first sequence number, entry count and prev. The fields have
 the same offsets as in the header of a batch."""
-_EXCERPT_MARKER = 0x80 | VERSION
+EXCERPT_MARKER = 0x80 | VERSION
+"""The first byte of an encoded excerpt."""
 
 _HASH_INPUT = struct.Struct(">19s32sQQ32s32s")
 """Domain, author, epoch, sequence number, previous hash and hash of the content."""
-_HASH_DOMAIN = b"gossipchat entry 1\0"
+_HASH_DOMAIN = b"gossipchat entry 2\0"
 
 _SIGNATURE_INPUT = struct.Struct(">18s32sQQQ32s")
 """Domain, author, epoch, first and last sequence numbers, and tip."""
@@ -79,7 +81,7 @@ class Batch(Struct, frozen=True, eq=False, dict=True):
     """The encoded entries."""
     signature: bytes
     encoded: bytes
-    """The complete original encoding, which is stored and forwarded unchanged."""
+    """The complete encoding, which is what nodes store and forward."""
     signed: FeedId
     """The feed that the author signed the batch for."""
     excerpt_of: Batch | None = None
@@ -154,13 +156,39 @@ class Batch(Struct, frozen=True, eq=False, dict=True):
         if (first, last) == (self.first, self.last):
             return self
         header = _EXCERPT_HEADER.pack(
-            _EXCERPT_MARKER,
+            EXCERPT_MARKER,
             *self.signed,
             first,
             last - first + 1,
             self.hash_at(first - 1),
         )
         return _parse_excerpt(header + self.whole.encoded).with_feed(self.feed)
+
+    def erase(self, deletion_keys: Mapping[bytes, bytes]) -> Batch:
+        """
+        Return the batch without the bodies of deleted entries. Its hashes are the same.
+
+        An excerpt also loses the deleted bodies that are outside its range.
+
+        Args:
+            deletion_keys: The known deletion keys, by the lock that each one opens.
+
+        Returns:
+            This same object if there is nothing to erase.
+
+        Raises:
+            DecodeError: An entry is malformed.
+        """
+        whole = self.whole
+        contents = list(whole.contents)
+        for index, entry in enumerate(whole.entries()):
+            if entry.lock is not None and entry.lock in deletion_keys:
+                contents[index] = entry.erase(deletion_keys[entry.lock]).encode()
+        if tuple(contents) == whole.contents:
+            return self
+        headers_end = len(self.encoded) - len(whole.encoded) + _HEADER.size
+        encoded = self.encoded[:headers_end] + _join_contents(contents)
+        return Batch.parse(encoded).with_feed(self.feed)
 
     def entries(self) -> tuple[Entry, ...]:
         """
@@ -186,7 +214,7 @@ class Batch(Struct, frozen=True, eq=False, dict=True):
         Raises:
             DecodeError: The batch is malformed or exceeds a limit.
         """
-        if encoded and encoded[0] == _EXCERPT_MARKER:
+        if encoded and encoded[0] == EXCERPT_MARKER:
             return _parse_excerpt(encoded)
         return _parse_signed(encoded)
 
@@ -195,7 +223,8 @@ def verify_batch(batch: Batch) -> bytes:
     """
     Check that every entry of a batch is valid and that its author signed it.
 
-    This costs one Ed25519 verification, so call it only once per batch.
+    This costs one Ed25519 verification, however many entries are erased, so call it
+    only once per batch.
 
     Returns:
         The hash of the last entry.
@@ -209,7 +238,13 @@ def verify_batch(batch: Batch) -> bytes:
             raise DecodeError("excerpt.prev", batch.prev, "the previous entry's hash")
         return batch.tip
 
-    batch.entries()
+    # Otherwise an author could make honest nodes send a batch that is too large.
+    growth = sum(entry.growth_when_erased for entry in batch.entries())
+    if len(batch.encoded) + growth > MAX_BATCH_BYTES:
+        expected = (
+            f"at most {MAX_BATCH_BYTES - growth} bytes, to leave room for erasing"
+        )
+        raise DecodeError("batch", len(batch.encoded), expected)
     message = _signature_input(batch.signed, batch.first, batch.last, batch.tip)
     if not is_valid_signature(batch.signed.author, batch.signature, message):
         raise DecodeError("batch.signature", batch.signature, "the author's signature")
@@ -245,10 +280,7 @@ def sign_batch(
         header = _HEADER.pack(
             VERSION, feed.author, feed.epoch, first, count, prev, signature
         )
-        body = b"".join(
-            len(content).to_bytes(_LENGTH_BYTES) + content for content in contents
-        )
-        return Batch.parse(header + body)
+        return Batch.parse(header + _join_contents(contents))
     except (DecodeError, struct.error) as exc:
         raise UsageError(f"cannot sign an invalid batch: {exc}") from None
 
@@ -320,6 +352,12 @@ def _parse_excerpt(encoded: bytes) -> Batch:
     )
 
 
+def _join_contents(contents: Sequence[bytes]) -> bytes:
+    return b"".join(
+        len(content).to_bytes(_LENGTH_BYTES) + content for content in contents
+    )
+
+
 def _split_contents(encoded: bytes, count: int) -> tuple[bytes, ...]:
     """Extract the length-prefixed entries that follow the header of a batch."""
     contents = []
@@ -350,10 +388,8 @@ def _compute_hashes(
     hashes = []
     tip = prev
     for seq, content in enumerate(contents, start=first):
-        # Chain the hash of the content rather than the content itself. This would let a
-        # future version discard some entries and still verify the rest.
-        content_hash = sha256(content).digest()
-        data = _HASH_INPUT.pack(_HASH_DOMAIN, author, epoch, seq, tip, content_hash)
+        digest = content_hash(content)
+        data = _HASH_INPUT.pack(_HASH_DOMAIN, author, epoch, seq, tip, digest)
         tip = sha256(data).digest()
         hashes.append(tip)
     return hashes

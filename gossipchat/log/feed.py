@@ -17,6 +17,7 @@ fixed epochs, so restarts do not create new ones.
 
 from __future__ import annotations
 
+import hmac
 import struct
 from collections.abc import Iterable, Sequence
 from hashlib import sha256, sha512
@@ -28,9 +29,9 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from gossipchat.log.batch import Batch, sign_batch
-from gossipchat.log.entry import GENESIS, Entry
+from gossipchat.log.entry import DELETION_KEY_BYTES, GENESIS, Entry
 from gossipchat.log.ranges import NO_RANGES, Ranges
-from gossipchat.types import AuthorKey, FeedId
+from gossipchat.types import AuthorKey, EntryId, FeedId
 
 MAX_SEGMENTS = 8
 """Number of segments in a feed at which a node stops accepting isolated batches."""
@@ -51,6 +52,10 @@ REGISTER_ENTRY_BYTES = 2048
 
 CHANGE_DOMAIN = b"gossipchat room change 1\0"
 """The prefix that is signed together with a change to a private room's members."""
+
+_DELETION_DOMAIN = b"gossipchat deletion 1\0"
+_DELETION_INPUT = struct.Struct(">QQQ")
+"""Epoch, sequence number and hybrid timestamp."""
 
 _EPOCH_DOMAIN = b"gossipchat epoch 1\0"
 _BRANCH_DOMAIN = b"gossipchat branch 1\0"
@@ -293,6 +298,9 @@ class Author:
                 restored from a backup.
         """
         self._key = key
+        self._deletion_secret = hmac.digest(
+            key.private_bytes_raw(), _DELETION_DOMAIN, "sha256"
+        )
         self.feed = FeedId(AuthorKey(key.public_key().public_bytes_raw()), epoch)
         self.next_seq = 1
         self.tip = GENESIS
@@ -324,6 +332,18 @@ class Author:
         # Nodes discard the earlier values of a register, so there is no chain to check.
         writer.tip = b"\xff" * 32
         return writer
+
+    def deletion_key(self, signed_id: EntryId, hlc: int) -> bytes:
+        """
+        Derive the key that deletes one of this author's messages, in any epoch.
+
+        Args:
+            signed_id: The message's ID, with the epoch that it was signed for.
+            hlc: Its hybrid timestamp, which tells apart the branches of a forked feed.
+        """
+        message = _DELETION_INPUT.pack(signed_id.epoch, signed_id.seq, hlc)
+        key = hmac.digest(self._deletion_secret, message, "sha256")
+        return key[:DELETION_KEY_BYTES]
 
     def sign_change(self, change: bytes) -> bytes:
         """Sign an encoded change to the membership of a private room."""

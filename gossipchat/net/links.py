@@ -61,7 +61,7 @@ from gossipchat.wire.frames import (
     take_frame,
 )
 
-LINK_VERSION = 2
+LINK_VERSION = 3
 """The version of the link protocol, which is sent in the hello frame."""
 
 HANDSHAKE_CHUNK_BYTES = 2048
