@@ -110,6 +110,9 @@ class Redaction(_Body, frozen=True, kw_only=True, tag="redact"):
 
     kind = MessageKind.REDACT
     target: Reference
+    target_kind: MessageKind = MessageKind.SAY
+    """The kind of the deleted message. A node that never saw the message needs this to
+    show a placeholder for it."""
 
 
 class Hide(_Body, frozen=True, kw_only=True, tag="hide"):
@@ -174,6 +177,9 @@ Written = Say | Emote | Notice
 
 Amendment = Edit | Reaction | Redaction | Hide
 """The messages that change how another message is shown."""
+
+Deletable = Written | TagsOnly | Reaction
+"""The messages that their sender can delete. Edits are erased with their message."""
 
 RuleChange = ModeChanges | Invitation | Kick | Archive
 """The messages that change a room's rules."""

@@ -164,7 +164,7 @@ class Entry(Struct, frozen=True):
             raise UsageError(f"invalid log entry: {exc}") from None
         if decoded.salt != self.salt:
             raise UsageError(
-                f"invalid log entry: a lock and a salt of {SALT_BYTES} bytes go together"
+                f"invalid log entry: a lock and a {SALT_BYTES}-byte salt go together"
             )
         if len(content) > MAX_ENTRY_BYTES:
             raise UsageError(
