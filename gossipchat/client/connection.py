@@ -5,9 +5,9 @@ This module does not import Twisted, so that short-lived commands start quickly.
 
 Example:
     with connect(data_dir) as client:
-        client.request("say", room="lobby", text="hello")
-        for message in client.stream("tail", follow=True):
-            print(message["text"])
+        client.request(schema.SayRequest(room="lobby", text="hello"))
+        for message in client.stream(schema.TailRequest(follow=True)):
+            print(message.nick, message.text)
 """
 
 from __future__ import annotations
@@ -21,10 +21,13 @@ import socket
 import struct
 import time
 from collections import deque
-from collections.abc import Iterator, Sequence
+from collections.abc import Generator, Sequence
 from pathlib import Path
-from typing import Self
+from typing import Any, Self, TypeVar
 
+import msgspec
+
+from gossipchat.api import schema
 from gossipchat.api.protocol import API_VERSION, ERROR_KINDS
 from gossipchat.api.protocol import JsonObject as JsonObject
 from gossipchat.errors import (
@@ -37,6 +40,8 @@ from gossipchat.errors import (
     UsageError,
 )
 from gossipchat.locks import DATA_DIR_LOCK, is_locked
+
+ResultT = TypeVar("ResultT", bound=schema.Result)
 
 DATA_DIR_ENV_VAR = "GOSSIPCHAT_DATA"
 """The environment variable that provides the default for ``--data``."""
@@ -121,17 +126,39 @@ def connect(data_dir: Path, startup_wait: float = STARTUP_WAIT) -> Client:
     return client
 
 
+class ApiResponse(msgspec.Struct, frozen=True, kw_only=True):
+    """One response to a request that was sent with ``Client.send``."""
+
+    request_id: int | None
+    """The ID that ``send`` returned, or None for an error of the whole connection."""
+    result: Any = None
+    """The request's result or an item of its stream, with the type that the request
+    table gives. It is None for an error and for the end of a stream."""
+    error: GossipChatError | None = None
+    is_last: bool = True
+    """False if this is an item of a stream."""
+
+    def unwrap(self) -> Any:
+        """Return the result, or raise the error."""
+        if self.error is not None:
+            raise self.error
+        return self.result
+
+
 class Client:
     """
     A connection to a node. Use ``connect`` to create one.
 
     ``request`` and ``stream`` handle one request at a time and discard the responses to
     any others. To have several requests in flight, use ``send`` and ``receive``.
+
+    Attributes:
+        hello: The node's greeting, with its name and the person that we act as.
     """
 
+    hello: schema.Greeting
+
     def __init__(self, sock: socket.socket, data_dir: Path) -> None:
-        self.hello: JsonObject = {}
-        """The node's greeting, with its version, name, ID and nick."""
         self.node_pid = 0
         """The node's process ID, or 0 if the platform does not report it."""
         self.output_fd: int | None = None
@@ -140,6 +167,9 @@ class Client:
         self._socket = sock
         self._data_dir = data_dir
         self._request_ids = itertools.count(1)
+        self._result_types: dict[int, Any] = {}
+        """The result type of each request that has not had its last response."""
+        self._is_greeted = False
         self._responses: deque[JsonObject] = deque()
         self._partial_line: list[bytes] = []
 
@@ -157,53 +187,66 @@ class Client:
 
     # --- One request at a time --------------------------------------------------------
 
-    def request(self, do: str, **fields: object) -> JsonObject:
+    def request(self, request: schema.SingleRequest[ResultT]) -> ResultT:
         """
-        Send the request named by ``do`` and return its result.
+        Send a request and return its result.
 
         Raises:
             GossipChatError: The node responded with an error.
         """
-        (response,) = self.wait_for_responses([self.send(do, **fields)])
-        return unwrap_response(response)
+        (response,) = self.wait_for_responses([self.send(request)])
+        result: ResultT = response.unwrap()
+        return result
 
-    def stream(self, do: str, **fields: object) -> Iterator[JsonObject]:
+    def stream(
+        self, request: schema.StreamRequest[ResultT]
+    ) -> Generator[ResultT, None, None]:
         """
-        Send the request named by ``do`` and yield its items as they arrive.
+        Send a request and yield its items as they arrive.
 
         Closing the iterator early stops the stream on the node.
 
         Raises:
             GossipChatError: The node ended the stream with an error.
         """
-        request_id = self.send(do, **fields)
+        request_id = self.send(request)
         try:
             while True:
-                response = self._next_response(timeout=None)
-                if response.get("id") != request_id:
+                response = self._decode(self._next_response(timeout=None))
+                if response.request_id != request_id:
                     continue
-                if "item" not in response:
-                    unwrap_response(response)
+                item = response.unwrap()
+                if response.is_last:
                     return
-                yield response["item"]
+                yield item
         except GeneratorExit:
             if self._socket.fileno() >= 0:
                 with contextlib.suppress(GossipChatError):
-                    self.send("stop", stream=request_id)
+                    self.send(schema.StopRequest(stream=request_id))
             raise
 
     def latest_message_number(self) -> int:
         """Return the arrival number of the latest message, or 0 if there is none."""
-        return max((message["n"] for message in self.stream("tail", last=1)), default=0)
+        latest = self.stream(schema.TailRequest(last=1))
+        return max((message.n for message in latest), default=0)
 
     # --- Pipelining -------------------------------------------------------------------
 
-    def send(self, do: str, **fields: object) -> int:
-        """Send the request named by ``do`` without waiting, and return its ID."""
+    def send(self, request: schema.Request, chain: int | None = None) -> int:
+        """
+        Send a request without waiting, and return its ID.
+
+        Args:
+            request: The request.
+            chain: Once a request fails, the node refuses the later ones that have the
+                same chain number. This keeps pipelined messages in order.
+        """
         request_id = next(self._request_ids)
-        request: JsonObject = {"v": API_VERSION, "id": request_id, "do": do}
-        request |= {name: value for name, value in fields.items() if value is not None}
-        unsent = memoryview(json.dumps(request).encode("ascii") + b"\n")
+        self._result_types[request_id] = schema.spec_of(request).result_type
+        fields = {"v": API_VERSION, "id": request_id, **msgspec.to_builtins(request)}
+        if chain is not None:
+            fields["chain"] = chain
+        unsent = memoryview(json.dumps(fields).encode("ascii") + b"\n")
         while unsent:
             # Read while writing. The node stops reading requests when its responses
             # are not being read, so only writing could deadlock.
@@ -215,7 +258,7 @@ class Client:
                 unsent = unsent[sent_bytes:]
         return request_id
 
-    def receive(self) -> list[JsonObject]:
+    def receive(self) -> list[ApiResponse]:
         """
         Return the responses that have arrived so far, without blocking.
 
@@ -224,17 +267,18 @@ class Client:
         """
         if not self._responses:
             self._read()
-        responses = list(self._responses)
+        responses = [self._decode(response) for response in self._responses]
         self._responses.clear()
         return responses
 
-    def wait_for_responses(self, request_ids: Sequence[int]) -> list[JsonObject]:
+    def wait_for_responses(self, request_ids: Sequence[int]) -> list[ApiResponse]:
         """Wait for the responses to the given requests, and return them in order."""
-        responses: dict[int, JsonObject] = {}
-        while len(responses) < len(request_ids):
-            response = self._next_response(RESPONSE_TIMEOUT)
-            if response.get("id") in request_ids:
-                responses[response["id"]] = response
+        wanted = set(request_ids)
+        responses: dict[int | None, ApiResponse] = {}
+        while len(responses) < len(wanted):
+            response = self._decode(self._next_response(RESPONSE_TIMEOUT))
+            if response.request_id in wanted:
+                responses[response.request_id] = response
         return [responses[request_id] for request_id in request_ids]
 
     def fileno(self) -> int:
@@ -263,7 +307,8 @@ class Client:
         self.close()
         self._responses.clear()
         self._partial_line.clear()
-        self.hello = {}
+        self._result_types.clear()
+        self._is_greeted = False
         self._socket = _open_socket(self._data_dir)
         self.check_peer_user()
         self.read_greeting()
@@ -314,8 +359,7 @@ class Client:
         """
         greeting = self._next_response(GREETING_TIMEOUT)
         if "error" in greeting:
-            raise error_from_response(greeting)
-        self.hello = greeting
+            raise _error_from_response(greeting)
         version = greeting.get("v")
         if isinstance(version, int) and version > API_VERSION:
             raise RefusedError(
@@ -327,6 +371,37 @@ class Client:
                 f"the node in {self._data_dir} is older than this client; restart it"
                 " with the installed version of gossipchat"
             )
+        self.hello = self._convert(greeting, schema.Greeting)
+        self._is_greeted = True
+
+    # --- Decoding ---------------------------------------------------------------------
+
+    def _decode(self, response: JsonObject) -> ApiResponse:
+        request_id = response.get("id")
+        if request_id is None or request_id not in self._result_types:
+            error = _error_from_response(response) if "error" in response else None
+            return ApiResponse(request_id=None, error=error)
+        if "item" in response:
+            item = self._convert(response["item"], self._result_types[request_id])
+            return ApiResponse(request_id=request_id, result=item, is_last=False)
+
+        result_type = self._result_types.pop(request_id)
+        if "error" in response:
+            error = _error_from_response(response)
+            return ApiResponse(request_id=request_id, error=error)
+        if "ok" in response:
+            result = self._convert(response["ok"], result_type)
+            return ApiResponse(request_id=request_id, result=result)
+        return ApiResponse(request_id=request_id)
+
+    def _convert(self, fields: object, result_type: type[ResultT]) -> ResultT:
+        try:
+            return msgspec.convert(fields, result_type)
+        except msgspec.ValidationError as exc:
+            raise RefusedError(
+                f"cannot read a response from the node in {self._data_dir} ({exc});"
+                " restart it with the installed version of gossipchat"
+            ) from None
 
     # --- Socket I/O -------------------------------------------------------------------
 
@@ -388,7 +463,7 @@ class Client:
         return response
 
     def _disconnect_error(self) -> NodeStoppedError:
-        if not self.hello:
+        if not self._is_greeted:
             return NodeStoppedError(
                 f"the node in {self._data_dir} closed the connection immediately; it"
                 " may be shutting down or out of file descriptors (`ulimit -n`)"
@@ -399,15 +474,7 @@ class Client:
         )
 
 
-def unwrap_response(response: JsonObject) -> JsonObject:
-    """Return the result in a response, or raise the error that it contains."""
-    if "error" in response:
-        raise error_from_response(response)
-    result = response.get("ok")
-    return result if isinstance(result, dict) else {}
-
-
-def error_from_response(response: JsonObject) -> GossipChatError:
+def _error_from_response(response: JsonObject) -> GossipChatError:
     """Convert an error response to an exception of the matching class."""
     error = response["error"]
     if error["kind"] == "rate_limited":

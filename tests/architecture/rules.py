@@ -44,13 +44,33 @@ SHARED = (
 SHARED_BY_SERVERS = ("gossipchat.frontends.admission", "gossipchat.frontends.http")
 """The limits on anonymous clients, which every server for clients applies."""
 
+SCHEMA = "gossipchat.api.schema"
+
+SCHEMA_VALUES = (
+    "gossipchat.chat.bodies",
+    "gossipchat.chat.conversation",
+    "gossipchat.chat.spans",
+    "gossipchat.identity.person",
+)
+"""The plain values of the chat model. Apart from ``SHARED``, they are all that the
+schema may import, so that clients can load it without Twisted or the node."""
+
+API_TYPES = (SCHEMA, *SCHEMA_VALUES)
+"""What a program needs to build requests and to render their results."""
+
 RESTRICTED_IMPORTS = {
-    "api": ("gossipchat.node.api",),
-    "frontends": ("gossipchat.node.api", "gossipchat.api", *SHARED_BY_SERVERS),
-    "client": ("gossipchat.api.protocol", "gossipchat.locks"),
-    "tui": ("gossipchat.client",),
-    "demo": ("gossipchat.client", *SHARED_BY_SERVERS),
+    "api": ("gossipchat.node.api", *SCHEMA_VALUES),
+    "frontends": (
+        "gossipchat.node.api",
+        "gossipchat.api",
+        *SCHEMA_VALUES,
+        *SHARED_BY_SERVERS,
+    ),
+    "client": ("gossipchat.api.protocol", "gossipchat.locks", *API_TYPES),
+    "tui": ("gossipchat.client", *API_TYPES),
+    "demo": ("gossipchat.client", *API_TYPES, *SHARED_BY_SERVERS),
     "cli": (
+        *API_TYPES,
         "gossipchat.client",
         "gossipchat.tui",
         "gossipchat.demo",
@@ -161,8 +181,18 @@ def layer_violations(source: Source) -> Iterator[str]:
         yield f"{source.path}: {source.component!r} is not assigned to a layer"
         return
     for line, name in source.imports:
-        if is_within(name, "gossipchat") and not _may_import(source, name):
+        if is_within(source.module, SCHEMA):
+            is_allowed = _may_schema_import(name)
+        else:
+            is_allowed = not is_within(name, "gossipchat") or _may_import(source, name)
+        if not is_allowed:
             yield f"{source.path}:{line}: must not import {name}"
+
+
+def _may_schema_import(name: str) -> bool:
+    if name.partition(".")[0] in sys.stdlib_module_names:
+        return True
+    return any(is_within(name, module) for module in ("msgspec", *API_TYPES, *SHARED))
 
 
 def _may_import(source: Source, name: str) -> bool:
@@ -235,6 +265,8 @@ def duplicate_class_names(sources: Iterable[Source]) -> Iterator[str]:
     """Report public classes that share a name, which makes them hard to search for."""
     first_path: dict[str, str] = {}
     for source in sources:
+        if is_within(source.module, SCHEMA):
+            continue  # These names follow the wire, and are written as ``schema.NAME``.
         for node in source.tree.body:
             if isinstance(node, ast.ClassDef) and not node.name.startswith("_"):
                 path = first_path.setdefault(node.name, source.path)

@@ -1,0 +1,45 @@
+"""The base classes of requests and results, and the types of common fields."""
+
+from typing import Annotated, Generic, TypeVar
+
+from msgspec import Meta, Struct
+
+MAX_NUMBER = 2**53
+"""Largest integer in a request. JavaScript cannot represent larger ones exactly."""
+
+Number = Annotated[int, Meta(ge=0, le=MAX_NUMBER)]
+
+MessageId = str
+"""The ID of a message, in the form ``AUTHOR/EPOCH/SEQ``."""
+
+ConversationRef = str
+"""A conversation's ID, a room's name, or ``@`` followed by a person's nick or ID."""
+
+PersonRef = str
+"""A person's nick or ID."""
+
+IsoTime = str
+"""A time in ISO 8601 and UTC, such as ``2026-11-22T15:21:44.123Z``."""
+
+
+class Result(Struct, frozen=True, kw_only=True):
+    """The result of a request, or one item of a stream."""
+
+
+class Done(Result, frozen=True, kw_only=True):
+    """The result of a request that has nothing to report."""
+
+
+ResultT_co = TypeVar("ResultT_co", bound=Result, covariant=True)
+
+
+class Request(Struct, frozen=True, kw_only=True, omit_defaults=True, tag_field="do"):
+    """A request. Its tag is the name that identifies it on the wire."""
+
+
+class SingleRequest(Request, Generic[ResultT_co], frozen=True, kw_only=True):
+    """A request that has one result."""
+
+
+class StreamRequest(Request, Generic[ResultT_co], frozen=True, kw_only=True):
+    """A request that has a stream of results."""

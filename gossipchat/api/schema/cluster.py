@@ -1,0 +1,352 @@
+"""The requests about the node, the cluster and the connection, and their results."""
+
+from enum import StrEnum
+from typing import Annotated, Any
+
+from msgspec import Meta, field
+
+from gossipchat.api.schema.base import (
+    Done,
+    IsoTime,
+    Number,
+    Result,
+    SingleRequest,
+    StreamRequest,
+)
+from gossipchat.identity.person import PersonId
+
+MAX_SECONDS = 3600
+"""Longest timeout that a request can specify."""
+
+MemberName = Annotated[str, Meta(min_length=1)]
+"""A member name. It need not be valid Unicode, because Serf allows arbitrary bytes."""
+
+
+class Greeting(Result, frozen=True, kw_only=True):
+    """The first line that a node sends."""
+
+    gossipchat: str
+    """The node's version."""
+    v: int
+    """The API version."""
+    name: str
+    """The node's member name."""
+    id: str
+    """The node's ID."""
+    person: PersonId | None = None
+    """The person that the connection acts as, or None if the node has no chat."""
+    nick: str | None = None
+    is_owner: bool = True
+
+
+class VersionInfo(Result, frozen=True, kw_only=True):
+    """The versions of gossipchat and of the API."""
+
+    gossipchat: str
+    v: int
+
+
+class StreamStopped(Result, frozen=True, kw_only=True):
+    """The result of ``stop``."""
+
+    stopped: bool
+    """False if there was no such stream."""
+
+
+class MemberInfo(Result, frozen=True, kw_only=True):
+    """A member of the cluster."""
+
+    name: str
+    id: str | None
+    """The node's ID, or None for a Serf agent."""
+    address: str
+    relayed: bool
+    route: str
+    via: tuple[str, ...]
+    status: str
+    """``alive``, ``suspect``, ``dead`` or ``left``."""
+    incarnation: int
+    rtt_ms: float | None
+    tags: dict[str, str]
+    since: IsoTime
+    cause: str | None
+    """Why a dead member is dead: ``crashed`` or ``unresponsive``."""
+    time: IsoTime | None = None
+    """When the change was seen, or None in the initial list."""
+
+
+class StoreStatus(Result, frozen=True, kw_only=True):
+    """The health and size of the node's database."""
+
+    ok: bool
+    bytes: int
+
+
+class MemoryStatus(Result, frozen=True, kw_only=True):
+    """The usage of one memory budget."""
+
+    bytes: int
+    limit: int
+    overflows: int
+    largest: str | None
+
+
+class WarningInfo(Result, frozen=True, kw_only=True):
+    """A problem that the node's operator should know about."""
+
+    member: str | None
+    text: str
+
+
+class StatusInfo(Result, frozen=True, kw_only=True):
+    """The node's health and its view of the cluster."""
+
+    name: str
+    refused_name: str | None
+    id: str
+    members: dict[str, int]
+    """The number of members with each status."""
+    healthy: bool
+    unreachable: tuple[str, ...]
+    reachable: bool
+    relayed: bool
+    relays: tuple[str, ...]
+    relay_clients: int
+    proxy: str | None
+    silent_seeds: tuple[str, ...]
+    links: int
+    linked: tuple[str, ...]
+    entries: int
+    behind: dict[str, int]
+    """The number of entries that have not arrived yet, by the ID of their node."""
+    store: StoreStatus
+    memory: dict[str, MemoryStatus]
+    warnings: tuple[WarningInfo, ...]
+    frontends: dict[str, str]
+    uptime_s: float
+    counts: dict[str, int]
+
+
+class NodeInfo(Result, frozen=True, kw_only=True):
+    """The node's configuration and internal state, in the sections of ``serf info``."""
+
+    agent: dict[str, Any]
+    event_handlers: tuple[str, ...]
+    runtime: dict[str, Any]
+    serf: dict[str, Any]
+    tags: dict[str, str]
+
+
+class LogRecord(Result, frozen=True, kw_only=True):
+    """A line of the node's log."""
+
+    time: str
+    level: str
+    message: str
+
+
+class InviteCode(Result, frozen=True, kw_only=True):
+    """An invite code, or None if the node has to restart before it can create one."""
+
+    code: str | None
+    restarting: bool
+
+
+class InviteAccepted(Result, frozen=True, kw_only=True):
+    """The result of ``accept``."""
+
+    restarting: bool
+
+
+class SeedsJoined(Result, frozen=True, kw_only=True):
+    """The number of seeds that responded."""
+
+    joined: int
+
+
+class EventInfo(Result, frozen=True, kw_only=True):
+    """A Serf user event."""
+
+    name: str
+    payload: bytes
+    ltime: int
+    time: IsoTime
+
+
+class QueryReplyInfo(Result, frozen=True, kw_only=True):
+    """An ack or a response to a Serf query."""
+
+    sender: str = field(name="from")
+    payload: bytes | None
+    ack: bool
+
+
+class KeyOperation(StrEnum):
+    """An operation on the keyrings of all members."""
+
+    LIST = "list"
+    INSTALL = "install"
+    USE = "use"
+    REMOVE = "remove"
+
+
+class KeysInfo(Result, frozen=True, kw_only=True):
+    """The result of a keyring operation."""
+
+    primary: str
+    keys: dict[str, int]
+    """The number of members that have each key."""
+    members: int
+    responded: int
+    errors: dict[str, str]
+
+
+class TagsInfo(Result, frozen=True, kw_only=True):
+    """The node's tags."""
+
+    tags: dict[str, str]
+
+
+class ReachabilityInfo(Result, frozen=True, kw_only=True):
+    """The members that did and did not respond to a reachability test."""
+
+    acked: tuple[str, ...]
+    unresponsive: tuple[str, ...]
+
+
+class RoundTripTime(Result, frozen=True, kw_only=True):
+    """The estimated round-trip time between two members."""
+
+    source: str = field(name="from")
+    to: str
+    ms: float
+
+
+class VersionRequest(
+    SingleRequest[VersionInfo], frozen=True, kw_only=True, tag="version"
+):
+    """Return the versions of gossipchat and of the API."""
+
+
+class StopRequest(SingleRequest[StreamStopped], frozen=True, kw_only=True, tag="stop"):
+    """Stop the stream with the given request ID."""
+
+    stream: Number
+
+
+class StatusRequest(SingleRequest[StatusInfo], frozen=True, kw_only=True, tag="status"):
+    """Return the node's status."""
+
+
+class WatchStatusRequest(
+    StreamRequest[StatusInfo], frozen=True, kw_only=True, tag="watch_status"
+):
+    """Stream the node's status, now and whenever it changes."""
+
+
+class MembersRequest(
+    StreamRequest[MemberInfo], frozen=True, kw_only=True, tag="members"
+):
+    """List the members of the cluster, and optionally follow changes."""
+
+    follow: bool = False
+
+
+class InfoRequest(SingleRequest[NodeInfo], frozen=True, kw_only=True, tag="info"):
+    """Return the node's configuration and internal state."""
+
+
+class MonitorRequest(
+    StreamRequest[LogRecord], frozen=True, kw_only=True, tag="monitor"
+):
+    """List the node's recent log records, and optionally follow the log."""
+
+    level: str = "info"
+    follow: bool = False
+
+
+class InviteRequest(SingleRequest[InviteCode], frozen=True, kw_only=True, tag="invite"):
+    """Create an invite code that lets another host join the cluster."""
+
+    open: bool = False
+    """Whether the node may restart to listen on the network. The client then has to
+    repeat the request."""
+
+
+class AcceptRequest(
+    SingleRequest[InviteAccepted], frozen=True, kw_only=True, tag="accept"
+):
+    """Accept an invite code, which restarts the node in the new cluster."""
+
+    code: str
+
+
+class LeaveRequest(SingleRequest[Done], frozen=True, kw_only=True, tag="leave"):
+    """Leave the cluster gracefully and stop the node."""
+
+
+class JoinClusterRequest(
+    SingleRequest[SeedsJoined], frozen=True, kw_only=True, tag="join_cluster"
+):
+    """Make one attempt to join the cluster through each of the given seeds."""
+
+    seeds: tuple[str, ...]
+
+
+class ForgetRequest(SingleRequest[Done], frozen=True, kw_only=True, tag="forget"):
+    """Remove a dead member from the member list of every node."""
+
+    name: MemberName
+
+
+class EventRequest(SingleRequest[EventInfo], frozen=True, kw_only=True, tag="event"):
+    """Broadcast a Serf user event."""
+
+    name: str
+    payload: bytes = b""
+
+
+class EventsRequest(StreamRequest[EventInfo], frozen=True, kw_only=True, tag="events"):
+    """List recent user events, or with ``follow``, stream only new events."""
+
+    follow: bool = False
+
+
+class QueryRequest(
+    StreamRequest[QueryReplyInfo], frozen=True, kw_only=True, tag="query"
+):
+    """Send a Serf query, and stream the acks and responses as they arrive."""
+
+    name: str
+    payload: bytes = b""
+    timeout: Annotated[float, Meta(gt=0, le=MAX_SECONDS)] | None = None
+    nodes: tuple[MemberName, ...] = ()
+    tags: dict[str, str] = field(default_factory=dict)
+
+
+class KeysRequest(SingleRequest[KeysInfo], frozen=True, kw_only=True, tag="keys"):
+    """List the cluster keys, or install, use or remove a key on all members."""
+
+    operation: KeyOperation
+    key: str | None = None
+    """The key in base64."""
+
+
+class TagsRequest(SingleRequest[TagsInfo], frozen=True, kw_only=True, tag="tags"):
+    """Set or remove tags on this node."""
+
+    set: dict[str, str] = field(default_factory=dict)
+    remove: tuple[str, ...] = ()
+
+
+class ReachabilityRequest(
+    SingleRequest[ReachabilityInfo], frozen=True, kw_only=True, tag="reachability"
+):
+    """Request an ack from every live member."""
+
+
+class RttRequest(SingleRequest[RoundTripTime], frozen=True, kw_only=True, tag="rtt"):
+    """Estimate the round-trip time from ``a`` to ``b``, by default this node."""
+
+    a: MemberName
+    b: MemberName | None = None

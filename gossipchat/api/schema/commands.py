@@ -1,0 +1,79 @@
+"""The requests that list and run slash commands, and their results."""
+
+from enum import StrEnum
+
+from gossipchat.api.schema.base import (
+    ConversationRef,
+    MessageId,
+    Result,
+    SingleRequest,
+    StreamRequest,
+)
+from gossipchat.api.schema.conversations import ConversationInfo
+from gossipchat.api.schema.messages import Sent
+
+
+class ClientAction(StrEnum):
+    """Something that a slash command asks for and that only a client can do."""
+
+    QUIT = "quit"
+    HELP = "help"
+    """Open the help. A client that has no help screen shows the result's lines."""
+    SEARCH = "search"
+    """Search for the argument, which can be empty."""
+    CHOOSE = "choose"
+    """Let the user choose a conversation."""
+    CLUSTER = "cluster"
+    """Show the cluster's members."""
+    BARE = "bare"
+    """Show recent messages without decoration, for copying."""
+    NOTIFY = "notify"
+    """Turn notifications ``on`` or ``off``, as the argument says."""
+
+
+class CommandInfo(Result, frozen=True, kw_only=True):
+    """A slash command, for help and completion."""
+
+    name: str
+    """The name with its slash."""
+    usage: str
+    """The arguments, with the optional ones in brackets."""
+    description: str
+    aliases: tuple[str, ...] = ()
+    action: ClientAction | None = None
+    """What the client has to do. A client hides the commands that it cannot perform."""
+
+
+class InputResult(Result, omit_defaults=True, frozen=True, kw_only=True):
+    """What the node did with typed text. A client applies each field that is set."""
+
+    sent: Sent | None = None
+    lines: tuple[str, ...] = ()
+    """Plain text to show to this user only. It can contain other people's text."""
+    switch_to: ConversationInfo | None = None
+    action: ClientAction | None = None
+    argument: str = ""
+    """The argument of ``action``."""
+
+
+class CommandsRequest(
+    StreamRequest[CommandInfo], frozen=True, kw_only=True, tag="commands"
+):
+    """List the slash commands, in the order in which help shows them."""
+
+
+class InputRequest(SingleRequest[InputResult], frozen=True, kw_only=True, tag="input"):
+    """
+    Send typed text as a message, or run it if it is a slash command.
+
+    Text that might reach the wrong people is refused. After any error, a client must
+    keep the text, unchanged, with the conversation that it was typed in. A command can
+    switch conversations, so a client waits for each result before it sends more input.
+    """
+
+    room: ConversationRef
+    """The conversation that was on the screen."""
+    text: str
+    token: str | None = None
+    editing: MessageId | None = None
+    """The message that the user is editing. The text then replaces that message's."""

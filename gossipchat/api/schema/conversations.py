@@ -1,0 +1,263 @@
+"""The requests about rooms and a person's list of conversations, and their results."""
+
+from enum import StrEnum
+
+from gossipchat.api.schema.base import (
+    ConversationRef,
+    Done,
+    IsoTime,
+    Number,
+    PersonRef,
+    Result,
+    SingleRequest,
+    StreamRequest,
+)
+from gossipchat.api.schema.messages import WriteRequest
+from gossipchat.chat.conversation import ConversationId
+from gossipchat.identity.person import PersonId
+
+
+class ConversationKind(StrEnum):
+    """The type of a conversation."""
+
+    PUBLIC = "public"
+    PRIVATE = "private"
+    DIRECT = "direct"
+
+
+class ConversationInfo(Result, frozen=True, kw_only=True):
+    """A conversation in one person's list. All of the person's clients share it."""
+
+    id: ConversationId
+    name: str
+    """The name to show, such as ``#lobby``, ``&family`` or ``@bert``."""
+    kind: ConversationKind
+    person: PersonId | None = None
+    """The other person in a direct conversation."""
+    topic: str = ""
+    is_listed: bool = True
+    """False if the conversation has left the list, so that clients remove it."""
+    is_joined: bool = True
+    is_muted: bool = False
+    is_archived: bool = False
+    unread: int = 0
+    mentions: int = 0
+    read: int = 0
+    """The read marker: the arrival number of the last message that was read."""
+    newest: int = 0
+    """The arrival number of the newest message."""
+    last: IsoTime | None = None
+    """The time of the newest message."""
+    sort_key: str = ""
+    """Comparing these strings gives the order of the list."""
+
+
+class RoomInfo(Result, frozen=True, kw_only=True):
+    """A room in the directory of rooms."""
+
+    room: str
+    """The room's name, which is also its conversation ID."""
+    kind: ConversationKind
+    users: int
+    """The number of people who are online in the room, or members of a private one."""
+    topic: str
+    last: IsoTime | None
+    is_archived: bool = False
+
+
+class Rank(StrEnum):
+    """A person's rank in a private room."""
+
+    FOUNDER = "founder"
+    OPERATOR = "operator"
+    MEMBER = "member"
+
+
+class RoomMemberInfo(Result, frozen=True, kw_only=True):
+    """A person who can read a private room."""
+
+    id: PersonId
+    nick: str
+    rank: Rank
+    joined: bool
+    """False if the person has not accepted the invitation yet."""
+
+
+class MembershipState(StrEnum):
+    """The reader's relationship to a private room."""
+
+    INVITED = "invited"
+    JOINED = "joined"
+    LEFT = "left"
+    REMOVED = "removed"
+
+
+class PrivateRoomInfo(Result, frozen=True, kw_only=True):
+    """A private room, as one person sees it."""
+
+    room: str
+    state: MembershipState
+    invited_by: RoomMemberInfo | None = None
+    members: tuple[RoomMemberInfo, ...] = ()
+    voided_invites: tuple[RoomMemberInfo, ...] = ()
+    """The people who were invited by someone who no longer had permission."""
+    voided_removals: tuple[RoomMemberInfo, ...] = ()
+    """The people who were removed by someone who no longer had permission."""
+
+
+class RoomDetails(Result, frozen=True, kw_only=True):
+    """One room with its complete topic."""
+
+    room: str
+    topic: str
+    is_archived: bool = False
+    private: PrivateRoomInfo | None = None
+    """The members, if the room is private."""
+
+
+class RoomModes(Result, omit_defaults=True, frozen=True, kw_only=True):
+    """A room's IRC modes. The lists contain nicks and masks."""
+
+    room: str
+    modes: str
+    """The flags, such as ``+mt``."""
+    key: str = ""
+    limit: str = ""
+    operators: tuple[str, ...] = ()
+    voices: tuple[str, ...] = ()
+    banned: tuple[str, ...] = ()
+    excepted: tuple[str, ...] = ()
+    invited: tuple[str, ...] = ()
+
+
+class MuteList(Result, frozen=True, kw_only=True):
+    """Everything that a person has muted."""
+
+    muted: tuple[str, ...]
+    """Room names, and ``@NICK`` for each person."""
+
+
+class ConversationsRequest(
+    StreamRequest[ConversationInfo], frozen=True, kw_only=True, tag="conversations"
+):
+    """List your conversations, and optionally follow changes to them."""
+
+    follow: bool = False
+
+
+class JoinRequest(
+    SingleRequest[ConversationInfo], frozen=True, kw_only=True, tag="join"
+):
+    """Add a conversation to your list. This accepts an invitation to a private room."""
+
+    room: ConversationRef
+    key: str | None = None
+    """The key of a public room with mode ``+k``."""
+
+
+class PartRequest(SingleRequest[Done], frozen=True, kw_only=True, tag="part"):
+    """Remove a conversation from your list. You remain a member of a private room."""
+
+    room: ConversationRef
+    text: str | None = None
+    """The reason, which is shown to the people in a public room."""
+
+
+class ReadRequest(SingleRequest[Done], frozen=True, kw_only=True, tag="read"):
+    """Mark a conversation as read up to arrival number ``n``."""
+
+    room: ConversationRef
+    n: Number
+
+
+class MuteRequest(SingleRequest[MuteList], frozen=True, kw_only=True, tag="mute"):
+    """Mute a room, or with ``@NICK`` a person everywhere, and list what is muted."""
+
+    room: ConversationRef | None = None
+
+
+class UnmuteRequest(SingleRequest[MuteList], frozen=True, kw_only=True, tag="unmute"):
+    """Unmute a room or a person, and list what remains muted."""
+
+    room: ConversationRef
+
+
+class RoomsRequest(StreamRequest[RoomInfo], frozen=True, kw_only=True, tag="rooms"):
+    """List the public rooms and your private rooms."""
+
+    archived: bool = False
+    """Whether to include archived rooms."""
+
+
+class RoomRequest(SingleRequest[RoomDetails], frozen=True, kw_only=True, tag="room"):
+    """Describe a room."""
+
+    room: ConversationRef
+
+
+class CreateRoomRequest(
+    SingleRequest[RoomDetails], frozen=True, kw_only=True, tag="create_room"
+):
+    """Create and join a room. If a public room is new, you become its operator."""
+
+    room: str
+    private: bool = False
+    topic: str | None = None
+
+
+class RecreateRoomRequest(
+    SingleRequest[RoomDetails], frozen=True, kw_only=True, tag="recreate_room"
+):
+    """Move some members of a private room to a new one, and leave the old one."""
+
+    room: ConversationRef
+    members: tuple[PersonRef, ...] = ()
+
+
+class LeaveRoomRequest(
+    SingleRequest[RoomDetails], frozen=True, kw_only=True, tag="leave_room"
+):
+    """Give up membership of a private room, or decline an invitation to it."""
+
+    room: ConversationRef
+
+
+class PrivateRoomsRequest(
+    StreamRequest[PrivateRoomInfo], frozen=True, kw_only=True, tag="private_rooms"
+):
+    """List your private rooms, and optionally follow changes to their members."""
+
+    follow: bool = False
+
+
+class ModeRequest(SingleRequest[RoomModes], frozen=True, kw_only=True, tag="mode"):
+    """Return a room's modes, after applying any changes such as ``+mo bert``."""
+
+    room: ConversationRef
+    text: str | None = None
+    nick: str | None = None
+    token: str | None = None
+
+
+class KickRequest(WriteRequest, frozen=True, kw_only=True, tag="kick"):
+    """Remove a person from a room, with ``text`` as the reason."""
+
+    room: ConversationRef
+    user: PersonRef
+    text: str = ""
+
+
+class InviteToRequest(WriteRequest, frozen=True, kw_only=True, tag="invite_to"):
+    """Invite a person to a room."""
+
+    room: ConversationRef
+    user: PersonRef
+    history: bool = False
+    """Whether the person can also read a private room's earlier messages."""
+
+
+class ArchiveRequest(WriteRequest, frozen=True, kw_only=True, tag="archive"):
+    """Archive a room, which removes it from everyone's list, or restore it."""
+
+    room: ConversationRef
+    archived: bool = True

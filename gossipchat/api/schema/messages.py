@@ -1,0 +1,227 @@
+"""The requests that send and read messages, and their results."""
+
+from __future__ import annotations
+
+from typing import Annotated
+
+from msgspec import Meta
+
+from gossipchat.api.schema.base import (
+    ConversationRef,
+    IsoTime,
+    MessageId,
+    Number,
+    Result,
+    SingleRequest,
+    StreamRequest,
+)
+from gossipchat.chat.bodies import MessageKind
+from gossipchat.chat.conversation import ConversationId
+from gossipchat.chat.spans import Spans
+from gossipchat.identity.person import PersonId
+
+MAX_PAGE_LENGTH = 1000
+"""Maximum number of messages that ``history``, ``search`` or ``tail`` starts with."""
+
+PageLimit = Annotated[int, Meta(ge=1, le=MAX_PAGE_LENGTH)]
+TailLength = Annotated[int, Meta(ge=0, le=MAX_PAGE_LENGTH)]
+
+
+class Sent(Result, frozen=True, kw_only=True):
+    """A message that has been written to this node's disk."""
+
+    id: MessageId
+    author: str
+    """The ID of the node that signed the message."""
+    epoch: str
+    """A decimal number. It is a string because a JSON number cannot hold 64 bits."""
+    seq: int
+
+
+class ReactionInfo(Result, frozen=True, kw_only=True):
+    """The people who have reacted to a message with one emoji."""
+
+    emoji: str
+    people: tuple[PersonId, ...]
+    nicks: tuple[str, ...]
+    is_own: bool
+    """Whether the reader is one of the people."""
+
+
+class Message(Result, omit_defaults=True, frozen=True, kw_only=True):
+    """
+    A chat message, as one person sees it. JSON omits fields that have their default.
+
+    A client keeps its timeline current with two rules. A message without a ``target``
+    is inserted at its ``sort_key``, and replaces any message with the same ``id``. A
+    message with a ``target`` is not shown; its ``updated`` message replaces the one
+    with the same ``id``, if the client has that one.
+    """
+
+    id: MessageId
+    n: int
+    """The arrival number on this node, which ``tail`` and ``read`` refer to."""
+    conversation: ConversationId
+    room: str
+    """The reader's name for the conversation, such as ``#lobby`` or ``@bert``."""
+    sender: PersonId
+    nick: str
+    """The sender's current nick."""
+    kind: MessageKind
+    text: str
+    """The latest text as it was typed. It is empty if the message has been deleted."""
+    time: IsoTime
+    """The time at which the message was sent, according to its sender's clock."""
+    arrived: IsoTime
+    sort_key: str
+    """Comparing these strings gives the order that all nodes agree on."""
+    spans: Spans = ()
+    """The parsed text, which is what a client displays."""
+    name: str = ""
+    """The sender's display name."""
+    summary: str = ""
+    """For a change to a room's topic or rules, a sentence to show instead of the sender
+    and the text, such as "anna invited bert"."""
+    is_own: bool = False
+    is_mention: bool = False
+    """Whether the message should alert the reader."""
+    is_muted: bool = False
+    """Whether the reader has muted the sender or the conversation."""
+    edited: bool = False
+    redacted: bool = False
+    """Whether the message has been deleted, hidden or voided."""
+    reactions: tuple[ReactionInfo, ...] = ()
+    target: MessageId | None = None
+    """The message that an edit, a reaction or a deletion applies to."""
+    updated: Message | None = None
+    """In ``tail``, the current state of the message that an edit, a reaction or a
+    deletion has changed. It is None if that message has not arrived."""
+    late: bool = False
+    """Whether the message was delayed, and sorts before one that was already shown."""
+    gap: bool = False
+    """Whether the message was shown before all of the entries it depends on arrived."""
+    fork: bool = False
+    """Whether the message is in a branch of a forked feed."""
+
+
+class ReceiptInfo(Result, frozen=True, kw_only=True):
+    """The members that have stored a message and all earlier ones from its node."""
+
+    id: MessageId
+    have: tuple[str, ...]
+    """The names of the members."""
+    of: int
+    """The number of members that were asked, which is a sample in a large cluster."""
+    members: int
+    room: str | None = None
+    """The private room, if only the nodes of its members are counted."""
+
+
+class WriteRequest(SingleRequest[Sent], frozen=True, kw_only=True):
+    """The fields of every request that sends a message."""
+
+    nick: str | None = None
+    """The handle of a bot to send as. Only the local socket accepts this."""
+    token: str | None = None
+    """An idempotency token. A retry with the same token returns the first message."""
+
+
+class TextRequest(WriteRequest, frozen=True, kw_only=True):
+    """The fields of every request that sends text to a conversation."""
+
+    room: ConversationRef
+    text: str
+
+
+class SayRequest(TextRequest, frozen=True, kw_only=True, tag="say"):
+    """Send a message. The text is never interpreted as a slash command."""
+
+
+class MeRequest(TextRequest, frozen=True, kw_only=True, tag="me"):
+    """Send an action, like IRC's ``/me``."""
+
+
+class NoticeRequest(TextRequest, frozen=True, kw_only=True, tag="notice"):
+    """Send an automated message that expects no answer."""
+
+
+class TopicRequest(TextRequest, frozen=True, kw_only=True, tag="topic"):
+    """Set a room's topic, or remove it if the text is empty."""
+
+
+class EditRequest(WriteRequest, frozen=True, kw_only=True, tag="edit"):
+    """Replace the text of one of your messages."""
+
+    target: MessageId
+    text: str
+
+
+class ReactRequest(WriteRequest, frozen=True, kw_only=True, tag="react"):
+    """React to a message with the emoji in ``text``."""
+
+    target: MessageId
+    text: str
+
+
+class UnreactRequest(WriteRequest, frozen=True, kw_only=True, tag="unreact"):
+    """Withdraw your reaction to a message. ``text`` is the emoji."""
+
+    target: MessageId
+    text: str
+
+
+class RedactRequest(WriteRequest, frozen=True, kw_only=True, tag="redact"):
+    """Delete one of your messages, or as a room's operator, hide someone else's."""
+
+    target: MessageId
+
+
+class TailRequest(StreamRequest[Message], frozen=True, kw_only=True, tag="tail"):
+    """Stream messages in the order in which they arrived at this node."""
+
+    room: ConversationRef | None = None
+    since: Number | None = None
+    """Start after the message with this arrival number."""
+    last: TailLength | None = None
+    """Without ``since``, start with this many messages: 20, or 0 with ``follow``."""
+    follow: bool = False
+
+
+class HistoryRequest(StreamRequest[Message], frozen=True, kw_only=True, tag="history"):
+    """
+    Stream a page of messages, oldest first, in the order that all nodes agree on.
+
+    The default is the newest page. To read everything, start with ``oldest`` and pass
+    the last ID of each page as ``after`` until a page is empty.
+    """
+
+    room: ConversationRef
+    before: MessageId | None = None
+    after: MessageId | None = None
+    oldest: bool = False
+    limit: PageLimit = 50
+    all: bool = False
+    """Whether to include rule changes, edits, reactions and deletions as well."""
+
+
+class SearchRequest(StreamRequest[Message], frozen=True, kw_only=True, tag="search"):
+    """Stream the newest matching messages, oldest first, with ``Match`` spans."""
+
+    words: str
+    """Prefixes of words, and optionally ``from:NICK`` and ``in:ROOM``."""
+    room: ConversationRef | None = None
+    limit: PageLimit = 50
+
+
+class ReceiptRequest(
+    SingleRequest[ReceiptInfo], frozen=True, kw_only=True, tag="receipt"
+):
+    """Find out which members have written a message to disk."""
+
+    target: MessageId
+
+
+class ReceiptsRequest(
+    StreamRequest[ReceiptInfo], frozen=True, kw_only=True, tag="receipts"
+):
+    """Follow the delivery of the messages that you send."""

@@ -1,0 +1,224 @@
+"""The requests about people, accounts and sessions, and their results."""
+
+from gossipchat.api.schema.base import (
+    Done,
+    IsoTime,
+    PersonRef,
+    Result,
+    SingleRequest,
+    StreamRequest,
+)
+from gossipchat.chat.conversation import ConversationId
+from gossipchat.identity.person import PersonId, PersonKind
+
+
+class DeviceInfo(Result, frozen=True, kw_only=True):
+    """A node that a person uses."""
+
+    id: str
+    name: str | None
+    """The node's member name, or None if it is not in the member list."""
+
+
+class PersonInfo(Result, frozen=True, kw_only=True):
+    """A person and their presence."""
+
+    id: PersonId
+    nick: str
+    """The name to show and to type. It has a suffix if the handle is contested."""
+    handle: str
+    name: str = ""
+    """The display name."""
+    kind: PersonKind = PersonKind.OWNER
+    conversation: ConversationId
+    """The reader's direct conversation with the person."""
+    devices: tuple[DeviceInfo, ...] = ()
+    is_self: bool = False
+    is_muted: bool = False
+    is_removed: bool = False
+    has_changed_key: bool = False
+    """Whether direct messages are blocked until ``verify`` accepts the new key."""
+    online: bool = False
+    reachable: bool = False
+    """Whether the person is online, and their node can be reached."""
+    node: str | None = None
+    """The name of the node on which the person is online."""
+    rooms: tuple[str, ...] = ()
+    """The public rooms in which the person is present."""
+    away: str | None = None
+    since: IsoTime | None = None
+    reason: str | None = None
+    """In a change, the reason that the person gave for leaving."""
+
+
+class Verification(Result, frozen=True, kw_only=True):
+    """The numbers that two people compare to rule out an impostor."""
+
+    person: PersonInfo
+    fingerprint: str
+    own_fingerprint: str
+
+
+class AccountInfo(Result, frozen=True, kw_only=True):
+    """A person who signs in to this node."""
+
+    id: PersonId
+    nick: str
+    name: str = ""
+    has_password: bool = False
+
+
+class SessionInfo(Result, frozen=True, kw_only=True):
+    """A browser or an IRC client that is signed in."""
+
+    id: str
+    person: PersonId
+    nick: str
+    kind: str
+    label: str
+    """A description of the client, such as the browser's name."""
+    created: IsoTime
+    last_used: IsoTime
+    is_current: bool = False
+    """Whether this is the session of the connection that asked."""
+
+
+class SignInLink(Result, frozen=True, kw_only=True):
+    """A link that signs one browser in to the web UI."""
+
+    url: str
+
+
+class IrcSettingsInfo(Result, frozen=True, kw_only=True):
+    """What to enter in an IRC client."""
+
+    host: str
+    port: int
+    tls: bool
+    fingerprint: str = ""
+    """The SHA-256 hash of the TLS certificate."""
+    nick: str
+    username: str
+    """The user name for SASL PLAIN."""
+    password: str = ""
+    """A newly generated password, if one was requested. It cannot be shown again."""
+    server_password: str = ""
+    """The password for a client that supports only ``PASS``."""
+    is_local_only: bool = False
+    """Whether only clients on the node's host can connect."""
+    text: str = ""
+    """The settings as lines of text, with the commands for WeeChat and Irssi."""
+
+
+class PeopleRequest(StreamRequest[PersonInfo], frozen=True, kw_only=True, tag="people"):
+    """List everyone, online or not, and optionally follow changes."""
+
+    follow: bool = False
+
+
+class UsersRequest(StreamRequest[PersonInfo], frozen=True, kw_only=True, tag="users"):
+    """List the people who are online, and optionally follow their presence."""
+
+    follow: bool = False
+
+
+class LoginRequest(SingleRequest[PersonInfo], frozen=True, kw_only=True, tag="login"):
+    """Appear online, in the rooms that you have joined, until the connection closes."""
+
+    nick: str | None = None
+    """The handle of a bot to act as from now on. Only the local socket accepts this."""
+
+
+class LogoutRequest(SingleRequest[Done], frozen=True, kw_only=True, tag="logout"):
+    """Undo ``login``, with ``text`` as the reason. This does not revoke a session."""
+
+    text: str | None = None
+
+
+class NickRequest(SingleRequest[PersonInfo], frozen=True, kw_only=True, tag="nick"):
+    """Change your handle, your display name or both."""
+
+    nick: str | None = None
+    name: str | None = None
+
+
+class AwayRequest(SingleRequest[Done], frozen=True, kw_only=True, tag="away"):
+    """Set your away message, or clear it if there is no text. This needs ``login``."""
+
+    text: str | None = None
+
+
+class VerifyRequest(
+    SingleRequest[Verification], frozen=True, kw_only=True, tag="verify"
+):
+    """Return a person's fingerprint."""
+
+    user: PersonRef
+    accept: bool = False
+    """Whether to accept a changed key. Only the node's owner can do this."""
+
+
+class AccountsRequest(
+    StreamRequest[AccountInfo], frozen=True, kw_only=True, tag="accounts"
+):
+    """List the accounts on this node."""
+
+
+class AddAccountRequest(
+    SingleRequest[AccountInfo], frozen=True, kw_only=True, tag="add_account"
+):
+    """Create an account. Without a password, it signs in with a link."""
+
+    account: str
+    """The handle."""
+    password: str | None = None
+    name: str = ""
+
+
+class RemoveAccountRequest(
+    SingleRequest[Done], frozen=True, kw_only=True, tag="remove_account"
+):
+    """Remove an account and end its sessions."""
+
+    account: PersonRef
+
+
+class SetPasswordRequest(
+    SingleRequest[Done], frozen=True, kw_only=True, tag="set_password"
+):
+    """Set your password, or as the node's owner, that of an account."""
+
+    password: str
+    account: PersonRef | None = None
+
+
+class SessionsRequest(
+    StreamRequest[SessionInfo], frozen=True, kw_only=True, tag="sessions"
+):
+    """List your sessions, or as the node's owner, those of an account."""
+
+    account: PersonRef | None = None
+
+
+class RevokeSessionRequest(
+    SingleRequest[Done], frozen=True, kw_only=True, tag="revoke_session"
+):
+    """Sign out one of your sessions, or as the node's owner, anyone's."""
+
+    session: str
+
+
+class LinkRequest(SingleRequest[SignInLink], frozen=True, kw_only=True, tag="link"):
+    """Create a one-time sign-in link for yourself, or as the owner, for an account."""
+
+    account: PersonRef | None = None
+
+
+class IrcSettingsRequest(
+    SingleRequest[IrcSettingsInfo], frozen=True, kw_only=True, tag="irc_settings"
+):
+    """Return the settings for your IRC client."""
+
+    new_password: bool = False
+    """Whether to generate a password, which is listed and revoked like a session."""
+    label: str = "IRC client"
