@@ -1,614 +1,351 @@
 """
-Track who is logged in on each node, and which nick each user is shown with.
+Track who is online on each node, and which public rooms they are in.
 
-A node publishes its users in registers (see ``log.feed``), each of which has one entry
-for each of up to 16 users. The ``Roster`` is the combined view of all nodes. A local
-user's changes appear in it immediately, and are published at most once a second.
+Presence refers to people only by ID. Their names are in ``identity.people``.
 
-A user can have several sessions, such as a terminal and an IRC client. The user is in
-the rooms of all their sessions, and is away only if every session is. A *speaker* is a
-user who sent a message without logging in. Speakers are listed for a while, but are
-evicted if a user who logs in needs their nick or their slot.
+Each node publishes the profiles of its people in registers (``presence_registers``),
+and the ``Roster`` is the combined view of all nodes. A local change appears in it
+immediately, and is published at most once a second.
+
+A person can have several sessions, such as a terminal and an IRC client. A *speaker* is
+a person who sent a message without a session. Speakers are listed for a while, but give
+up their slots to people who open a session.
 """
 
 from collections import Counter
 from collections.abc import Iterable
-from contextlib import suppress
 from math import inf
 
-from msgspec import Struct, field, msgpack
-from msgspec.structs import asdict, replace
+from msgspec import Struct, field
+from msgspec.structs import replace
 
-from gossipchat.chat import events
-from gossipchat.chat.directory import disambiguated_nick
-from gossipchat.chat.events import MAX_JOINED_ROOMS, Effect, Profile, User
-from gossipchat.chat.messages import casefold_name, try_decode, validate_nick
+from gossipchat.chat.conversation import Conversation, PrivateRoom, PublicRoom
+from gossipchat.chat.events import Effect
+from gossipchat.chat.presence_registers import LocalRegisters
+from gossipchat.chat.presence_types import (
+    Kicked,
+    Presence,
+    Profile,
+    SessionsChanged,
+    SessionState,
+)
+from gossipchat.chat.profiles import (
+    combine_sessions,
+    profiles_in,
+    truncate_note,
+    validate_state,
+)
 from gossipchat.chat.state import ChatState
-from gossipchat.effects import MemberIdentified, Notify, Publish
-from gossipchat.errors import RefusedError, UsageError
+from gossipchat.effects import MemberIdentified, Notify
+from gossipchat.errors import RefusedError, UnknownPersonError, UsageError
+from gossipchat.identity.person import AccountId, PersonId
 from gossipchat.log.batch import Batch
-from gossipchat.log.clock import milliseconds
-from gossipchat.log.entry import MAX_SEQ, MAX_WALL_MS, Entry
-from gossipchat.log.feed import REGISTER_ENTRIES, REGISTERS, Author
-from gossipchat.types import AuthorKey, FeedId, NodeName, RoomName, room_name
-
-PUBLISH_INTERVAL = 1.0
-"""Minimum seconds between two presence updates to other nodes."""
-
-CONTESTED_REPUBLISH_INTERVAL = 15.0
-"""Seconds before we rewrite a register that another process keeps writing. Without the
-delay, two hosts with the same identity would overwrite each other nonstop."""
-
-# These limits ensure that the profile of any accepted user fits in a register entry.
-MAX_ACCOUNT_BYTES = 128
-MAX_ROOMS_BYTES = 900
-MAX_NOTE_BYTES = 200
-"""Maximum size of a real name, an away message or a reason for leaving."""
-
-UserKey = tuple[AuthorKey, str]
-"""A user's author key and account."""
+from gossipchat.log.entry import clamp_wall_ms
+from gossipchat.types import AuthorKey, FeedId, NodeName, RoomName
 
 
-class NodePresence(Struct):
+class _Node(Struct):
     """The presence state of one node."""
 
     name: NodeName
     expires_at: float = inf
-    """The time at which its users are unlisted, or infinity while it is reachable."""
-    registers: dict[int, dict[str, Profile]] = field(default_factory=dict)
-    """The profiles that it last published, by epoch and account."""
-    profiles: dict[str, Profile] = field(default_factory=dict)
-    """Its logged-in users, by account."""
+    """The time at which its people go offline, or infinity while it is reachable."""
+    registers: dict[int, dict[AccountId, Profile]] = field(default_factory=dict)
+    """The profiles that a remote node last published, by epoch."""
+    profiles: dict[AccountId, Profile] = field(default_factory=dict)
+    """The profiles of its people who are online."""
 
 
 class Roster:
-    """
-    The users on all nodes, and the holder of each nick.
-
-    A nick belongs to the earliest claim, ordered by (claim time, author, account). Any
-    other user with that nick is shown as ``nick~abcd``, where the suffix is the start
-    of their node's key. Nodes with the same registers therefore show the same nicks,
-    regardless of the order of arrival.
-    """
+    """The people who are online on all nodes."""
 
     def __init__(self, state: ChatState) -> None:
-        self._state, self._local_key = state, state.local_key
-        self._nodes = {state.local_key: NodePresence(state.name)}
-        self._claims: dict[str, dict[UserKey, int]] = {}
-        self._holders: dict[str, UserKey] = {}
-        """The holder of each casefolded nick."""
-        self._visible: dict[UserKey, User] = {}
+        self._state = state
+        self._people = state.people
+        self._local = _Node(state.name)
+        self._nodes = {state.local_key: self._local}
+        self._keys_by_name: dict[NodeName, AuthorKey] = {}
+        """The key of each remote node."""
+        self._listed: dict[PersonId, Presence] = {}
+        self._registers = LocalRegisters(state)
+        self._speakers: dict[AccountId, float] = {}
+        """The time at which each speaker expires unless they send another message."""
+        self._has_left = False
 
-    def users(self) -> list[User]:
-        """Return the users on all nodes, sorted by nick and node."""
-        users = self._visible.values()
-        return sorted(
-            users, key=lambda user: (casefold_name(user.nick), user.node, user.account)
-        )
+    # --- Reading ----------------------------------------------------------------------
 
-    def users_in(self, room: RoomName) -> list[User]:
-        """Return the listed users who are in a room, including unreachable ones."""
-        return [user for user in self._visible.values() if room in user.rooms]
+    def get(self, person: PersonId) -> Presence | None:
+        """Return a person's presence, or None if they are offline."""
+        return self._listed.get(person)
 
-    def user(self, author: AuthorKey, account: str) -> User | None:
-        """Return a user, or None if they are not listed."""
-        return self._visible.get((author, account))
+    def all(self) -> list[Presence]:
+        """Return the presence of everyone who is online, sorted by ID."""
+        return [self._listed[person] for person in sorted(self._listed)]
 
-    def user_by_nick(self, nick: str) -> User | None:
-        """Return the user who is shown with this nick, if any."""
-        wanted, users = casefold_name(nick), self._visible.values()
-        return next(
-            (user for user in users if casefold_name(user.nick) == wanted), None
-        )
+    def in_room(self, room: RoomName) -> list[Presence]:
+        """Return the people who are in a public room, including unreachable ones."""
+        return [listed for listed in self._listed.values() if room in listed.rooms]
 
     def room_sizes(self) -> dict[RoomName, int]:
-        """Count the reachable users in each room."""
-        users = [user for user in self._visible.values() if user.reachable]
-        return Counter(room for user in users for room in user.rooms)
+        """Count the reachable people in each public room."""
+        reachable = (listed for listed in self._listed.values() if listed.reachable)
+        return Counter(room for listed in reachable for room in listed.rooms)
 
-    def display_nick(self, author: AuthorKey, nick: str) -> str:
-        """
-        Return a nick as it is shown for a current or former user on the given node.
-        """
-        holder, _ = self._holders.get(casefold_name(nick), (author, ""))
-        return (
-            nick
-            if holder == author and "~" not in nick
-            else disambiguated_nick(nick, author)
-        )
+    def has_session(self, person: PersonId) -> bool:
+        """Return whether a local person is online, and not merely a speaker."""
+        account = self._people.local_account(person)
+        return account in self._local.profiles and account not in self._speakers
+
+    def node_name(self, device: AuthorKey) -> NodeName:
+        """Return a member's name, or the start of its key if it is not a member."""
+        node = self._nodes.get(device)
+        return node.name if node else NodeName(device.hex()[:8])
+
+    # --- Other nodes ------------------------------------------------------------------
 
     def handle_member(self, member: MemberIdentified) -> list[Effect]:
         """Update the roster after a member joins, leaves or changes."""
-        key, name, state = member.key, member.name, self._state
-        known = self._nodes.get(key)
-        # If the name used to belong to another key, that node's users are gone.
-        effects = [] if known and known.name == name else self.forget(name)
+        state = self._state
+        effects: list[Effect] = []
+        if self._keys_by_name.get(member.name, member.key) != member.key:
+            effects += self.forget(member.name)  # The name's previous holder is gone.
+
+        is_new = member.key not in self._nodes
         # A member that is already dead when we learn of it may have been dead for days,
         # so it gets no grace period.
-        node = self._nodes.setdefault(key, NodePresence(name, -inf))
-        grace = 0.0 if member.left else state.config.user_grace
-        node.name = name
-        node.expires_at = (
-            inf if member.reachable else min(node.expires_at, state.now + grace)
-        )
-        for batch in () if known else state.log.registers_of(key):
-            effects += self._read_register(batch.feed, batch)
-        return effects + self._refresh_node(key)
+        node = self._nodes.setdefault(member.key, _Node(member.name, expires_at=-inf))
+        if node is not self._local:
+            self._keys_by_name.pop(node.name, None)
+            self._keys_by_name[member.name] = member.key
+        node.name = member.name
+        if member.reachable:
+            node.expires_at = inf
+        else:
+            grace = 0.0 if member.left else state.config.user_grace
+            node.expires_at = min(node.expires_at, state.now + grace)
 
-    def _refresh_node(self, author: AuthorKey) -> list[Effect]:
-        """Refresh a node's users now, and again when its grace period ends."""
-        if (node := self._nodes.get(author)) is None:
-            return []
-        remaining = node.expires_at - self._state.now
-        timer = (
-            self._state.call_later(remaining, self._refresh_node, author)
-            if remaining > 0
-            else []
-        )
-        return timer + self._refresh_users(
-            {(author, account): None for account in node.profiles}
-        )
+        if is_new:
+            for batch in state.log.registers_of(member.key):
+                effects += self.handle_register(batch.feed, batch)
+        return effects + self._refresh_node(member.key)
 
     def forget(self, name: NodeName) -> list[Effect]:
-        """Remove the users of a forgotten member, and release their nicks."""
-        for key, node in self._nodes.items():
-            if node.name == name and key != self._local_key:
-                effects = self._set_profiles(
-                    key, [Profile(account) for account in node.profiles]
-                )
-                del self._nodes[key]
-                return effects
-        return []
-
-    def _read_register(self, feed: FeedId, batch: Batch | None) -> list[Effect]:
-        if feed.author not in self._nodes:
-            return []  # The register is read once its author becomes a member.
-        registers = self._nodes[feed.author].registers
-        updated = {
-            account: Profile(account) for account in registers.pop(feed.epoch, ())
-        }
-        if batch:
-            registers[feed.epoch] = _profiles_in(batch)
-            updated |= registers[feed.epoch]
-        # A user who logged in again can be in two registers until both updates arrive.
-        for _, profiles in sorted(registers.items()):
-            updated |= {
-                name: profiles[name]
-                for name in profiles.keys() & updated
-                if profiles[name].nick
-            }
-        return self._set_profiles(feed.author, updated.values())
-
-    def _set_profiles(
-        self, author: AuthorKey, profiles: Iterable[Profile]
-    ) -> list[Effect]:
-        """Apply updated profiles of a node's users, and reassign the affected nicks."""
-        known = self._nodes[author].profiles
-        nicks: list[str] = []
-        affected: dict[UserKey, str | None] = {}
-        for profile in [
-            candidate
-            for candidate in profiles
-            if candidate != known.get(candidate.account)
-        ]:
-            key = author, profile.account
-            affected[key] = profile.reason
-            if previous := known.pop(profile.account, None):
-                nicks.append(casefold_name(previous.nick))
-                del self._claims[nicks[-1]][key]
-            if profile.nick:
-                known[profile.account] = profile
-                nicks.append(casefold_name(profile.nick))
-                self._claims.setdefault(nicks[-1], {})[key] = profile.claimed
-                self._state.directory.record_nick(author, profile.nick)
-        # Thousands of users may share a nick, but only its old and new holders change.
-        for nick in dict.fromkeys(nicks):
-            if nick in self._holders:
-                affected.setdefault(self._holders.pop(nick))
-            if claims := self._claims[nick]:
-                self._holders[nick] = min(claims, key=lambda key: (claims[key], key))
-                affected.setdefault(self._holders[nick])
-            else:
-                del self._claims[nick]
-        return self._refresh_users(affected)
-
-    def _refresh_users(self, reasons: dict[UserKey, str | None]) -> list[Effect]:
-        """
-        Rebuild the given users and report changes. Each maps to a reason for leaving.
-        """
-        effects: list[Effect] = []
-        for key, reason in reasons.items():
-            previous, current = self._visible.get(key), self._build_user(*key)
-            if current:
-                self._visible[key] = current
-            elif previous:
-                current = replace(self._visible.pop(key), here=False)
-            if current and current != previous:
-                if previous and not (
-                    current.here and set(previous.rooms) <= set(current.rooms)
-                ):
-                    current = replace(current, reason=reason)
-                effects.append(Notify(current))
+        """Take the people of a forgotten member offline."""
+        key = self._keys_by_name.pop(name, None)
+        if key is None:
+            return []
+        offline = [Profile(account=account) for account in self._nodes[key].profiles]
+        effects = self._set_profiles(key, offline)
+        del self._nodes[key]
         return effects
 
-    def _build_user(self, author: AuthorKey, account: str) -> User | None:
-        node = self._nodes[author]
-        profile = node.profiles.get(account)
-        if profile is None or self._state.now >= node.expires_at:
-            return None
-        fields = asdict(profile) | {"claimed": 0, "reason": None}
-        if (
-            self._holders[casefold_name(profile.nick)] != (author, account)
-            or "~" in profile.nick
-        ):
-            fields["nick"] = disambiguated_nick(profile.nick, author)
-        return User(
-            **fields, author=author, node=node.name, reachable=node.expires_at == inf
-        )
+    def handle_register(self, feed: FeedId, batch: Batch | None) -> list[Effect]:
+        """Handle a register's new batch, or its removal if ``batch`` is None."""
+        node = self._nodes.get(feed.author)
+        if node is None:
+            return []  # The register is read once its author becomes a member.
+        if node is self._local:
+            return self._registers.handle_own_batch(feed.epoch, batch) if batch else []
 
+        previous = node.registers.pop(feed.epoch, {})
+        updated = {account: Profile(account=account) for account in previous}
+        if batch is not None:
+            node.registers[feed.epoch] = profiles_in(batch)
+            updated |= node.registers[feed.epoch]
+        # A person who came back can be in two registers until both updates arrive.
+        for _, profiles in sorted(node.registers.items()):
+            for account in profiles.keys() & updated.keys():
+                if profiles[account].state:
+                    updated[account] = profiles[account]
+        return self._set_profiles(feed.author, updated.values())
 
-class Presence(Roster):
-    """The roster, plus the local users and the registers that publish them."""
+    def _refresh_node(self, key: AuthorKey) -> list[Effect]:
+        """Refresh a node's people now, and again when its grace period ends."""
+        node = self._nodes.get(key)
+        if node is None:
+            return []
+        effects: list[Effect] = []
+        remaining = node.expires_at - self._state.now
+        if remaining > 0:
+            effects += self._state.call_later(remaining, self._refresh_node, key)
+        for profile in node.profiles.values():
+            effects += self._report(key, profile, reason=None)
+        return effects
 
-    def __init__(self, state: ChatState) -> None:
-        super().__init__(state)
-        self._max_users = state.config.max_local_users
-        self._local_profiles = self._nodes[self._local_key].profiles
-        self._speakers: dict[str, float] = {}
-        """The time at which each speaker expires unless they send another message."""
-        self._previous_claims: dict[tuple[str, str], int] = {}
-        """Claim times from before this node restarted, by account and casefolded
-        nick."""
-        self._unpublished: dict[str, Profile] = {}
-        """Changed profiles that have not been published yet."""
-        self._writers: dict[int, Author] = {}
-        self._first_seq = 0
-        """The sequence number at which this process started writing its registers."""
-        self._stale: set[int] = set()
-        """Our registers for which other nodes hold a batch from another process."""
-        self._contested: set[int] = set()
-        """Registers that have been stale at some point."""
-        self._published_at = -inf
-        self._has_left = False
+    # --- Local people -----------------------------------------------------------------
 
-    def account_of(self, nick: str) -> str | None:
+    def validate_session(self, person: PersonId, session: SessionState) -> SessionState:
         """
-        Return the account of the local user who is logged in with this nick, if any.
-        """
-        account = self._local_account_for(nick)
-        return None if account in self._speakers else account
-
-    def validate_session(self, session: Profile) -> Profile:
-        """
-        Return a session in normalized form.
+        Return the state of a local person's session in normalized form.
 
         Raises:
-            UsageError: A field is invalid, or the user would be in too many rooms.
-            RefusedError: Another local user has the nick, or the node is full.
+            UsageError: A field is invalid, or the person would be in too many rooms.
+            RefusedError: The person is not on this node, or the node is full.
         """
-        session = replace(
-            session,
-            account=_validate_account(session.account),
-            rooms=tuple(dict.fromkeys(map(room_name, session.rooms))),
-            away=session.away and _validate_note("the away message", session.away),
-            nick=validate_nick(session.nick),
-            real=_validate_note("the real name", session.real),
-        )
-        self._account_to_evict(session)
-        rooms = {
-            *session.rooms,
-            *self._local_profiles.get(session.account, Profile("")).rooms,
-        }
-        size = sum(len(room.encode()) + 2 for room in rooms)
-        if size > MAX_ROOMS_BYTES or len(rooms) > MAX_JOINED_ROOMS:
-            raise UsageError(
-                f"you are in too many rooms (at most {MAX_JOINED_ROOMS} rooms and"
-                f" {MAX_ROOMS_BYTES} bytes of room names)"
-            )
-        return session
+        account = self._people.local_account(person)
+        if account is None:
+            nick = self._people.get(person).nick
+            raise UnknownPersonError(f"{nick} has no account on this node")
+        if not self._has_slot_for(account) and not self._speakers:
+            limit = self._state.config.max_local_users
+            raise RefusedError(f"this node has reached its limit of {limit} users")
+        return validate_state(session, self._local_profile(account).rooms)
 
-    def handle_sessions_changed(self, changed: events.SessionsChanged) -> list[Effect]:
-        """Merge a user's sessions into one profile. A refused login is ignored."""
-        account, sessions = changed.account, changed.sessions
-        nick = changed.nick or self._local_profiles.get(account, Profile(account)).nick
-        if not (sessions and nick):
-            return self._update(Profile(account), changed.reason) + self._publish()
-        user = Profile(
-            account,
-            nick,
-            rooms=tuple(
-                sorted({room for session in sessions for room in session.rooms})
-            ),
-            away=None
-            if None in (session.away for session in sessions)
-            else sessions[0].away,
-            real=next((session.real for session in sessions if session.real), ""),
-            bot=any(session.bot for session in sessions),
-            modes=_modes("".join(session.modes for session in sessions)),
-        )
-        try:
-            return self._log_in(user, changed.reason)
-        except RefusedError:
+    def handle_sessions_changed(self, changed: SessionsChanged) -> list[Effect]:
+        """Combine a person's sessions into one profile, or take the person offline."""
+        # A removed person no longer has a local account, but still has to go offline.
+        account = self._people.account_on(changed.person, self._state.local_key)
+        if account is None or self._has_left:
             return []
+        if not changed.sessions:
+            return self._go_offline(account, changed.reason)
+
+        effects: list[Effect] = []
+        if not self._has_slot_for(account):
+            if not self._speakers:
+                return []
+            effects += self._update(Profile(account=next(iter(self._speakers))))
+        profile = self._local_profile(account)
+        was_speaker = self._speakers.pop(account, None) is not None
+        if was_speaker or profile.state is None:
+            profile = replace(profile, since_ms=clamp_wall_ms(self._state.wall_ms))
+        profile = replace(profile, state=combine_sessions(changed.sessions))
+        effects += self._update(profile, changed.reason)
+        return effects + self._registers.publish()
 
     def log_all_out(self) -> list[Effect]:
-        """
-        Log out every user and refuse further logins, because this node is leaving.
-        """
+        """Take every local person offline for good, because this node is leaving."""
         self._has_left = True
-        effects = [
-            effect
-            for name in [*self._local_profiles]
-            for effect in self._update(Profile(name))
-        ]
-        return effects + self._write_registers()
+        effects: list[Effect] = []
+        for account in list(self._local.profiles):
+            effects += self._update(Profile(account=account))
+        return effects + self._registers.close()
 
     def kick(
-        self, account: str, room: RoomName, reason: str, at_ms: int
+        self, person: PersonId, room: RoomName, reason: str, at_ms: int
     ) -> list[Effect]:
-        """
-        Remove a local user from a room because of a kick that was sent at ``at_ms``.
-
-        Publishing is delayed, so that other nodes see the kick, with its author and
-        reason, before they see the user leave.
-        """
-        user = self._local_profiles.get(account)
-        if user is None or room not in user.rooms or at_ms < user.since_ms:
-            return []  # This may be an old kick that was delivered again.
-        self._published_at = self._state.now
-        effects = self._update(user.without_room(room), reason)
-        return [Notify(events.Kicked(account, room)), *effects, *self._publish()]
-
-    def record_speaker(self, request: events.SayRequest) -> list[Effect]:
-        """
-        List a sender who is not logged in as present for a while, if there is room.
-        """
-        linger, account = self._state.config.speaker_linger, casefold_name(request.nick)
-        previous = self._local_profiles.get(account, Profile(account))
-        fits = (
-            account in self._speakers
-            if previous.nick
-            else len(self._local_profiles) < self._max_users
-        )
-        if linger <= 0 or not fits or self.account_of(request.nick):
+        """Remove a person from a room, if local, for a kick sent at time ``at_ms``."""
+        account = self._people.local_account(person)
+        if account is None:
             return []
-        room = [] if request.room.startswith("@") else [room_name(request.room)]
-        user = replace(
-            previous, nick=request.nick, rooms=tuple(sorted({*previous.rooms, *room}))
-        )
-        try:
-            effects = (
-                [] if user == previous else self._log_in(self.validate_session(user))
-            )
-        except UsageError:
+        profile = self._local_profile(account)
+        if profile.state is None or room not in profile.rooms:
             return []
+        if at_ms < profile.since_ms:
+            return []  # This is an old kick that was delivered again.
+        # Other nodes should see the kick, with its author, before the person leaves.
+        self._registers.postpone()
+        profile = replace(profile, state=profile.state.without_room(room))
+        effects = self._update(profile, reason)
+        return [Notify(Kicked(person, room)), *effects, *self._registers.publish()]
+
+    def record_speaker(
+        self, person: PersonId, conversation: Conversation
+    ) -> list[Effect]:
+        """List a sender who has no session as online for a while, if there is room."""
+        linger = self._state.config.speaker_linger
+        account = self._people.local_account(person)
+        # Coming online would reveal who wrote in a private room.
+        if account is None or linger <= 0 or isinstance(conversation, PrivateRoom):
+            return []
+        if self._has_left or self.has_session(person):
+            return []
+        if not self._has_slot_for(account):
+            return []
+
+        profile = self._local_profile(account)
+        rooms = {conversation.name} if isinstance(conversation, PublicRoom) else set()
+        effects: list[Effect] = []
+        if profile.state is None or not rooms.issubset(profile.rooms):
+            state = SessionState(rooms=tuple(sorted(rooms.union(profile.rooms))))
+            try:
+                validate_state(state, other_rooms=())
+            except UsageError:
+                return []
+            since_ms = profile.since_ms or clamp_wall_ms(self._state.wall_ms)
+            effects += self._update(replace(profile, state=state, since_ms=since_ms))
+            effects += self._registers.publish()
         self._speakers[account] = self._state.now + linger
         return effects + self._expire_speaker(account)
 
-    def _expire_speaker(self, account: str) -> list[Effect]:
-        """Remove a speaker whose time is up, or schedule the next check."""
+    def _expire_speaker(self, account: AccountId) -> list[Effect]:
+        """Take a speaker offline if their time is up, or schedule the next check."""
         if account not in self._speakers:
             return []
-        if (remaining := self._speakers[account] - self._state.now) > 0:
+        remaining = self._speakers[account] - self._state.now
+        if remaining > 0:
             return self._state.call_later(remaining, self._expire_speaker, account)
-        return self._update(Profile(account)) + self._publish()
+        return self._go_offline(account, reason=None)
 
-    def handle_register(self, feed: FeedId, batch: Batch | None) -> list[Effect]:
-        """
-        Handle a register's new batch, or its removal if ``batch`` is None.
+    def _local_profile(self, account: AccountId) -> Profile:
+        return self._local.profiles.get(account) or Profile(account=account)
 
-        One of our own registers comes from before a restart, or from another process
-        with our identity. We keep the claim times of its nicks and then overwrite it.
-        """
-        author, epoch = feed
-        if author != self._local_key or batch is None:
-            return self._read_register(feed, batch)
-        last_written = (
-            self._writers[epoch].next_seq - 1 if epoch in self._writers else 0
-        )
-        if self._first_seq <= batch.last < last_written:
-            return []  # A neighbor sent us an outdated batch of our own.
+    def _has_slot_for(self, account: AccountId) -> bool:
+        profiles = self._local.profiles
+        return account in profiles or len(profiles) < self._state.config.max_local_users
+
+    def _go_offline(self, account: AccountId, reason: str | None) -> list[Effect]:
+        effects = self._update(Profile(account=account), reason)
+        return effects + self._registers.publish()
+
+    def _update(self, profile: Profile, reason: str | None = None) -> list[Effect]:
+        """Store a local profile. ``reason`` applies if the person leaves anything."""
+        previous = self._local_profile(profile.account)
+        if profile == previous:
+            return []
+        if profile.state is None:
+            self._speakers.pop(profile.account, None)
+        if profile.state is None or not set(previous.rooms) <= set(profile.rooms):
+            profile = replace(profile, reason=truncate_note(reason))
+        self._registers.update(profile)
+        return self._set_profiles(self._state.local_key, [profile])
+
+    # --- The combined view ------------------------------------------------------------
+
+    def _set_profiles(
+        self, key: AuthorKey, profiles: Iterable[Profile]
+    ) -> list[Effect]:
+        known = self._nodes[key].profiles
         effects: list[Effect] = []
-        for account, previous in _profiles_in(batch).items():
-            user = self._local_profiles.get(account)
-            if user and casefold_name(user.nick) == casefold_name(previous.nick):
-                claimed = min(user.claimed, previous.claimed)
-                effects += self._update(replace(user, claimed=claimed))
-            elif previous.nick and len(self._previous_claims) < 2 * self._max_users:
-                self._previous_claims.setdefault(
-                    (account, casefold_name(previous.nick)), previous.claimed
-                )
-        # An attacker with our key could try to exhaust the sequence numbers.
-        if last_written <= batch.last < MAX_SEQ // 2:
-            writer = self._writer(epoch)
-            writer.next_seq = max(writer.next_seq, batch.last + 1)
-            if epoch in self._contested:
-                effects += self._state.call_later(
-                    CONTESTED_REPUBLISH_INTERVAL, self._publish, epoch
-                )
+        for profile in profiles:
+            if profile.state is None:
+                known.pop(profile.account, None)
             else:
-                self._contested.add(epoch)
-                self._stale.add(epoch)
-        return effects + self._publish()
+                known[profile.account] = profile
+            effects += self._report(key, profile, profile.reason)
+        return effects
 
-    def _local_account_for(self, nick: str) -> str | None:
-        """Return the local account that uses this nick, including speakers."""
-        claims = self._claims.get(casefold_name(nick), ())
-        return next(
-            (name for author, name in claims if author == self._local_key), None
-        )
+    def _report(
+        self, key: AuthorKey, profile: Profile, reason: str | None
+    ) -> list[Effect]:
+        """Update one person's presence, and report it if it has changed."""
+        person = self._people.sender_of(key, profile.account)
+        previous = self._listed.get(person)
+        current = self._describe(person, self._nodes[key], profile)
+        if current == previous:
+            return []
+        self._people.set_online(person, is_online=current is not None)
+        if current is None:
+            last = self._listed.pop(person)
+            return [Notify(replace(last, online=False, reason=reason))]
+        self._listed[person] = current
+        if previous and not set(previous.rooms) <= set(current.rooms):
+            return [Notify(replace(current, reason=reason))]
+        return [Notify(current)]
 
-    def _account_to_evict(self, user: Profile) -> str | None:
-        """
-        Return the speaker to evict so that a user can log in, if one must be evicted.
-
-        Raises:
-            RefusedError: Logged-in users occupy the nick or all of the slots.
-        """
-        holder = self._local_account_for(user.nick)
-        if holder and holder != user.account:
-            if holder not in self._speakers:
-                reason = (
-                    "is in use by another user on this node; choose a different nick"
-                )
-                raise RefusedError(f"{user.nick} {reason}")
-            return holder
-        if (
-            user.account in self._local_profiles
-            or len(self._local_profiles) < self._max_users
-        ):
+    def _describe(
+        self, person: PersonId, node: _Node, profile: Profile
+    ) -> Presence | None:
+        state = profile.state
+        if state is None or self._state.now >= node.expires_at:
             return None
-        if not self._speakers:
-            raise RefusedError(
-                f"this node has reached its limit of {self._max_users} users"
-            )
-        return next(iter(self._speakers))
-
-    def _log_in(self, user: Profile, reason: str | None = None) -> list[Effect]:
-        """Add or update a local user, or raise RefusedError."""
-        if self._has_left:
-            raise RefusedError("this node is leaving the cluster")
-        effects = (
-            self._update(Profile(evicted))
-            if (evicted := self._account_to_evict(user))
-            else []
+        return Presence(
+            person=person,
+            node=node.name,
+            rooms=state.rooms,
+            away=state.away,
+            modes=state.modes,
+            username=state.username,
+            since_ms=profile.since_ms,
+            reachable=node.expires_at == inf,
         )
-        previous = self._local_profiles.get(user.account, Profile(user.account))
-        claimed, since_ms, nick = (
-            previous.claimed,
-            previous.since_ms,
-            casefold_name(user.nick),
-        )
-        if nick != casefold_name(previous.nick):
-            claimed = self._previous_claims.pop(
-                (user.account, nick), self._state.tick()
-            )
-        if self._speakers.pop(user.account, None) is not None or not previous.nick:
-            since_ms = self._state.wall_ms
-        user = replace(user, claimed=claimed, since_ms=since_ms, reason=previous.reason)
-        return effects + self._update(user, reason) + self._publish()
-
-    def _update(self, user: Profile, reason: str | None = None) -> list[Effect]:
-        """
-        Store a local profile. ``reason`` applies if the user left a room or logged out.
-        """
-        previous = self._local_profiles.get(user.account, Profile(user.account))
-        if user == previous:
-            return []
-        if not user.nick:
-            self._speakers.pop(user.account, None)
-        if not (user.nick and set(previous.rooms) <= set(user.rooms)):
-            user = replace(user, reason=reason and _truncate_note(reason))
-        self._unpublished[user.account] = user
-        return self._set_profiles(self._local_key, [user])
-
-    def _publish(self, *stale: int) -> list[Effect]:
-        """
-        Publish changes and the ``stale`` registers, as soon as the rate limit allows.
-        """
-        self._stale.update(stale)
-        if not (self._unpublished or self._stale) or self._has_left:
-            return []
-        if (wait := self._published_at + PUBLISH_INTERVAL - self._state.now) > 0:
-            return self._state.call_later(wait, self._publish)
-        return self._write_registers()
-
-    def _write_registers(self) -> list[Effect]:
-        """
-        Sign the registers that changed.
-
-        A user stays in the same register, and appears there one last time after logging
-        out.
-        """
-        self._published_at = self._state.now
-        registers, changed = self._nodes[self._local_key].registers, self._unpublished
-        known = {account for profiles in registers.values() for account in profiles}
-        new = [
-            profile
-            for profile in changed.values()
-            if profile.nick and profile.account not in known
-        ]
-        effects: list[Effect] = []
-        for epoch in REGISTERS:
-            before = registers.get(epoch, {})
-            profiles = {
-                name: changed.get(name, profile) for name, profile in before.items()
-            }
-            while new and len(profiles) < REGISTER_ENTRIES:
-                profiles[new[0].account] = new[0]
-                del new[0]
-            if profiles != before or epoch in self._stale:
-                registers[epoch] = {
-                    name: profile for name, profile in profiles.items() if profile.nick
-                }
-                hlc = self._state.tick()
-                wall_ms = min(max(self._state.wall_ms, 0), MAX_WALL_MS)
-                bodies = map(msgpack.encode, profiles.values() or [Profile("")])
-                entries = [Entry(hlc, wall_ms, (), "user", body) for body in bodies]
-                effects.append(Publish(self._writer(epoch).compose(entries)))
-        self._stale.clear()
-        self._unpublished = {
-            profile.account: profile for profile in new
-        }  # These users wait until a register has a free slot.
-        return effects + self._publish()
-
-    def _writer(self, epoch: int) -> Author:
-        """
-        Return a register's writer. Numbers start at the time, to exceed earlier ones.
-        """
-        if not self._writers:
-            self._first_seq = milliseconds(self._state.tick()) + 2
-        if epoch not in self._writers:
-            self._writers[epoch] = self._state.author.for_register(
-                epoch, self._first_seq
-            )
-        return self._writers[epoch]
-
-
-def _profiles_in(batch: Batch) -> dict[str, Profile]:
-    """Decode a register's profiles by account, skipping any that are invalid."""
-    profiles = {}
-    for entry in batch.entries():
-        if entry.kind == "user" and (profile := try_decode(entry.body, Profile)):
-            with suppress(UsageError):
-                profiles[_validate_account(profile.account)] = replace(
-                    profile,
-                    nick=profile.nick and validate_nick(profile.nick),
-                    rooms=tuple(map(room_name, profile.rooms)),
-                    away=profile.away and _truncate_note(profile.away),
-                    real=_truncate_note(profile.real),
-                    modes=_modes(profile.modes),
-                    reason=profile.reason and _truncate_note(profile.reason),
-                )
-    return profiles
-
-
-def _modes(letters: str) -> str:
-    return "".join(letter for letter in "io" if letter in letters)
-
-
-def _validate_account(name: str) -> str:
-    if not name or not name.isprintable():
-        raise UsageError(
-            "an account name cannot be empty or contain control characters"
-        )
-    if len(name.encode()) > MAX_ACCOUNT_BYTES:
-        raise UsageError(
-            f"the account name is too long (at most {MAX_ACCOUNT_BYTES} bytes)"
-        )
-    return name
-
-
-def _validate_note(label: str, text: str) -> str:
-    """Return the text as a single line, or raise UsageError if it is too long."""
-    if (size := len(text.encode(errors="replace"))) > MAX_NOTE_BYTES:
-        raise UsageError(
-            f"{label} is too long: {size} bytes (at most {MAX_NOTE_BYTES})"
-        )
-    return _truncate_note(text)
-
-
-def _truncate_note(text: str) -> str:
-    """Return the text as a single line of at most ``MAX_NOTE_BYTES``."""
-    line = " ".join(text.replace("\0", " ").splitlines())
-    return line.encode(errors="replace")[:MAX_NOTE_BYTES].decode(errors="ignore")

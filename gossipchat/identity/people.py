@@ -53,6 +53,10 @@ MAX_FORMER_HANDLES = 3
 MAX_LISTED_CLAIMANTS = 8
 """Maximum number of nicks in the error for an ambiguous handle."""
 
+MAX_RESTORATIONS = 4
+"""Number of times that a process insists on the owner's chosen handle. Without a limit,
+two hosts with the same identity would keep overwriting each other's statements."""
+
 UNKNOWN_HANDLE = "unknown"
 UNKNOWN_SUFFIX_DIGITS = 12
 """Length of a placeholder's suffix. There is no list of unknown IDs to compare with."""
@@ -98,6 +102,9 @@ class People:
         """The people who have or had a handle, by skeleton and by being a bot."""
         self._counter = 0
         """The highest ``first_seen`` or ``accepted`` of any record."""
+        self._chosen_handle: str | None = None
+        """The handle that the owner has chosen since this process started, if any."""
+        self._restorations = 0
         self._changed: dict[PersonId, None] = {}
         self._unsaved: dict[PersonId, None] = {}
         self._unpublished: dict[PersonId, None] = {}
@@ -181,6 +188,13 @@ class People:
         """Return a person's devices. An unknown person has none."""
         return self.get(id).devices
 
+    def account_on(self, id: PersonId, device: AuthorKey) -> AccountId | None:
+        """Return the account that a person has or had on a device, if any."""
+        if id == person_id(device, OWNER):
+            return OWNER
+        record = self._records.get(id)
+        return record.statement.account if record and record.device == device else None
+
     def local_account(self, id: PersonId) -> AccountId | None:
         """Return a person's account on this node, or None if remote or removed."""
         if id == self.owner:
@@ -231,6 +245,8 @@ class People:
             handle: A valid handle.
             is_default: Whether the handle applies only if the owner has none yet.
         """
+        if not is_default:
+            self._chosen_handle = handle
         record = self._records.get(self.owner)
         if record is None:
             # If the database was lost, a name that peers still have beats the default.
@@ -285,6 +301,8 @@ class People:
             statement = _with_handle(statement, validate_handle(handle))
         if statement.handle != previous.handle:
             self._require_available(id, statement)
+            if id == self.owner:
+                self._chosen_handle = statement.handle
         self._revise(previous, statement)
         return self._people[id]
 
@@ -335,6 +353,12 @@ class People:
                 return
             record = replace(record, entry=entry)
         self._put(record)
+        if record.id == self.owner:
+            self._restore_chosen_handle(record.statement)
+
+    def republish(self, id: PersonId) -> None:
+        """Include a local person's current statement in the next changes."""
+        self._unpublished[id] = None
 
     def mark_unpublished(self, id: PersonId) -> None:
         """Record that the entry with a local person's statement was not written."""
@@ -357,26 +381,33 @@ class People:
     def take_changes(self) -> Changes:
         """Return the changes since the previous call, and forget them."""
         records = self._records
-        write = PersistPeople(
-            records=tuple(records[id] for id in self._unsaved if id in records),
-            forgotten=tuple(id for id in self._unsaved if id not in records),
-        )
         changes = Changes(
             people=[self.get(id) for id in self._changed],
             statements=[
                 records[id].statement for id in self._unpublished if id in records
             ],
-            write=write if self._unsaved else None,
+            write=self.take_write(),
         )
         self._changed.clear()
-        self._unsaved.clear()
         self._unpublished.clear()
         return changes
+
+    def take_write(self) -> PersistPeople | None:
+        """Return only the changes that have to be persisted, and forget them."""
+        if not self._unsaved:
+            return None
+        records = self._records
+        write = PersistPeople(
+            records=tuple(records[id] for id in self._unsaved if id in records),
+            forgotten=tuple(id for id in self._unsaved if id not in records),
+        )
+        self._unsaved.clear()
+        return write
 
     @property
     def has_changes(self) -> bool:
         """Whether ``take_changes`` would return anything."""
-        return bool(self._changed or self._unsaved)
+        return bool(self._changed or self._unsaved or self._unpublished)
 
     # --- Looking up nicks -------------------------------------------------------------
 
@@ -446,6 +477,14 @@ class People:
 
     def _has_room_for_local_person(self) -> bool:
         return len(self._local) < MAX_LOCAL_PEOPLE
+
+    def _restore_chosen_handle(self, current: NameStatement) -> None:
+        """Outnumber a statement of ours from before the database was lost."""
+        if self._chosen_handle is None or self._chosen_handle == current.handle:
+            return
+        if self._restorations < MAX_RESTORATIONS:
+            self._restorations += 1
+            self._revise(current, _with_handle(current, self._chosen_handle))
 
     def _revise(self, previous: NameStatement, statement: NameStatement) -> None:
         if statement != previous:

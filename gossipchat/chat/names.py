@@ -1,0 +1,124 @@
+"""
+Connect the table of people to the log: read name statements, and publish our own.
+
+Every node keeps the statements that it has seen, regardless of retention. A newcomer,
+however, can learn a name only from an entry that is still in the log. A node therefore
+repeats a statement when retention has deleted its entry. It also repeats the statement
+from time to time while the person is sending, so that the name lasts about as long as
+the messages even if the node never returns.
+"""
+
+from collections.abc import Callable, Iterable, Iterator
+
+from gossipchat.chat.entries import EntryDraft, EntryKind
+from gossipchat.chat.events import Effect
+from gossipchat.chat.state import ChatState
+from gossipchat.effects import Notify
+from gossipchat.identity.handles import suggest_handle
+from gossipchat.identity.person import PersonChanged, PersonId
+from gossipchat.identity.statements import NameStatement
+from gossipchat.log.batch import Batch
+from gossipchat.types import BoundedDict, EntryId
+
+CHECK_INTERVAL = 60.0
+"""Seconds between checks that the log still contains the local people's statements."""
+
+REPEAT_AFTER_SECONDS = 3600.0
+REPEAT_AFTER_ENTRIES = 1000
+"""A person's statement is repeated with their next message after either of these."""
+
+MAX_TRACKED_SENDERS = 2048
+
+
+class Names:
+    """
+    Carries out the changes to ``state.people``.
+
+    Args:
+        state: The shared state of chat.
+        publish: Queues entries for the local feed, and returns the effects of signing.
+    """
+
+    def __init__(
+        self, state: ChatState, publish: Callable[[Iterable[EntryDraft]], list[Effect]]
+    ) -> None:
+        self._state = state
+        self._people = state.people
+        self._publish = publish
+        self._published = BoundedDict[PersonId, tuple[float, int]](MAX_TRACKED_SENDERS)
+        """The time and the feed's position when this process last queued each name."""
+
+    def start(self) -> list[Effect]:
+        """Publish the names that the log lacks, and start checking periodically."""
+        self._people.name_owner(suggest_handle(self._state.name), is_default=True)
+        return self._republish_missing()
+
+    def flush(self) -> list[Effect]:
+        """Persist, publish and report the changes to the table. Call this often."""
+        effects: list[Effect] = []
+        # Signing a statement changes its record again, by giving it an entry.
+        while self._people.has_changes:
+            changes = self._people.take_changes()
+            if changes.write is not None:
+                effects.append(changes.write)
+            effects += [Notify(PersonChanged(person)) for person in changes.people]
+            if changes.statements:
+                effects += self._publish(list(map(self._draft, changes.statements)))
+        return effects
+
+    def read(self, batches: Iterable[Batch]) -> list[Effect]:
+        """
+        Apply the statements in batches that are about to be written.
+
+        The returned effects must precede the write. The names then reach the disk no
+        later than the batches, which will never be fetched again.
+        """
+        for batch in batches:
+            for entry_id, statement in _statements_in(batch):
+                self._people.apply(statement, entry_id)
+        write = self._people.take_write()
+        return [] if write is None else [write]
+
+    def handle_local_write_failed(self, batch: Batch) -> None:
+        """Forget the entries of a batch whose IDs are about to be reused."""
+        for entry_id, statement in _statements_in(batch):
+            person = self._people.sender_of(entry_id.author, statement.account)
+            self._people.mark_unpublished(person)
+        # The failure also discards every entry that was still queued.
+        self._published.clear()
+
+    def repeat_for(self, sender: PersonId) -> list[EntryDraft]:
+        """Return the sender's statement if it is due to accompany a new message."""
+        published = self._published.get(sender)
+        if published is not None:
+            published_at, seq = published
+            is_recent = self._state.now - published_at < REPEAT_AFTER_SECONDS
+            if is_recent and self._state.author.next_seq - seq < REPEAT_AFTER_ENTRIES:
+                return []
+        record = self._people.record(sender)
+        return [] if record is None else [self._draft(record.statement)]
+
+    def _republish_missing(self) -> list[Effect]:
+        for record in self._people.local_records():
+            if record.entry is None or not self._is_retained(record.entry):
+                self._people.republish(record.id)
+        return self._state.call_later(CHECK_INTERVAL, self._republish_missing)
+
+    def _is_retained(self, entry: EntryId) -> bool:
+        feeds = self._state.log.feeds_of(entry.feed)
+        return any(feed.holds(entry.seq) for feed in feeds)
+
+    def _draft(self, statement: NameStatement) -> EntryDraft:
+        state = self._state
+        person = self._people.sender_of(state.local_key, statement.account)
+        self._published.put(person, (state.now, state.author.next_seq))
+        return EntryDraft(kind=EntryKind.PERSON, body=statement.encode())
+
+
+def _statements_in(batch: Batch) -> Iterator[tuple[EntryId, NameStatement]]:
+    for seq, entry in enumerate(batch.entries(), batch.first):
+        if entry.kind != EntryKind.PERSON:
+            continue
+        statement = NameStatement.decode(entry.body)
+        if statement is not None:
+            yield EntryId(*batch.signed, seq), statement

@@ -1,0 +1,88 @@
+"""The values and events that describe who is online."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Annotated
+
+from msgspec import Meta, Struct
+from msgspec.structs import replace
+
+from gossipchat.identity.person import OWNER, CheckedAccountId, PersonId
+from gossipchat.types import NodeName, RoomName
+
+MAX_JOINED_ROOMS = 128
+"""Maximum number of public rooms that a person can be in."""
+
+
+class SessionState(Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """A person's state in one client, or the combined state of all of their clients."""
+
+    rooms: Annotated[tuple[RoomName, ...], Meta(max_length=MAX_JOINED_ROOMS)] = ()
+    """The public rooms. Presence is public, so it never lists private rooms."""
+    away: str | None = None
+    """The away message, or None if the person is not away."""
+    modes: str = ""
+    """IRC user modes: ``B`` marks a program, ``i`` hides the person from searches, and
+    ``o`` marks a node operator."""
+    username: str = ""
+    """The name that an IRC guest gave in the USER command."""
+
+    def without_room(self, room: RoomName) -> SessionState:
+        """Return a copy in which the person has left the room."""
+        return replace(self, rooms=tuple(name for name in self.rooms if name != room))
+
+
+class Profile(Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """The body of a ``presence`` entry: the state of one account on the author's node."""
+
+    account: CheckedAccountId = OWNER
+    state: SessionState | None = None
+    """None if the person has gone offline."""
+    since_ms: Annotated[int, Meta(ge=0, le=2**53)] = 0
+    reason: str | None = None
+    """The reason that the person gave when they last left a room or went offline."""
+
+    @property
+    def rooms(self) -> tuple[RoomName, ...]:
+        """The rooms that the person is in."""
+        return self.state.rooms if self.state else ()
+
+
+class Presence(SessionState, frozen=True, kw_only=True):
+    """The state of a person who is online. Each change is reported in a ``Notify``."""
+
+    person: PersonId
+    node: NodeName
+    since_ms: int = 0
+    """The time at which the person came online, according to their node's clock."""
+    reachable: bool = True
+    """Whether this node considers the person's node alive."""
+    online: bool = True
+    """False in the notification that the person has gone offline."""
+    reason: str | None = None
+    """Set only in the notification that the person has left a room or gone offline."""
+
+
+class Kicked(Struct, frozen=True):
+    """A notification that a local person was kicked from a public room."""
+
+    person: PersonId
+    room: RoomName
+
+
+class SessionsChanged(Struct, frozen=True, kw_only=True):
+    """
+    The sessions of a local person have changed. With none, the person goes offline.
+
+    The caller has checked each session with ``Roster.validate_session``.
+    """
+
+    person: PersonId
+    sessions: Sequence[SessionState] = ()
+    reason: str | None = None
+    """The reason to show if this change makes the person leave a room or go offline."""
+
+
+class PeopleEdited(Struct, frozen=True):
+    """A local user has changed ``People``, and the changes have to be carried out."""
