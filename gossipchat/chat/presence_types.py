@@ -34,7 +34,7 @@ class SessionState(Struct, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class Profile(Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """The body of a ``presence`` entry: the state of one account on the author's node."""
+    """The body of a ``presence`` entry: the state of one account on a node."""
 
     account: CheckedAccountId = OWNER
     state: SessionState | None = None
