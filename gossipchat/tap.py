@@ -11,7 +11,6 @@ service. Nothing in this module may therefore open a socket or the database.
 
 from __future__ import annotations
 
-import getpass
 import os
 import shlex
 import textwrap
@@ -24,7 +23,6 @@ from twisted.application.service import IService
 from twisted.python import usage
 
 from gossipchat import __version__
-from gossipchat.chat.messages import clean_nick
 from gossipchat.client.connection import DATA_DIR_ENV_VAR, default_data_dir
 from gossipchat.errors import RefusedError, UsageError
 from gossipchat.locks import DATA_DIR_LOCK, is_locked
@@ -58,7 +56,7 @@ FLAGS = ("open", "no-chat", "replay")
 ALL_TABLES = ("tag", *TABLES)
 """The names in the configuration file whose values must be tables."""
 
-INVITE_OPTIONS = ("listen", "seed", "label", "name", "nick")
+INVITE_OPTIONS = ("listen", "seed", "label", "name")
 """The options that ``gossipchat invite`` and ``accept`` save in the data directory."""
 
 HELP_SECTIONS = {
@@ -193,7 +191,8 @@ class Options(usage.Options):
          " each other, which prevents clusters from merging by accident."],
         ["profile", None, None, "Timing profile for failure detection and gossip."
          " Default: lan."],
-        ["nick", None, None, "Your nick in the chat. Default: your login name."],
+        ["nick", None, None, "Your nick in the chat. Default: the nick that you last"
+         " had; at first your login name, or the node's name on a server."],
         ["irc", None, None, "Where to serve IRC clients. Default: tcp:6667, or a free"
          " port if that is in use."],
         ["web", None, None, "Where to serve the web UI. Default: tcp:8080, or a free"
@@ -379,9 +378,10 @@ def build_settings(
         data_dir = default_data_dir()
     options |= _read_invite_options(data_dir, overridden=options)
 
+    is_overridden = bool(os.environ.get(DATA_DIR_ENV_VAR))
     values: dict[str, Any] = {
         "data": data_dir,
-        "nick": _default_nick(),
+        "is_main_node": data_dir == default_data_dir() and not is_overridden,
         "proxy": ProxyConfig.from_environment(os.environ),
     }
     for name, value in options.items():
@@ -428,14 +428,6 @@ def _make_frontends(
         from gossipchat.frontends.metrics import MetricsFrontend
 
         yield MetricsFrontend(node, settings.metrics, settings.data, reactor)
-
-
-def _default_nick() -> str:
-    """Derive a valid nick from the login name."""
-    try:
-        return clean_nick(getpass.getuser()).lstrip("#:~?") or "user"
-    except (KeyError, OSError):
-        return "user"
 
 
 # --- Files ----------------------------------------------------------------------------

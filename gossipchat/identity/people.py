@@ -61,6 +61,10 @@ UNKNOWN_HANDLE = "unknown"
 UNKNOWN_SUFFIX_DIGITS = 12
 """Length of a placeholder's suffix. There is no list of unknown IDs to compare with."""
 
+MAX_WARNINGS = 5
+"""Maximum number of warnings about clashes, and separately about changed keys."""
+
+_KINDS_THAT_RENAME = (PersonKind.OWNER, PersonKind.ACCOUNT)
 _FINGERPRINT_DOMAIN = b"gossipchat fingerprint 1\0"
 
 
@@ -229,6 +233,24 @@ class People:
             record
             for record in records
             if record.entry is None or not self._has_lapsed(record.id)
+        ]
+
+    def warnings(self) -> list[str]:
+        """Describe the disputed handles that this node's user should deal with."""
+        local = (self._people[id] for id in self._local if not self._has_lapsed(id))
+        clashes = [
+            _describe_clash(person)
+            for person in local
+            if person.nick != person.handle and person.kind in _KINDS_THAT_RENAME
+        ]
+        changed = [
+            person
+            for person in self._people.values()
+            if person.has_changed_key and not self._has_lapsed(person.id)
+        ]
+        return [
+            *clashes[:MAX_WARNINGS],
+            *map(describe_changed_key, changed[:MAX_WARNINGS]),
         ]
 
     def memory_usage(self) -> MemoryUsage:
@@ -653,6 +675,20 @@ def describe_changed_key(person: Person) -> str:
         f"{person.handle} has a new key: their node was reinstalled, or someone else is"
         " using the name. Compare safety numbers with"
         f" `gossipchat verify {person.nick}`, and add --accept if they match"
+    )
+
+
+def _describe_clash(person: Person) -> str:
+    problem = (
+        f"someone else also uses the nick {person.handle}, so it is shown as"
+        f" {person.nick}"
+    )
+    if person.kind is not PersonKind.OWNER:
+        return f"{problem}; that account should choose another nick"
+    return (
+        f"{problem}; choose another with `gossipchat nick`. If you have reinstalled"
+        f" this node, run `gossipchat verify {person.handle} --accept` here, and ask"
+        " your contacts to do the same"
     )
 
 

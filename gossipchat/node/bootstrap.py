@@ -8,12 +8,15 @@ from random import Random
 
 from gossipchat import __version__
 from gossipchat.chat.messages import AuthorIntroduction
+from gossipchat.identity.handles import validate_handle
+from gossipchat.identity.people import People
 from gossipchat.log.feed import Author
 from gossipchat.membership import identity
 from gossipchat.membership.machine import Membership
 from gossipchat.membership.members import LocalNode
 from gossipchat.net.connections import wall_ms
 from gossipchat.net.transport import Transport
+from gossipchat.node.default_handle import default_handle, personal_login
 from gossipchat.node.settings import NO_DATA_DIR, NodeSettings
 from gossipchat.peer import Peer
 from gossipchat.replication.machine import Replication
@@ -72,7 +75,6 @@ def make_peer(
         name=local_node.name,
         last=_end_of_previous_feed(transport.key, stored),
         program=__version__,
-        nick=settings.nick,
     )
     chat = Chat(
         author,
@@ -82,7 +84,24 @@ def make_peer(
         random_bytes=os.urandom,
         log=replication,
     )
+    _name_owner(chat.people, settings, local_node.name, transport.key)
     return Peer(membership, replication, chat, routing)
+
+
+def _name_owner(
+    people: People, settings: NodeSettings, name: NodeName, key: AuthorKey
+) -> None:
+    if settings.nick is not None:
+        people.name_owner(validate_handle(settings.nick))
+        return
+    handle = default_handle(
+        login=personal_login(),
+        is_main_node=settings.is_main_node,
+        node_name=name,
+        is_name_chosen=settings.name is not None,
+        key=key,
+    )
+    people.name_owner(handle, is_default=True)
 
 
 def _make_local_node(

@@ -188,7 +188,6 @@ class InviteManager(Struct):
             # Raises if this host has no address that other hosts could reach.
             resolve_local_addresses((ALL_INTERFACES, port), None)
             options["listen"] = f"{ALL_INTERFACES}:{port}"
-        options["nick"] = self.settings.nick
         if self.settings.name:
             options["name"] = self.settings.name
         return options

@@ -660,6 +660,7 @@ class RunningMember:
                 *self._reachability_warnings(),
                 *self._storage_warnings(),
                 *memory_warnings(memory),
+                *(self.peer.chat.people.warnings() if self.has_chat else ()),
             ),
             uptime_s=self._reactor.seconds() - self._opened_at,
             counts=dict(sorted(counts.items())),

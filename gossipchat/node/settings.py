@@ -14,8 +14,8 @@ from importlib import import_module
 from pathlib import Path
 from typing import Any, NamedTuple, Self
 
-from gossipchat.chat.messages import validate_nick
 from gossipchat.errors import ConfigError, RefusedError, UsageError
+from gossipchat.identity.handles import validate_handle
 from gossipchat.membership.identity import MAX_NAME_BYTES, RESERVED_TAGS
 from gossipchat.net.config import ProxyConfig
 from gossipchat.routing.events import Reachable
@@ -121,7 +121,10 @@ class NodeSettings:
     label: str = ""
     profile: str = "lan"
     tags: Mapping[str, str] = field(default_factory=dict)
-    nick: str = "user"
+    nick: str | None = None
+    """The owner's handle, or None to keep the current one."""
+    is_main_node: bool = False
+    """Whether the node uses the user's standard data directory."""
     irc: str | None = None
     web: str | None = None
     metrics: str = "none"
@@ -147,7 +150,8 @@ class NodeSettings:
         if self.name is not None:
             _check_name(self.name)
         _check_label(self.label)
-        validate_nick(self.nick)
+        if self.nick is not None:
+            validate_handle(self.nick)
         check_tags(self.tags)
         for tag in RESERVED_TAGS:
             if tag in self.tags:
