@@ -135,6 +135,11 @@ class Entry(Struct, frozen=True):
         return self.erasure is not None
 
     @property
+    def published_key(self) -> bytes | None:
+        """The deletion key in this entry, if it is a deletion or has been erased."""
+        return self.deletes if self.erasure is None else self.erasure.deletion_key
+
+    @property
     def growth_when_erased(self) -> int:
         """The bytes that erasing would add, which it does if the body is very short."""
         if self.lock is None or self.erasure is not None:

@@ -134,9 +134,15 @@ class FloorRaised(Struct, frozen=True):
     tip: bytes
 
 
+class BatchesErased(Struct, frozen=True):
+    """The store has erased deleted bodies, so these encodings are out of date."""
+
+    originals: tuple[bytes, ...]
+
+
 LinkEvent = LinkOpened | LinkSilent | LinkEnded | DialFailed | Drained
 NetworkInput = FrameReceived | FramesReceived | DatagramMessage
-StoreEvent = Loaded | CorruptionFound | Salvaged | FloorRaised
+StoreEvent = Loaded | CorruptionFound | Salvaged | FloorRaised | BatchesErased
 ChatEvent = (
     shared.Publish
     | shared.BatchesPersisted

@@ -501,6 +501,8 @@ class BatchCache:
         """Create an empty cache with limits for persisted and pending batches."""
         self.batches: dict[bytes, EncodedBatch] = {}
         self.pending: set[bytes] = set()
+        # The pending batches that are evicted as soon as they are persisted.
+        self._invalidated: set[bytes] = set()
         self._pending = Budget[AuthorKey, bytes]("pending_batches", max_pending_bytes)
         self._persisted = Budget[AuthorKey, bytes](
             "batch_cache", max_bytes, is_cache=True
@@ -555,6 +557,9 @@ class BatchCache:
         """Record that a batch is on disk, and evict batches if the cache is full."""
         if encoded not in self.pending:
             return
+        if encoded in self._invalidated:
+            self.remove(encoded)
+            return
         self.pending.remove(encoded)
         author = self.batches[encoded].feed.author
         self._pending.release(author, encoded)
@@ -562,12 +567,20 @@ class BatchCache:
         for _, evicted in self._persisted.evict():
             self.remove(evicted)
 
+    def invalidate(self, encoded: bytes) -> None:
+        """Evict a batch that has changed on disk, as soon as it is not pending."""
+        if encoded in self.pending:
+            self._invalidated.add(encoded)
+        else:
+            self.remove(encoded)
+
     def remove(self, encoded: bytes) -> None:
         """Remove a batch if it is cached."""
         batch = self.batches.pop(encoded, None)
         if batch is None:
             return
         self.pending.discard(encoded)
+        self._invalidated.discard(encoded)
         self._pending.release(batch.feed.author, encoded)
         self._persisted.release(batch.feed.author, encoded)
         batches = self._by_feed[batch.feed]

@@ -456,6 +456,9 @@ class Replication:
             case events.FloorRaised():
                 for raised in self._inventory.current_floors(event):
                     self._raise_floor(raised.feed, raised.floor, raised.tip)
+            case events.BatchesErased(originals):
+                for encoded in originals:
+                    self._inventory.cache.invalidate(encoded)
             case events.Salvaged():
                 return self._coalesce(self._salvage(event.batches, now))
         return []

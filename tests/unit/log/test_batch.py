@@ -28,15 +28,24 @@ FEED = Author(PRIVATE_KEY, epoch=0xFEDCBA9876543210).feed
 AUTHOR = FEED.author
 
 ENTRY = Entry(hlc=5, wall_ms=6, after=(), kind="say", body=b"hi")
-FIELDS = {
-    "version": 1,
+FIELDS: dict[str, object] = {
     "hlc": 5,
     "wall_ms": 6,
     "after": [],
     "kind": "say",
-    "body": b"hi",
+    "target": None,
+    "lock": None,
+    "deletes": None,
 }
-CONTENT = packb(list(FIELDS.values()))
+HEADER = packb(list(FIELDS.values()))
+
+
+def content_with(header: bytes, body: bytes = b"hi") -> bytes:
+    """Encode an entry that is not erased, without any checks."""
+    return pack(">BH", 0, len(header)) + header + body
+
+
+CONTENT = content_with(HEADER)
 PREV = b"p" * 32
 BATCH = sign_batch(PRIVATE_KEY, FEED, first=3, prev=PREV, contents=[CONTENT] * 2)
 
@@ -47,7 +56,7 @@ def encode_by_hand(
     """Encode a batch as docs/reference/wire-format.md describes, without any checks."""
     count = len(contents)
     header = pack(
-        ">B32sQQH32s64s", 1, AUTHOR, FEED.epoch, first, count, prev, signature
+        ">B32sQQH32s64s", 2, AUTHOR, FEED.epoch, first, count, prev, signature
     )
     return header + b"".join(pack(">I", len(content)) + content for content in contents)
 
@@ -64,8 +73,8 @@ def test_entry_encoding_matches_the_documented_format() -> None:
         body=b"hi",
     )
     assert entry.encode() == bytes.fromhex(
-        f"96 01 cf0102030405060708 cf0000000102030405 91 93 c420{AUTHOR.hex()}"
-        " cfffffffffffffffff cf7fffffffffffffff a3736179 c4026869"
+        f"00 0051 97 cf0102030405060708 cf0000000102030405 91 93 c420{AUTHOR.hex()}"
+        " cfffffffffffffffff cf7fffffffffffffff a3736179 c0 c0 c0 6869"
     )
     assert Entry.decode(entry.encode()) == entry
 
@@ -85,7 +94,6 @@ def entry_ids(*seqs: int) -> list[list[object]]:
 @pytest.mark.parametrize(
     ("field", "invalid_values"),
     [
-        ("version", [2, True]),
         ("hlc", [-1, True, 1.0]),
         ("wall_ms", [-1, MAX_WALL_MS + 1]),
         ("after", [None, {}, [[AUTHOR, 0]], [[AUTHOR, -1, 1]]]),
@@ -93,7 +101,9 @@ def entry_ids(*seqs: int) -> list[list[object]]:
         ("after", [entry_ids(0), entry_ids(2**63), entry_ids(True)]),
         ("after", [entry_ids(1, 2, 3, 4, 5), entry_ids(2, 1), entry_ids(1, 1)]),
         ("kind", ["", "Say", "säy", "say\n", "s" * 33, b"say"]),
-        ("body", ["hi", bytes(MAX_ENTRY_BYTES)]),
+        ("target", [[], *entry_ids(0), [AUTHOR[:31], 0, 1]]),
+        ("lock", [b"", bytes(15), bytes(17), "x" * 16]),
+        ("deletes", [b"", bytes(15), bytes(17)]),
         ("extra", ["one field too many"]),
     ],
 )
@@ -104,34 +114,47 @@ def test_entry_with_an_invalid_field_is_rejected(
     for value in invalid_values:
         fields = {**FIELDS, field: value}
         with pytest.raises(DecodeError):
-            Entry.decode(packb(list(fields.values())))
+            Entry.decode(content_with(packb(list(fields.values())), bytes(32)))
 
 
 @pytest.mark.parametrize(
-    "content",
+    "header",
     [
-        pytest.param(b"\xdc\0\6" + CONTENT[1:], id="overlong-array-header"),
-        pytest.param(b"\x96\1\xcc\5" + CONTENT[3:], id="overlong-integer"),
-        pytest.param(CONTENT + b"\0", id="trailing-byte"),
+        pytest.param(b"\xdc\0\7" + HEADER[1:], id="overlong-array-header"),
+        pytest.param(b"\x97\xcc\5" + HEADER[2:], id="overlong-integer"),
+        pytest.param(HEADER + b"\0", id="trailing-byte"),
         pytest.param(b"", id="empty"),
-        pytest.param(b"\x96", id="truncated"),
-        pytest.param(packb(list(FIELDS.values())[:5]), id="missing-field"),
+        pytest.param(b"\x97", id="truncated"),
+        pytest.param(packb(list(FIELDS.values())[:6]), id="missing-field"),
         pytest.param(b"\xdd\xff\xff\xff\xff", id="huge-array"),
         pytest.param(b"\x81" * 5000, id="nested-maps"),
         pytest.param(b"\x91" * 5000, id="nested-arrays"),
         pytest.param(b"\xd6\xff0000", id="extension-type"),
     ],
 )
-def test_entry_that_is_not_in_the_canonical_encoding_is_rejected(
-    content: bytes,
+def test_header_that_is_not_in_the_canonical_encoding_is_rejected(
+    header: bytes,
 ) -> None:
     """An entry with two encodings would have two hashes."""
+    with pytest.raises(DecodeError):
+        Entry.decode(content_with(header))
+
+
+@pytest.mark.parametrize(
+    "content",
+    [
+        pytest.param(b"\2" + CONTENT[1:], id="unknown-first-byte"),
+        pytest.param(pack(">BH", 0, len(HEADER) + 1) + HEADER, id="header-too-long"),
+        pytest.param(content_with(HEADER, bytes(MAX_ENTRY_BYTES)), id="too-large"),
+    ],
+)
+def test_entry_with_invalid_framing_is_rejected(content: bytes) -> None:
     with pytest.raises(DecodeError):
         Entry.decode(content)
 
 
-def test_encoded_entry_is_limited_to_32_kib() -> None:
-    largest = replace(ENTRY, body=bytes(MAX_ENTRY_BYTES - 12))
+def test_encoded_entry_is_limited_to_48_kib() -> None:
+    largest = replace(ENTRY, body=bytes(MAX_ENTRY_BYTES - 3 - len(HEADER)))
     assert len(largest.encode()) == MAX_ENTRY_BYTES
     assert Entry.decode(largest.encode()) == largest
 
@@ -147,10 +170,11 @@ def test_batch_encoding_hash_chain_and_signature_match_the_documented_format() -
     assert (BATCH.feed, BATCH.first, BATCH.last) == (FEED, 3, 4)
     assert BATCH.entries() == (ENTRY, ENTRY)
 
+    content_hash = sha256(HEADER + sha256(b"hi").digest()).digest()
     tip = PREV
     for seq in (3, 4):
-        prefix = b"gossipchat entry 1\0" + AUTHOR + pack(">QQ", FEED.epoch, seq)
-        tip = sha256(prefix + tip + sha256(CONTENT).digest()).digest()
+        prefix = b"gossipchat entry 2\0" + AUTHOR + pack(">QQ", FEED.epoch, seq)
+        tip = sha256(prefix + tip + content_hash).digest()
     assert verify_batch(BATCH) == tip
 
     message = b"gossipchat seal 1\0" + AUTHOR + pack(">QQQ", FEED.epoch, 3, 4) + tip
@@ -164,7 +188,7 @@ def test_arbitrary_bytes_are_either_rejected_or_decoded_losslessly(
     assert not is_valid_signature(key, noise, b"message")
     with suppress(DecodeError):
         assert Entry.decode(noise).encode() == noise
-    for encoded in (noise, BATCH.encoded[:-3] + noise, b"\1" + noise):
+    for encoded in (noise, BATCH.encoded[:-3] + noise, b"\2" + noise):
         with suppress(DecodeError):
             assert Batch.parse(encoded).encoded == encoded
 
@@ -187,7 +211,7 @@ def test_batch_with_any_flipped_bit_or_a_changed_length_is_rejected() -> None:
         pytest.param(1, GENESIS, [0], id="empty-entry"),
         pytest.param(1, GENESIS, [MAX_ENTRY_BYTES + 1], id="entry-too-large"),
         pytest.param(1, GENESIS, [1] * (MAX_BATCH_ENTRIES + 1), id="too-many-entries"),
-        pytest.param(1, GENESIS, [MAX_ENTRY_BYTES] * 8, id="batch-too-large"),
+        pytest.param(1, GENESIS, [MAX_ENTRY_BYTES] * 6, id="batch-too-large"),
         pytest.param(2, GENESIS, [1], id="genesis-hash-after-the-start"),
         pytest.param(1, PREV, [1, 1], id="no-genesis-hash-at-the-start"),
         pytest.param(0, PREV, [1, 1], id="first-is-zero"),
@@ -208,7 +232,7 @@ def test_batch_that_violates_a_limit_can_be_neither_parsed_nor_signed(
 
 
 @pytest.mark.parametrize(
-    "entry_sizes", [[1] * MAX_BATCH_ENTRIES, [MAX_ENTRY_BYTES] * 7]
+    "entry_sizes", [[1] * MAX_BATCH_ENTRIES, [MAX_ENTRY_BYTES] * 5]
 )
 def test_maximum_size_batch_with_invalid_entries_parses_but_fails_verification(
     entry_sizes: list[int],
