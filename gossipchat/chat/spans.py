@@ -47,7 +47,7 @@ class Mention(_Span, frozen=True, tag="mention"):
 class Here(_Span, frozen=True, tag="here"):
     """The mention ``@here``, which notifies everyone in the conversation."""
 
-    text: str = "@here"
+    text: str
 
 
 class Bold(_Span, frozen=True, tag="bold"):
@@ -172,6 +172,20 @@ def replace_leaves(
             result.append(replace(span, children=children))
         else:
             result.extend(replacement(span))
+    return tuple(result)
+
+
+def replace_text(spans: Iterable[Span], replacement: Callable[[str], Spans]) -> Spans:
+    """Return a copy of the tree in which each ``Text`` outside a link is replaced."""
+    result: list[Span] = []
+    for span in spans:
+        if isinstance(span, Text):
+            result.extend(replacement(span.text))
+        elif isinstance(span, Container) and not isinstance(span, Link):
+            children = replace_text(span.children, replacement)
+            result.append(replace(span, children=children))
+        else:
+            result.append(span)
     return tuple(result)
 
 

@@ -1,0 +1,53 @@
+"""
+Parse the text of a message into spans. See docs/reference/formatting.md for the syntax.
+
+A text is read either as Markdown or, if it contains IRC formatting codes, as IRC text.
+Links and mentions are then found in the parts that are not code. Every step limits its
+work, because any member can send 30 KB of the slowest input that it can find.
+"""
+
+import re
+from collections.abc import Mapping
+
+from gossipchat.chat.markup.irc_codes import has_irc_codes, parse_irc_codes
+from gossipchat.chat.markup.links import LINK_START, add_links
+from gossipchat.chat.markup.markdown import MARKDOWN_SYNTAX, parse_markdown
+from gossipchat.chat.markup.mentions import add_mentions, find_mentions
+from gossipchat.chat.spans import Spans, Text
+from gossipchat.identity.person import PersonId
+
+__all__ = ["find_mentions", "may_have_markup", "parse_markup"]
+
+# Most messages contain none of these, and skip the slower patterns.
+_MARKUP_CHARACTER = re.compile(r"[*_~`\[>@\x02-\x1f]|://|www\.|^ *[-0-9]|mailto:", re.I)
+
+
+def may_have_markup(text: str, mentions: Mapping[str, PersonId]) -> bool:
+    """Return False if a text is certainly plain, so that parsing it costs nothing."""
+    return bool(mentions) or _MARKUP_CHARACTER.search(text) is not None
+
+
+def parse_markup(text: str, mentions: Mapping[str, PersonId]) -> Spans | None:
+    """
+    Parse the text of a message. Every node gets the same result, and none raises.
+
+    Args:
+        text: The text as it was typed.
+        mentions: The result of ``find_mentions`` on the sender's node.
+
+    Returns:
+        The spans, or None if the text has no formatting, links or mentions.
+    """
+    if not may_have_markup(text, mentions):
+        return None
+    plain = (Text(text),)
+    spans: Spans = plain
+    if has_irc_codes(text):
+        spans = parse_irc_codes(text)
+    elif MARKDOWN_SYNTAX.search(text):
+        spans = parse_markdown(text)
+    if LINK_START.search(text):
+        spans = add_links(spans)
+    if mentions or "@" in text:
+        spans = add_mentions(spans, mentions, text)
+    return None if spans == plain else spans

@@ -1,0 +1,253 @@
+"""Tests for parsing the text of a message into spans."""
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+from msgspec import json
+
+from gossipchat.chat.markup import find_mentions, parse_markup
+from gossipchat.chat.markup.links import is_safe_url
+from gossipchat.chat.spans import (
+    Bold,
+    Code,
+    CodeBlock,
+    Color,
+    Here,
+    Italic,
+    Link,
+    List,
+    ListItem,
+    Mention,
+    Quote,
+    Spans,
+    Strikethrough,
+    Text,
+    Underline,
+    mentioned_people,
+    plain_text,
+    walk,
+    with_current_nicks,
+)
+from gossipchat.identity.person import PersonId
+
+ANNA = PersonId("a" * 32)
+OTHER_BERT = PersonId("b" * 32)
+PEOPLE = {"anna": ANNA, "bert~1a2b": OTHER_BERT}
+SITE = "https://w.example/"
+
+
+def parse(text: str) -> Spans:
+    """Parse a text as the receiving node does, with the sender's mentions."""
+    mentions = find_mentions(text, lambda nick: PEOPLE.get(nick.casefold()))
+    spans = parse_markup(text, mentions)
+    return (Text(text),) if spans is None else spans
+
+
+def urls_in(text: str) -> list[str]:
+    return [span.url for span in walk(parse(text)) if isinstance(span, Link)]
+
+
+def only(text: str) -> Spans:
+    return (Text(text),)
+
+
+@pytest.mark.parametrize(
+    ("text", "expected"),
+    [
+        ("a **b** c", (Text("a "), Bold(only("b")), Text(" c"))),
+        ("*a* _b_", (Italic(only("a")), Text(" "), Italic(only("b")))),
+        ("~~**a**~~", (Strikethrough((Bold(only("a")),)),)),
+        ("`*a*`", (Code("*a*"),)),
+        ("\\*a\\*", only("*a*")),
+        ("[docs](https://a.example/)", (Link("https://a.example/", only("docs")),)),
+        (
+            "a\n```py\n  *x*\n\ny\n```\nb",
+            (Text("a"), CodeBlock("  *x*\n\ny", "py"), Text("b")),
+        ),
+        ("```ls -l\npwd```", (CodeBlock("ls -l\npwd"),)),
+        ("- a\n- b", (List((ListItem(only("a")), ListItem(only("b")))),)),
+        ("3. a\nthanks", (List((ListItem(only("a")),), start=3), Text("thanks"))),
+        ("`a`\n  b\n\nc", (Code("a"), Text("\n  b\n\nc"))),
+    ],
+)
+def test_markdown_is_converted_to_spans(text: str, expected: Spans) -> None:
+    assert parse(text) == expected
+
+
+def test_line_after_a_quote_is_not_attributed_to_the_person_quoted() -> None:
+    assert parse("> a\n> b\nno") == (Quote(only("a\nb")), Text("no"))
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        *(
+            "hello",
+            "#lobby is quiet",
+            "# comment *",
+            "<b>a</b> &amp; *",
+            "snake_case_name",
+        ),
+        *("pkg/__init__.py", "2*3*4", "a**b**c", "rm *.o *.a", "\\\\host\\share *"),
+        *(">_<", ">>> 1 * 2", "+ added *", "*", "- ", "```", "*" * 20, "[a]() *"),
+        'Traceback:\n  File "a.py", in __call__\n    f(*args, **kwargs)',
+    ],
+)
+def test_text_that_only_resembles_markdown_is_unchanged(text: str) -> None:
+    assert parse_markup(text, {}) is None
+
+
+@pytest.mark.parametrize(
+    ("before", "path", "after"),
+    [
+        ("see ", "wiki/Mole_(unit)", ""),
+        ("(see ", "a", ")"),
+        ("(see ", "wiki/Mole_(unit)", ")"),
+        ("(It is at ", "b", ".)"),
+        ("[", "c", "]"),
+        ("“", "d", "”"),
+        ("見て ", "e", "。次に"),
+        ("見て", "wiki/東京", "、次に"),
+        ("（", "f", "）"),
+        ("«", "g", "»"),
+        ("", "wiki/L'Aquila", ""),
+        ("", "watch?v=k3Xq9_", ""),
+        ("", "a/_b_/*c*/d", ": read it"),
+        ("**", "h", "**"),
+        ("<", "i", ">"),
+        ("\x02", "j", "\x02"),
+        ("", "k", "\u202egpj.exe"),
+    ],
+)
+def test_link_ends_where_a_reader_expects(before: str, path: str, after: str) -> None:
+    assert urls_in(before + SITE + path + after) == [SITE + path]
+
+
+def test_address_that_starts_with_www_is_a_link() -> None:
+    link = Link("https://www.example.org/a", only("www.example.org/a"))
+
+    assert parse("www.example.org/a.") == (link, Text("."))
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "[a](javascript:alert(1))",
+        "[a](data:text/html,x)",
+        "[a](file:///etc/passwd)",
+        "[a](//host.example)",
+        f"`{SITE}`",
+        "setup.py and README.md",
+    ],
+)
+def test_code_file_names_and_unsafe_urls_are_not_links(text: str) -> None:
+    assert urls_in(text) == []
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        *(
+            "@anna",
+            "Anna: hi",
+            "ask anna.",
+            "(@anna's)",
+            "**@anna**",
+            "@anna.",
+            "_@anna_",
+        ),
+        *("@annaさん", "> @anna", "failed for \x0307anna\x0f", "x " * 2000 + "@anna"),
+    ],
+    ids=lambda text: text[-20:],
+)
+def test_nick_is_a_mention(text: str) -> None:
+    assert mentioned_people(parse(text)) == {ANNA}
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        *("hanna", "@annabel", "anna@example.org", "me@anna", "/home/anna", "`@anna`"),
+        *("```\n@anna\n```", SITE + "@anna", "@anna~ffff", "x " * 2000 + "anna"),
+    ],
+    ids=lambda text: text[-20:],
+)
+def test_nick_inside_a_word_code_url_or_paste_is_not_a_mention(text: str) -> None:
+    assert mentioned_people(parse(text)) == set()
+
+
+def test_here_and_nicks_with_a_suffix_are_mentions() -> None:
+    mention = Mention(person=OTHER_BERT, text="@bert~1a2b")
+
+    assert parse("@here, @bert~1a2b") == (Here("@here"), Text(", "), mention)
+
+
+def test_mention_shows_the_current_nick_whatever_the_sender_typed() -> None:
+    spans = parse_markup("**@boss**", {"boss": ANNA})
+
+    assert spans is not None
+    assert plain_text(with_current_nicks(spans, lambda _person: "anna")) == "@anna"
+
+
+def test_irc_codes_become_styles_and_are_removed_from_the_text() -> None:
+    text = "\x02nightly\x02 \x0304,01failed \x1f*2*\x0f \x11ls\x11\x04ff0000\x16!"
+
+    assert parse(text) == (
+        Bold(only("nightly")),
+        Text(" "),
+        Color(4, only("failed ")),
+        Color(4, (Underline(only("*2*")),)),
+        Text(" "),
+        Code("ls"),
+        Text("!"),
+    )
+
+
+def test_code_block_of_the_maximum_size_is_parsed_whole() -> None:
+    code = "a[*b*] > c\n" * 2700
+
+    assert parse(f"```\n{code}```") == (CodeBlock(code.removesuffix("\n")),)
+
+
+@pytest.mark.parametrize(
+    "unit",
+    [
+        *("*a ", "*a* ", "**_", "[", "[a](", "[a](https://a.b) ", "> ", "> a\n", "- "),
+        *("- a\n", "a*\n\n", "`a` ", "\x02a", "https://a.b/ ", "@here ", "@anna "),
+    ],
+)
+def test_maximum_size_message_gives_a_small_tree_and_loses_no_text(unit: str) -> None:
+    text = unit * (30_000 // len(unit)) + " the end"
+
+    spans = parse(text)
+
+    assert len(list(walk(spans))) < 1500
+    assert plain_text(spans).endswith("the end")
+
+
+def test_deeply_nested_emphasis_gives_a_shallow_tree() -> None:
+    encoded = json.encode(parse("*a " * 150 + "b* " * 150))
+
+    assert encoded.count(b'"children"') < 20
+
+
+@given(
+    st.lists(
+        st.sampled_from(
+            [
+                *"*_~`[]()\\>-+ \n\t\r\x02\x03",
+                *("**", "~~", "```", "> ", "- ", "1. ", "word", "@anna", "@here", SITE),
+            ]
+        ),
+        max_size=30,
+    ).map("".join)
+)
+def test_any_text_gives_valid_spans_that_keep_its_words(text: str) -> None:
+    spans = parse(text)
+
+    assert json.decode(json.encode(spans), type=Spans) == spans
+    assert all(map(is_safe_url, urls_in(text)))
+    assert plain_text(spans).count("word") <= text.count("word")
+    # A link's destination and title, and a code block's language, are not in the text.
+    if "](" not in text and "```" not in text and "~~~" not in text:
+        assert plain_text(spans).count("word") == text.count("word")
