@@ -489,13 +489,16 @@ class Link(TcpConnection):
         self.transport.registerProducer(self, streaming=True)
         self._manager.open[self.number] = self
         self._manager.scheduler.update_flow_control(self)
+        # Older versions have another format for batches. The link still carries
+        # membership's frames, and the node tells its user to upgrade the peer.
+        is_older = hello.version < LINK_VERSION
         self.net.emit(
             events.LinkOpened(
                 link=self.number,
                 peer=self.peer,
                 dialed=self.dialed,
-                has_log=hello.has_log,
-                is_older=hello.version < LINK_VERSION,
+                has_log=hello.has_log and not is_older,
+                is_older=is_older,
             )
         )
         self._manager.cancel_redundant_dial(self)

@@ -122,7 +122,8 @@ RELAY_WITHOUT_CHAT_WARNING = (
 )
 
 OLDER_VERSION_WARNING = (
-    "is running an older version of gossipchat and may miss some messages; upgrade it"
+    "is running an older version of gossipchat with an incompatible log format, so no"
+    " messages are exchanged with it; upgrade it"
 )
 
 

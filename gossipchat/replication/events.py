@@ -31,7 +31,7 @@ class LinkOpened(Struct, frozen=True):
     dialed: bool
     """Whether this node opened the connection."""
     has_log: bool = True
-    """Whether the peer stores logs."""
+    """Whether the peer stores logs, in a format that this node can read."""
     is_older: bool = False
     """Whether the peer speaks an older version of the link protocol."""
 

@@ -20,7 +20,12 @@ from twisted.python.threadpool import ThreadPool
 from zope.interface import implementer
 
 from gossipchat.net.config import NetConfig
-from gossipchat.net.links import export_session_secret, hello_mac, make_tls_context
+from gossipchat.net.links import (
+    LINK_VERSION,
+    export_session_secret,
+    hello_mac,
+    make_tls_context,
+)
 from gossipchat.net.transport import Transport
 from gossipchat.replication.events import FrameReceived, FramesReceived, LinkOpened
 from gossipchat.types import Address, AuthorKey, NodeName
@@ -221,6 +226,7 @@ class LinkClient(RawClient):
     """
 
     is_handshake_complete = False
+    version = LINK_VERSION
 
     def __init__(
         self,
@@ -267,7 +273,7 @@ class LinkClient(RawClient):
                 receiver=self.server.key,
                 is_dialer=True,
             )
-            self.send(Hello(version=1, mac=mac, name=NodeName("mallory")))
+            self.send(Hello(version=self.version, mac=mac, name=NodeName("mallory")))
         self.transport.write(self.data)
 
 

@@ -229,9 +229,6 @@ class DialTests(LinkTestCase):
 
 class HelloTests(LinkTestCase):
     def test_hello_has_the_documented_mac_and_the_current_node_name(self) -> None:
-        """
-        The client uses protocol version 1, so the server reports it as an older peer.
-        """
         bob = self.start_transport(KEY)
         bob.name = NodeName("renamed")
 
@@ -241,8 +238,20 @@ class HelloTests(LinkTestCase):
         message = b"gossipchat link 1\0" + secret + bob.key + client.key + b"\1"
         mac = hmac.digest(KEY, message, "sha256")
         hello = self.reactor.run_until(client.frames)[0]
-        self.assertEqual(hello, Hello(version=2, mac=mac, name=NodeName("renamed")))
-        self.assertTrue(bob.wait_for(LinkOpened)[0].is_older)
+        self.assertEqual(hello, Hello(version=3, mac=mac, name=NodeName("renamed")))
+        self.assertTrue(bob.wait_for(LinkOpened)[0].has_log)
+
+    def test_older_peer_is_reported_and_exchanges_no_logs(self) -> None:
+        class OlderClient(LinkClient):
+            version = 2
+
+        bob = self.start_transport(KEY)
+
+        OlderClient(bob, cluster_key=KEY)
+
+        (opened,) = bob.wait_for(LinkOpened)
+        self.assertTrue(opened.is_older)
+        self.assertFalse(opened.has_log)
 
     def assert_rejected(self, first_bytes: bytes, reason: str, step: float = 0) -> None:
         """Check that a client is rejected and learns nothing from the server."""
@@ -257,14 +266,14 @@ class HelloTests(LinkTestCase):
         self.assertEqual(bob.counters["links.refused"], 1)
 
     def test_hello_with_a_wrong_mac_is_rejected(self) -> None:
-        hello = Hello(version=2, mac=bytes(32), name=NodeName("carol"))
+        hello = Hello(version=3, mac=bytes(32), name=NodeName("carol"))
         self.assert_rejected(encode_frames(hello), "different cluster key")
 
     def test_version_mismatch_is_reported_even_if_the_mac_is_also_wrong(
         self,
     ) -> None:
-        hello = Hello(version=3, mac=bytes(32), name=NodeName("carol"))
-        self.assert_rejected(encode_frames(hello), "link protocol version 3")
+        hello = Hello(version=4, mac=bytes(32), name=NodeName("carol"))
+        self.assert_rejected(encode_frames(hello), "link protocol version 4")
 
     def test_first_frame_that_is_not_a_hello_is_rejected(self) -> None:
         self.assert_rejected(encode_frames(SMALL_FRAME), "a hello frame")

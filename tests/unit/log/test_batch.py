@@ -73,7 +73,7 @@ def test_entry_encoding_matches_the_documented_format() -> None:
         body=b"hi",
     )
     assert entry.encode() == bytes.fromhex(
-        f"00 0051 97 cf0102030405060708 cf0000000102030405 91 93 c420{AUTHOR.hex()}"
+        f"00 0050 97 cf0102030405060708 cf0000000102030405 91 93 c420{AUTHOR.hex()}"
         " cfffffffffffffffff cf7fffffffffffffff a3736179 c0 c0 c0 6869"
     )
     assert Entry.decode(entry.encode()) == entry
