@@ -61,8 +61,8 @@ class Membership:
         rng: The source of all randomness.
         label: The cluster's label, which identity tags are signed for.
         budget: The bytes available for messages in a packet. Must be at least 1,100.
-        stored_members: The members that were persisted before the last restart, most
-            recently seen first. The node tries to reconnect to them.
+        stored_members: The members that were persisted before the last restart, with
+            the most useful first. The node tries to reconnect to them.
 
     Raises:
         UsageError: The encoded tags exceed 512 bytes.

@@ -23,6 +23,7 @@ from twisted.logger import Logger
 from gossipchat.errors import StoreError, UsageError
 from gossipchat.locks import DATA_DIR_LOCK, try_lock
 from gossipchat.membership import events
+from gossipchat.membership.remembered import MAX_MEMBERS, worth_remembering
 from gossipchat.node.async_utils import CoalescedCall, deferred
 from gossipchat.node.settings import NO_DATA_DIR
 from gossipchat.types import Address, AuthorKey, NodeName
@@ -238,26 +239,14 @@ class MemberFile(DelayedFile):
                     path=str(path),
                 )
             saved = _SavedMembership()
-        self._members: dict[str, _SavedMember] = {
-            member.name.decode(errors="surrogateescape"): member
-            for member in saved.members
-        }
+        members = map(_load_member, saved.members)
+        self._members = {member.name: member for member in members}
+        """The members, in the order in which they were first seen."""
         self._counters: dict[str, int] = saved.counters
 
     def open(self) -> tuple[tuple[events.PersistMember, ...], dict[str, int]]:
-        """Return the saved members, most recently seen first, and the counters."""
-        members = [
-            events.PersistMember(
-                name=NodeName(name),
-                address=Address(saved.host, saved.port),
-                key=saved.key,
-                wall_ms=saved.wall_ms,
-                left=saved.left,
-                route=saved.route,
-            )
-            for name, saved in self._members.items()
-        ]
-        members.sort(key=lambda member: -member.wall_ms)
+        """Return the saved members, with the most useful first, and the counters."""
+        members = worth_remembering(list(self._members.values()))
         return tuple(members), dict(self._counters)
 
     def remember(self, changes: Iterable[object]) -> None:
@@ -267,16 +256,11 @@ class MemberFile(DelayedFile):
         for change in changes:
             self.schedule(WRITE_DELAY)
             match change:
-                case events.PersistMember(name, address, key, wall_ms, left, route):
-                    self._members[name] = _SavedMember(
-                        name=name.encode(errors="surrogateescape"),
-                        host=address.host,
-                        port=address.port,
-                        key=key,
-                        wall_ms=wall_ms,
-                        left=left,
-                        route=route,
-                    )
+                case events.PersistMember(name):
+                    self._members[name] = change
+                    # The margin keeps a flood from causing a sort for every member.
+                    if len(self._members) > 2 * MAX_MEMBERS:
+                        self._trim()
                 case events.ForgetMember(name):
                     self._members.pop(name, None)
                 case events.PersistCounter(counter, value):
@@ -285,10 +269,40 @@ class MemberFile(DelayedFile):
                     self._counters[counter] = value
                     self.flush()
 
+    def _trim(self) -> None:
+        members = list(self._members.values())
+        retained = {member.name for member in worth_remembering(members)}
+        self._members = {
+            member.name: member for member in members if member.name in retained
+        }
+
     def _snapshot(self) -> _SavedMembership:
-        return _SavedMembership(
-            members=list(self._members.values()), counters=self._counters
-        )
+        self._trim()
+        members = [_save_member(member) for member in self._members.values()]
+        return _SavedMembership(members=members, counters=self._counters)
+
+
+def _save_member(member: events.PersistMember) -> _SavedMember:
+    return _SavedMember(
+        name=member.name.encode(errors="surrogateescape"),
+        host=member.address.host,
+        port=member.address.port,
+        key=member.key,
+        wall_ms=member.wall_ms,
+        left=member.left,
+        route=member.route,
+    )
+
+
+def _load_member(saved: _SavedMember) -> events.PersistMember:
+    return events.PersistMember(
+        name=NodeName(saved.name.decode(errors="surrogateescape")),
+        address=Address(saved.host, saved.port),
+        key=saved.key,
+        wall_ms=saved.wall_ms,
+        left=saved.left,
+        route=saved.route,
+    )
 
 
 def write_json(path: Path, value: object, sync: bool = False) -> None:

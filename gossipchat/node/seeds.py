@@ -9,7 +9,7 @@ cluster comes up, and two sides of a partition that share a seed find each other
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
-from random import SystemRandom
+from itertools import cycle, islice
 from typing import Any
 
 from msgspec import Struct, field
@@ -102,11 +102,17 @@ class Seeds(Struct):
             await deferLater(self.reactor, delay)
 
     async def try_remembered(self, addresses: Sequence[Address]) -> None:
-        """Try the addresses of members from the previous run until a join succeeds."""
+        """
+        Try the addresses of members from the previous run until a join succeeds.
+
+        The addresses are tried in order, a few at a time.
+        """
         delays = self._retry_delays()
-        sample_size = min(REMEMBERED_PER_ATTEMPT, len(addresses))
-        while addresses and not self._has_joined:
-            for address in SystemRandom().sample(addresses, sample_size):
+        distinct = list(dict.fromkeys(addresses))
+        per_attempt = min(REMEMBERED_PER_ATTEMPT, len(distinct))
+        candidates = cycle(distinct)
+        while distinct and not self._has_joined:
+            for address in islice(candidates, per_attempt):
                 if not self.is_live_at(address):
                     self.join(address)
             await deferLater(self.reactor, next(delays))

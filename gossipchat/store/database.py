@@ -23,7 +23,7 @@ from gossipchat.types import EntryId, Reference
 APPLICATION_ID = 0x67636874
 """The value of ``PRAGMA application_id``, which is "gcht" in ASCII."""
 
-SCHEMA_VERSION = 18
+SCHEMA_VERSION = 19
 """The value of ``PRAGMA user_version``. Increment it whenever the schema changes. There
 are no migrations: a database with an older version is rebuilt from its batches (see
 ``repair``)."""
@@ -180,10 +180,8 @@ SCHEMA = f"""
         WHERE kind = 'room-key';
     CREATE INDEX records_by_payer ON room_records (payer, is_protected);
 
-    -- Members, counters and the names of private rooms, as JSON. For a member, alive is
-    -- the time at which it was last seen alive.
-    CREATE TABLE facts (kind TEXT, key ANY, alive INT, fact TEXT, UNIQUE (kind, key))
-        STRICT;
+    -- Members, counters and the names of private rooms, as JSON.
+    CREATE TABLE facts (kind TEXT, key ANY, fact TEXT, UNIQUE (kind, key)) STRICT;
 
     -- The store's own bookkeeping; see get_mark.
     CREATE TABLE marks (what TEXT PRIMARY KEY, value ANY) STRICT, WITHOUT ROWID;

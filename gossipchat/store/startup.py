@@ -26,6 +26,7 @@ from gossipchat.log.clock import (
 from gossipchat.log.entry import MAX_HLC
 from gossipchat.log.feed import Feed, Root, Segment
 from gossipchat.membership.events import PersistCounter, PersistMember
+from gossipchat.membership.remembered import worth_remembering
 from gossipchat.store import tables
 from gossipchat.store.database import (
     PREV_HASH,
@@ -52,7 +53,7 @@ class StoredState(StoredChat, frozen=True):
     """The feeds in the order in which they were first seen. An author's last feed is
     therefore the newest that this node knows of."""
     members: tuple[PersistMember, ...]
-    """The known members, starting with the one most recently seen alive."""
+    """The known members, starting with those most useful for rejoining."""
     counters: dict[str, int]
     """The most recent value of each ``PersistCounter``."""
     last_n: int
@@ -101,12 +102,13 @@ def read_state(
         " CROSS JOIN feeds ON id = feed WHERE peer IS NOT NULL AND author = ?",
         (local_author,),
     ).fetchall()
+    members = list(tables.read_facts(database, PersistMember))
     counters = tables.read_facts(database, PersistCounter)
     private_rooms, records = read_private_rooms(database, local_author)
     return StoredState(
         feeds={feed.id: feed for feed in _read_feeds(database)},
         rooms=_read_recent_order_keys(database),
-        members=tuple(tables.read_facts(database, PersistMember)),
+        members=tuple(worth_remembering(members)),
         counters={counter.what: counter.value for counter in counters},
         highest_hlc=highest_hlc,
         highest_local_hlc=highest_local_hlc,

@@ -47,6 +47,7 @@ from gossipchat.log.entry import MAX_SEQ
 from gossipchat.log.feed import Root
 from gossipchat.log.ranges import Ranges, span
 from gossipchat.membership.events import ForgetMember, PersistCounter, PersistMember
+from gossipchat.membership.remembered import worth_remembering
 from gossipchat.memory import MIB, Budget
 from gossipchat.store.accounting import ROW_BYTES, batch_cost, messages_cost
 from gossipchat.store.branches import (
@@ -86,14 +87,6 @@ MAX_BYTES_PER_STEP = 256 * 1024
 
 FEED_CACHE_SIZE = 8192
 ROOM_CACHE_SIZE = 2048
-
-MAX_MEMBERS = 10_000
-"""Maximum number of members that are persisted."""
-
-MEMBER_RETENTION_MS = 30 * 24 * 3600 * 1000
-"""Time for which members are persisted (30 days). It is counted back from the last time
-that any member was seen alive, so a node that was offline for longer can still
-rejoin."""
 
 _ROWS_PER_INSERT = (64, 16, 4, 1)
 """The numbers of rows that one INSERT statement can have. Each statement releases the
@@ -663,14 +656,20 @@ def write_fact(database: sqlite3.Connection, fact: Fact | RoomRecord) -> None:
     # A member's name can contain surrogates, which SQLite cannot store as text. Both
     # ascii() and json.dumps() escape them.
     match fact:
-        case PersistMember(key) | PersistCounter(key) | RememberRoom(key):
-            alive_ms = fact.wall_ms if isinstance(fact, PersistMember) else 0
+        case PersistMember(name):
+            # Update the row in place, because its row ID shows how long it has existed.
+            database.execute(
+                "INSERT INTO facts VALUES ('member', ?, ?)"
+                " ON CONFLICT DO UPDATE SET fact = excluded.fact",
+                (ascii(name), json.dumps(to_builtins(fact))),
+            )
+        case PersistCounter(key) | RememberRoom(key):
             encoded = json.dumps(to_builtins(fact))
             # Retention looks up a room by the ID in its records.
             column = key if isinstance(key, bytes) else ascii(key)
             database.execute(
-                "REPLACE INTO facts VALUES (?, ?, ?, ?)",
-                (FACT_KINDS[type(fact)], column, alive_ms, encoded),
+                "REPLACE INTO facts VALUES (?, ?, ?)",
+                (FACT_KINDS[type(fact)], column, encoded),
             )
         case ForgetMember(name):
             database.execute(
@@ -723,24 +722,23 @@ def _write_room_record(database: sqlite3.Connection, record: RoomRecord) -> None
 
 
 def trim_members(database: sqlite3.Connection, max_bytes: int) -> None:
-    """
-    Delete the members that have not been seen alive for the longest time.
-
-    What remains is within ``MEMBER_RETENTION_MS``, ``MAX_MEMBERS`` and ``max_bytes``.
-    """
-    database.execute(
-        """
-        DELETE FROM facts WHERE rowid IN (
-            SELECT id FROM (
-                SELECT rowid AS id, max(alive) OVER newer - alive AS age,
-                    count(*) OVER newer AS position,
-                    sum(2 * length(key) + length(fact)) OVER newer AS running_total
-                FROM facts WHERE kind = 'member'
-                WINDOW newer AS (ORDER BY alive DESC, rowid DESC)
-            ) WHERE age > ? OR position > ? OR running_total > ?
+    """Delete the members that are least useful for rejoining, until the rest fit."""
+    members = list(read_facts(database, PersistMember))
+    # The size of each row. Those that remain in here at the end are deleted.
+    sizes = dict(
+        database.execute(
+            "SELECT key, 2 * length(key) + length(fact) FROM facts"
+            " WHERE kind = 'member'"
         )
-        """,
-        (MEMBER_RETENTION_MS, MAX_MEMBERS, max_bytes),
+    )
+    for member in worth_remembering(members):
+        key = ascii(member.name)
+        max_bytes -= sizes[key]
+        if max_bytes < 0:
+            break
+        del sizes[key]
+    database.executemany(
+        "DELETE FROM facts WHERE kind = 'member' AND key = ?", [(key,) for key in sizes]
     )
 
 
@@ -748,11 +746,11 @@ def read_facts(database: sqlite3.Connection, fact_type: type[FactT]) -> Iterator
     """
     Yield the stored facts of one type.
 
-    Members are sorted with the most recently alive first. Other facts are in the order
-    in which they were written.
+    Members are in the order in which they were first written, and other facts in the
+    order in which they were last written.
     """
     rows = database.execute(
-        "SELECT fact FROM facts WHERE kind = ? ORDER BY alive DESC, rowid",
+        "SELECT fact FROM facts WHERE kind = ? ORDER BY rowid",
         (FACT_KINDS[fact_type],),
     )
     for (encoded,) in rows:

@@ -45,6 +45,20 @@ def send_event(sender: SerfAgent, name: str, *receivers: MemberProcess) -> None:
     )
 
 
+def wait_until_event_is_no_longer_gossiped(sender: SerfAgent) -> None:
+    """Empty the sender's queue. An agent runs any event that it gets by gossip."""
+    # The queue drains only while there is a live member to gossip to.
+    listener = SerfAgent(sender.lab, "listener", f"-join={sender.address}")
+
+    def is_queue_empty() -> bool:
+        info = json.loads(sender.run_cli("info", "-format=json").stdout)
+        return bool(info["serf"]["event_queue"] == "0")
+
+    sender.lab.wait_for(is_queue_empty)
+    listener.run_cli("leave")
+    listener.wait_for_exit()
+
+
 @pytest.mark.parametrize(
     ("stop_signal", "replay", "expected"),
     [
@@ -72,6 +86,7 @@ def test_restarted_node_and_agent_handle_missed_events_only_with_replay(
         # An agent with a snapshot rejoins by itself, and then does run missed events.
         (lab.home / "snapshot").unlink()
     send_event(sender, "missed")
+    wait_until_event_is_no_longer_gossiped(sender)
     agent.start()
     node.restart()
     wait_until_converged(sender, agent, node)

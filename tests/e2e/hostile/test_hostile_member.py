@@ -160,9 +160,6 @@ def run_attack(
             check_memory(node, "during the attack")
 
     assert anna.stop() == 0
-    # The invented members can displace Ben from the members that Anna's node remembers,
-    # which the threat model lists as a limit. The node then needs a seed to rejoin.
-    anna.options += ("--seed", team.ben.address)
     anna.restart()
     with in_background(watchdog.run):
         team.chat("after the restart")

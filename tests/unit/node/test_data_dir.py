@@ -17,6 +17,7 @@ from gossipchat.membership.events import (
     PersistCounter,
     PersistMember,
 )
+from gossipchat.membership.remembered import MAX_MEMBERS
 from gossipchat.node.data_dir import (
     WRITE_DELAY,
     KeyringManager,
@@ -207,6 +208,23 @@ def test_redundant_or_failed_key_operation_leaves_the_keys_unchanged(
     (done,) = outcome(manager.perform(KeyTask(7, operation, key)))
     assert not done.ok
     assert "no keyring" in done.message
+
+
+def test_member_file_is_limited_and_retains_the_members_known_longest(
+    tmp_path: Path,
+) -> None:
+    clock = Clock()
+    file = MemberFile(clock, tmp_path)
+    invented = [
+        PersistMember(NodeName(f"m{n}"), BEN.address, wall_ms=BEN.wall_ms + 1)
+        for n in range(MAX_MEMBERS + 100)
+    ]
+
+    file.remember([BEN, *invented])
+    clock.advance(WRITE_DELAY)
+
+    assert (tmp_path / "members.json").read_text().count('"name"') == MAX_MEMBERS
+    assert BEN in MemberFile(clock, tmp_path).open()[0][:2]
 
 
 def test_member_file_saves_members_after_a_delay_and_counters_immediately(

@@ -194,7 +194,7 @@ def test_corrupt_member_row_does_not_prevent_recovery_of_other_data(
     store.remember(PersistCounter("clock", 5))
     batch = store.write("1")
 
-    state = store.restart("INSERT INTO facts VALUES ('member', 1, 1, '[1]')")
+    state = store.restart("INSERT INTO facts VALUES ('member', 1, '[1]')")
 
     assert salvaged_batches(state.salvage_from) == [batch]
     assert state.counters == {"clock": 5}

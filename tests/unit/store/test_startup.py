@@ -11,10 +11,10 @@ from gossipchat.errors import StoreError
 from gossipchat.log.entry import MAX_SEQ
 from gossipchat.log.feed import Feed, Segment
 from gossipchat.membership.events import ForgetMember, PersistCounter, PersistMember
+from gossipchat.membership.remembered import MAX_MEMBERS, MEMBER_RETENTION_MS
 from gossipchat.store.database import SCHEMA_VERSION, check_sqlite_version
 from gossipchat.store.reader import MAX_ROOMS
 from gossipchat.store.startup import ARRIVAL_NUMBER_JUMP
-from gossipchat.store.tables import MAX_MEMBERS, MEMBER_RETENTION_MS
 from gossipchat.types import Address, NodeName, batched
 from tests.unit.store.builders import (
     ANN,
@@ -175,8 +175,6 @@ def test_users_and_direct_message_peers_are_restored(store: BlockingStore) -> No
 
 def test_latest_members_and_counters_are_restored(store: BlockingStore) -> None:
     """
-    Members are sorted by when they were last alive, most recent first.
-
     A member expires if it was last alive over 30 days before the most recent member,
     regardless of the current time. A name can contain any bytes.
     """
@@ -189,17 +187,23 @@ def test_latest_members_and_counters_are_restored(store: BlockingStore) -> None:
 
     state = store.restart(wall_ms=2 * WALL)
 
-    assert state.members == expected
+    assert set(state.members) == set(expected)
     assert state.counters == {"clock": 2**64 - 1}
 
 
-def test_member_limit_evicts_the_least_recently_seen_members(
+def test_flood_of_new_members_does_not_displace_the_members_known_longest(
     store: BlockingStore,
 ) -> None:
-    store.remember(*(member(f"m{n}", WALL + n) for n in range(MAX_MEMBERS + 1500)))
+    store.remember(member("bob", WALL - 2))
+    count = MAX_MEMBERS + 1500
+    store.remember(*(member(f"m{n}", WALL + n) for n in range(count // 2)))
+    store.remember(member("bob", WALL - 1))
+    store.remember(*(member(f"m{n}", WALL + n) for n in range(count // 2, count)))
+
+    members = store.restart().members
 
     assert store.fetch_value("SELECT count(*) FROM facts") == MAX_MEMBERS
-    assert store.restart().members[-1].name == "m1500"
+    assert [member.name for member in members[:2]] == [f"m{count - 1}", "bob"]
 
 
 @pytest.mark.parametrize(
