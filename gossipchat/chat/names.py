@@ -50,7 +50,8 @@ class Names:
 
     def start(self) -> list[Effect]:
         """Publish the names that the log lacks, and start checking periodically."""
-        self._people.name_owner(suggest_handle(self._state.name), is_default=True)
+        if self._people.owner not in self._people:
+            self._people.name_owner(suggest_handle(self._state.name), is_default=True)
         return self._republish_missing()
 
     def flush(self) -> list[Effect]:

@@ -21,11 +21,12 @@ ID_PATTERN = re.compile(r"[0-9a-f]{32}")
 
 _RESERVED_CHARACTERS = ",!@*?" + SUFFIX_SEPARATOR
 _RESERVED_PREFIXES = "#&:"
+_TILDES = frozenset((SUFFIX_SEPARATOR, "\N{WAVE DASH}"))
 _BIDI_CONTROLS = "\u202a\u202b\u202c\u202d\u202e\u2066\u2067\u2068\u2069"
 
 # The ASCII part of the table in ``confusables``, which most nodes never have to load.
 _ASCII_PROTOTYPES = str.maketrans(
-    {'"': "''", "%": "o/0", "0": "O", "1": "l", "I": "l", "`": "'", "m": "rn", "|": "l"}
+    {'"': "''", "%": "o/O", "0": "O", "1": "l", "I": "l", "`": "'", "m": "rn", "|": "l"}
 )
 
 
@@ -110,7 +111,7 @@ def _is_allowed(character: str) -> bool:
     if character.isascii():
         return "!" <= character <= "~" and character not in _RESERVED_CHARACTERS
     # A character that looks like the separator could be used to imitate a suffix.
-    is_separator = SUFFIX_SEPARATOR in _to_prototypes(character)
+    is_separator = not _TILDES.isdisjoint(_to_prototypes(character))
     return not is_invisible(character) and not is_separator
 
 

@@ -246,7 +246,7 @@ class People:
         changed = [
             person
             for person in self._people.values()
-            if person.has_changed_key and not self._has_lapsed(person.id)
+            if person.has_changed_key and self._is_contender(person.id)
         ]
         return [
             *clashes[:MAX_WARNINGS],
@@ -263,18 +263,24 @@ class People:
         """
         Set the owner's handle at startup, even if someone else claims it.
 
+        A configured handle applies only if it differs from that of the previous start.
+        Otherwise, a service with a fixed command line would undo every rename.
+
         Args:
             handle: A valid handle.
             is_default: Whether the handle applies only if the owner has none yet.
         """
-        if not is_default:
-            self._chosen_handle = handle
+        configured = None if is_default else handle
         record = self._records.get(self.owner)
+        if record is not None and record.configured_handle == configured:
+            return
+        self._chosen_handle = configured
         if record is None:
             # If the database was lost, a name that peers still have beats the default.
             self._issue(NameStatement(number=0 if is_default else 1, handle=handle))
         elif not is_default:
             self._revise(record.statement, _with_handle(record.statement, handle))
+        self._put(replace(self._records[self.owner], configured_handle=configured))
 
     def create(
         self, account: AccountId, kind: PersonKind, handle: str, name: str = ""
@@ -544,10 +550,11 @@ class People:
             own = ()
         elif not known.has_changed_key:
             own = tuple(dict.fromkeys((*own, previous.handle)))
-        return PersonRecord(
-            device=device,
+        return replace(
+            known,
             statement=statement,
-            first_seen=known.first_seen,
+            entry=None,
+            accepted=0,
             former_handles=own[-MAX_FORMER_HANDLES:],
             has_changed_key=self._is_known_elsewhere(device, statement, own),
         )
@@ -646,6 +653,12 @@ class People:
         # alone must not let a new key appear under a familiar name.
         is_disputed = self._records[id].has_changed_key
         return self._claims.beats(id, rival) and not is_disputed
+
+    def _is_contender(self, id: PersonId) -> bool:
+        """Return whether a person's claim is current, and has not lost to a rival."""
+        rival = self._claims.strongest_rival(id)
+        has_lost = rival is not None and self._holds_handle(rival.person)
+        return not has_lost and not self._has_lapsed(id)
 
     def _claim_of(self, record: PersonRecord) -> Claim:
         return Claim(

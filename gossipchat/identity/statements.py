@@ -78,6 +78,8 @@ class PersonRecord(Struct, frozen=True, kw_only=True, omit_defaults=True):
     has_changed_key: bool = False
     accepted: int = 0
     """The position of the handle in the order of acceptances, or 0 if it has none."""
+    configured_handle: str | None = None
+    """For this node's owner, the value of ``--nick`` at the latest start."""
     entry: EntryId | None = None
     """For a local person, the latest entry that contains the statement."""
 

@@ -1,0 +1,450 @@
+"""Tests for the table of people: clashes, changed keys and its size limit."""
+
+from itertools import count
+from random import Random
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+from msgspec import msgpack
+from msgspec.structs import replace
+
+from gossipchat.errors import (
+    AmbiguousHandleError,
+    ChangedKeyError,
+    HandleTakenError,
+    RefusedError,
+    UnknownPersonError,
+)
+from gossipchat.identity import capacity
+from gossipchat.identity.people import MAX_RESTORATIONS, People
+from gossipchat.identity.person import OWNER, AccountId, PersonId, PersonKind, person_id
+from gossipchat.identity.statements import NameStatement, PersonRecord
+from gossipchat.types import AuthorKey, EntryId
+
+ACCOUNT = PersonKind.ACCOUNT
+BOT = PersonKind.BOT
+GUEST = PersonKind.GUEST
+CYRILLIC_BERT = "b\N{CYRILLIC SMALL LETTER IE}rt"
+
+
+def device(number: int) -> AuthorKey:
+    return AuthorKey(number.to_bytes(32))
+
+
+class Node:
+    """The table of device 0, whose owner is anna, with a fake disk."""
+
+    def __init__(self) -> None:
+        self.disk: dict[PersonId, PersonRecord] = {}
+        self.people = People(device(0))
+        self.people.name_owner("anna")
+        self._numbers = count(1)
+
+    def hear(
+        self,
+        sender: int,
+        handle: str,
+        kind: PersonKind = PersonKind.OWNER,
+        *,
+        account: int = 1,
+        is_renamed: bool = False,
+        is_removed: bool = False,
+    ) -> PersonId:
+        """Apply a statement that is newer than all earlier ones."""
+        statement = NameStatement(
+            account=OWNER if kind is PersonKind.OWNER else AccountId(f"{account:x}"),
+            number=next(self._numbers),
+            handle=handle,
+            kind=kind,
+            is_renamed=is_renamed,
+            is_removed=is_removed,
+        )
+        self.people.apply(statement, EntryId(device(sender), 1, 1))
+        return person_id(device(sender), statement.account)
+
+    def create(self, kind: PersonKind, handle: str) -> PersonId:
+        account = AccountId(f"{next(self._numbers):x}")
+        return self.people.create(account, kind, handle).id
+
+    def nick(self, person: PersonId) -> str:
+        return self.people.get(person).nick
+
+    def is_flagged(self, person: PersonId) -> bool:
+        return self.people.get(person).has_changed_key
+
+    def restart(self) -> None:
+        write = self.people.take_write()
+        if write is not None:
+            self.disk |= {record.id: record for record in write.records}
+            for person in write.forgotten:
+                self.disk.pop(person, None)
+        # The store returns records in no particular order.
+        self.people = People(device(0), [self.disk[id] for id in sorted(self.disk)])
+
+
+@pytest.fixture
+def node() -> Node:
+    return Node()
+
+
+# --- Names ----------------------------------------------------------------------------
+
+
+def test_rename_keeps_the_id_and_survives_a_restart_without_a_nick(node: Node) -> None:
+    owner = node.people.owner
+    node.people.rename(owner, handle="ann", name="Ann Lee")
+
+    node.restart()
+    node.people.name_owner("login", is_default=True)
+
+    person = node.people.resolve("ANN")
+    assert (person.id, person.nick, person.name) == (owner, "ann", "Ann Lee")
+
+
+@pytest.mark.parametrize(("option", "expected"), [("anna", "ann"), ("zoe", "zoe")])
+def test_nick_option_overrides_a_rename_only_if_the_option_has_changed(
+    node: Node, option: str, expected: str
+) -> None:
+    node.people.rename(node.people.owner, handle="ann")
+    node.restart()
+    node.people.name_owner(option)
+    assert node.nick(node.people.owner) == expected
+
+
+@pytest.mark.parametrize(("is_default", "expected"), [(True, "old"), (False, "new")])
+def test_name_from_before_a_lost_database_beats_only_a_default_handle(
+    is_default: bool, expected: str
+) -> None:
+    people = People(device(0))
+    people.name_owner("new", is_default=is_default)
+    people.apply(NameStatement(number=7, handle="old"), EntryId(device(0), 1, 1))
+    assert people.get(people.owner).handle == expected
+
+
+def test_node_stops_competing_with_a_clone_for_its_owners_handle(node: Node) -> None:
+    node.people.take_changes()
+    replies = []
+    for number in range(10, 200, 10):
+        clone = NameStatement(number=number, handle="clone")
+        node.people.apply(clone, EntryId(device(0), 1, number))
+        replies += node.people.take_changes().statements
+    assert len(replies) == MAX_RESTORATIONS
+
+
+def test_unknown_id_gets_a_placeholder_that_cannot_be_addressed(node: Node) -> None:
+    stranger = person_id(device(9), OWNER)
+    assert node.nick(stranger).startswith("unknown~")
+    assert node.people.devices_of(stranger) == ()
+    with pytest.raises(UnknownPersonError):
+        node.people.resolve(stranger)
+
+
+@pytest.mark.parametrize(
+    "fields",
+    [
+        {"handle": "boss~1a2b"},
+        {"handle": "e\u0301"},
+        {"name": "two\r\nlines"},
+        {"account": "1"},
+        {"kind": "bot"},
+        {"kind": "admin"},
+        {"number": -1},
+    ],
+)
+def test_invalid_statement_is_ignored(fields: dict[str, object]) -> None:
+    valid = {"number": 1, "handle": "boss"}
+    assert NameStatement.decode(msgpack.encode(valid))
+    assert NameStatement.decode(msgpack.encode(valid | fields)) is None
+
+
+# --- Clashes --------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("handle", ["bert", "BERT", CYRILLIC_BERT])
+@pytest.mark.parametrize("holder", [PersonKind.OWNER, ACCOUNT])
+def test_handle_of_an_offline_person_cannot_be_taken(
+    node: Node, handle: str, holder: PersonKind
+) -> None:
+    node.hear(1, "bert", holder)
+    node.restart()
+    with pytest.raises(HandleTakenError):
+        node.people.rename(node.people.owner, handle=handle)
+    for kind in (ACCOUNT, BOT, GUEST):
+        with pytest.raises(HandleTakenError):
+            node.create(kind, handle)
+    assert [person.nick for person in node.people.all()] == ["anna", "bert"]
+
+
+def test_admission_beats_a_rename_which_beats_an_account_and_a_guest(
+    node: Node,
+) -> None:
+    admitted = node.hear(1, "bert")
+    renamed = node.hear(2, "bert", is_renamed=True)
+    account = node.hear(3, "bert", ACCOUNT)
+    guest = node.hear(4, "bert", GUEST)
+    node.people.set_online(guest, is_online=True)
+
+    assert node.people.resolve("bert").id == admitted
+    for loser in (renamed, account, guest):
+        assert node.nick(loser) == f"bert~{loser[:4]}"
+        assert node.people.resolve(node.nick(loser)).id == loser
+
+
+def test_holder_is_reported_when_it_gains_and_loses_a_suffix(node: Node) -> None:
+    bert = node.hear(1, "bert")
+    node.people.take_changes()
+
+    node.hear(2, CYRILLIC_BERT)
+    suffixed = node.nick(bert)
+    assert suffixed in [person.nick for person in node.people.take_changes().people]
+    with pytest.raises(AmbiguousHandleError, match=suffixed):
+        node.people.resolve("bert")
+
+    node.hear(2, "eve", is_renamed=True)
+    assert "bert" in [person.nick for person in node.people.take_changes().people]
+    assert node.people.resolve(suffixed).id == bert
+
+
+def test_typo_does_not_select_a_person_with_a_similar_handle(node: Node) -> None:
+    node.hear(1, "amie")
+    with pytest.raises(UnknownPersonError, match="no user named arnie"):
+        node.people.resolve("arnie")
+
+
+@pytest.mark.parametrize("handle", ["boss", "b0ss"])
+def test_key_that_is_ground_to_match_a_suffix_gets_a_longer_one(
+    node: Node, handle: str
+) -> None:
+    """The familiar short form must then mean neither of the two."""
+    node.hear(1, "boss", BOT)
+    boss = node.hear(2, "boss", BOT)
+    familiar = node.nick(boss)
+    account = next(
+        number
+        for number in count()
+        if person_id(device(3), AccountId(f"{number:x}"))[:4] == boss[:4]
+    )
+
+    impostor = node.hear(3, handle, BOT, account=account)
+
+    suffixes = {node.nick(person).partition("~")[2] for person in (boss, impostor)}
+    assert len(suffixes) == 2
+    assert node.people.find(familiar) is None
+    with pytest.raises(AmbiguousHandleError):
+        node.people.resolve(familiar)
+
+
+def test_bots_on_different_nodes_share_a_handle_without_a_warning(node: Node) -> None:
+    bots = [node.hear(1, "cron", BOT), node.create(BOT, "cron")]
+    assert [node.nick(bot) for bot in bots] == [f"cron~{bot[:4]}" for bot in bots]
+    assert node.people.warnings() == []
+    with pytest.raises(HandleTakenError):
+        node.create(BOT, "cron")
+
+
+def test_guest_holds_a_handle_only_while_online_and_only_against_guests(
+    node: Node,
+) -> None:
+    guest = node.hear(1, "zoe", GUEST)
+    node.people.set_online(guest, is_online=True)
+    with pytest.raises(HandleTakenError):
+        node.create(GUEST, "zoe")
+
+    node.people.set_online(guest, is_online=False)
+    assert node.nick(guest) == "zoe"
+    second = node.create(GUEST, "zoe")
+    assert node.nick(second) == "zoe"
+
+    account = node.hear(2, "zoe", ACCOUNT)
+    assert node.people.resolve("zoe").id == account
+    assert not node.is_flagged(account)
+
+
+def test_removed_account_releases_its_handle_and_keeps_its_name(node: Node) -> None:
+    old = node.create(ACCOUNT, "cara")
+    node.people.remove(old)
+    new = node.create(ACCOUNT, "cara")
+
+    assert node.people.local_account(old) is None
+    assert node.nick(old) == f"cara~{old[:4]}"
+    assert node.people.resolve("cara").id == new
+    with pytest.raises(RefusedError, match="owner"):
+        node.people.remove(node.people.owner)
+
+
+STATEMENTS = st.builds(
+    NameStatement,
+    account=st.sampled_from("12"),
+    number=st.integers(0, 2),
+    handle=st.sampled_from(["ian", "Ian", "lan", "1an", "bob"]),
+    kind=st.sampled_from([ACCOUNT, BOT, GUEST]),
+    is_removed=st.booleans(),
+) | st.builds(
+    NameStatement,
+    number=st.integers(0, 2),
+    handle=st.sampled_from(["ian", "Ian", "lan", "bob"]),
+    is_renamed=st.booleans(),
+)
+
+
+@given(st.lists(st.tuples(st.integers(1, 3), STATEMENTS), max_size=12), st.randoms())
+def test_any_arrival_order_gives_unique_nicks_that_differ_only_for_changed_keys(
+    updates: list[tuple[int, NameStatement]], rng: Random
+) -> None:
+    tables = []
+    ids = {person_id(device(sender), update.account) for sender, update in updates}
+    for order in (updates, rng.sample(updates, len(updates))):
+        node = Node()
+        for sender, statement in order:
+            node.people.apply(statement, EntryId(device(sender), 1, 1))
+        table = {id: node.people.get(id) for id in ids}
+        node.restart()
+        for id, person in table.items():
+            assert node.people.get(id) == person
+            assert node.people.resolve(person.nick) == person
+        tables.append(table)
+
+    for id in ids:
+        first, second = (table[id] for table in tables)
+        if first.has_changed_key or second.has_changed_key:
+            first = replace(first, nick="", has_changed_key=False)
+            second = replace(second, nick="", has_changed_key=False)
+        assert first == second
+
+
+# --- Changed keys ---------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("handle", ["bert", "Bert", CYRILLIC_BERT])
+@pytest.mark.parametrize("kind", list(PersonKind))
+def test_second_key_for_a_handle_stays_blocked_across_restarts(
+    node: Node, handle: str, kind: PersonKind
+) -> None:
+    bert = node.hear(1, "bert")
+    node.restart()
+    impostor = node.hear(2, handle, kind)
+    node.restart()
+
+    node.people.require_trusted(bert)
+    for _ in range(2):
+        with pytest.raises(ChangedKeyError, match="--accept"):
+            node.people.require_trusted(impostor)
+
+
+@pytest.mark.parametrize("kind", [PersonKind.OWNER, ACCOUNT, BOT])
+def test_new_key_with_a_stronger_claim_does_not_take_over_a_familiar_nick(
+    node: Node, kind: PersonKind
+) -> None:
+    node.hear(1, "boss", kind, is_renamed=True)
+    impostor = node.hear(2, "boss")
+
+    assert node.nick(impostor) == f"boss~{impostor[:4]}"
+    with pytest.raises(AmbiguousHandleError, match="new key"):
+        node.people.resolve("boss")
+
+
+@pytest.mark.parametrize("is_removed", [False, True])
+def test_released_handle_counts_as_a_changed_key_for_its_next_holder(
+    node: Node, is_removed: bool
+) -> None:
+    node.hear(1, "cara", ACCOUNT)
+    node.hear(1, "cara" if is_removed else "caroline", ACCOUNT, is_removed=is_removed)
+    node.restart()
+    assert node.is_flagged(node.hear(2, "cara"))
+
+
+def test_renaming_away_and_back_clears_a_dispute_only_for_the_first_holder(
+    node: Node,
+) -> None:
+    bert = node.hear(1, "bert")
+    impostor = node.hear(2, "bert")
+    for sender, person in ((1, bert), (2, impostor)):
+        node.hear(sender, f"other{sender}", is_renamed=True)
+        assert not node.is_flagged(person)
+        node.hear(sender, "bert", is_renamed=True)
+
+    assert not node.is_flagged(bert)
+    assert node.is_flagged(impostor)
+
+
+def test_bot_that_shares_a_handle_is_flagged_when_it_becomes_an_account(
+    node: Node,
+) -> None:
+    node.hear(1, "cron", BOT)
+    impostor = node.hear(2, "cron", BOT)
+    node.hear(2, "cron", ACCOUNT)
+    assert node.is_flagged(impostor)
+
+
+def test_accepting_a_reinstalled_node_gives_it_the_handle_until_the_next_new_key(
+    node: Node,
+) -> None:
+    old = node.hear(1, "bert")
+    new = node.hear(2, "bert")
+    assert "verify" in node.people.warnings()[0]
+
+    node.people.accept_key(node.people.resolve_for_verification("bert").id)
+    node.restart()
+
+    node.people.require_trusted(new)
+    assert (node.nick(new), node.nick(old)) == ("bert", f"bert~{old[:4]}")
+    assert node.people.warnings() == []
+
+    third = node.hear(3, "bert")
+    assert node.is_flagged(third)
+    assert node.people.resolve("bert").id == new
+
+
+def test_reinstalled_node_takes_its_handle_back_by_accepting_its_own_key(
+    node: Node,
+) -> None:
+    node.hear(1, "anna")
+    assert "verify anna --accept" in node.people.warnings()[0]
+
+    node.people.accept_key(node.people.resolve_for_verification("anna").id)
+
+    assert node.nick(node.people.owner) == "anna"
+    assert node.people.warnings() == []
+
+
+def test_accepting_by_handle_is_refused_if_two_keys_are_new(node: Node) -> None:
+    for sender in (1, 2, 3):
+        node.hear(sender, "bert")
+    with pytest.raises(AmbiguousHandleError):
+        node.people.resolve_for_verification("bert")
+
+
+# --- Limits ---------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("people_per_device", [1, 200, 10_000])
+def test_flood_of_people_is_bounded_and_displaces_no_established_person(
+    node: Node, people_per_device: int
+) -> None:
+    team = [node.hear(sender, f"owner{sender}") for sender in range(1, 200)]
+    team += [node.hear(1, f"staff{n}", ACCOUNT, account=n) for n in range(100)]
+    team.append(node.create(GUEST, "visitor"))
+
+    for number in range(4000):
+        sender = 1000 + number // people_per_device
+        node.hear(sender, f"x{number}", ACCOUNT, account=number)
+    newcomer = node.hear(999, "newcomer")
+    usage = node.people.memory_usage()
+    node.restart()
+
+    assert usage.overflows > 0
+    assert usage.used <= usage.limit
+    assert len(node.disk) <= capacity.MAX_ESTABLISHED + capacity.MAX_RECENT + 2
+    assert all(person in node.people for person in [*team, newcomer])
+
+
+def test_departed_guests_make_room_for_new_local_people_but_accounts_do_not(
+    node: Node,
+) -> None:
+    node.people.remove(node.create(GUEST, "visitor"))
+    for number in range(capacity.MAX_LOCAL_PEOPLE - 1):
+        node.create(ACCOUNT, f"user{number}")
+    with pytest.raises(RefusedError, match="already has"):
+        node.create(ACCOUNT, "extra")
+    assert node.people.find("visitor") is None
