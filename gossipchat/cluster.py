@@ -18,7 +18,6 @@ import asyncio
 import os
 import re
 import sys
-from base64 import b64decode, b64encode
 from collections import deque
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
@@ -38,8 +37,7 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 from twisted.python.threadpool import ThreadPool
 
-from gossipchat.chat.events import ChatMessage, SayRequest
-from gossipchat.chat.messages import BROADCAST
+from gossipchat.chat.events import Broadcast, BroadcastRequest
 from gossipchat.errors import (
     GossipChatError,
     RefusedError,
@@ -520,13 +518,8 @@ class Cluster:
             raise UsageError("a broadcast needs a payload or a topic")
         if not is_valid_unicode(topic):
             raise UsageError("the topic must be valid Unicode")
-        # The request carries the topic in its room field.
-        request = SayRequest(
-            request_id=object(),
-            kind=BROADCAST,
-            room=topic,
-            nick="",
-            text=b64encode(payload).decode("ascii"),
+        request = BroadcastRequest(
+            request_id=object(), topic=topic, payload=bytes(payload)
         )
         return self.membership.driver.request(request)
 
@@ -562,7 +555,7 @@ class Cluster:
         if local is None:
             return
         match event:
-            case ChatMessage() if event.kind == BROADCAST:
+            case Broadcast():
                 self._handle_broadcast(local, event)
             case Change(member=member):
                 if member.name != local.name and member.status is Status.ALIVE:
@@ -581,17 +574,14 @@ class Cluster:
                     use_asyncio=isinstance(self._reactor, AsyncioLoopReactor),
                 )
 
-    def _handle_broadcast(self, local: RunningMember, message: ChatMessage) -> None:
-        # A delivered broadcast holds its topic in the nick field.
-        if not message.text and not message.nick:
-            return
+    def _handle_broadcast(self, local: RunningMember, broadcast: Broadcast) -> None:
         self._broadcasts.notify(
             BroadcastMessage(
-                id=message.id,
-                topic=message.nick,
-                payload=b64decode(message.text),
-                sender=local.peer.name_of(message.id.author),
-                sent_ms=message.wall_ms,
+                id=broadcast.id,
+                topic=broadcast.topic,
+                payload=broadcast.payload,
+                sender=local.peer.name_of(broadcast.id.author),
+                sent_ms=broadcast.wall_ms,
             )
         )
 

@@ -6,7 +6,7 @@ for another state machine are delivered immediately, and the rest are returned f
 driver to carry out. This is the path of a chat message from one node to another:
 
     Event             Handled by    Action                     Effects
-    SayRequest        chat          signs a batch              Persist
+    SendRequest       chat          signs a batch              Persist
     Persisted         chat          completes the request      Publish
     Publish           replication   pushes the batch           SendFrames
 

@@ -200,6 +200,10 @@ class FeedId(NamedTuple):
     author: AuthorKey
     epoch: int
 
+    def entry(self, seq: int) -> "EntryId":
+        """Return the ID of the feed's entry with this sequence number."""
+        return EntryId(self.author, self.epoch, seq)
+
 
 class EntryId(NamedTuple):
     """The globally unique ID of a log entry: its feed and its sequence number."""

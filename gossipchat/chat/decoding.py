@@ -4,7 +4,16 @@ Turn the payload of a log entry into a ``ChatMessage``.
 These functions use no state, so the store can call them from its own thread.
 """
 
-from gossipchat.chat.bodies import Amendment, Body, Edit, Written, text_of
+from gossipchat.chat.bodies import (
+    Amendment,
+    Body,
+    Edit,
+    Hide,
+    RuleChange,
+    Topic,
+    Written,
+    text_of,
+)
 from gossipchat.chat.conversation import Conversation
 from gossipchat.chat.entries import MAX_TEXT_BYTES, MessagePayload, try_decode
 from gossipchat.chat.markup import parse_markup
@@ -14,6 +23,9 @@ from gossipchat.chat.validation import clean_body
 from gossipchat.identity.person import PersonId
 from gossipchat.log.entry import MAX_SEQ, Entry
 from gossipchat.types import EntryId, Reference
+
+RoomOnlyBody = Topic | Hide | RuleChange
+"""The bodies that have no meaning in a direct conversation."""
 
 _AUTHOR_KEY_BYTES = 32
 

@@ -3,7 +3,7 @@ Encrypt direct messages and the messages of private rooms.
 
 An ``Envelope`` contains a new key, wrapped separately for each of several nodes, and a
 *note* that is encrypted with that key. A direct message is the note of an envelope that
-is addressed to the recipient's node and the author's node.
+is addressed to the devices of the sender and of the recipient.
 
 In a private room, each member encrypts with its own key, like Signal's sender keys and
 Matrix's Megolm, so no key state has to be merged after a partition. The member
@@ -16,7 +16,7 @@ There is no forward secrecy. See docs/reference/wire-format.md for the encoding.
 from __future__ import annotations
 
 import struct
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection, Iterable
 from contextlib import suppress
 from functools import lru_cache
 from hashlib import sha256
@@ -32,8 +32,8 @@ from msgspec.structs import replace
 from nacl.bindings import crypto_sign_ed25519_pk_to_curve25519
 from nacl.exceptions import CryptoError
 
-from gossipchat.chat.messages import Bytes32, try_decode
-from gossipchat.errors import RefusedError, UsageError
+from gossipchat.chat.entries import Bytes32, try_decode
+from gossipchat.errors import RefusedError
 from gossipchat.log.feed import Author
 from gossipchat.types import AuthorKey, EntryId
 
@@ -42,7 +42,13 @@ KEY_DOMAIN = b"gossipchat private 1\0"
 KEY_BYTES = 32
 NONCE_BYTES = 12
 PADDING = 32
-MAX_DIRECT_MESSAGE_BYTES = 16384
+MAX_PADDING_STEP = 4096
+"""Direct messages are padded to a power of two up to this size, and to a multiple of
+this size above it."""
+
+DIRECT_CONTEXT = b"direct"
+"""The context of a direct message's envelope. No room ID has this length."""
+
 ENVELOPE_NONCE = bytes(NONCE_BYTES)
 """The nonce for everything in an envelope. Each key uses it only once."""
 
@@ -62,9 +68,9 @@ class Envelope(Struct, frozen=True):
     keys: dict[bytes, Annotated[bytes, Meta(max_length=KEY_BYTES + 16)]]
     """The wrapped key for each node that can open the envelope."""
     sum: Bytes32
-    """The SHA-256 of the key. Readers check it to be sure that they all got the same
-    key."""
+    """The SHA-256 of the key, which ensures that all readers get the same key."""
     box: bytes
+    """The encrypted note."""
 
     def for_reader(self, reader: AuthorKey) -> Envelope:
         """Return a copy without the parts that ``reader`` cannot decrypt."""
@@ -82,13 +88,6 @@ class RoomKey(Struct, frozen=True):
     envelope: Envelope
 
 
-class DirectMessageBody(Struct, frozen=True):
-    """The body of a ``private`` entry."""
-
-    to: Bytes32
-    envelope: Envelope
-
-
 class NodeCipher:
     """
     Create and open envelopes with this node's identity key.
@@ -96,7 +95,7 @@ class NodeCipher:
     Keys are wrapped for the X25519 form of a node's identity (RFC 7748, section 4.1),
     never for a key that a third party supplies, so an inviter cannot substitute a key
     of their own. Each envelope is bound to its author and to a *context*, which is a
-    room ID or the recipient's key.
+    room ID or ``DIRECT_CONTEXT``.
 
     Args:
         author: The local author.
@@ -111,85 +110,84 @@ class NodeCipher:
     def make_envelope(
         self, context: bytes, to: Iterable[AuthorKey], note: bytes, pad: int = PADDING
     ) -> tuple[bytes, Envelope]:
-        """
-        Return a new key and its envelope. The note is padded to a multiple of ``pad``.
-        """
-        key, associated_data = (
-            self.random_bytes(KEY_BYTES),
-            DOMAIN + context + self.local_key,
-        )
-        ephemeral = x25519.X25519PrivateKey.from_private_bytes(
-            self.random_bytes(KEY_BYTES)
-        )
+        """Return a new key and its envelope. ``pad`` is the note's block size."""
+        key = self.random_bytes(KEY_BYTES)
+        associated_data = DOMAIN + context + self.local_key
+        ephemeral_secret = self.random_bytes(KEY_BYTES)
+        ephemeral = x25519.X25519PrivateKey.from_private_bytes(ephemeral_secret)
         public = ephemeral.public_key().public_bytes_raw()
+
         keys: dict[bytes, bytes] = {}
         for reader in sorted(set(to)):
             # A member can invite 32 bytes that are not a valid public key.
             with suppress(CryptoError, ValueError):
                 reader_key = _x25519_of(reader)
-                keys[reader] = _key_wrapping_cipher(
-                    ephemeral, reader_key, public + reader_key
-                ).encrypt(ENVELOPE_NONCE, key, associated_data)
-        box = ChaCha20Poly1305(key).encrypt(
-            ENVELOPE_NONCE, _padded(note, pad), associated_data
-        )
-        return key, Envelope(public, keys, sha256(key).digest(), box)
+                salt = public + reader_key
+                wrapper = _key_wrapping_cipher(ephemeral, reader_key, salt)
+                keys[reader] = wrapper.encrypt(ENVELOPE_NONCE, key, associated_data)
+
+        padded = _padded(note, pad)
+        box = ChaCha20Poly1305(key).encrypt(ENVELOPE_NONCE, padded, associated_data)
+        return key, Envelope(pen=public, keys=keys, sum=sha256(key).digest(), box=box)
 
     def open_envelope(
         self, context: bytes, by: bytes, envelope: Envelope
     ) -> tuple[bytes, bytes]:
-        """
-        Return an envelope's key and note, both empty if it is invalid or not for us.
-        """
-        associated_data, ephemeral = DOMAIN + context + by, envelope.pen
-        if wrapped := envelope.keys.get(self.local_key):
-            with suppress(InvalidTag, ValueError):
-                unwrapper = _key_wrapping_cipher(
-                    self._key, ephemeral, ephemeral + _x25519_of(self.local_key)
-                )
-                key = unwrapper.decrypt(ENVELOPE_NONCE, wrapped, associated_data)
-                note = ChaCha20Poly1305(key).decrypt(
-                    ENVELOPE_NONCE, envelope.box, associated_data
-                )
-                if sha256(key).digest() == envelope.sum:
-                    return key, _unpadded(note)
-        return b"", b""
+        """Return the key and the note, both empty if this node cannot decrypt them."""
+        wrapped = envelope.keys.get(self.local_key)
+        if not wrapped:
+            return b"", b""
+        associated_data = DOMAIN + context + by
+        try:
+            salt = envelope.pen + _x25519_of(self.local_key)
+            wrapper = _key_wrapping_cipher(self._key, envelope.pen, salt)
+            key = wrapper.decrypt(ENVELOPE_NONCE, wrapped, associated_data)
+            cipher = ChaCha20Poly1305(key)
+            note = cipher.decrypt(ENVELOPE_NONCE, envelope.box, associated_data)
+        except (InvalidTag, ValueError):
+            return b"", b""
+        if sha256(key).digest() != envelope.sum:
+            return b"", b""
+        return key, _unpadded(note)
 
-    def encrypt(self, to: AuthorKey, plaintext: bytes) -> bytes:
+    def encrypt(
+        self,
+        plaintext: bytes,
+        *,
+        sender: Collection[AuthorKey],
+        recipient: Collection[AuthorKey],
+    ) -> bytes:
         """
-        Build the body of a direct message, padding the plaintext to a power of two.
+        Build the body of a direct message for the devices of two people.
 
         Raises:
-            UsageError: The plaintext is too long.
-            RefusedError: ``to`` is not a valid public key.
+            RefusedError: None of the recipient's devices has a valid public key.
         """
-        if len(plaintext) >= MAX_DIRECT_MESSAGE_BYTES:
-            limit = MAX_DIRECT_MESSAGE_BYTES - 200
-            raise UsageError(
-                f"direct message is too long (at most about {limit} bytes)"
-            )
-        size = max(2 * PADDING, 1 << len(plaintext).bit_length())
-        _, envelope = self.make_envelope(to, (to, self.local_key), plaintext, size)
-        if to not in envelope.keys:
+        power_of_two = max(2 * PADDING, 1 << len(plaintext).bit_length())
+        _, envelope = self.make_envelope(
+            DIRECT_CONTEXT,
+            to=(self.local_key, *sender, *recipient),
+            note=plaintext,
+            pad=min(power_of_two, MAX_PADDING_STEP),
+        )
+        if envelope.keys.keys().isdisjoint(recipient):
             raise RefusedError(
-                "cannot encrypt the message: the recipient's key is invalid"
+                "cannot encrypt the message: no valid key is known for the recipient"
             )
-        return msgpack.encode(DirectMessageBody(to, envelope))
+        return msgpack.encode(envelope)
 
-    def decrypt(self, by: AuthorKey, body: bytes) -> tuple[AuthorKey, bytes]:
+    def decrypt(self, by: AuthorKey, body: bytes) -> bytes:
         """
-        Decrypt the body of a direct message that the node ``by`` wrote.
+        Decrypt the body of a direct message that the node ``by`` signed.
 
         Returns:
-            The other node in the conversation, and the plaintext. The plaintext is
-                empty if the body is invalid or this node is neither sender nor
-                recipient.
+            The plaintext, which is empty if the body is invalid or not for this node.
         """
-        message = try_decode(body, DirectMessageBody)
-        if message is None or self.local_key not in (by, message.to):
-            return by, b""
-        _, plaintext = self.open_envelope(message.to, by, message.envelope)
-        return AuthorKey(message.to) if by == self.local_key else by, plaintext
+        envelope = try_decode(body, Envelope)
+        if envelope is None:
+            return b""
+        _, plaintext = self.open_envelope(DIRECT_CONTEXT, by, envelope)
+        return plaintext
 
 
 class MessageCipher:
@@ -198,24 +196,24 @@ class MessageCipher:
     def __init__(self, key: bytes, id: EntryId, room_key: RoomKey) -> None:
         self.id = id
         self._cipher = ChaCha20Poly1305(key)
-        self._associated_data = DOMAIN + room_key.room + _ID.pack(*id) + room_key.by
+        packed_id = _ID.pack(id.author, id.epoch, id.seq)
+        self._associated_data = DOMAIN + room_key.room + packed_id + room_key.by
 
     def encrypt(self, plaintext: bytes, nonce: bytes) -> bytes:
-        """Build the body of a ``sealed`` entry. The nonce must be 12 random bytes."""
+        """Build the body of a room message. The nonce must be 12 random bytes."""
         box = self._cipher.encrypt(nonce, _padded(plaintext), self._associated_data)
         return self.id.seq.to_bytes(_SEQ_BYTES) + nonce + box
 
     def decrypt(self, body: bytes) -> bytes:
-        """
-        Return the plaintext, or empty bytes if this key does not decrypt the body.
-        """
-        end = _SEQ_BYTES + NONCE_BYTES
-        with suppress(InvalidTag, ValueError):
-            padded = self._cipher.decrypt(
-                body[_SEQ_BYTES:end], body[end:], self._associated_data
-            )
-            return _unpadded(padded)
-        return b""
+        """Return the plaintext, or empty bytes if this key cannot decrypt the body."""
+        box_start = _SEQ_BYTES + NONCE_BYTES
+        nonce = body[_SEQ_BYTES:box_start]
+        box = body[box_start:]
+        try:
+            padded = self._cipher.decrypt(nonce, box, self._associated_data)
+        except (InvalidTag, ValueError):
+            return b""
+        return _unpadded(padded)
 
 
 def key_seq(body: bytes) -> int:

@@ -3,7 +3,7 @@ The chat state machine. Every message is persisted before it is shown.
 
 ``Chat.handle`` returns the effects of each event. A local message is signed
 (``outgoing``) and persisted, and only then acknowledged and published. A remote message
-is ordered and decoded (``incoming``), persisted, and then shown.
+is ordered (``causal_buffer``), decoded (``incoming``), persisted, and then shown.
 
 ``presence`` tracks who is logged in, ``receipts`` tracks which nodes have a message,
 and ``private_rooms`` tracks who can read each private room. Their shared state is in
@@ -11,37 +11,36 @@ and ``private_rooms`` tracks who can read each private room. Their shared state 
 """
 
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from math import inf
+from typing import Any, get_args
 
 from msgspec.structs import replace
 
 from gossipchat import effects
-from gossipchat.chat import events, incoming, messages
+from gossipchat.chat import events, incoming
+from gossipchat.chat.bodies import Kick, RuleChange, Void
+from gossipchat.chat.causal_buffer import CausalBuffer, IncomingBatch, dependencies_of
 from gossipchat.chat.config import ChatConfig
+from gossipchat.chat.conversation import PrivateRoom, PublicRoom
 from gossipchat.chat.encryption import NodeCipher
-from gossipchat.chat.events import (
-    ChatMessage,
-    Deliver,
-    Effect,
-    OrderKey,
-    Persist,
-    StoredBatch,
-)
+from gossipchat.chat.entries import AuthorIntroduction, EntryKind
+from gossipchat.chat.events import Deliver, Effect, Persist, StoredBatch
+from gossipchat.chat.heads import position_of
+from gossipchat.chat.message import ChatMessage
 from gossipchat.chat.moderation import Moderation
 from gossipchat.chat.outgoing import LocalFeed
 from gossipchat.chat.presence import Presence
 from gossipchat.chat.private_rooms import PrivateRooms, records_in
 from gossipchat.chat.receipts import MAX_TALLIES, Receipts
 from gossipchat.chat.room_actions import RoomActions
-from gossipchat.chat.rules import RULE_KINDS, parse_target
 from gossipchat.chat.state import ChatState, ChatTimer, LogView
 from gossipchat.effects import Moment, Notify, RequestRejected
 from gossipchat.errors import RateLimitError, UsageError
 from gossipchat.log.batch import Batch
 from gossipchat.log.feed import Author
 from gossipchat.memory import MemoryUsage
-from gossipchat.types import FeedId, NodeName
+from gossipchat.types import EntryId, FeedId, RoomName
 from gossipchat.wire.datagrams import DatagramMessage
 
 RECENT_MS = 30_000
@@ -62,6 +61,15 @@ in which rules are applied does not affect the result."""
 REREAD_RETRY_DELAY = 5.0
 """Seconds before a reread is retried after a disk error."""
 
+PRIVATE_ROOM_KINDS = (
+    EntryKind.ROOM_MESSAGE,
+    EntryKind.ROOM_CHANGE,
+    EntryKind.ROOM_KEY,
+    EntryKind.ROOM_WELCOME,
+)
+
+Handler = Callable[[Any], list[Effect]]
+
 
 class Chat:
     """
@@ -74,257 +82,303 @@ class Chat:
     def __init__(
         self,
         author: Author,
-        introduction: messages.AuthorIntroduction,
+        introduction: AuthorIntroduction,
         config: ChatConfig,
         stored: events.StoredChat,
         random_bytes: Callable[[int], bytes],
         *,
         log: LogView,
     ) -> None:
-        self._state = state = ChatState(author, introduction, config, stored, log)
-        self.directory, self.rules, self._log = state.directory, state.rules, log
-        self.presence = presence = Presence(state)
-        self.private_rooms = rooms = PrivateRooms(
-            NodeCipher(author, random_bytes), stored
+        state = ChatState(author, introduction, config, stored, log)
+        self._state = state
+        self._log = log
+        self.people = state.people
+        self.rules = state.rules
+        self.presence = Presence(state)
+        cipher = NodeCipher(author, random_bytes)
+        self.private_rooms = PrivateRooms(cipher, stored, state.people.sender_of)
+        self.room_actions = RoomActions(state, self.private_rooms)
+        self.moderation = Moderation(state, self.presence, self.room_actions)
+        self.receipts = Receipts(
+            state, self._persisted_up_to, self.room_actions.member_nodes
         )
-        self.room_actions = actions = RoomActions(state, rooms, presence)
-        self.moderation = Moderation(state, presence, actions)
-        self.receipts = Receipts(state, self._persisted_up_to, actions.member_nodes)
-        self._local_feed = LocalFeed(state, actions)
-        self._buffer = incoming.CausalBuffer(config, log.holds)
+        self._local_feed = LocalFeed(state, self.room_actions)
+        self._buffer = CausalBuffer(config, log.holds)
+        self._decoder = incoming.BatchDecoder(state, self.private_rooms)
         self._needs_reread = stored.needs_reread
         """The flag that the store has recorded. See ``Persist.needs_reread``."""
         self._next_due_ms = inf if stored.next_due_ms is None else stored.next_due_ms
-        """The time at which the next future-dated entry can be shown."""
+        """The time at which the next future-dated message can be shown."""
         self._pending_writes: dict[int, Persist] = {}
         """The writes in progress, by number."""
         self._rule_backlog: deque[ChatMessage | effects.BatchesPersisted] = deque()
-        """Rule entries that have yet to be applied, each write's followed by its notice
-        to replication. Until then the batches count as pending, which limits this."""
+        """Rule changes that have yet to be applied. Those of each write are followed by
+        its notice to replication. Until that is sent, the batches count as pending,
+        which limits the size of the backlog."""
         self._next_write_number = 1
-        self._last_write_after_failure = 0
-        """The last write that was in progress when a write of remote batches failed."""
+        self._last_write_at_risk = 0.0
+        """The last write whose batches had left the causal buffer when an earlier write
+        failed. It is infinite while such batches are still being decoded."""
+        self._handlers = self._build_handlers()
 
     def handle(self, event: events.Event, moment: Moment) -> list[Effect]:
         """Handle one event and return its effects."""
-        state = self._state
-        state.now, state.wall_ms = moment
-        match event:
-            case events.SayRequest():
-                return self._handle_say(event)
-            case effects.BatchesArrived():
-                return self._handle_batches(event)
-            case events.Persisted(number) if number in self._pending_writes:
-                written = self._handle_write_done(
-                    self._pending_writes.pop(number), event
-                )
-                return [*written, *self._reread()]
-            case events.PersistFailed(number, reason) if number in self._pending_writes:
-                return self._handle_write_failed(
-                    self._pending_writes.pop(number), reason
-                )
-            case effects.TimerFired(ChatTimer() as timer):
-                state.timers.discard(timer)
-                return timer.callback(*timer.args)
-            case events.Revealed(chat_messages, due_ms):
-                self._next_due_ms = inf if due_ms is None else due_ms
-                return [self._redeliver(chat_messages), *self._reveal_later()]
-            case events.RereadDone():
-                return self._handle_reread_done(event)
-            case events.RoomLoaded():
-                return self._handle_room_loaded(event)
-            case events.KeysLoaded():
-                self.private_rooms.handle_keys_loaded(event)
-                return [*self._apply_room_changes(), *self._sign(), *self._reread()]
-            case events.OwnerRenamed(nick):
-                self.room_actions.owner_nick = nick
-            case events.ClocksCompared(ahead_ms):
-                state.ahead_ms = ahead_ms
-                return self._reveal()
-            case effects.Rename(old, new, part):
-                state.heads.rename(old, new, range(part.first, part.last + 1))
-            case effects.MemberIdentified(name, key, reachable=reachable):
-                self.directory.record_member(name, key, reachable)
-                self.receipts.handle_member(event)
-                return [
-                    *self._warn_of_key_change(name),
-                    *self.presence.handle_member(event),
-                ]
-            case effects.MemberForgotten(name):
-                self.receipts.forget(name)
-                return self.presence.forget(name)
-            case events.SessionsChanged():
-                return self.presence.handle_sessions_changed(event)
-            case effects.RegisterChanged(feed, batch):
-                return self.presence.handle_register(feed, batch)
-            case events.ReceiptRequest():
-                return self.receipts.handle_request(event)
-            case DatagramMessage():
-                return self.receipts.handle_datagram(event)
-            case effects.Started():
-                state.correct_clock()
-                for room in self.private_rooms.by_name:
-                    self._local_feed.enqueue_bodies(
-                        self.room_actions.removals_for_departed(room)
-                    )
-                startup = [*self._sign(), *self._reveal_later()]
-                return [
-                    *startup,
-                    *self.private_rooms.unpersisted_names,
-                    *self._reread(),
-                ]
-            case effects.LeaveRequest():
-                return self.presence.log_all_out()
-        return []
+        self._state.now = moment.now
+        self._state.wall_ms = moment.wall_ms
+        handler = self._handlers.get(type(event))
+        return [] if handler is None else handler(event)
 
     def memory_usage(self) -> list[MemoryUsage]:
         """Return the usage of each of chat's budgets."""
         budgets = (self._buffer.budget, self._state.heads.budget, self.rules.budget)
         return [
             *(budget.usage() for budget in budgets),
-            *self.directory.memory_usage(),
+            *self.people.memory_usage(),
             *self.private_rooms.memory_usage(),
         ]
 
-    def _warn_of_key_change(self, name: NodeName) -> list[Effect]:
-        """Warn if a node that local users have written to now has a different key."""
-        lost_count = self.directory.pop_undeliverable_count(name)
-        if lost_count is None:
+    def _build_handlers(self) -> dict[type, Handler]:
+        return {
+            # From local people and programs
+            events.SendRequest: self._handle_send,
+            events.BroadcastRequest: self._handle_write_request,
+            **dict.fromkeys(get_args(events.RoomRequest), self._handle_write_request),
+            events.SessionsChanged: self.presence.handle_sessions_changed,
+            events.ReceiptRequest: self.receipts.handle_request,
+            # From the node
+            effects.Started: self._handle_started,
+            effects.LeaveRequest: self._handle_leave,
+            effects.TimerFired: self._handle_timer,
+            events.ClocksCompared: self._handle_clocks_compared,
+            # From the store
+            events.Persisted: self._handle_persisted,
+            events.PersistFailed: self._handle_persist_failed,
+            events.Revealed: self._handle_revealed,
+            events.RereadDone: self._handle_reread_done,
+            events.RoomLoaded: self._handle_room_loaded,
+            events.KeysLoaded: self._handle_keys_loaded,
+            # From membership and replication
+            effects.MemberIdentified: self._handle_member_identified,
+            effects.MemberForgotten: self._handle_member_forgotten,
+            effects.BatchesArrived: self._handle_batches,
+            effects.RegisterChanged: self._handle_register_changed,
+            effects.Rename: self._handle_rename,
+            DatagramMessage: self.receipts.handle_datagram,
+        }
+
+    # --- The node and other members ---------------------------------------------------
+
+    def _handle_started(self, _: effects.Started) -> list[Effect]:
+        self._state.correct_clock()
+        for name in self.private_rooms.by_name:
+            self._enqueue_automatic_changes(name)
+        return [
+            *self._sign(),
+            *self._reveal_later(),
+            *self.private_rooms.unpersisted_names,
+            *self._reread(),
+        ]
+
+    def _handle_leave(self, _: effects.LeaveRequest) -> list[Effect]:
+        return self.presence.log_all_out()
+
+    def _handle_timer(self, fired: effects.TimerFired) -> list[Effect]:
+        timer = fired.key
+        if not isinstance(timer, ChatTimer):
             return []
-        warning = "has a new key: check with its owner that the node was reinstalled"
-        if lost_count:
-            amount = f"{lost_count} messages" if lost_count > 1 else "1 message"
-            warning += f"; {amount} to the old key cannot be decrypted by the new one"
-        return [Notify(effects.WarningRaised(name, warning, "key"))]
+        self._state.timers.discard(timer)
+        return timer.callback(*timer.args)
+
+    def _handle_member_identified(
+        self, member: effects.MemberIdentified
+    ) -> list[Effect]:
+        self.receipts.handle_member(member)
+        return self.presence.handle_member(member)
+
+    def _handle_member_forgotten(self, member: effects.MemberForgotten) -> list[Effect]:
+        self.receipts.forget(member.name)
+        return self.presence.forget(member.name)
+
+    def _handle_register_changed(self, change: effects.RegisterChanged) -> list[Effect]:
+        return self.presence.handle_register(change.feed, change.batch)
+
+    def _handle_rename(self, rename: effects.Rename) -> list[Effect]:
+        moved = range(rename.part.first, rename.part.last + 1)
+        self._state.heads.rename(rename.old, rename.new, moved)
+        return []
 
     # --- Local messages ---------------------------------------------------------------
 
-    def _handle_say(self, request: events.SayRequest) -> list[Effect]:
-        is_broadcast = request.kind == messages.BROADCAST
+    def _handle_send(self, request: events.SendRequest) -> list[Effect]:
         try:
-            request = request if is_broadcast else self.moderation.authorize(request)
+            self.moderation.authorize(request)
             self._local_feed.enqueue(request)
         except UsageError as exc:
-            wait = exc.retry_after if isinstance(exc, RateLimitError) else None
-            return [RequestRejected(request.request_id, str(exc), wait)]
-        skip_presence = is_broadcast or request.room.startswith("&")
-        presence_effects = (
-            [] if skip_presence else self.presence.record_speaker(request)
-        )
+            return [_rejection(request, exc)]
+        if isinstance(request.conversation, PrivateRoom):
+            # Presence is public, so it must not reveal who writes in a private room.
+            return self._sign()
+        presence_effects = self.presence.record_speaker(request)
         return [*self._sign(), *presence_effects]
 
+    def _handle_write_request(self, request: events.WriteRequest) -> list[Effect]:
+        try:
+            self._local_feed.enqueue(request)
+        except UsageError as exc:
+            return [_rejection(request, exc)]
+        return self._sign()
+
     def _sign(self) -> list[Effect]:
-        """Sign and persist the queued messages, as soon as the signing rate allows."""
-        if ChatTimer(self._sign) in self._state.timers:
+        """Sign and persist the queued entries, as soon as the signing rate allows."""
+        if self._state.is_scheduled(self._sign):
             return []
         if wait := self._local_feed.signing_delay():
             return self._state.call_later(wait, self._sign)
         stored, rejections = self._local_feed.sign()
-        return [*self._write([stored] if stored else [], is_local=True), *rejections]
+        if stored is None:
+            return [*rejections]
+        return [self._write([stored], is_local=True), *rejections]
 
-    def _after_local_write(self, stored: StoredBatch) -> Iterator[Effect]:
-        """Sign the next batch, and start tracking receipts for this one."""
+    def _finish_local_write(self, write: Persist, shown: list[Effect]) -> list[Effect]:
+        """Publish a persisted batch, complete its requests and sign the next batch."""
+        (stored,) = write.batches
+        result: list[Effect] = [effects.Publish(stored.batch)]
+        result += self._local_feed.handle_write_done(stored.batch)
+        result += shown
         if stored.records:
             self.private_rooms.add_records(records_in(stored.batch), is_local=True)
-            yield from self._apply_room_changes()
-        yield from self._sign()
-        # Each private room is tracked separately, because only its members count.
-        last_ids = {
-            message.room
-            if message.room in self.private_rooms.by_name
-            else None: message.id
-            for message in stored.messages
-            if message.kind not in messages.PRIVATE_ROOM_KINDS
-        }
-        for room, id in list(last_ids.items())[-MAX_TALLIES:]:
-            yield from self.receipts.track(id, room)
+            result += self._apply_room_changes()
+        result += self._sign()
+        last_entries = list(_last_entry_by_audience(stored).items())
+        for room, id in last_entries[-MAX_TALLIES:]:
+            result += self.receipts.track(id, room)
+        return result
 
     # --- Remote messages --------------------------------------------------------------
 
     def _handle_batches(self, arrived: effects.BatchesArrived) -> list[Effect]:
-        self._local_feed.signing_limiter.record_remote_spending(
-            len(arrived.batches), self._state.now
-        )
-        arrivals, failed = [], []
+        state = self._state
+        limiter = self._local_feed.signing_limiter
+        limiter.record_remote_spending(len(arrived.batches), state.now)
+
+        result: list[Effect] = []
+        arrivals = []
         for batch in arrived.batches:
             try:
-                arrivals.append(
-                    incoming.receive_batch(self._state, self.private_rooms, batch)
-                )
-            except Exception as exc:  # Keep the other batches.
-                failed.append(Notify(effects.HandlingFailed(batch, exc)))
-        room_effects = self._apply_room_changes()
-        room_effects += self._sign() if room_effects else []
-        for batch in (arrival.batch for arrival in arrivals):
-            room_effects += self.private_rooms.request_missing_keys(
-                batch, self._log.contiguous_end(batch.feed)
-            )
-        return [*failed, *room_effects, *self._admit(*arrivals)]
+                arrival = incoming.receive_batch(state, self.private_rooms, batch)
+            except Exception as exc:  # A bug must not affect the other batches.
+                result.append(Notify(effects.HandlingFailed(batch, exc)))
+            else:
+                arrivals.append(arrival)
+        result += self._apply_room_changes_and_sign()
+        for arrival in arrivals:
+            end = self._log.contiguous_end(arrival.batch.feed)
+            result += self.private_rooms.request_missing_keys(arrival.batch, end)
+        return result + self._admit(arrivals)
 
-    def _admit(self, *arrivals: incoming.IncomingBatch) -> list[Effect]:
-        """Persist the batches whose dependencies have arrived or whose wait is over."""
-        state, decoded, failed = self._state, [], []
-        for arrival in self._buffer.admit(arrivals, state.now):
-            try:
-                decoded.append(
-                    self._with_current_feed(
-                        incoming.decode_batch(state, self.private_rooms, arrival)
-                    )
-                )
-            except Exception as exc:
-                failed.append(Notify(effects.HandlingFailed(arrival, exc)))
+    def _admit(self, arrivals: Sequence[IncomingBatch] = ()) -> list[Effect]:
+        """Decode the batches whose dependencies have arrived or whose wait is over."""
+        state = self._state
+        self._decoder.add(self._buffer.admit(arrivals, state.now))
+        writes = [] if state.is_scheduled(self._continue_decoding) else self._decode()
         wait = self._buffer.deadline - state.now
         if wait > 0:
-            timer = state.call_later(wait, self._admit)
-        else:
-            timer = state.call_later(0, self._admit_remaining)
-        writes: list[Effect] = []
-        for group in _group_for_writing(decoded):
-            writes += self._write(group, is_local=False)
-        return [*failed, *writes, *timer]
+            return writes + state.call_later(wait, self._admit)
+        return writes + state.call_later(0, self._admit_remaining)
 
     def _admit_remaining(self) -> list[Effect]:
         """Continue ``_admit`` now, even if its own timer is running."""
         return self._admit()
+
+    def _decode(self) -> list[Effect]:
+        """Decode as much as fits in this turn, and persist the finished batches."""
+        finished, failures = self._decoder.step()
+        result: list[Effect] = [Notify(failure) for failure in failures]
+        for group in _group_for_writing(map(self._with_current_feed, finished)):
+            result.append(self._write(group, is_local=False))
+        if not self._decoder.is_idle:
+            return result + self._state.call_later(0, self._continue_decoding)
+        if self._last_write_at_risk == inf:
+            self._last_write_at_risk = self._next_write_number - 1
+        return result
+
+    def _continue_decoding(self) -> list[Effect]:
+        return self._decode() + self._reread()
 
     def _with_current_feed(self, stored: StoredBatch) -> StoredBatch:
         """Update a batch's feed ID, which changes if the feed has forked meanwhile."""
         batch = self._log.with_current_feed(stored.batch)
         return stored if batch is stored.batch else replace(stored, batch=batch)
 
+    def _finish_remote_write(self, write: Persist, shown: list[Effect]) -> list[Effect]:
+        """Acknowledge persisted batches, and add their private room records."""
+        feeds = dict.fromkeys(
+            stored.batch.feed
+            for stored in write.batches
+            if _deserves_receipt(stored.batch, write.arrived_ms)
+        )
+        receipts = self.receipts.handle_persisted(feeds)
+
+        result: list[Effect] = []
+        persisted = effects.BatchesPersisted(_batches_of(write))
+        if self._rule_backlog and isinstance(self._rule_backlog[-1], ChatMessage):
+            # This write has added to the backlog.
+            self._rule_backlog.append(persisted)
+            result += self._state.call_later(0, self._apply_rule_backlog)
+        else:
+            result.append(persisted)
+        result += shown
+        result += self._add_persisted_records(write)
+        return [*result, *self._reveal_later(), *receipts]
+
     # --- Private rooms ----------------------------------------------------------------
 
     def _apply_room_changes(self) -> list[Effect]:
-        """Apply new room records, and queue removals for members who have left."""
+        """Apply new room records, and queue the changes that follow from them."""
         room_effects = self.private_rooms.apply_changes()
         for effect in room_effects:
             match effect:
-                case Notify(events.PrivateRoomChanged(room)):
-                    self._local_feed.enqueue_bodies(
-                        self.room_actions.removals_for_departed(room)
-                    )
+                case Notify(events.PrivateRoomChanged(name)):
+                    self._enqueue_automatic_changes(name)
         return room_effects
+
+    def _apply_room_changes_and_sign(self) -> list[Effect]:
+        room_effects = self._apply_room_changes()
+        return room_effects + self._sign() if room_effects else []
+
+    def _enqueue_automatic_changes(self, name: RoomName) -> None:
+        changes = self.room_actions.automatic_changes(PrivateRoom(name))
+        self._local_feed.enqueue_entries(changes)
 
     def _reread(self) -> list[Effect]:
         """Start the next load and reread, or tell the store that none is left."""
-        if ChatTimer(self._reread) in self._state.timers:
+        # The first part of a half-decoded batch may have lacked a key that has arrived
+        # since. A reread that started before the batch is written would miss it.
+        if self._decoder.is_mid_batch or self._state.is_scheduled(self._reread):
             return []
-        load = self.private_rooms.next_load()
-        reread = self.private_rooms.next_reread(self._state.wall_ms)
-        keys = self.private_rooms.next_key_load()
-        if load or reread or keys:
-            return [step for step in (load, reread, keys) if step]
-        if not (self._needs_reread and self.private_rooms.is_up_to_date):
-            return []
-        self._needs_reread = any(
-            write.needs_reread for write in self._pending_writes.values()
+        rooms = self.private_rooms
+        steps = (
+            rooms.next_load(),
+            rooms.next_reread(self._state.wall_ms),
+            rooms.next_key_load(),
         )
-        return [] if self._needs_reread else [events.RereadsFinished()]
+        if any(steps):
+            return [step for step in steps if step]
+        if not self._needs_reread or not rooms.is_up_to_date:
+            return []
+        if any(write.needs_reread for write in self._pending_writes.values()):
+            return []
+        self._needs_reread = False
+        return [events.RereadsFinished()]
 
     def _handle_room_loaded(self, loaded: events.RoomLoaded) -> list[Effect]:
         self.private_rooms.handle_room_loaded(loaded)
         if loaded.failed:
             return self._state.call_later(REREAD_RETRY_DELAY, self._reread)
+        return [*self._apply_room_changes(), *self._sign(), *self._reread()]
+
+    def _handle_keys_loaded(self, loaded: events.KeysLoaded) -> list[Effect]:
+        self.private_rooms.handle_keys_loaded(loaded)
         return [*self._apply_room_changes(), *self._sign(), *self._reread()]
 
     def _add_persisted_records(self, write: Persist) -> list[Effect]:
@@ -333,164 +387,145 @@ class Chat:
         if not records:
             return []
         self.private_rooms.add_stored(records)
-        room_effects = self._apply_room_changes()
-        return room_effects + self._sign() if room_effects else []
+        return self._apply_room_changes_and_sign()
 
     def _handle_reread_done(self, done: events.RereadDone) -> list[Effect]:
         self.private_rooms.handle_reread_done(done.remaining)
         if done.failed:
             return self._state.call_later(REREAD_RETRY_DELAY, self._reread)
         shown = self._redeliver(done.messages)
-        for room, rules in done.rules:
-            self.rules.replace(room, rules)
-            # The backlog may contain an entry that has just become void.
+        for name, rule_changes in done.rules:
+            self.rules.replace(name, rule_changes)
+            # The backlog may contain a change that has just become void.
+            room = PrivateRoom(name)
             self._rule_backlog = deque(
                 item
                 for item in self._rule_backlog
-                if not isinstance(item, ChatMessage) or item.room != room
+                if not isinstance(item, ChatMessage) or item.conversation != room
             )
         return [shown, *self._reread()]
 
     # --- Persistence ------------------------------------------------------------------
 
-    def _write(self, batches: Iterable[StoredBatch], is_local: bool) -> list[Effect]:
-        batches, rooms = tuple(batches), self.private_rooms
-        if not batches:
-            return []
+    def _write(self, batches: Sequence[StoredBatch], *, is_local: bool) -> Persist:
+        rooms = self.private_rooms
         needs_reread = any(
             stored.records or rooms.may_validate_removed_messages(stored.batch)
             for stored in batches
         )
         self._needs_reread |= needs_reread
         write = Persist(
-            self._next_write_number,
-            batches,
-            is_local,
-            self._state.wall_ms,
-            needs_reread,
+            number=self._next_write_number,
+            batches=tuple(batches),
+            is_local=is_local,
+            arrived_ms=self._state.wall_ms,
+            needs_reread=needs_reread,
         )
         self._next_write_number += 1
         self._pending_writes[write.number] = write
-        return [write]
+        return write
 
-    def _handle_write_done(
-        self, write: Persist, done: events.Persisted
-    ) -> list[Effect]:
-        """Show the persisted messages, and publish them if they are local."""
-        backlog_before = len(self._rule_backlog)
+    def _handle_persisted(self, done: events.Persisted) -> list[Effect]:
+        write = self._pending_writes.pop(done.number, None)
+        if write is None:
+            return []
         shown = self._index_and_deliver(write, done)
         if write.is_local:
-            (stored,) = write.batches
-            publish = effects.Publish(stored.batch)
-            responses = self._local_feed.handle_write_done(stored.batch)
-            return [publish, *responses, *shown, *self._after_local_write(stored)]
-        feeds = dict.fromkeys(
-            stored.batch.feed
-            for stored in write.batches
-            if stored.messages[-1].wall_ms >= write.arrived_ms - RECENT_MS
-            # In a private room, only members send receipts, and only on request.
-            and any(
-                message.kind != messages.ROOM_MESSAGE for message in stored.messages
-            )
-        )
-        reports = self.receipts.handle_persisted(feeds)
-        persisted = effects.BatchesPersisted(
-            tuple(stored.batch for stored in write.batches)
-        )
-        first: list[Effect] = [persisted]
-        if len(self._rule_backlog) > backlog_before:
-            self._rule_backlog.append(persisted)
-            first = self._state.call_later(0, self._apply_rule_backlog)
-        room_effects = self._add_persisted_records(write)
-        return [*first, *shown, *room_effects, *self._reveal_later(), *reports]
+            return self._finish_local_write(write, shown) + self._reread()
+        return self._finish_remote_write(write, shown) + self._reread()
 
     def _index_and_deliver(
         self, write: Persist, done: events.Persisted
     ) -> list[Effect]:
-        """Index and show persisted messages, and apply any rules among them."""
-        next_n, chat_messages, rule_entries = done.first_n, [], []
-        may_have_gaps = (
-            not write.is_local and write.number <= self._last_write_after_failure
-        )
+        """Index and deliver the persisted entries, and apply their rule changes."""
+        may_have_gaps = not write.is_local and write.number <= self._last_write_at_risk
+        next_n = done.first_n
+        new_messages: list[ChatMessage] = []
+        new_broadcasts: list[events.Broadcast] = []
+        rule_changes: list[ChatMessage] = []
         for index, stored in enumerate(map(self._with_current_feed, write.batches)):
-            incoming.index_batch(self._state, stored)
-            self.private_rooms.handle_write_done(batch := stored.batch)
-            for message in incoming.messages_of(stored, next_n, write.arrived_ms):
-                if index not in done.already_stored:
-                    chat_messages.append(
-                        self._with_gap(batch, message) if may_have_gaps else message
-                    )
-                if message.kind in RULE_KINDS:
-                    rule_entries.append(message)
-            due = (
-                message.due_ms
-                for message in stored.messages
-                if message.due_ms is not None
-            )
-            self._next_due_ms = min([self._next_due_ms, *due])
-            next_n += batch.count
-        if not write.is_local:
-            self._rule_backlog += rule_entries[RULE_ENTRIES_PER_TURN:]
-            del rule_entries[RULE_ENTRIES_PER_TURN:]
-        result: list[Effect] = [Deliver(tuple(chat_messages))]
-        for message in rule_entries:
-            result += self._apply_rule(message)
-        return result
+            self._index(stored)
+            messages = incoming.messages_of(stored, next_n, write.arrived_ms)
+            next_n += stored.batch.count
+            rule_changes += filter(_changes_rules, messages)
+            if index in done.already_stored:
+                continue
+            if may_have_gaps:
+                messages = [self._with_gap(stored.batch, each) for each in messages]
+            new_messages += messages
+            new_broadcasts += incoming.broadcasts_of(stored)
 
-    def _apply_rule_backlog(self) -> list[Effect]:
-        result: list[Effect] = []
-        for _ in range(min(RULE_ENTRIES_PER_TURN, len(self._rule_backlog))):
-            item = self._rule_backlog.popleft()
-            result += (
-                self._apply_rule(item) if isinstance(item, ChatMessage) else [item]
-            )
-        if self._rule_backlog:
-            result += self._state.call_later(0, self._apply_rule_backlog)
-        return result
+        result: list[Effect] = [Deliver(tuple(new_messages))]
+        if new_broadcasts:
+            result.append(events.DeliverBroadcasts(tuple(new_broadcasts)))
+        return result + self._apply_rules(rule_changes, is_local=write.is_local)
+
+    def _index(self, stored: StoredBatch) -> None:
+        incoming.index_batch(self._state, stored)
+        self.private_rooms.handle_write_done(stored.batch)
+        for message in stored.messages:
+            if message.due_ms is not None:
+                self._next_due_ms = min(self._next_due_ms, message.due_ms)
 
     def _with_gap(self, batch: Batch, message: ChatMessage) -> ChatMessage:
         """Set ``gap`` on a message if one of its dependencies failed to persist."""
-        has_dependencies = all(
-            map(self._log.holds, incoming.dependencies_of(batch, message.id.seq))
-        )
-        return message if has_dependencies else replace(message, gap=True)
+        if all(map(self._log.holds, dependencies_of(batch, message.id.seq))):
+            return message
+        return replace(message, gap=True)
 
-    def _apply_rule(self, message: ChatMessage) -> list[Effect]:
-        """Apply a rule entry. If it kicks a local user, remove them from the room."""
-        self.rules.add(message)
-        _, user, reason = parse_target(message.text)
-        if (
-            message.kind == "kick"
-            and message.room
-            and user
-            and user.author == self._state.local_key
-        ):
-            return self.presence.kick(
-                user.account, message.room, reason, message.wall_ms
-            )
-        return []
-
-    def _handle_write_failed(self, write: Persist, reason: str) -> list[Effect]:
-        batches = tuple(stored.batch for stored in write.batches)
+    def _handle_persist_failed(self, failure: events.PersistFailed) -> list[Effect]:
+        write = self._pending_writes.pop(failure.number, None)
+        if write is None:
+            return []
+        batches = _batches_of(write)
         if write.is_local:
-            return [*self._local_feed.handle_write_failed(batches[0], reason)]
-        self._last_write_after_failure = self._next_write_number - 1
+            return [*self._local_feed.handle_write_failed(batches[0], failure.reason)]
+        last_write = self._next_write_number - 1
+        self._last_write_at_risk = last_write if self._decoder.is_idle else inf
         self._buffer.handle_write_failed(batches)
         return [effects.BatchesNotPersisted(batches)]
 
     def _persisted_up_to(self, feed: FeedId) -> int:
         """Return the sequence number up to which a feed is on disk without gaps."""
-        writing = (
-            stored.batch
-            for write in self._pending_writes.values()
-            for stored in write.batches
-        )
-        waiting = self._buffer.waiting(feed) + [
-            batch for batch in writing if batch.feed == feed
-        ]
-        return min(
-            [self._log.contiguous_end(feed), *(batch.first - 1 for batch in waiting)]
-        )
+        unpersisted = self._buffer.waiting(feed) + self._decoder.waiting()
+        for write in self._pending_writes.values():
+            unpersisted += _batches_of(write)
+        ends = [batch.first - 1 for batch in unpersisted if batch.feed == feed]
+        return min([self._log.contiguous_end(feed), *ends])
+
+    # --- Rules ------------------------------------------------------------------------
+
+    def _apply_rules(
+        self, changes: list[ChatMessage], *, is_local: bool
+    ) -> list[Effect]:
+        """Apply a write's rule changes. Too many remote ones go to the backlog."""
+        if not is_local:
+            self._rule_backlog += changes[RULE_ENTRIES_PER_TURN:]
+            changes = changes[:RULE_ENTRIES_PER_TURN]
+        return [effect for change in changes for effect in self._apply_rule(change)]
+
+    def _apply_rule_backlog(self) -> list[Effect]:
+        result: list[Effect] = []
+        for _ in range(min(RULE_ENTRIES_PER_TURN, len(self._rule_backlog))):
+            item = self._rule_backlog.popleft()
+            if isinstance(item, ChatMessage):
+                result += self._apply_rule(item)
+            else:
+                result.append(item)
+        if self._rule_backlog:
+            result += self._state.call_later(0, self._apply_rule_backlog)
+        return result
+
+    def _apply_rule(self, message: ChatMessage) -> list[Effect]:
+        """Apply a rule change. A kick removes a local person from the room."""
+        self.rules.add(message)
+        kick = message.body
+        room = message.conversation
+        if not isinstance(kick, Kick) or not isinstance(room, PublicRoom | PrivateRoom):
+            return []
+        if self.people.local_account(kick.person) is None:
+            return []
+        return self.presence.kick(kick.person, room.name, kick.reason, message.wall_ms)
 
     # --- Future-dated messages --------------------------------------------------------
     #
@@ -498,30 +533,83 @@ class Chat:
     # reference time takes the neighbors' clocks into account. If a message was hidden
     # because the reference time was wrong, it is shown as soon as that is corrected.
 
+    def _handle_clocks_compared(self, compared: events.ClocksCompared) -> list[Effect]:
+        self._state.ahead_ms = compared.ahead_ms
+        return self._reveal()
+
+    def _handle_revealed(self, revealed: events.Revealed) -> list[Effect]:
+        due_ms = revealed.next_due_ms
+        self._next_due_ms = inf if due_ms is None else due_ms
+        return [self._redeliver(revealed.messages), *self._reveal_later()]
+
     def _reveal_later(self) -> list[Effect]:
         if self._next_due_ms == inf:
             return []
-        wait = (self._next_due_ms - self._state.reference_ms) / 1000
-        return self._state.call_later(
-            min(max(wait, 1.0), CLOCK_CHECK_INTERVAL), self._reveal
-        )
+        due_in = (self._next_due_ms - self._state.reference_ms) / 1000
+        delay = min(max(due_in, 1.0), CLOCK_CHECK_INTERVAL)
+        return self._state.call_later(delay, self._reveal)
 
     def _reveal(self) -> list[Effect]:
         """Ask the store for the messages that are now due, if there are any."""
-        if self._next_due_ms > self._state.reference_ms:
+        state = self._state
+        if self._next_due_ms > state.reference_ms:
             return self._reveal_later()
-        return [events.Reveal(self._state.reference_ms, self._state.wall_ms)]
+        return [events.Reveal(now_ms=state.reference_ms, wall_ms=state.wall_ms)]
 
-    def _redeliver(self, chat_messages: tuple[ChatMessage, ...]) -> Deliver:
+    def _redeliver(self, messages: tuple[ChatMessage, ...]) -> Deliver:
         """Index and show messages that were already on disk but hidden or encrypted."""
-        for message in chat_messages:
+        for message in messages:
             self._state.clock.witness(message.hlc)
-            if message.room is not None and message.kind != messages.VOID:
-                self._state.heads.add(
-                    message.room, OrderKey(message.hlc, *message.id), ()
-                )
+            if not isinstance(message.body, Void):
+                conversation = message.conversation.id
+                self._state.heads.add(conversation, position_of(message), after=())
             self.rules.add(message)
-        return Deliver(chat_messages)
+        return Deliver(messages)
+
+
+def _rejection(request: events.WriteRequest, exc: UsageError) -> RequestRejected:
+    retry_after = exc.retry_after if isinstance(exc, RateLimitError) else None
+    return RequestRejected(request.request_id, str(exc), retry_after=retry_after)
+
+
+def _batches_of(write: Persist) -> tuple[Batch, ...]:
+    return tuple(stored.batch for stored in write.batches)
+
+
+def _changes_rules(message: ChatMessage) -> bool:
+    return isinstance(message.body, RuleChange)
+
+
+def _deserves_receipt(batch: Batch, arrived_ms: int) -> bool:
+    """Return whether to acknowledge a batch without being asked to."""
+    entries = batch.entries()
+    if entries[-1].wall_ms < arrived_ms - RECENT_MS:
+        return False
+    # In a private room, only members send receipts, and only on request.
+    return any(entry.kind != EntryKind.ROOM_MESSAGE for entry in entries)
+
+
+def _last_entry_by_audience(stored: StoredBatch) -> dict[RoomName | None, EntryId]:
+    """
+    Return the entries of a local batch for which receipts are tracked.
+
+    Those are the last message in each private room, since only its members count, and
+    under the key None the last entry that concerns the whole cluster.
+    """
+    batch = stored.batch
+    last_entries: dict[RoomName | None, EntryId] = {
+        message.conversation.name: message.id
+        for message in stored.messages
+        if isinstance(message.conversation, PrivateRoom)
+    }
+    public_seqs = [
+        seq
+        for seq, entry in enumerate(batch.entries(), batch.first)
+        if entry.kind not in PRIVATE_ROOM_KINDS
+    ]
+    if public_seqs:
+        last_entries[None] = batch.feed.entry(public_seqs[-1])
+    return last_entries
 
 
 def _group_for_writing(batches: Iterable[StoredBatch]) -> Iterator[list[StoredBatch]]:
@@ -538,4 +626,5 @@ def _group_for_writing(batches: Iterable[StoredBatch]) -> Iterator[list[StoredBa
             size = len(stored.batch.encoded)
             entries = stored.batch.count
         group.append(stored)
-    yield group
+    if group:
+        yield group

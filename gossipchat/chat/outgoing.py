@@ -1,49 +1,55 @@
 """
-Turn the requests of local users into signed, persisted batches.
+Turn the requests of local people into signed, persisted batches.
 
-Each message is validated and queued. The queued messages are signed together as one
-batch of the local feed, which gives each of them its ID. Only one batch is written at a
-time, and messages sent in the meantime form the next batch.
+Each request is validated (see ``drafts``) and queued. The queued entries are signed
+together as one batch of the local feed, which gives each of them its ID. Only one batch
+is written at a time, and the requests that arrive in the meantime form the next batch.
 
 A batch is published, and its requests complete, only after it is on disk. If the write
 fails, every queued request is rejected. The batch's IDs are then reused, which is safe
 because no other node has seen them.
 """
 
-from base64 import b64decode
 from collections import deque
-from collections.abc import Iterable
-from math import exp, inf
-from typing import NamedTuple
+from collections.abc import Iterable, Iterator, Sequence
+from math import inf
 
-from msgspec import msgpack
+from msgspec import Struct, field, msgpack
 from msgspec.structs import replace
 
-from gossipchat import types
-from gossipchat.chat import messages
-from gossipchat.chat.events import ChatMessage, SayRequest, StoredBatch
-from gossipchat.chat.messages import (
-    BROADCAST,
-    PRIVATE,
-    ROOM_CHANGE,
-    ROOM_KEY,
-    ROOM_MESSAGE,
+from gossipchat.chat.conversation import ConversationId, PrivateRoom
+from gossipchat.chat.drafts import (
+    Drafter,
+    KeylessJoin,
+    Pending,
+    ReadyEntry,
+    UnencryptedMessage,
+    UnplannedChange,
+    ready_entry,
 )
+from gossipchat.chat.entries import EntryDraft, EntryKind
+from gossipchat.chat.events import (
+    Broadcast,
+    BroadcastRequest,
+    InviteRequest,
+    LeaveRoomRequest,
+    SendRequest,
+    StoredBatch,
+    WriteRequest,
+)
+from gossipchat.chat.message import ChatMessage
 from gossipchat.chat.private_rooms import records_in
-from gossipchat.chat.room_actions import ACTIONS, Body, RoomActions
-from gossipchat.chat.rules import RULE_KINDS
+from gossipchat.chat.room_actions import RoomActions
+from gossipchat.chat.spans import Spans
 from gossipchat.chat.state import ChatState
+from gossipchat.chat.token_bucket import TokenBucket
 from gossipchat.effects import RequestCompleted, RequestRejected
 from gossipchat.errors import RateLimitError, RefusedError, UsageError
+from gossipchat.identity.person import PersonId
 from gossipchat.log.batch import MAX_BATCH_ENTRIES, Batch
 from gossipchat.log.entry import Entry
-from gossipchat.types import (
-    EntryId,
-    RoomName,
-    direct_conversation_name,
-    is_blank,
-    room_name,
-)
+from gossipchat.memory import MIB
+from gossipchat.types import BoundedDict, EntryId
 
 MAX_BATCH_BODY_BYTES = 160 * 1024
 """Maximum total size of a batch's bodies. With overhead, it stays below 256 KiB."""
@@ -52,89 +58,121 @@ MAX_BATCH_KEY_BYTES = 4096
 """Size of room keys above which a batch is closed. Wrapping a key for about 50 nodes
 takes milliseconds."""
 
-MAX_RATE_LIMITED_USERS = 10_000
-"""Maximum number of users for whom a send rate is tracked."""
+MAX_WAITING_BYTES = 16 * MIB
+"""Total size of the queued bodies above which further requests are rejected."""
 
-ACTION, UNENCRYPTED = "action", "unencrypted"
-"""Placeholder kinds for requests in a private room. The real entries are created at
-signing time, for the members that the room has then."""
+MAX_RATE_LIMITED_PEOPLE = 10_000
+"""Maximum number of people for whom a send rate is tracked."""
 
 SINGLE_MESSAGE_COST = 0.8
 """Tokens spent on a batch of one message. It is less than one, so that a sender at
 exactly the signing rate gradually refills the bucket and stops being delayed."""
 
-MAX_SLOWDOWN = 6.0
-"""Maximum factor by which other nodes' batches can slow down our signing."""
+UnlimitedRequest = InviteRequest | LeaveRoomRequest | BroadcastRequest
+"""The requests that ``say_rate`` does not apply to. Recreating a room invites all of
+its members in one burst, and membership changes have a quota of their own."""
 
 
-class PendingEntry(NamedTuple):
-    """A validated message that is waiting for its ID."""
+class _NextBatch(Struct):
+    """The entries that have been taken from the queue for the next batch."""
 
-    kind: str
-    """The entry kind, which is ``private`` or ``sealed`` for any encrypted message."""
-    body: bytes
-    request: SayRequest
-    """The request to complete, which also holds the message as it is shown locally."""
+    entries: list[ReadyEntry] = field(default_factory=list)
+    body_bytes: int = 0
+    key_bytes: int = 0
+    has_room_change: bool = False
+
+    def add(self, entry: ReadyEntry) -> None:
+        self.entries.append(entry)
+        self.body_bytes += entry.size
+        if entry.draft.kind is EntryKind.ROOM_KEY:
+            self.key_bytes += entry.size
+        elif entry.draft.kind is EntryKind.ROOM_CHANGE:
+            self.has_room_change = True
+
+    def can_take(self, pending: Pending) -> bool:
+        """
+        Return whether an item can be part of this batch.
+
+        A change to a private room takes effect only once it is on disk. A message that
+        may depend on such a change therefore waits for the next batch, and so does a
+        change that may depend on earlier entries.
+        """
+        if not self.entries:
+            return True
+        if isinstance(pending, UnplannedChange):
+            return False
+        if self.body_bytes + pending.size > MAX_BATCH_BODY_BYTES:
+            return False
+        # One position is reserved for the introduction.
+        free_positions = MAX_BATCH_ENTRIES - 1 - len(self.entries)
+        if isinstance(pending, ReadyEntry):
+            return free_positions >= 1
+        # An encrypted message may need a new key before it.
+        has_room_for_key = free_positions >= 2 and self.key_bytes <= MAX_BATCH_KEY_BYTES
+        return has_room_for_key and not self.has_room_change
 
 
 class LocalFeed:
     """
-    The feed that this process writes, and the queue of messages waiting to enter it.
+    The feed that this process writes, and the queue of entries waiting to enter it.
+
+    Attributes:
+        signing_limiter: Limits how often a batch is signed.
     """
 
     def __init__(self, state: ChatState, rooms: RoomActions) -> None:
-        self._state, self._rooms = state, rooms
-        self._author, self._config = state.author, state.config
+        self._state = state
+        self._rooms = rooms
+        self._author = state.author
+        self._config = state.config
+        self._drafter = Drafter(state, rooms.cipher)
         self.signing_limiter = TokenBucket(
-            state.config.signing_burst, state.config.signing_interval
+            burst=state.config.signing_burst, interval=state.config.signing_interval
         )
-        """Limits how often a batch is signed."""
-        self.needs_introduction = state.introduction.last is None
-        """Whether to write the ``open`` entry even if there is no message to send."""
-        self._waiting: deque[PendingEntry] = deque()
-        self._writing: list[PendingEntry] = []
+        self._needs_introduction = state.introduction.last is None
+        """Whether to write the introduction even if there is nothing else to send."""
+        self._waiting: deque[Pending] = deque()
+        self._waiting_bytes = 0
+        self._writing: list[ReadyEntry] = []
         """The entries of the batch that is being written."""
         self._clock_before = 0
-        self._user_limiters = types.BoundedDict[str, TokenBucket](
-            MAX_RATE_LIMITED_USERS
+        """The hybrid clock's value before that batch was signed."""
+        self._send_limiters = BoundedDict[PersonId, TokenBucket](
+            MAX_RATE_LIMITED_PEOPLE
         )
-        """The rate limiter of each local user. The least recently active is evicted."""
+        """Each local person's rate limiter. The least recently active is evicted."""
 
-    def enqueue(self, request: SayRequest) -> None:
+    def enqueue(self, request: WriteRequest) -> None:
         """
         Validate a request and queue it for signing.
 
         Raises:
             UsageError: The request is invalid.
-            RefusedError: The queue is full, or the recipient cannot be resolved.
-            RateLimitError: The user is sending too fast.
+            RefusedError: The queue is full, or the recipient is unavailable.
+            RateLimitError: The person is sending too fast.
         """
-        pending = (
-            self._prepare_broadcast(request)
-            if request.kind == BROADCAST
-            else self._prepare_message(request)
-        )
-        if (waiting := len(self._waiting)) >= self._config.max_pending:
+        count = len(self._waiting)
+        if count >= self._config.max_pending or self._waiting_bytes > MAX_WAITING_BYTES:
             raise RefusedError(
-                f"{waiting} messages are already waiting to be saved; try again later"
+                f"{count} messages are already waiting to be saved; try again later"
             )
-        # Recreating a room invites all members in one burst, and membership changes
-        # have a limit of their own.
-        is_exempt = pending.kind == ACTION and request.kind in ("invite", "leave")
-        if self._config.say_rate and not is_exempt:
-            self._check_rate_limit(pending.request.nick, self._state.now)
-        self._waiting.append(pending)
+        # The rate is checked first, because preparing a message can take milliseconds.
+        limiter = self._check_rate_limit(request)
+        self._push(self._drafter.prepare(request))
+        if limiter is not None:
+            limiter.spend(self._state.now)
 
-    def enqueue_bodies(self, bodies: Iterable[Body]) -> None:
-        """Queue entries that the node generates itself, without a user's request."""
-        self._waiting.extend(map(_internal_entry, bodies))
+    def enqueue_entries(self, drafts: Iterable[EntryDraft]) -> None:
+        """Queue entries that the node generates itself, without a request."""
+        for draft in drafts:
+            self._push(ready_entry(draft))
 
     def signing_delay(self) -> float:
-        """
-        Return the seconds until the next batch can be signed, or infinity if idle.
-        """
-        is_due = not self._writing and (self._waiting or self.needs_introduction)
-        return self.signing_limiter.time_until_token(self._state.now) if is_due else inf
+        """Return the seconds until a batch can be signed, or infinity if idle."""
+        has_work = self._waiting or self._needs_introduction
+        if self._writing or not has_work:
+            return inf
+        return self.signing_limiter.time_until_token(self._state.now)
 
     def sign(self) -> tuple[StoredBatch | None, list[RequestRejected]]:
         """
@@ -142,55 +180,36 @@ class LocalFeed:
 
         Returns:
             The batch, or None if there is nothing to sign, and the rejections of any
-                requests that turned out to be invalid.
+            requests that turned out to be invalid.
         """
         state = self._state
         state.correct_clock()
-        pending, rejections = self._next_entries()
-        feed, first = self._author.feed, self._author.next_seq
-        introduces, self.needs_introduction = (
-            self.needs_introduction and first == 1,
-            False,
-        )
-        if not pending and not introduces:
+        ready, rejections = self._take_next_entries()
+        is_first_batch = self._author.next_seq == 1
+        must_introduce = self._needs_introduction and is_first_batch
+        self._needs_introduction = False
+        if not ready and not must_introduce:
             return None, rejections
-        self.signing_limiter.spend(
-            state.now, SINGLE_MESSAGE_COST if len(pending) == 1 else 1.0
-        )
-        if first == 1:
-            introduction = messages.INTRODUCTION, msgpack.encode(state.introduction)
-            pending.insert(0, _internal_entry(introduction, state.introduction.name))
-        self._writing, self._clock_before = pending, state.clock.value
-        entries, chat_messages = [], []
-        # Only a room's first entry needs references. The hash chain orders the rest.
-        referenced_rooms: set[str] = set()
-        for seq, (kind, body, request) in enumerate(pending, first):
-            if kind not in messages.ENTRY_KINDS:
-                raise ValueError(f"entry kind {kind!r} is missing from ENTRY_KINDS")
-            room = RoomName(request.room)
-            after = (
-                ()
-                if room in referenced_rooms
-                else state.heads.dependencies_for(feed, room)
-            )
-            referenced_rooms.add(room)
-            entries.append(Entry(state.tick(), state.wall_ms, after, kind, body))
-            chat_messages.append(
-                _message_for(EntryId(*feed, seq), entries[-1], request)
-            )
-        batch = self._author.compose(entries)
-        return StoredBatch(batch, tuple(chat_messages), records_in(batch)), rejections
+
+        cost = SINGLE_MESSAGE_COST if len(ready) == 1 else 1.0
+        self.signing_limiter.spend(state.now, cost)
+        if is_first_batch:
+            introduction = msgpack.encode(state.introduction)
+            draft = EntryDraft(EntryKind.INTRODUCTION, introduction)
+            ready.insert(0, ready_entry(draft))
+        self._writing = ready
+        self._clock_before = state.clock.value
+        batch = self._author.compose(list(self._timestamped(ready)))
+        return _stored_batch(batch, ready), rejections
 
     def handle_write_done(self, batch: Batch) -> list[RequestCompleted]:
-        """Complete the requests in a persisted batch, each with its message's ID."""
-        requests = enumerate(
-            [pending.request.request_id for pending in self._writing], batch.first
-        )
+        """Complete the requests in a persisted batch, each with its entry's ID."""
+        written = self._writing
         self._writing = []
         return [
-            RequestCompleted(request_id, EntryId(*batch.feed, seq))
-            for seq, request_id in requests
-            if request_id is not None
+            RequestCompleted(entry.request_id, batch.feed.entry(seq))
+            for seq, entry in enumerate(written, batch.first)
+            if entry.request_id is not None
         ]
 
     def handle_write_failed(self, batch: Batch, reason: str) -> list[RequestRejected]:
@@ -198,235 +217,167 @@ class LocalFeed:
         self._author.roll_back(batch)
         self._state.clock.roll_back(self._clock_before)
         self._rooms.handle_write_failed()
-        request_ids = [
-            pending.request.request_id for pending in (*self._writing, *self._waiting)
-        ]
-        self._writing, self._waiting = [], deque()
+        abandoned = [*self._writing, *self._waiting]
+        self._writing = []
+        self._waiting.clear()
+        self._waiting_bytes = 0
         return [
-            RequestRejected(request_id, reason)
-            for request_id in request_ids
-            if request_id is not None
+            RequestRejected(pending.request_id, reason)
+            for pending in abandoned
+            if pending.request_id is not None
         ]
 
-    def _next_entries(self) -> tuple[list[PendingEntry], list[RequestRejected]]:
-        """
-        Dequeue the entries for the next batch, and return them with any rejections.
+    # --- The queue --------------------------------------------------------------------
 
-        A change to a private room takes effect only once it is on disk. An entry that
-        may depend on such a change therefore waits for the next batch, and so does a
-        change that may depend on earlier entries.
+    def _check_rate_limit(self, request: WriteRequest) -> TokenBucket | None:
         """
-        entries: list[PendingEntry] = []
-        rejections: list[RequestRejected] = []
-        size, key_bytes, has_change = 0, 0, False
-        while self._waiting and len(entries) < MAX_BATCH_ENTRIES - 1:
-            kind, body, request = pending = self._waiting[0]
-            size += len(body)
-            if entries and (size > MAX_BATCH_BODY_BYTES or kind == ACTION):
-                break
-            is_full = (
-                key_bytes > MAX_BATCH_KEY_BYTES or len(entries) > MAX_BATCH_ENTRIES - 3
+        Return the limiter to charge for a request, or raise RateLimitError.
+
+        Excess messages are rejected rather than delayed, since every node stores them.
+        """
+        rate = self._config.say_rate
+        burst = self._config.say_burst
+        if not rate or isinstance(request, UnlimitedRequest):
+            return None
+        limiter = self._send_limiters.get(request.sender)
+        if limiter is None:
+            limiter = TokenBucket(burst=burst, interval=1 / rate)
+        self._send_limiters.put(request.sender, limiter)
+        if wait := limiter.time_until_token(self._state.now):
+            nick = self._state.people.get(request.sender).nick
+            raise RateLimitError(
+                f"{nick} is sending too fast: the limit is {rate:g} messages per"
+                f" second, in bursts of {burst}; try again in {wait:.1f} s",
+                retry_after=wait,
             )
-            if kind == UNENCRYPTED and (has_change or is_full):
-                break
-            self._waiting.popleft()
+        return limiter
+
+    def _push(self, pending: Pending) -> None:
+        self._waiting.append(pending)
+        self._waiting_bytes += pending.size
+
+    def _take_next_entries(self) -> tuple[list[ReadyEntry], list[RequestRejected]]:
+        """Dequeue the next batch's entries, and return them with any rejections."""
+        batch = _NextBatch()
+        rejections = []
+        while self._waiting and batch.can_take(self._waiting[0]):
+            pending = self._waiting.popleft()
+            self._waiting_bytes -= pending.size
             try:
-                if kind == ACTION:
-                    steps = map(_entry_for_step, self._rooms.plan(request))
-                    self._waiting.extendleft(reversed(_attach_request(request, *steps)))
-                elif kind == UNENCRYPTED:
-                    encrypted = self._encrypt(pending, len(entries))
-                    key_bytes += sum(
-                        len(entry.body) for entry in encrypted if entry.kind == ROOM_KEY
-                    )
-                    entries += encrypted
-                else:
-                    has_change |= kind == ROOM_CHANGE
-                    entries.append(pending)
+                for entry in self._finish(pending, position=len(batch.entries)):
+                    batch.add(entry)
             except UsageError as exc:
-                rejections.append(RequestRejected(request.request_id, str(exc)))
-        return entries, rejections
+                if pending.request_id is not None:
+                    rejections.append(RequestRejected(pending.request_id, str(exc)))
+        return batch.entries, rejections
 
-    def _encrypt(self, pending: PendingEntry, position: int) -> list[PendingEntry]:
-        """
-        Encrypt the entry at ``position`` in the next batch, after a new key if needed.
-        """
+    def _finish(self, pending: Pending, position: int) -> list[ReadyEntry]:
+        """Return the entries for an item that starts at a position in the batch."""
+        if isinstance(pending, ReadyEntry):
+            return [pending]
+        if isinstance(pending, UnplannedChange):
+            self._expand(pending)
+            return []
         # Entry 1 is always the introduction.
-        seq = max(self._author.next_seq, 2) + position
-        id = EntryId(*self._author.feed, seq)
-        *key, last = bodies = self._rooms.encrypt(pending.request, pending.body, id)
-        if bodies[0][0] == ROOM_KEY:
-            self.enqueue_bodies(self._rooms.changes_to_republish(pending.request.room))
-        if last[0] != ROOM_MESSAGE:
-            return _attach_request(pending.request, _internal_entry(last))
-        return [*map(_internal_entry, key), PendingEntry(*last, pending.request)]
+        id = self._author.feed.entry(max(self._author.next_seq, 2) + position)
+        if isinstance(pending, KeylessJoin):
+            return [self._create_key(pending, id)]
+        return self._encrypt(pending, id)
 
-    # --- Validation and encoding ------------------------------------------------------
+    def _expand(self, change: UnplannedChange) -> None:
+        """Put a change's steps at the front of the queue. The last one completes it."""
+        steps = list(map(self._drafter.prepare_step, self._rooms.plan(change.request)))
+        steps[-1] = replace(steps[-1], request_id=change.request_id)
+        self._waiting.extendleft(reversed(steps))
+        self._waiting_bytes += sum(step.size for step in steps)
 
-    def _check_rate_limit(self, nick: str, now: float) -> None:
-        """
-        Reject, rather than queue, excess messages, since every node stores them all.
-        """
-        rate, burst = self._config.say_rate, self._config.say_burst
-        bucket = self._user_limiters.get(nick.casefold()) or TokenBucket(
-            burst, 1 / rate
+    def _create_key(self, join: KeylessJoin, id: EntryId) -> ReadyEntry:
+        room = join.request.room
+        key = self._rooms.new_key(room, join.request.sender, id)
+        self._republish_changes(room)
+        return replace(ready_entry(key), request_id=join.request_id)
+
+    def _encrypt(self, message: UnencryptedMessage, id: EntryId) -> list[ReadyEntry]:
+        """Encrypt a message, after a new key if needed. The first entry gets ``id``."""
+        request = message.request
+        *keys, encrypted = self._rooms.encrypt(
+            message.room, request.sender, message.plaintext, id
         )
-        self._user_limiters.put(nick.casefold(), bucket)
-        if wait := bucket.time_until_token(now):
-            reason = f"the limit is {rate:g} messages per second, in bursts of {burst}"
-            reason = f"{nick} is sending too fast: {reason}; try again in {wait:.1f} s"
-            raise RateLimitError(reason, wait)
-        bucket.spend(now)
-
-    def _prepare_message(self, request: SayRequest) -> PendingEntry:
-        nick, kind = messages.validate_nick(request.nick), request.kind
-        messages.validate_token_and_tags(request.token, request.tags)
-        is_action = request.room.startswith("&") and kind in ACTIONS
-        text = (
-            "" if is_action and kind not in RULE_KINDS else self._validate_text(request)
+        if keys:
+            self._republish_changes(message.room)
+        last = ReadyEntry(
+            request_id=message.request_id,
+            size=len(encrypted.body),
+            formatting=message.formatting,
+            draft=encrypted,
+            content=request,
         )
-        if request.room.startswith("@"):
-            return self._prepare_direct_message(replace(request, nick=nick, text=text))
-        request = replace(request, nick=nick, text=text, peer=None)
-        if request.room.startswith("&"):
-            return PendingEntry(
-                ACTION if is_action else UNENCRYPTED, _room_plaintext(request), request
+        return [*map(ready_entry, keys), last]
+
+    def _republish_changes(self, room: PrivateRoom) -> None:
+        """Republish the changes that readers of a new key need to verify it."""
+        self.enqueue_entries(self._rooms.changes_to_republish(room))
+
+    # --- Signing ----------------------------------------------------------------------
+
+    def _timestamped(self, ready: Sequence[ReadyEntry]) -> Iterator[Entry]:
+        """Yield the log entries, with their timestamps and causal references."""
+        state = self._state
+        feed = self._author.feed
+        referenced: set[ConversationId] = set()
+        for item in ready:
+            after: tuple[EntryId, ...] = ()
+            if isinstance(item.content, SendRequest):
+                conversation = item.content.conversation.id
+                # The hash chain orders a conversation's later entries after its first.
+                if conversation not in referenced:
+                    referenced.add(conversation)
+                    after = state.heads.dependencies_for(feed, conversation)
+            yield Entry(
+                hlc=state.tick(),
+                wall_ms=state.wall_ms,
+                after=after,
+                kind=item.draft.kind.value,
+                body=item.draft.body,
             )
-        room = room_name(request.room)
-        return PendingEntry(
-            kind, _encode_body(request, room), replace(request, room=room)
-        )
-
-    def _validate_text(self, request: SayRequest) -> str:
-        kind = request.kind
-        if kind not in messages.ROOM_KINDS:
-            raise UsageError(f"invalid message kind {kind!r}")
-        if (kind in messages.REFERRING_KINDS) != (request.target is not None):
-            problem = "cannot have" if request.target else "needs"
-            raise UsageError(f"a message of kind {kind!r} {problem} a target message")
-        if kind in messages.OPTIONAL_TEXT_KINDS and is_blank(request.text):
-            return ""
-        if kind == "react":
-            return messages.validate_emoji(request.text)
-        return messages.validate_text(request.text, self._config.max_text_bytes)
-
-    def _prepare_direct_message(self, request: SayRequest) -> PendingEntry:
-        directory = self._state.directory
-        conversation = directory.expand_nick_suffix(
-            direct_conversation_name(request.room)
-        )
-        if request.kind == "topic":
-            raise UsageError(f"cannot set a topic in a direct message ({conversation})")
-        to, name = (
-            request.peer or directory.resolve(conversation),
-            conversation.split("@")[1],
-        )
-        body = self._rooms.cipher.encrypt(
-            to, _encode_body(request, kind=request.kind, peer=name)
-        )
-        directory.record_direct_message(to)
-        kind = PRIVATE if request.kind == "say" else request.kind
-        shown = replace(request, kind=kind, room="@" + name, peer=to)
-        return PendingEntry(PRIVATE, body, shown)
-
-    def _prepare_broadcast(self, request: SayRequest) -> PendingEntry:
-        """
-        Encode a broadcast. Its topic is in ``room`` and its base64 payload in ``text``.
-        """
-        topic, payload = request.room, b64decode(request.text)
-        size, limit = len(topic.encode()) + len(payload), self._config.max_text_bytes
-        if size > limit:
-            raise UsageError(
-                f"topic and payload are too long: {size} bytes (at most {limit})"
-            )
-        body = msgpack.encode(messages.BroadcastBody(topic, payload))
-        return PendingEntry(
-            BROADCAST,
-            body,
-            SayRequest(request.request_id, BROADCAST, "", topic, request.text),
-        )
 
 
-def _encode_body(
-    request: SayRequest, room: str = "", kind: str = "say", peer: str = ""
-) -> bytes:
-    id, hlc = request.target or (None, None)
-    fields = request.nick, request.text, request.token, request.tags, id, hlc, room
-    return msgpack.encode(messages.MessageBody(*fields, kind, peer))
-
-
-def _room_plaintext(request: SayRequest) -> bytes:
-    """Encode a private room message. A join has no plaintext: it only creates a key."""
-    return b"" if request.kind == "join" else _encode_body(request, kind=request.kind)
-
-
-def _internal_entry(body: Body, nick: str = "?") -> PendingEntry:
-    return PendingEntry(*body, SayRequest(None, body[0], "", nick, ""))
-
-
-def _entry_for_step(step: Body | SayRequest) -> PendingEntry:
-    if not isinstance(step, SayRequest):
-        return _internal_entry(step)
-    step = replace(step, request_id=None, token=None)
-    return PendingEntry(UNENCRYPTED, _room_plaintext(step), step)
-
-
-def _attach_request(request: SayRequest, *steps: PendingEntry) -> list[PendingEntry]:
-    """Attach a request to the last of its steps, so that the last step completes it."""
-    shown = replace(
-        steps[-1].request, request_id=request.request_id, token=request.token
-    )
-    return [*steps[:-1], steps[-1]._replace(request=shown)]
-
-
-def _message_for(id: EntryId, entry: Entry, request: SayRequest) -> ChatMessage:
-    fields = RoomName(request.room) or None, request.nick, request.kind, request.text
-    message = ChatMessage(
-        0, id, *fields, entry.wall_ms, 0, False, request.target, hlc=entry.hlc
-    )
-    to = request.room[1:] if request.peer else ""
-    return replace(
-        message, peer=request.peer, to=to, tags=request.tags, token=request.token
+def _stored_batch(batch: Batch, ready: Sequence[ReadyEntry]) -> StoredBatch:
+    """Describe a local batch from its requests, which saves decrypting it again."""
+    messages = []
+    broadcasts = []
+    pairs = zip(ready, batch.entries(), strict=True)
+    for seq, (item, entry) in enumerate(pairs, batch.first):
+        id = batch.feed.entry(seq)
+        if isinstance(item.content, SendRequest):
+            messages.append(_message_for(item.content, item.formatting, id, entry))
+        elif isinstance(item.content, BroadcastRequest):
+            broadcasts.append(_broadcast_for(item.content, id, entry))
+    return StoredBatch(
+        batch=batch,
+        messages=tuple(messages),
+        records=records_in(batch),
+        broadcasts=tuple(broadcasts),
     )
 
 
-class TokenBucket:
-    """
-    A bucket of ``burst`` tokens that gains one token every ``interval`` seconds.
+def _message_for(
+    request: SendRequest, formatting: Spans | None, id: EntryId, entry: Entry
+) -> ChatMessage:
+    return ChatMessage(
+        id=id,
+        hlc=entry.hlc,
+        wall_ms=entry.wall_ms,
+        conversation=request.conversation,
+        sender=request.sender,
+        body=request.body,
+        formatting=formatting,
+        tags=request.tags,
+        token=request.token,
+    )
 
-    Every node verifies every signature, so the bucket for signing slows down as other
-    nodes sign more. The total rate then grows with the square root of the number of
-    authors: 16 busy authors sign about 35 batches per second instead of 160. The burst
-    size is divided by the square of the slowdown.
-    """
 
-    def __init__(self, burst: int, interval: float) -> None:
-        self._burst, self._interval = burst, interval
-        self._level = float(burst)
-        self._remote_rate = 0.0
-        """Other nodes' batches per second, as a count that decays over about a
-        second."""
-        self._filled_at = 0.0
-
-    def record_remote_spending(self, tokens: int, now: float) -> None:
-        """Record that other nodes have spent tokens from their own buckets."""
-        self.time_until_token(now)
-        self._remote_rate += tokens
-
-    def spend(self, now: float, tokens: float = 1.0) -> None:
-        """Remove tokens from the bucket."""
-        self.time_until_token(now)
-        self._level -= tokens
-
-    def time_until_token(self, now: float) -> float:
-        """
-        Refill the bucket, and return the seconds until it has a token (0 if it does).
-        """
-        passed, self._filled_at = now - self._filled_at, now
-        self._remote_rate *= exp(-max(0.0, passed))
-        shares = min(MAX_SLOWDOWN, 1 + self._remote_rate * self._interval)
-        interval = self._interval * shares
-        # Add a tiny margin, so that waiting exactly the returned time is enough.
-        gained = passed / interval + 1e-9 if interval else self._burst
-        self._level = min(max(1.0, self._burst / shares**2), self._level + gained)
-        return max(0.0, 1 - self._level) * interval
+def _broadcast_for(request: BroadcastRequest, id: EntryId, entry: Entry) -> Broadcast:
+    return Broadcast(
+        id=id, wall_ms=entry.wall_ms, topic=request.topic, payload=request.payload
+    )

@@ -81,6 +81,7 @@ BEST_EFFORT_EFFECTS = (
     replication.EndLink,
     SendIfRoom,
     chat.Deliver,
+    chat.DeliverBroadcasts,
     Notify,
     Count,
 )
@@ -278,6 +279,7 @@ class Driver:
             Count: self._count,
             Notify: self._notify,
             chat.Deliver: self._deliver,
+            chat.DeliverBroadcasts: self._deliver_broadcasts,
             # Requests
             effects.RequestCompleted: self._complete_request,
             effects.RequestRejected: self._reject_request,
@@ -356,6 +358,10 @@ class Driver:
     def _deliver(self, delivery: chat.Deliver) -> None:
         for message in delivery.messages:
             self._on_event(message)
+
+    def _deliver_broadcasts(self, delivery: chat.DeliverBroadcasts) -> None:
+        for broadcast in delivery.broadcasts:
+            self._on_event(broadcast)
 
     # --- Effects: requests ------------------------------------------------------------
 
