@@ -8,18 +8,18 @@ are defined in ``gossipchat.effects``.
 from __future__ import annotations
 
 from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence
-from typing import Annotated, NamedTuple
+from typing import NamedTuple
 
-from msgspec import Meta, Struct, field
-from msgspec.structs import replace
+from msgspec import Struct, field
 
 from gossipchat import effects
 from gossipchat.chat.bodies import Invitation, SendableBody
 from gossipchat.chat.conversation import Conversation, ConversationId, PrivateRoom
-from gossipchat.chat.entries import AuthorIntroduction
 from gossipchat.chat.message import ChatMessage
+from gossipchat.chat.presence_types import PeopleEdited, SessionsChanged
 from gossipchat.chat.room_members import HashChain, HeldSpan
 from gossipchat.identity.person import PersonId
+from gossipchat.identity.statements import PersistPeople, PersonRecord
 from gossipchat.log.batch import Batch
 from gossipchat.types import AuthorKey, EntryId, FeedId, NodeName, RoomName
 from gossipchat.wire.datagrams import DatagramMessage, SendDatagram
@@ -28,8 +28,6 @@ LATE_MS = 10_000
 """Age on arrival above which a message that sorts before others is marked as late."""
 RECENT_MESSAGES_PER_ROOM = 16
 """Number of recent messages per room from which the heads are rebuilt at startup."""
-MAX_JOINED_ROOMS = 128
-"""Maximum number of rooms that a user can be in."""
 
 # --- Values that frontends show -------------------------------------------------------
 
@@ -42,54 +40,6 @@ class Broadcast(Struct, frozen=True, kw_only=True):
     """The time of sending, according to the author's clock."""
     topic: str
     payload: bytes
-
-
-class Profile(Struct, frozen=True, omit_defaults=True):
-    """
-    A user's state in one session or on one node. Also the body of a ``user`` entry.
-    """
-
-    account: str
-    nick: str = ""
-    """Empty if the user has logged out."""
-    rooms: Annotated[tuple[RoomName, ...], Meta(max_length=MAX_JOINED_ROOMS)] = ()
-    away: str | None = None
-    """The away message, or None if the user is not away."""
-    real: str = ""
-    """The user's real name, if they gave one."""
-    bot: bool = False
-    modes: str = ""
-    """IRC user modes: ``i`` hides the user from searches, ``o`` marks a node
-    operator."""
-    since_ms: Annotated[int, Meta(ge=0, le=2**53)] = 0
-    """The login time, according to the clock of the user's node."""
-    claimed: Annotated[int, Meta(ge=0)] = 0
-    """The hybrid timestamp at which the user took this nick. The earliest claim
-    wins."""
-    reason: str | None = None
-    """The reason that the user gave when they last left a room or logged out."""
-
-    def without_room(self, room: str) -> Profile:
-        """Return a copy in which the user has left the room."""
-        return replace(self, rooms=tuple(name for name in self.rooms if name != room))
-
-
-class User(Profile, frozen=True, kw_only=True):
-    """
-    A logged-in user on any node, as frontends show them.
-
-    The nick has the form ``nick~abcd`` if another user claimed it earlier, and
-    ``claimed`` is always 0. A ``User`` is sent in a ``Notify`` effect when the user
-    logs in, changes or logs out. ``reason`` is set only in the update in which they
-    leave.
-    """
-
-    author: AuthorKey
-    node: NodeName
-    reachable: bool = True
-    """Whether this node considers the user's node alive."""
-    here: bool = True
-    """False in the update that removes the user from the list."""
 
 
 class PrivateRoomChanged(Struct, frozen=True):
@@ -108,13 +58,6 @@ class Receipt(Struct, frozen=True):
     """Total number of members, excluding those that have left."""
     room: RoomName | None = None
     """If set, only the nodes in this private room are counted."""
-
-
-class Kicked(Struct, frozen=True):
-    """A notification that a local person was kicked from a room."""
-
-    person: PersonId
-    room: RoomName
 
 
 class ReceiptChanged(Struct, frozen=True):
@@ -182,12 +125,8 @@ class StoredChat(Struct, frozen=True, kw_only=True):
     entries are left out if the newest of them is dated more than a day ahead."""
     highest_local_hlc: int = 0
     """In that case, the highest timestamp of a local entry that is not so far ahead."""
-    introductions: Sequence[tuple[AuthorKey, AuthorIntroduction | None, int]] = ()
-    """The newest ``open`` entry of each author, with its hybrid timestamp."""
-    users: Sequence[tuple[AuthorKey, str]] = ()
-    """The nicks that have sent messages from each node."""
-    direct_message_peers: Sequence[AuthorKey] = ()
-    """The nodes to which local users have sent direct messages."""
+    people: Sequence[PersonRecord] = ()
+    """Everyone that this node knows, in any order."""
     next_due_ms: int | None = None
     """The time at which the next future-dated entry is due, or None if there is
     none."""
@@ -274,27 +213,6 @@ WriteRequest = SendRequest | BroadcastRequest | RoomRequest
 """The requests that append entries to the local feed."""
 
 
-class OwnerRenamed(Struct, frozen=True):
-    """The user who runs this node has changed their nick."""
-
-    nick: str
-
-
-class SessionsChanged(Struct, frozen=True):
-    """
-    The sessions of a local user have changed. With no sessions, the user logs out.
-
-    The caller has checked each session with ``Presence.validate_session``.
-    """
-
-    account: str
-    sessions: Sequence[Profile] = ()
-    nick: str = ""
-    """The new nick, or empty to keep the current one."""
-    reason: str | None = None
-    """The reason to show if this change makes the user leave a room or log out."""
-
-
 class ReceiptRequest(Struct, frozen=True):
     """A request for the nodes that have an entry. It completes with a ``Receipt``."""
 
@@ -363,7 +281,7 @@ class KeysLoaded(Struct, frozen=True):
     records: tuple[RoomRecord, ...] = ()
 
 
-_FromUsers = WriteRequest | SessionsChanged | ReceiptRequest | OwnerRenamed
+_FromUsers = WriteRequest | SessionsChanged | ReceiptRequest | PeopleEdited
 _FromNode = effects.Started | effects.LeaveRequest | effects.TimerFired
 _FromStore = Persisted | PersistFailed | Revealed | RereadDone | RoomLoaded | KeysLoaded
 _FromPeers = effects.MemberIdentified | effects.MemberForgotten | ClocksCompared
@@ -468,7 +386,14 @@ _ToUsers = (
 )
 _ToNode = effects.StartTimer | effects.Notify
 _ToStore = (
-    Persist | Reveal | Reread | RereadsFinished | RememberRoom | LoadRoom | LoadKeys
+    Persist
+    | Reveal
+    | Reread
+    | RereadsFinished
+    | RememberRoom
+    | LoadRoom
+    | LoadKeys
+    | PersistPeople
 )
 _ToPeers = effects.Publish | SendDatagram
 _ToLogs = (

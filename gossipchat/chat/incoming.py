@@ -19,7 +19,6 @@ from gossipchat.chat.decoding import RoomOnlyBody, build_message, decode_payload
 from gossipchat.chat.entries import (
     BroadcastPayload,
     EntryKind,
-    decode_introduction,
     try_decode,
 )
 from gossipchat.chat.events import LATE_MS, Broadcast, StoredBatch
@@ -221,15 +220,9 @@ def receive_batch(state: ChatState, rooms: PrivateRooms, batch: Batch) -> Incomi
 
 
 def index_batch(state: ChatState, stored: StoredBatch) -> None:
-    """Record a persisted batch's introduction, and make its messages the new heads."""
+    """Make the messages of a persisted batch the new heads of their conversations."""
     batch = stored.batch
     entries = batch.entries()
-    if batch.first == 1 and entries[0].kind == EntryKind.INTRODUCTION:
-        introduction = decode_introduction(entries[0].body)
-        if introduction is not None:
-            author = batch.feed.author
-            state.directory.record_introduction(author, introduction, entries[0].hlc)
-
     for message in stored.messages:
         if message.due_ms is None and not isinstance(message.body, Void):
             after = entries[message.id.seq - batch.first].after

@@ -5,7 +5,7 @@ The chat state machine. Every message is persisted before it is shown.
 (``outgoing``) and persisted, and only then acknowledged and published. A remote message
 is ordered (``causal_buffer``), decoded (``incoming``), persisted, and then shown.
 
-``presence`` tracks who is logged in, ``receipts`` tracks which nodes have a message,
+``presence`` tracks who is online, ``receipts`` tracks which nodes have a message,
 and ``private_rooms`` tracks who can read each private room. Their shared state is in
 ``state``.
 """
@@ -24,19 +24,22 @@ from gossipchat.chat.causal_buffer import CausalBuffer, IncomingBatch, dependenc
 from gossipchat.chat.config import ChatConfig
 from gossipchat.chat.conversation import PrivateRoom, PublicRoom
 from gossipchat.chat.encryption import NodeCipher
-from gossipchat.chat.entries import AuthorIntroduction, EntryKind
+from gossipchat.chat.entries import AuthorIntroduction, EntryDraft, EntryKind
 from gossipchat.chat.events import Deliver, Effect, Persist, StoredBatch
 from gossipchat.chat.heads import position_of
 from gossipchat.chat.message import ChatMessage
 from gossipchat.chat.moderation import Moderation
+from gossipchat.chat.names import Names
 from gossipchat.chat.outgoing import LocalFeed
-from gossipchat.chat.presence import Presence
+from gossipchat.chat.presence import Roster
+from gossipchat.chat.presence_types import SessionsChanged
 from gossipchat.chat.private_rooms import PrivateRooms, records_in
 from gossipchat.chat.receipts import MAX_TALLIES, Receipts
 from gossipchat.chat.room_actions import RoomActions
 from gossipchat.chat.state import ChatState, ChatTimer, LogView
 from gossipchat.effects import Moment, Notify, RequestRejected
 from gossipchat.errors import RateLimitError, UsageError
+from gossipchat.identity.person import PersonChanged
 from gossipchat.log.batch import Batch
 from gossipchat.log.feed import Author
 from gossipchat.memory import MemoryUsage
@@ -94,7 +97,7 @@ class Chat:
         self._log = log
         self.people = state.people
         self.rules = state.rules
-        self.presence = Presence(state)
+        self.presence = Roster(state)
         cipher = NodeCipher(author, random_bytes)
         self.private_rooms = PrivateRooms(cipher, stored, state.people.sender_of)
         self.room_actions = RoomActions(state, self.private_rooms)
@@ -103,6 +106,7 @@ class Chat:
             state, self._persisted_up_to, self.room_actions.member_nodes
         )
         self._local_feed = LocalFeed(state, self.room_actions)
+        self._names = Names(state, self._append_entries)
         self._buffer = CausalBuffer(config, log.holds)
         self._decoder = incoming.BatchDecoder(state, self.private_rooms)
         self._needs_reread = stored.needs_reread
@@ -126,14 +130,18 @@ class Chat:
         self._state.now = moment.now
         self._state.wall_ms = moment.wall_ms
         handler = self._handlers.get(type(event))
-        return [] if handler is None else handler(event)
+        result = [] if handler is None else handler(event)
+        # Many events change the table of people, and so do frontends between events.
+        if self.people.has_changes:
+            return [*result, *self._flush_people()]
+        return result
 
     def memory_usage(self) -> list[MemoryUsage]:
         """Return the usage of each of chat's budgets."""
         budgets = (self._buffer.budget, self._state.heads.budget, self.rules.budget)
         return [
             *(budget.usage() for budget in budgets),
-            *self.people.memory_usage(),
+            self.people.memory_usage(),
             *self.private_rooms.memory_usage(),
         ]
 
@@ -143,7 +151,7 @@ class Chat:
             events.SendRequest: self._handle_send,
             events.BroadcastRequest: self._handle_write_request,
             **dict.fromkeys(get_args(events.RoomRequest), self._handle_write_request),
-            events.SessionsChanged: self.presence.handle_sessions_changed,
+            SessionsChanged: self.presence.handle_sessions_changed,
             events.ReceiptRequest: self.receipts.handle_request,
             # From the node
             effects.Started: self._handle_started,
@@ -173,6 +181,9 @@ class Chat:
         for name in self.private_rooms.by_name:
             self._enqueue_automatic_changes(name)
         return [
+            # The names come first, so that they are signed with the introduction.
+            *self._names.start(),
+            *self._flush_people(),
             *self._sign(),
             *self._reveal_later(),
             *self.private_rooms.unpersisted_names,
@@ -207,6 +218,21 @@ class Chat:
         self._state.heads.rename(rename.old, rename.new, moved)
         return []
 
+    def _flush_people(self) -> list[Effect]:
+        """Carry out the changes to people. A removed account leaves its rooms."""
+        result = self._names.flush()
+        if any(map(self._is_local_removal, result)):
+            for name in self.private_rooms.by_name:
+                self._enqueue_automatic_changes(name)
+            result += self._sign()
+        return result
+
+    def _is_local_removal(self, effect: Effect) -> bool:
+        match effect:
+            case Notify(PersonChanged(person)):
+                return person.is_removed and self._state.local_key in person.devices
+        return False
+
     # --- Local messages ---------------------------------------------------------------
 
     def _handle_send(self, request: events.SendRequest) -> list[Effect]:
@@ -216,10 +242,15 @@ class Chat:
         except UsageError as exc:
             return [_rejection(request, exc)]
         if isinstance(request.conversation, PrivateRoom):
-            # Presence is public, so it must not reveal who writes in a private room.
+            # Names and presence are public. Sending them would reveal who wrote this.
             return self._sign()
-        presence_effects = self.presence.record_speaker(request)
-        return [*self._sign(), *presence_effects]
+        self._local_feed.enqueue_entries(self._names.repeat_for(request.sender))
+        listed = self.presence.record_speaker(request.sender, request.conversation)
+        return [*self._sign(), *listed]
+
+    def _append_entries(self, drafts: Iterable[EntryDraft]) -> list[Effect]:
+        self._local_feed.enqueue_entries(drafts)
+        return self._sign()
 
     def _handle_write_request(self, request: events.WriteRequest) -> list[Effect]:
         try:
@@ -237,7 +268,7 @@ class Chat:
         stored, rejections = self._local_feed.sign()
         if stored is None:
             return [*rejections]
-        return [self._write([stored], is_local=True), *rejections]
+        return [*self._write([stored], is_local=True), *rejections]
 
     def _finish_local_write(self, write: Persist, shown: list[Effect]) -> list[Effect]:
         """Publish a persisted batch, complete its requests and sign the next batch."""
@@ -295,7 +326,7 @@ class Chat:
         finished, failures = self._decoder.step()
         result: list[Effect] = [Notify(failure) for failure in failures]
         for group in _group_for_writing(map(self._with_current_feed, finished)):
-            result.append(self._write(group, is_local=False))
+            result += self._write(group, is_local=False)
         if not self._decoder.is_idle:
             return result + self._state.call_later(0, self._continue_decoding)
         if self._last_write_at_risk == inf:
@@ -407,7 +438,7 @@ class Chat:
 
     # --- Persistence ------------------------------------------------------------------
 
-    def _write(self, batches: Sequence[StoredBatch], *, is_local: bool) -> Persist:
+    def _write(self, batches: Sequence[StoredBatch], *, is_local: bool) -> list[Effect]:
         rooms = self.private_rooms
         needs_reread = any(
             stored.records or rooms.may_validate_removed_messages(stored.batch)
@@ -423,7 +454,7 @@ class Chat:
         )
         self._next_write_number += 1
         self._pending_writes[write.number] = write
-        return write
+        return [*self._names.read(_batches_of(write)), write]
 
     def _handle_persisted(self, done: events.Persisted) -> list[Effect]:
         write = self._pending_writes.pop(done.number, None)
@@ -479,6 +510,7 @@ class Chat:
             return []
         batches = _batches_of(write)
         if write.is_local:
+            self._names.handle_local_write_failed(batches[0])
             return [*self._local_feed.handle_write_failed(batches[0], failure.reason)]
         last_write = self._next_write_number - 1
         self._last_write_at_risk = last_write if self._decoder.is_idle else inf

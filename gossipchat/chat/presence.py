@@ -19,7 +19,7 @@ from math import inf
 from msgspec import Struct, field
 from msgspec.structs import replace
 
-from gossipchat.chat.conversation import Conversation, PrivateRoom, PublicRoom
+from gossipchat.chat.conversation import Conversation, PublicRoom
 from gossipchat.chat.events import Effect
 from gossipchat.chat.presence_registers import LocalRegisters
 from gossipchat.chat.presence_types import (
@@ -245,8 +245,7 @@ class Roster:
         """List a sender who has no session as online for a while, if there is room."""
         linger = self._state.config.speaker_linger
         account = self._people.local_account(person)
-        # Coming online would reveal who wrote in a private room.
-        if account is None or linger <= 0 or isinstance(conversation, PrivateRoom):
+        if account is None or linger <= 0:
             return []
         if self._has_left or self.has_session(person):
             return []

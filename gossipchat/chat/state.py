@@ -5,12 +5,12 @@ from math import inf
 from typing import NamedTuple, Protocol
 
 from gossipchat.chat.config import ChatConfig
-from gossipchat.chat.directory import Directory
 from gossipchat.chat.entries import AuthorIntroduction
 from gossipchat.chat.events import Effect, StoredChat
 from gossipchat.chat.heads import Heads
 from gossipchat.chat.rules import Rules
 from gossipchat.effects import StartTimer
+from gossipchat.identity.people import People
 from gossipchat.log.batch import Batch
 from gossipchat.log.clock import MIN_PLAUSIBLE_WALL_MS, HybridClock
 from gossipchat.log.feed import Author, Feed
@@ -84,10 +84,7 @@ class ChatState:
         self.timers: set[ChatTimer] = set()
         self.heads = Heads(stored.conversations)
         self.rules = Rules(stored.rules)
-        self.directory = Directory(stored)
-        self.directory.record_introduction(
-            self.local_key, introduction, self.clock.value
-        )
+        self.people = People(self.local_key, stored.people)
 
     def call_later(
         self, delay: float, callback: TimerCallback, *args: Hashable

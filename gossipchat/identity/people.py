@@ -192,6 +192,10 @@ class People:
         """Return a person's devices. An unknown person has none."""
         return self.get(id).devices
 
+    def knows_device(self, device: AuthorKey) -> bool:
+        """Return whether a node has named its owner, which shows that it runs chat."""
+        return person_id(device, OWNER) in self._records
+
     def account_on(self, id: PersonId, device: AuthorKey) -> AccountId | None:
         """Return the account that a person has or had on a device, if any."""
         if id == person_id(device, OWNER):
