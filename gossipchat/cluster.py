@@ -151,9 +151,6 @@ class Cluster:
                 " reactor; omit it in an asyncio program"
             )
 
-        settings_tables = dict(overrides or {})
-        # The rate limit guards against people pasting text. Programs pace themselves.
-        settings_tables["chat"] = {"say_rate": 0.0, **settings_tables.get("chat", {})}
         self._settings = NodeSettings(
             data=Path(os.path.expanduser(data or NO_DATA_DIR)).absolute(),
             listen=split_host_port(listen),
@@ -169,7 +166,7 @@ class Cluster:
             profile=profile,
             no_chat=not chat,
             tags=dict(tags or {}),
-            overrides=settings_tables,
+            overrides=dict(overrides or {}),
         )
         self._keyring: KeyRing | None = None
         if keyring is not None and not isinstance(keyring, Path):

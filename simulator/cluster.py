@@ -22,9 +22,11 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from msgspec.structs import replace
 
 from gossipchat.chat import events as chat
+from gossipchat.chat.bodies import Say, SendableBody
 from gossipchat.chat.config import ChatConfig
+from gossipchat.chat.conversation import Conversation, PublicRoom
+from gossipchat.chat.entries import AuthorIntroduction
 from gossipchat.chat.machine import Chat
-from gossipchat.chat.messages import AuthorIntroduction
 from gossipchat.effects import (
     Count,
     HandlingFailed,
@@ -40,6 +42,8 @@ from gossipchat.effects import (
     TimerFired,
 )
 from gossipchat.errors import DecodeError, UsageError
+from gossipchat.identity.person import OWNER, PersonId, person_id
+from gossipchat.identity.statements import PersistPeople
 from gossipchat.log.feed import Author
 from gossipchat.membership import events as membership
 from gossipchat.membership.config import MembershipConfig
@@ -60,7 +64,7 @@ from gossipchat.replication.config import ReplicationConfig
 from gossipchat.replication.machine import Replication
 from gossipchat.routing.events import Reachable, SendIfRoom
 from gossipchat.routing.machine import Routing
-from gossipchat.types import Address, AuthorKey, EntryId, NodeName
+from gossipchat.types import Address, AuthorKey, EntryId, NodeName, room_name
 from gossipchat.wire.keyring import KeyRing, format_key
 from gossipchat.wire.memberlist import Message
 from gossipchat.wire.packets import PacketCodec
@@ -328,20 +332,17 @@ class SimulatedCluster:
         self, name: str, text: str, request_id: Hashable = None, room: str = "lobby"
     ) -> None:
         """
-        Send a chat message from a node.
+        Send a chat message from a node's owner to a public room.
 
         The outcome is recorded in the node's ``sent_ids`` or ``refusals``, under the
         request ID. If no request ID is given, the text is used.
         """
         self._record_action("say", name, text)
-        request = chat.SayRequest(
+        self.nodes[name].send(
+            PublicRoom(room_name(room)),
+            Say(text=text),
             request_id=text if request_id is None else request_id,
-            kind="say",
-            room=room,
-            nick=name,
-            text=text,
         )
-        self.nodes[name].handle(request)
 
     def leave(self, name: str) -> None:
         """Make a node leave gracefully, and kill it when it is done or after 5 s."""
@@ -621,6 +622,7 @@ class SimulatedNode(Process):
             replication.EndLink: self._close_link,
             replication.Load: self._load,
             chat.Persist: self._persist,
+            PersistPeople: self._persist_people,
             chat.Reveal: self._reveal,
             chat.Deliver: self._deliver,
         }
@@ -690,13 +692,26 @@ class SimulatedNode(Process):
         statuses = self.statuses()
         return {name for name, status in statuses.items() if status is Status.ALIVE}
 
+    @property
+    def owner(self) -> PersonId:
+        """The person who runs this node."""
+        return person_id(self.key, OWNER)
+
+    def send(
+        self, conversation: Conversation, body: SendableBody, request_id: Hashable
+    ) -> None:
+        """Send a message as the owner, with the outcome recorded as for ``say``."""
+        request = chat.SendRequest(
+            request_id=request_id,
+            sender=self.owner,
+            conversation=conversation,
+            body=body,
+        )
+        self.handle(request)
+
     def history(self) -> list[tuple[EntryId, str]]:
         """Return the ID and text of the stored messages in all rooms, sorted by ID."""
-        return sorted(
-            (message.id, message.text)
-            for message in self.disk.messages
-            if message.room is not None
-        )
+        return sorted((message.id, message.text) for message in self.disk.messages)
 
     # --- Process lifecycle ------------------------------------------------------------
 
@@ -788,13 +803,11 @@ class SimulatedNode(Process):
             name=self.name,
             last=disk.last_entry_by(self.key),
             program="sim",
-            nick=self.name,
         )
         stored = chat.StoredChat(
-            rooms=disk.newest,
+            conversations=disk.newest,
             highest_hlc=disk.highest_hlc,
-            introductions=disk.introductions(),
-            users=disk.users(),
+            people=tuple(disk.people.values()),
             next_due_ms=disk.next_due_ms,
             rules=tuple(disk.rules),
         )
@@ -803,7 +816,7 @@ class SimulatedNode(Process):
             author, introduction, config, stored, rng.randbytes, log=log
         )
         if silent:
-            machine._local_feed.needs_introduction = False
+            machine._local_feed._needs_introduction = False
         return machine
 
     def _process_exited(self, powered_off: bool) -> None:
@@ -938,6 +951,9 @@ class SimulatedNode(Process):
         self, effect: membership.ForgetMember | membership.PersistCounter
     ) -> None:
         self.disk.remember(effect)
+
+    def _persist_people(self, effect: PersistPeople) -> None:
+        self._queue_write(partial(self.disk.remember, effect))
 
     def _load(self, effect: replication.Load) -> None:
         batches = self.disk.load(

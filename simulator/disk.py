@@ -13,9 +13,10 @@ from random import Random
 
 from msgspec.structs import replace
 
+from gossipchat.chat.bodies import RuleChange
+from gossipchat.chat.conversation import ConversationId
 from gossipchat.chat.events import (
     RECENT_MESSAGES_PER_ROOM,
-    ChatMessage,
     OrderKey,
     Persist,
     Persisted,
@@ -23,17 +24,20 @@ from gossipchat.chat.events import (
     Revealed,
     StoredBatch,
 )
+from gossipchat.chat.heads import position_of
 from gossipchat.chat.incoming import messages_of
-from gossipchat.chat.messages import AuthorIntroduction, decode_introduction
-from gossipchat.chat.rules import RULE_KINDS
+from gossipchat.chat.message import ChatMessage
 from gossipchat.effects import Rename
+from gossipchat.identity.person import PersonId
+from gossipchat.identity.statements import PersistPeople, PersonRecord
 from gossipchat.log.batch import Batch
 from gossipchat.log.feed import Feed, Segment
 from gossipchat.membership.events import ForgetMember, PersistCounter, PersistMember
 from gossipchat.replication.events import CorruptionFound, FloorRaised
-from gossipchat.types import AuthorKey, EntryId, FeedId, NodeName, RoomName
+from gossipchat.types import AuthorKey, EntryId, FeedId, NodeName
 
-MembershipWrite = PersistMember | ForgetMember | PersistCounter
+Fact = PersistMember | ForgetMember | PersistCounter | PersistPeople
+"""A small piece of state that is persisted separately from the log."""
 
 COMMIT_LATENCY = 0.001
 """Seconds that a healthy disk takes for a read or a commit."""
@@ -54,10 +58,11 @@ class SimulatedDisk:
         messages: The visible messages, in order of arrival.
         future_messages: Messages that are hidden because their timestamps are too far
             in the future.
-        newest: The order keys of each room's most recent messages, newest first.
+        newest: The order keys of each conversation's latest messages, newest first.
         highest_hlc: The highest hybrid logical clock value of any visible message.
         members: The persisted member list.
         counters: The persisted membership counters, such as the incarnation.
+        people: The persisted records of people.
         corrupt_batches: Stored batches that cannot be read until they are rewritten.
     """
 
@@ -67,14 +72,14 @@ class SimulatedDisk:
         self.latency = COMMIT_LATENCY
         self.messages: list[ChatMessage] = []
         self.future_messages: dict[EntryId, ChatMessage] = {}
-        self.newest: dict[RoomName, list[OrderKey]] = {}
+        self.newest: dict[ConversationId, list[OrderKey]] = {}
         self.highest_hlc = 0
         self.members: dict[NodeName, PersistMember] = {}
         self.counters: dict[str, int] = {}
+        self.people: dict[PersonId, PersonRecord] = {}
         self.corrupt_batches: set[Batch] = set()
         self._next_arrival_number = 1
         self._deferred_renames: list[Rename] = []
-        self._nicks: dict[AuthorKey, dict[str, None]] = {}
         self._feeds: dict[FeedId, Feed] = {}
         # The inner key is the sequence number of the batch's first entry.
         self._batches: dict[FeedId, dict[int, Batch]] = {}
@@ -153,8 +158,8 @@ class SimulatedDisk:
         self.messages += revealed
         return Revealed(messages=tuple(revealed), next_due_ms=self.next_due_ms)
 
-    def remember(self, write: MembershipWrite) -> None:
-        """Persist membership state. These small writes succeed even on a full disk."""
+    def remember(self, write: Fact) -> None:
+        """Persist a fact. These small writes succeed even on a full disk."""
         if self.is_failing:
             return
         match write:
@@ -164,6 +169,10 @@ class SimulatedDisk:
                 self.members.pop(name, None)
             case PersistCounter(name, value):
                 self.counters[name] = value
+            case PersistPeople(records=records, forgotten=forgotten):
+                for person in forgotten:
+                    self.people.pop(person, None)
+                self.people.update((record.id, record) for record in records)
 
     def _conflicts_with_stored_batch(self, stored: StoredBatch) -> bool:
         batch = stored.batch
@@ -190,12 +199,10 @@ class SimulatedDisk:
 
     def _index(self, entry_id: EntryId, message: ChatMessage) -> None:
         self.highest_hlc = max(self.highest_hlc, message.hlc)
-        if message.room is None:
-            return
-        keys = [*self.newest.get(message.room, ()), OrderKey(message.hlc, *entry_id)]
-        keys.sort(reverse=True)
-        self.newest[message.room] = keys[:RECENT_MESSAGES_PER_ROOM]
-        self._nicks.setdefault(entry_id.author, {})[message.nick] = None
+        conversation = message.conversation.id
+        position = position_of(replace(message, id=entry_id))
+        keys = sorted([*self.newest.get(conversation, ()), position], reverse=True)
+        self.newest[conversation] = keys[:RECENT_MESSAGES_PER_ROOM]
 
     def _apply_rename(self, request: Rename) -> None:
         part = request.part
@@ -287,27 +294,9 @@ class SimulatedDisk:
 
     @property
     def rules(self) -> list[ChatMessage]:
-        """The messages that change the rules of a room: modes, invites and kicks."""
+        """The messages that change the rules of a room."""
         return [
-            message
-            for message in self.messages
-            if message.kind in RULE_KINDS and message.room is not None
-        ]
-
-    def introductions(self) -> list[tuple[AuthorKey, AuthorIntroduction | None, int]]:
-        """Return the key, introduction and introduction HLC of each known author."""
-        by_author = {}
-        for feed, batches in self._batches.items():
-            if 1 in batches:
-                entry = batches[1].entries()[0]
-                introduction = decode_introduction(entry.body)
-                by_author[feed.author] = (feed.author, introduction, entry.hlc)
-        return list(by_author.values())
-
-    def users(self) -> list[tuple[AuthorKey, str]]:
-        """Return the author and nick of every user who has sent a message."""
-        return [
-            (author, nick) for author, nicks in self._nicks.items() for nick in nicks
+            message for message in self.messages if isinstance(message.body, RuleChange)
         ]
 
     def stored_members(self) -> list[PersistMember]:
@@ -403,8 +392,8 @@ class WriteBackDisk(SimulatedDisk):
             self._journal.append(lambda disk: disk.reveal(request))
         return super().reveal(request)
 
-    def remember(self, write: MembershipWrite) -> None:
-        """Persist membership state and journal the change."""
+    def remember(self, write: Fact) -> None:
+        """Persist a fact and journal the change."""
         super().remember(write)
         if not self.is_failing:
             self._journal.append(lambda disk: disk.remember(write))

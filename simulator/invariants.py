@@ -13,7 +13,8 @@ from enum import IntEnum
 from math import inf
 from typing import NamedTuple
 
-from gossipchat.chat.events import ChatMessage, Receipt, ReceiptChanged
+from gossipchat.chat.events import Receipt, ReceiptChanged
+from gossipchat.chat.message import ChatMessage
 from gossipchat.effects import LinkLost
 from gossipchat.membership.events import MemberChanged, Status
 from gossipchat.replication.events import ForkSeen
@@ -450,7 +451,7 @@ def _undelivered_messages(
         loaded = checker.loaded_at_startup[node.hostname]
         visible = loaded.union(checker.delivered[node.hostname])
         for message in node.disk.messages:
-            if message.room is not None and message.id not in visible:
+            if message.id not in visible:
                 yield f"{node.name} stored {message.text!r} but never delivered it"
 
 

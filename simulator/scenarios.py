@@ -26,7 +26,8 @@ from typing import Any
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from msgspec import msgpack
 
-from gossipchat.chat.messages import MessageBody
+from gossipchat.chat.bodies import Say
+from gossipchat.chat.entries import EntryKind, MessagePayload
 from gossipchat.log.batch import sign_batch
 from gossipchat.log.entry import GENESIS, Entry
 from gossipchat.replication.events import LinkOpened
@@ -350,7 +351,7 @@ def reply(scenario: FaultScenario) -> None:
     received = [
         message.id
         for message in scenario.checker.delivered[node.hostname].values()
-        if message.room is not None and message.id.author != node.key
+        if message.id.author != node.key
     ]
     if not received:
         return
@@ -394,12 +395,12 @@ class Forger:
 
     def forge_batch(self, feed: FeedId, text: str) -> bytes:
         """Encode a one-message batch for a feed, signed with the attacker's key."""
-        body = MessageBody(nick="anybody", text=text, room="lobby")
+        body = MessagePayload(body=Say(text=text), room="#lobby")
         entry = Entry(
             hlc=EPOCH_MS << 16,
             wall_ms=EPOCH_MS,
             after=(),
-            kind="say",
+            kind=EntryKind.MESSAGE,
             body=msgpack.encode(body),
         )
         return sign_batch(self._signing_key, feed, 1, GENESIS, [entry.encode()]).encoded

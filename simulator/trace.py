@@ -110,9 +110,9 @@ class Trace:
                 )
             case Deliver(messages):
                 for delivered in messages:
-                    if delivered.room is not None:
-                        detail = f"{delivered.nick}: {delivered.text}"
-                        self._record(DELIVERY, node.name, delivered.room, detail)
+                    sender = node.running_peer.chat.people.get(delivered.sender)
+                    detail = f"{sender.nick}: {delivered.text}"
+                    self._record(DELIVERY, node.name, delivered.conversation.id, detail)
 
     def _name_at(self, address: Address, sender: SimulatedNode) -> str:
         node = self.cluster.node_at(address, sender.site)

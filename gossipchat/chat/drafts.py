@@ -10,7 +10,7 @@ from collections.abc import Hashable
 from msgspec import Struct, msgpack
 from msgspec.structs import replace
 
-from gossipchat.chat.bodies import Edit, Written
+from gossipchat.chat.bodies import Edit, Redaction, Written
 from gossipchat.chat.conversation import DirectConversation, PrivateRoom, PublicRoom
 from gossipchat.chat.decoding import RoomOnlyBody, formatting_of
 from gossipchat.chat.encryption import NodeCipher
@@ -34,7 +34,7 @@ from gossipchat.chat.spans import Spans
 from gossipchat.chat.state import ChatState
 from gossipchat.chat.validation import validate_body, validate_token_and_tags
 from gossipchat.errors import RefusedError, UsageError
-from gossipchat.identity.person import PersonId
+from gossipchat.identity.person import Person, PersonId
 from gossipchat.types import room_name
 
 
@@ -157,15 +157,23 @@ class Drafter:
         if request.sender not in conversation.people:
             raise RefusedError("cannot write to a conversation between other people")
         recipient = self._people.get(conversation.other(request.sender))
-        if recipient.is_removed:
-            raise RefusedError(f"the account of {recipient.nick} has been removed")
-        self._people.require_trusted(recipient.id)
+        # A deletion discloses nothing, and must remain possible in any conversation.
+        if not isinstance(request.body, Redaction):
+            self._require_available(recipient)
         body = self._cipher.encrypt(
             self._encode_payload(request, to=recipient.id),
-            sender=self._people.devices_of(request.sender),
-            recipient=self._people.devices_of(recipient.id),
+            readers=(*self._people.devices_of(request.sender), *recipient.devices),
         )
         return ready_entry(EntryDraft(EntryKind.DIRECT_MESSAGE, body), content=request)
+
+    def _require_available(self, recipient: Person) -> None:
+        if recipient.is_removed:
+            raise RefusedError(f"the account of {recipient.nick} has been removed")
+        if not recipient.devices:
+            raise RefusedError(
+                f"no key is known for {recipient.nick} yet; try again later"
+            )
+        self._people.require_trusted(recipient.id)
 
     def _prepare_room_message(
         self, request: SendRequest, room: PrivateRoom

@@ -150,29 +150,23 @@ class NodeCipher:
             return b"", b""
         return key, _unpadded(note)
 
-    def encrypt(
-        self,
-        plaintext: bytes,
-        *,
-        sender: Collection[AuthorKey],
-        recipient: Collection[AuthorKey],
-    ) -> bytes:
+    def encrypt(self, plaintext: bytes, readers: Collection[AuthorKey]) -> bytes:
         """
-        Build the body of a direct message for the devices of two people.
+        Build the body of a direct message that this node and ``readers`` can decrypt.
 
         Raises:
-            RefusedError: None of the recipient's devices has a valid public key.
+            RefusedError: One of the readers is not a valid public key.
         """
         power_of_two = max(2 * PADDING, 1 << len(plaintext).bit_length())
         _, envelope = self.make_envelope(
             DIRECT_CONTEXT,
-            to=(self.local_key, *sender, *recipient),
+            to=(self.local_key, *readers),
             note=plaintext,
             pad=min(power_of_two, MAX_PADDING_STEP),
         )
-        if envelope.keys.keys().isdisjoint(recipient):
+        if any(reader not in envelope.keys for reader in readers):
             raise RefusedError(
-                "cannot encrypt the message: no valid key is known for the recipient"
+                "cannot encrypt the message: the recipient's key is invalid"
             )
         return msgpack.encode(envelope)
 

@@ -13,7 +13,6 @@ from msgspec import DecodeError, Meta, Struct, msgpack
 
 from gossipchat.chat.bodies import SendableBody
 from gossipchat.identity.person import OWNER, CheckedAccountId, CheckedPersonId
-from gossipchat.types import Reference
 
 MAX_TEXT_BYTES = 30_000
 MAX_TOKEN_CHARACTERS = 64
@@ -41,8 +40,6 @@ class EntryKind(StrEnum):
     """A ``MessagePayload`` for a public room."""
     DIRECT_MESSAGE = "direct"
     """A ``MessagePayload`` that is encrypted to the devices of two people."""
-    DELETION = "delete"
-    """The erasure of an earlier entry's body."""
     BROADCAST = "broadcast"
     """A ``BroadcastPayload``, which a program sent through the library."""
     ROOM_MESSAGE = "room-message"
@@ -60,8 +57,6 @@ class EntryDraft(NamedTuple):
 
     kind: EntryKind
     body: bytes
-    target: Reference | None = None
-    """The entry that this one edits or deletes."""
 
 
 class MessagePayload(Struct, frozen=True, kw_only=True, omit_defaults=True):

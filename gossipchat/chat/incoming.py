@@ -12,7 +12,7 @@ from collections.abc import Iterable
 from msgspec import Struct, field
 from msgspec.structs import replace
 
-from gossipchat.chat.bodies import Void
+from gossipchat.chat.bodies import Edit, Void, Written
 from gossipchat.chat.causal_buffer import IncomingBatch, dependencies_of
 from gossipchat.chat.conversation import DirectConversation, PublicRoom
 from gossipchat.chat.decoding import RoomOnlyBody, build_message, decode_payload
@@ -23,6 +23,7 @@ from gossipchat.chat.entries import (
 )
 from gossipchat.chat.events import LATE_MS, Broadcast, StoredBatch
 from gossipchat.chat.heads import position_of
+from gossipchat.chat.markup import may_have_markup
 from gossipchat.chat.message import ChatMessage
 from gossipchat.chat.private_rooms import PrivateRooms, records_in
 from gossipchat.chat.state import ChatState, LogView
@@ -45,7 +46,8 @@ The time is estimated, not measured, so that a simulation can be replayed."""
 ENTRY_MICROSECONDS = 8
 ENVELOPE_MICROSECONDS = 150
 MARKUP_MICROSECONDS = 150
-MARKUP_MICROSECONDS_PER_CHARACTER = 4
+MARKUP_MICROSECONDS_PER_CHARACTER = 10
+PLAIN_CHARACTERS_PER_MICROSECOND = 50
 """The estimated costs of decoding an entry, decrypting it and parsing its text."""
 
 
@@ -277,6 +279,9 @@ def _decode_broadcast(id: EntryId, entry: Entry) -> Broadcast | None:
 
 
 def _markup_microseconds(message: ChatMessage) -> int:
-    if message.formatting is None:
+    body = message.body
+    if not isinstance(body, Written | Edit):
         return 0
-    return MARKUP_MICROSECONDS + MARKUP_MICROSECONDS_PER_CHARACTER * len(message.text)
+    if not may_have_markup(body.text, body.mentions):
+        return len(body.text) // PLAIN_CHARACTERS_PER_MICROSECOND
+    return MARKUP_MICROSECONDS + MARKUP_MICROSECONDS_PER_CHARACTER * len(body.text)

@@ -92,5 +92,5 @@ class ChatMessage(Struct, frozen=True, kw_only=True):
         return size + _REACTION_BYTES * sum(len(people) for _, people in self.reactions)
 
     def with_arrival(self, n: int, wall_ms: int) -> ChatMessage:
-        """Return the message as it is shown once persisted with arrival number ``n``."""
+        """Return the message as it is shown after being persisted as number ``n``."""
         return replace(self, n=n, arrived_ms=wall_ms, token=None, due_ms=None)
