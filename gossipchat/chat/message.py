@@ -81,6 +81,12 @@ class ChatMessage(Struct, frozen=True, kw_only=True):
         return self.body.target if isinstance(self.body, Amendment) else None
 
     @property
+    def sort_key(self) -> str:
+        """A string that sorts messages into the order that all nodes share."""
+        author, epoch, seq = self.id
+        return f"{self.hlc:016x}{author.hex()}{epoch:016x}{seq:016x}"
+
+    @property
     def content_size(self) -> int:
         """The approximate memory in bytes that the text, tags and reactions take."""
         # A string takes four bytes per character if it contains an emoji.

@@ -18,7 +18,11 @@ from collections.abc import Iterable
 from enum import StrEnum
 from typing import NamedTuple
 
-from gossipchat.chat.events import ChatMessage, StoredBatch
+from msgspec import msgpack
+
+from gossipchat.chat.bodies import Say
+from gossipchat.chat.events import StoredBatch
+from gossipchat.chat.message import ChatMessage
 
 ROW_BYTES = 150
 """The charge for a row's fixed-size columns and its index entries."""
@@ -48,9 +52,9 @@ class UsageAccount(StrEnum):
     """A part of an author's usage. Retention treats each part differently."""
 
     BATCHES = "batches"
-    """Batches, together with the messages, rooms and search terms in them."""
+    """Batches, together with the messages, conversations and search terms in them."""
     STATE = "state"
-    """Rows that outlive their batches, such as nicks, room keys and floors."""
+    """Rows that outlive their batches, such as room keys and floors."""
     RULES = "rules"
     """Protected mode changes, invitations and kicks."""
     CHANGES = "changes"
@@ -84,12 +88,6 @@ CHARGES = {
         cost=f"{2 * ROW_BYTES}",
         columns="author",
     ),
-    "users": Charge(
-        author="{row}.author",
-        account=f"'{UsageAccount.STATE}'",
-        cost="50 + length(CAST({row}.nick AS BLOB))",
-        columns="author, nick",
-    ),
     "openings": Charge(
         author="{row}.author",
         account=f"'{UsageAccount.STATE}'",
@@ -108,8 +106,8 @@ CHARGES = {
     "old_rules": Charge(
         author="{row}.author",
         account=f"'{UsageAccount.RULES}'",
-        cost="80 + length(CAST({row}.room || {row}.nick || {row}.text AS BLOB))",
-        columns="author, room, nick, text",
+        cost="110 + length(CAST({row}.room AS BLOB)) + length({row}.body)",
+        columns="author, room, body",
     ),
 }
 """The tables whose rows are charged directly."""
@@ -117,7 +115,7 @@ CHARGES = {
 CHARGED_THROUGH = {
     "entries": "runs",
     "future": "runs",
-    "rooms": "runs",
+    "conversations": "runs",
     "words": "runs",
     "usage": "feeds",
 }
@@ -172,20 +170,34 @@ def batch_cost(stored: StoredBatch) -> int:
 
 
 def messages_cost(messages: Iterable[ChatMessage]) -> int:
-    """Estimate the space for messages, including their rooms and search terms."""
+    """Estimate the space for messages, their conversations and their search terms."""
     cost = 0
-    rooms = set()
+    conversations = set()
     for message in messages:
-        text_bytes = len(message.text.encode())
-        # Text that is not ASCII may be stored again, with spaces between its words.
-        copies = 1 if message.text.isascii() else 3
-        cost += (copies + INDEX_BYTES_PER_TEXT_BYTE) * text_bytes
-        cost += ROW_BYTES + len(f"{message.nick}{message.to}{message.tags}".encode())
-        if message.target is not None:
-            cost += ROW_BYTES
-        rooms.add(message.room or "")
-    # Every batch pays for its rooms, because any of them may be the last to be deleted.
-    return cost + sum(20 + 2 * len(room.encode()) for room in rooms)
+        cost += _message_cost(message)
+        conversations.add(message.conversation)
+    # Every batch pays for its conversations, because any batch may be the last of them
+    # to be deleted.
+    return cost + sum(30 + 3 * len(each.id.encode()) for each in conversations)
+
+
+def _message_cost(message: ChatMessage) -> int:
+    text = message.text
+    # The text that is indexed is stored too if it differs from the text as typed: it
+    # has no formatting, and has spaces between the words of scripts that omit them.
+    copies = 1 if message.formatting is None else 2
+    if not text.isascii():
+        copies = 3
+    cost = (copies + INDEX_BYTES_PER_TEXT_BYTE) * len(text.encode())
+    cost += ROW_BYTES + len(message.sender) + len(message.tags.encode())
+    if message.formatting is not None:
+        # The mentions in the spans are repeated in a column and in its index.
+        cost += 2 * len(msgpack.encode(message.formatting))
+    if not isinstance(message.body, Say) or message.body.mentions:
+        cost += len(msgpack.encode(message.body))
+    if message.target is not None:
+        cost += ROW_BYTES
+    return cost
 
 
 def row_cost(table: str) -> str:

@@ -108,10 +108,11 @@ def split_batch(database: sqlite3.Connection, feed_row: int, at: Root) -> None:
     )
     # Each entry of the batch took an arrival number, so this one is not in use.
     n = row.n + at.first - row.first
-    # Either half may hold most of the text, so both are charged the full cost.
+    # Either half may hold most of the text, so both are charged the full cost. Both
+    # also keep the time of the whole batch, so that they expire together.
     database.execute(
-        "INSERT INTO runs (n, feed, first, last, tip, cost, encoded)"
-        " SELECT ?, feed, ?, ?, ?, cost, ? FROM runs WHERE n = ?",
+        "INSERT INTO runs (n, feed, first, last, tip, hlc, cost, encoded)"
+        " SELECT ?, feed, ?, ?, ?, hlc, cost, ? FROM runs WHERE n = ?",
         (n, at.first, row.last, row.tip, tail, row.n),
     )
 

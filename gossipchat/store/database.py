@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import os
 import sqlite3
+from collections.abc import Iterable
 from contextlib import suppress
 from pathlib import Path
 from struct import Struct
 from typing import Any
 
-from gossipchat.chat.messages import HISTORY_KINDS
+from gossipchat.chat.bodies import MessageKind
 from gossipchat.errors import (
     DecodeError,
     StoreCorruptError,
@@ -23,7 +24,7 @@ from gossipchat.types import EntryId, Reference
 APPLICATION_ID = 0x67636874
 """The value of ``PRAGMA application_id``, which is "gcht" in ASCII."""
 
-SCHEMA_VERSION = 19
+SCHEMA_VERSION = 20
 """The value of ``PRAGMA user_version``. Increment it whenever the schema changes. There
 are no migrations: a database with an older version is rebuilt from its batches (see
 ``repair``)."""
@@ -58,6 +59,9 @@ _SHARD_TABLES = "".join(
 PREV_HASH = f"substr(encoded, {PREV_OFFSET + 1}, 32)"
 """An SQL expression on the ``runs`` table for the hash of the entry before a batch."""
 
+IS_RULE_CHANGE = "kind IN ('mode', 'invite', 'kick', 'archive')"
+"""An SQL condition on ``entries`` for the messages that change a room's rules."""
+
 # Epochs and hybrid logical times (hlc) are unsigned 64-bit integers, so their columns
 # hold the result of ``to_signed``.
 SCHEMA = f"""
@@ -82,6 +86,7 @@ SCHEMA = f"""
         first INTEGER NOT NULL,
         last INTEGER NOT NULL,
         tip BLOB NOT NULL,
+        hlc INTEGER NOT NULL,  -- of its last entry
         cost INTEGER NOT NULL,  -- see accounting.batch_cost
         encoded BLOB NOT NULL
     ) STRICT;
@@ -93,10 +98,17 @@ SCHEMA = f"""
             AND (root_first IS NULL OR root_first > old.first);
     END;
 
-    CREATE TABLE rooms (id INTEGER PRIMARY KEY, name TEXT NOT NULL UNIQUE) STRICT;
-    CREATE TABLE users (author BLOB, nick TEXT, PRIMARY KEY (author, nick))
-        STRICT, WITHOUT ROWID;
+    CREATE TABLE conversations (
+        id INTEGER PRIMARY KEY,
+        name TEXT NOT NULL UNIQUE,  -- the ConversationId
+        type TEXT NOT NULL,  -- see rows.ConversationType
+        -- The two people in a direct conversation.
+        first_person TEXT,
+        second_person TEXT
+    ) STRICT;
 
+    -- One row per chat message. Other log entries are stored only in their batch. Long
+    -- values come last, so that reading the other columns never loads overflow pages.
     CREATE TABLE entries (
         n INTEGER PRIMARY KEY,
         feed INTEGER NOT NULL,
@@ -105,26 +117,29 @@ SCHEMA = f"""
         wall INTEGER NOT NULL,
         arrived INTEGER NOT NULL,
         late INTEGER NOT NULL,
-        room INTEGER,
-        nick TEXT NOT NULL,
+        gap INTEGER NOT NULL,
+        erased INTEGER NOT NULL,  -- whether its sender has deleted it
+        conversation INTEGER NOT NULL,
+        sender TEXT NOT NULL,  -- a PersonId
         kind TEXT NOT NULL,
-        text TEXT NOT NULL,
         token TEXT,
         target BLOB,  -- see pack_reference
-        gap INTEGER NOT NULL DEFAULT 0,
-        peer BLOB,
-        apart TEXT,  -- indexed instead of text if set; see search.split_words
-        addressee TEXT,  -- the recipient of a direct message
-        tags TEXT  -- IRC client-only tags
+        mentions TEXT,  -- PersonIds and rows.EVERYONE, separated by spaces
+        tags TEXT NOT NULL,  -- IRC client-only tags
+        body BLOB,  -- the body without its text, or NULL for a plain "say"
+        text TEXT NOT NULL,  -- the text as it was typed
+        spans BLOB,  -- the parsed text, or NULL if it is plain
+        search_text TEXT  -- indexed instead of text if set
     ) STRICT;
     CREATE INDEX entries_by_id ON entries (feed, seq);
-    CREATE INDEX entries_by_arrival ON entries (room);  -- includes n, the rowid
-    CREATE INDEX entries_by_order ON entries (room, hlc);
-    CREATE INDEX topics ON entries (room, hlc) WHERE kind = 'topic';
-    CREATE INDEX rules ON entries (room, hlc) WHERE kind IN ('mode', 'invite', 'kick');
+    CREATE INDEX entries_by_arrival ON entries (conversation);  -- includes n, the rowid
+    CREATE INDEX entries_by_order ON entries (conversation, hlc);
+    CREATE INDEX topics ON entries (conversation, hlc) WHERE kind = 'topic';
+    CREATE INDEX rules ON entries (conversation, hlc) WHERE {IS_RULE_CHANGE};
     CREATE INDEX tokens ON entries (token) WHERE token IS NOT NULL;
     CREATE INDEX entries_by_target ON entries (target) WHERE target IS NOT NULL;
-    CREATE INDEX private_by_peer ON entries (peer, hlc) WHERE peer IS NOT NULL;
+    CREATE INDEX entries_by_mention ON entries (conversation, n, sender, mentions)
+        WHERE mentions IS NOT NULL;
 
     CREATE TABLE shards (
         id INTEGER PRIMARY KEY,
@@ -132,13 +147,12 @@ SCHEMA = f"""
         stale_bytes INTEGER NOT NULL DEFAULT 0  -- estimated size of its deleted words
     ) STRICT;
     {_SHARD_TABLES}
-    CREATE VIEW searched (n, text) AS SELECT n, coalesce(apart, text) FROM entries
-        WHERE +room IS NOT NULL AND text != '' AND kind IN {(*HISTORY_KINDS, "edit")};
+    CREATE VIEW searched (n, text) AS
+        SELECT n, coalesce(search_text, text) FROM entries WHERE entries.text != '';
     CREATE TRIGGER entry_deleted AFTER DELETE ON entries WHEN old.text != '' BEGIN
         UPDATE shards SET stale_bytes = stale_bytes
             + {INDEX_BYTES_PER_TEXT_BYTE} * length(CAST(old.text AS BLOB))
-        WHERE id = {SHARD_OF.format(n="old.n")} AND old.n <= indexed_up_to
-            AND old.room IS NOT NULL;
+        WHERE id = {SHARD_OF.format(n="old.n")} AND old.n <= indexed_up_to;
     END;
 
     -- Messages that are dated too far in the future to be shown yet, as MessagePack.
@@ -157,9 +171,8 @@ SCHEMA = f"""
         hlc INTEGER NOT NULL,
         wall INTEGER NOT NULL,
         room TEXT NOT NULL,
-        nick TEXT NOT NULL,
-        kind TEXT NOT NULL,
-        text TEXT NOT NULL,
+        sender TEXT NOT NULL,
+        body BLOB NOT NULL,
         PRIMARY KEY (author, epoch, seq)
     ) STRICT, WITHOUT ROWID;
 
@@ -220,6 +233,13 @@ def unpack_reference(packed: bytes) -> Reference:
         id=EntryId(author=author, epoch=epoch, seq=seq),
         hlc=int.from_bytes(packed_hlc) if packed_hlc else None,
     )
+
+
+def kind_in(kinds: Iterable[MessageKind]) -> str:
+    """Build an SQL condition on ``entries`` for some kinds of message."""
+    # Literals, unlike parameters, let SQLite choose a partial index.
+    quoted = ", ".join(f"'{MessageKind(kind)}'" for kind in kinds)
+    return f"kind IN ({quoted})"
 
 
 def fetch_value(database: sqlite3.Connection, query: str, *parameters: object) -> Any:

@@ -1,5 +1,5 @@
 """
-Read-only queries for messages, rooms and batches.
+Read-only queries for messages, conversations and batches.
 
 ``Store.read`` runs these on the reader thread. A page of messages is read in two steps.
 The first selects the entries as they were written. The second, ``apply_amendments``,
@@ -9,36 +9,57 @@ whose IDs have changed in a fork.
 
 from __future__ import annotations
 
+import json
 import sqlite3
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import chain, islice
 from math import inf
 from pathlib import Path
-from typing import Any, Literal, NamedTuple
+from typing import Literal, NamedTuple
 
+from msgspec import Struct
 from msgspec.structs import replace
 
-from gossipchat.chat.events import ChatMessage
-from gossipchat.chat.messages import EDITABLE_KINDS, HISTORY_KINDS, REDACTABLE_KINDS
+from gossipchat.chat.bodies import (
+    HISTORY_KINDS,
+    Amendment,
+    Edit,
+    Hide,
+    MessageKind,
+    Reaction,
+    Redaction,
+    TagsOnly,
+    Topic,
+    Written,
+)
+from gossipchat.chat.conversation import Conversation, PrivateRoom
+from gossipchat.chat.message import ChatMessage
 from gossipchat.effects import Gap
 from gossipchat.errors import UsageError
+from gossipchat.identity.person import PersonId
 from gossipchat.log.batch import MAX_BATCH_ENTRIES, Batch
 from gossipchat.log.clock import COUNTER_BITS, MAX_FUTURE_MS
 from gossipchat.log.entry import MAX_SEQ
 from gossipchat.store.database import (
     FILE_SUFFIXES,
     fetch_value,
+    kind_in,
     pack_reference,
     stat_file,
     to_signed,
     to_unsigned,
-    unpack_reference,
 )
-from gossipchat.types import AuthorKey, EntryId, FeedId, Reference, RoomName, batched
+from gossipchat.store.rows import (
+    SELECT_MESSAGES,
+    ConversationType,
+    conversation_from_id,
+    message_from_row,
+)
+from gossipchat.types import EntryId, FeedId, Reference, batched
 
-MAX_ROOMS = 10_000
-"""Maximum number of rooms that are listed, or loaded at startup. A malicious member can
-create hundreds of thousands per day."""
+MAX_CONVERSATIONS = 10_000
+"""Maximum number of conversations that are listed, or loaded at startup. A malicious
+member can create hundreds of thousands per day."""
 
 MAX_TARGETS_PER_QUERY = 500
 """Maximum number of references that one query looks up amendments for."""
@@ -55,9 +76,9 @@ MESSAGES_PER_STEP = 128
 MAX_EMOJI = 32
 """Maximum number of different reactions that are reported for a message."""
 
-MAX_NICKS_PER_EMOJI = 64
+MAX_PEOPLE_PER_EMOJI = 64
 
-MAX_REACTIONS = MAX_EMOJI * MAX_NICKS_PER_EMOJI
+MAX_REACTIONS = MAX_EMOJI * MAX_PEOPLE_PER_EMOJI
 """Maximum number of reactions to a message that are loaded, in order of arrival. A
 malicious member can send about 400,000 per day."""
 
@@ -66,43 +87,54 @@ OLDEST_FIRST = "ORDER BY hlc, author, epoch, seq"
 
 NEWEST_FIRST = "ORDER BY hlc DESC, author DESC, epoch DESC, seq DESC"
 
-_SELECT_MESSAGES = """
-    SELECT n, author, epoch, signed, seq, hlc, name, nick, kind, text, wall, arrived,
-           late, target, gap, peer, addressee, tags
-    FROM entries CROSS JOIN feeds ON feeds.id = feed LEFT JOIN rooms ON rooms.id = room
-"""
-
 _RELATED_FEEDS = """feeds WHERE author = :author AND signed = coalesce(
     (SELECT signed FROM feeds WHERE author = :author AND epoch = :epoch), :epoch
 )"""
 """A FROM clause for the trunk and all branches of the feed ``:author``, ``:epoch``."""
 
-_BETWEEN_NICKS = """(
-    nick = :nick COLLATE NOCASE AND addressee = :other_nick COLLATE NOCASE
-    OR nick = :other_nick COLLATE NOCASE AND addressee = :nick COLLATE NOCASE
-)"""
-
 _AMENDMENT_QUERIES = [
     ("kind = 'react' ORDER BY n", MAX_REACTIONS),
     ("kind = 'hide'", 1),
-    ("kind = 'redact' AND author = :author AND nick = :nick", 1),
-    (f"kind = 'edit' AND author = :author AND nick = :nick {NEWEST_FIRST}", 1),
+    ("kind = 'redact' AND sender = :sender", 1),
+    (f"kind = 'edit' AND sender = :sender {NEWEST_FIRST}", 1),
 ]
 """The SQL condition and the row limit for each kind of amendment to a message."""
 
-_REMOVAL_KINDS = ("redact", "hide")
+Deletable = Written | Reaction | TagsOnly
+"""The messages that can be deleted. A topic is changed by setting a new one."""
 
 Amendments = Mapping[EntryId, list[ChatMessage]]
 """The edits, redactions and reactions that apply to each message."""
 
 
-class DirectConversation(NamedTuple):
-    """The direct messages between a user of this node and another user."""
+class Readable(Struct, frozen=True, kw_only=True):
+    """All the conversations that one person may read."""
 
-    peer: AuthorKey
-    """The other user's node. This is our own key if both users are on this node."""
-    nick: str
-    other_nick: str
+    person: PersonId
+    private_rooms: frozenset[PrivateRoom] = frozenset()
+
+
+Scope = Conversation | Readable | None
+"""The conversations that a query covers. None means all of them, whoever they belong
+to."""
+
+
+class ScopeFilter(NamedTuple):
+    """An SQL condition on ``SELECT_MESSAGES``, and the values of its parameters."""
+
+    condition: str
+    parameters: dict[str, object]
+
+
+class ConversationSummary(Struct, frozen=True, kw_only=True):
+    """What is stored about one conversation, for a list of conversations."""
+
+    conversation: Conversation
+    topic: str = ""
+    newest: int = 0
+    """The arrival number of the last message with text, or 0 if there is none."""
+    last_ms: int | None = None
+    """The wall time of the last such message in display order."""
 
 
 class PageLimiter:
@@ -119,9 +151,7 @@ class PageLimiter:
     def fit(self, message: ChatMessage) -> ChatMessage:
         """Return the page's next message, with ``is_elided`` if the page is full."""
         if self._size >= MAX_PAGE_BYTES:
-            return replace(
-                message, text="", edited=None, tags="", reactions=(), is_elided=True
-            )
+            return replace(_without_content(message), is_elided=True)
         self._size += message.content_size
         return message
 
@@ -142,39 +172,30 @@ class Reader:
     # --- Messages ---------------------------------------------------------------------
 
     def messages(
-        self,
-        room: RoomName | None,
-        since: int | None,
-        limit: int,
-        peer: AuthorKey | None = None,
+        self, scope: Scope, since: int | None, limit: int
     ) -> list[ChatMessage]:
         """
         Return a page of messages in order of arrival.
 
         Args:
-            room: The conversation, or None for all conversations. Entries that belong
-                to no conversation are never included.
+            scope: The conversations to read.
             since: Return the first messages after this arrival number. If this is None,
                 return the most recent messages.
             limit: The maximum number of messages.
-            peer: If given, return only the direct messages to and from this node.
         """
-        where = conversation_filter(room, peer)
+        where, parameters = scope_filter(scope)
         where += " ORDER BY n DESC" if since is None else " AND n > :since ORDER BY n"
-        page = self._read_page(
-            self.select(where, limit, room=room, peer=peer, since=since)
-        )
+        page = self._read_page(self.select(where, limit, since=since, **parameters))
         return page[::-1] if since is None else page
 
     def history(
         self,
-        conversation: RoomName | DirectConversation | None,
+        conversation: Conversation,
         after: EntryId | int | None,
         before: EntryId | int | None,
         limit: int,
         from_oldest: bool,
-        kinds: Sequence[str] | None,
-        peer: AuthorKey | None = None,
+        kinds: Sequence[MessageKind] | None,
     ) -> list[ChatMessage]:
         """
         Return a page of messages in display order, oldest first.
@@ -183,32 +204,25 @@ class Reader:
         the Unix epoch according to the author's clock, or None for no bound.
 
         Args:
-            conversation: The conversation, or None for all conversations.
+            conversation: The conversation.
             after: The lower bound.
             before: The upper bound.
             limit: The maximum number of messages.
             from_oldest: Whether to return the oldest messages within the bounds instead
                 of the newest.
             kinds: The kinds of message to include, or None for all kinds.
-            peer: If given, return only the direct messages to and from this node.
 
         Raises:
-            UsageError: A bound refers to a message that is unknown or ambiguous.
+            UsageError: A bound is ambiguous, or is not a message in the conversation.
         """
-        if isinstance(conversation, DirectConversation):
-            conditions = ["peer = :peer", _BETWEEN_NICKS]
-            parameters = conversation._asdict()
-        else:
-            conditions = [conversation_filter(conversation, peer)]
-            parameters = {"room": conversation, "peer": peer}
+        in_conversation, parameters = scope_filter(conversation)
+        conditions = [in_conversation]
         if kinds is not None:
-            # Only identifiers are safe to embed in SQL.
-            quoted = [f"'{kind}'" for kind in kinds if kind.isidentifier()]
-            conditions.append(f"kind IN ({', '.join(quoted)})")
+            conditions.append(kind_in(kinds))
         if after is not None:
-            conditions.append(self._bound_condition(">", after))
+            conditions.append(self._bound_condition(conversation, ">", after))
         if before is not None:
-            conditions.append(self._bound_condition("<", before))
+            conditions.append(self._bound_condition(conversation, "<", before))
 
         order = OLDEST_FIRST if from_oldest else NEWEST_FIRST
         where = f"{' AND '.join(conditions)} {order}"
@@ -223,7 +237,10 @@ class Reader:
         return page
 
     def _bound_condition(
-        self, operator: Literal["<", ">"], bound: EntryId | int
+        self,
+        conversation: Conversation,
+        operator: Literal["<", ">"],
+        bound: EntryId | int,
     ) -> str:
         """Build the SQL for a bound, including a term that can use the HLC index."""
         if isinstance(bound, int):
@@ -232,7 +249,7 @@ class Reader:
             hlc_ms = bound if operator == ">" else bound + 2 * MAX_FUTURE_MS
             hlc = to_signed(max(hlc_ms, 0) << COUNTER_BITS)
             return f"hlc {operator}= {hlc} AND wall {operator} {bound}"
-        message = self._require_message(bound)
+        message = self._require_message(bound, conversation)
         hlc = to_signed(message.hlc)
         author, epoch, seq = message.id
         sort_key = f"({hlc}, x'{author.hex()}', {to_signed(epoch)}, {seq})"
@@ -251,7 +268,7 @@ class Reader:
         """
         Return the gaps in the log that could hide messages from a page of history.
 
-        The entries on either side of a gap determine the period that it could cover.
+        The messages on either side of a gap determine the period that it could cover.
 
         Args:
             page: The result of ``history`` for the given bounds and limit.
@@ -270,36 +287,41 @@ class Reader:
         return [
             gap
             for gap in gaps
-            if self._hlc_of(gap.feed, gap.last + 1, default=inf) >= page_start
-            and self._hlc_of(gap.feed, gap.first - 1, default=0) <= page_end
+            if self._hlc_after(gap) >= page_start and self._hlc_before(gap) <= page_end
         ]
 
-    def _hlc_of(self, feed: FeedId, seq: int, default: float) -> float:
-        if seq > MAX_SEQ:
-            return default
-        entry_id = EntryId(author=feed.author, epoch=feed.epoch, seq=seq)
-        matches = self._resolve(Reference(entry_id))
-        return matches[0].hlc if matches and matches[0].id == entry_id else default
+    def _hlc_after(self, gap: Gap) -> float:
+        hlc = self._first_hlc(gap.feed, f"seq > {gap.last} ORDER BY seq")
+        return inf if hlc is None else hlc
 
-    def message(self, entry_id: EntryId) -> ChatMessage | None:
+    def _hlc_before(self, gap: Gap) -> int:
+        return self._first_hlc(gap.feed, f"seq < {gap.first} ORDER BY seq DESC") or 0
+
+    def _first_hlc(self, feed: FeedId, where: str) -> int | None:
+        hlc = fetch_value(
+            self.database,
+            "SELECT hlc FROM feeds CROSS JOIN entries ON feed = feeds.id"
+            f" WHERE author = ? AND epoch = ? AND {where} LIMIT 1",
+            feed.author,
+            to_signed(feed.epoch),
+        )
+        return None if hlc is None else to_unsigned(hlc)
+
+    def message(self, entry_id: EntryId, scope: Scope = None) -> ChatMessage | None:
         """
-        Return the entry with the given ID, or None if this node does not have it.
-
-        This also finds entries that belong to no conversation.
+        Return the message with the given ID, or None if it is not in the scope.
 
         Raises:
-            UsageError: The ID refers to several entries because the feed has forked.
+            UsageError: The ID refers to several messages because the feed has forked.
         """
-        if not self._resolve(Reference(entry_id)):
+        if not self.resolve(Reference(entry_id), scope):
             return None
-        return self.apply_amendments([self._require_message(entry_id)])[0]
+        return self.apply_amendments([self._require_message(entry_id, scope)])[0]
 
-    def find_by_token(self, author: AuthorKey, token: str) -> EntryId | None:
-        """
-        Return the ID of this node's first message with the given idempotency token.
-        """
-        where = "token = :token AND author = :author ORDER BY n"
-        matches = list(self.select(where, 1, token=token, author=author))
+    def find_by_token(self, sender: PersonId, token: str) -> EntryId | None:
+        """Return the ID of a local person's first message with an idempotency token."""
+        where = "token = :token AND sender = :sender ORDER BY n"
+        matches = list(self.select(where, 1, token=token, sender=sender))
         return matches[0].id if matches else None
 
     def select(
@@ -313,102 +335,46 @@ class Reader:
             limit: The maximum number of entries.
             **parameters: The values of the named parameters in the clause.
         """
-        query = f"{_SELECT_MESSAGES} WHERE {where} LIMIT :limit"
+        query = f"{SELECT_MESSAGES} WHERE {where} LIMIT :limit"
         parameters["limit"] = max(limit, 0)
         for row in self.database.execute(query, parameters):
-            yield _message_from_row(row)
+            yield message_from_row(row)
 
     # --- Conversations ----------------------------------------------------------------
 
-    def rooms(self) -> list[tuple[RoomName, str, int | None]]:
+    def conversations(self, scope: Scope) -> list[ConversationSummary]:
         """
-        List the first ``MAX_ROOMS`` rooms that this node has seen, sorted by name.
+        Summarize the conversations that have messages.
 
-        Returns:
-            Each room's name, its topic (empty if it has none), and the wall time of its
-            last message (None if it has none).
+        If there are more than ``MAX_CONVERSATIONS``, those that this node saw first are
+        returned, so a flood of new rooms cannot displace the ones in use.
         """
+        condition, parameters = _conversations_in(scope)
+        messages = """
+            FROM entries CROSS JOIN feeds ON feeds.id = feed
+            WHERE conversation = conversations.id
+        """
+        has_text = kind_in(HISTORY_KINDS)
         rows = self.database.execute(
             f"""
             SELECT name,
                 (SELECT substr(text, 1, {MAX_LISTED_TOPIC_CHARACTERS})
-                 FROM entries CROSS JOIN feeds ON feeds.id = feed
-                 WHERE room = rooms.id AND kind = 'topic' {NEWEST_FIRST} LIMIT 1),
-                (SELECT wall FROM entries CROSS JOIN feeds ON feeds.id = feed
-                 WHERE room = rooms.id AND kind IN {HISTORY_KINDS}
-                 {NEWEST_FIRST} LIMIT 1)
-            FROM rooms WHERE name NOT LIKE '@%' ORDER BY id LIMIT {MAX_ROOMS}
-            """
-        )
-        return sorted((name, topic or "", last_ms) for name, topic, last_ms in rows)
-
-    def direct_conversations(self, nick: str) -> list[tuple[DirectConversation, int]]:
-        """
-        List the direct conversations of one of this node's users.
-
-        Returns:
-            Each conversation with the wall time of its last message, sorted by that
-            time.
-        """
-        rows = self.database.execute(
-            f"""
-            SELECT peer, CASE WHEN nick = :nick COLLATE NOCASE
-                   THEN addressee ELSE lower(nick) END AS other, max(wall) AS last
-            FROM entries WHERE peer IS NOT NULL AND kind IN {EDITABLE_KINDS}
-            AND (nick = :nick COLLATE NOCASE OR addressee = :nick COLLATE NOCASE)
-            GROUP BY peer, other ORDER BY last LIMIT {MAX_ROOMS}
+                 {messages} AND kind = 'topic' {NEWEST_FIRST} LIMIT 1),
+                (SELECT n {messages} AND {has_text} ORDER BY n DESC LIMIT 1),
+                (SELECT wall {messages} AND {has_text} {NEWEST_FIRST} LIMIT 1)
+            FROM conversations WHERE {condition} ORDER BY id LIMIT {MAX_CONVERSATIONS}
             """,
-            {"nick": nick},
+            parameters,
         )
         return [
-            (DirectConversation(peer=peer, nick=nick, other_nick=other_nick), last_ms)
-            for peer, other_nick, last_ms in rows
-            if other_nick
-        ]
-
-    def unread_counts(
-        self,
-        read_markers: Mapping[str, int],
-        exclude: tuple[AuthorKey, str],
-        limit: int,
-    ) -> list[tuple[str, int, int]]:
-        """
-        Count the unread messages in every conversation.
-
-        Args:
-            read_markers: The arrival number of the last read message, by conversation.
-            exclude: The author and nick of the user whose own messages do not count.
-            limit: The number at which counting stops for a conversation.
-
-        Returns:
-            Each conversation's name, its unread count and the arrival number of its
-            last message, sorted by name.
-        """
-        messages = (
-            "entries CROSS JOIN feeds ON id = feed"
-            f" WHERE kind IN {HISTORY_KINDS} AND room = ?"
-        )
-        last_query = f"SELECT n FROM {messages} ORDER BY n DESC LIMIT 1"
-        count_query = (
-            f"SELECT count(*) FROM (SELECT 1 FROM {messages}"
-            " AND n > ? AND (author, nick) != (?, ?) LIMIT ?)"
-        )
-        rooms = self.database.execute(
-            f"SELECT id, name FROM rooms ORDER BY id LIMIT {MAX_ROOMS}"
-        ).fetchall()
-
-        author, nick = exclude
-        counts = []
-        for room_row, name in rooms:
-            last_n = fetch_value(self.database, last_query, room_row)
-            if not last_n:
-                continue
-            marker = read_markers.get(name, 0)
-            unread = fetch_value(
-                self.database, count_query, room_row, marker, author, nick, limit
+            ConversationSummary(
+                conversation=conversation_from_id(name),
+                topic=topic or "",
+                newest=newest or 0,
+                last_ms=last_ms,
             )
-            counts.append((name, unread, last_n))
-        return sorted(counts)
+            for name, topic, newest, last_ms in rows
+        ]
 
     # --- Batches and disk usage -------------------------------------------------------
 
@@ -450,27 +416,29 @@ class Reader:
     # the target's HLC. Branches keep their sequence numbers, so the sequence number and
     # the HLC together identify the target.
 
-    def _resolve(self, target: Reference) -> list[ChatMessage]:
+    def resolve(self, target: Reference, scope: Scope = None) -> list[ChatMessage]:
         """Return every entry that a reference could mean, preferring an exact match."""
         author, epoch, seq = target.id
+        in_scope, parameters = _conversations_in(scope)
         candidates = self.select(
-            f"feed IN (SELECT id FROM {_RELATED_FEEDS}) AND seq = :seq",
+            f"feed IN (SELECT id FROM {_RELATED_FEEDS}) AND seq = :seq AND {in_scope}",
             MAX_SEQ,
             author=author,
             epoch=to_signed(epoch),
             seq=seq,
+            **parameters,
         )
         matches = [entry for entry in candidates if target.hlc in (None, entry.hlc)]
         exact_matches = [entry for entry in matches if entry.id == target.id]
         return exact_matches or matches
 
-    def _require_message(self, entry_id: EntryId) -> ChatMessage:
+    def _require_message(self, entry_id: EntryId, scope: Scope = None) -> ChatMessage:
         """
         Look up an entry by its current or pre-fork ID.
 
         Raise ``UsageError`` if the ID is unknown or ambiguous.
         """
-        matches = self._resolve(Reference(entry_id))
+        matches = self.resolve(Reference(entry_id), scope)
         if not matches:
             raise UsageError(
                 f"message {entry_id} not found: it may not have reached this node yet"
@@ -500,10 +468,11 @@ class Reader:
     # --- Amendments: edits, redactions and reactions ----------------------------------
     #
     # Amendments can arrive in any order, so they are applied when a message is read.
-    # Only the user who sent a message (same author, nick and room) can edit or redact
-    # it, and the room's operators can hide it. The last edit in display order wins, and
-    # a redaction is permanent. An edit is also an entry in the room, so it is marked as
-    # edited when it is superseded, and loses its text when its message is redacted.
+    # Only the person who sent a message can edit or redact it, and the room's operators
+    # can hide it. An amendment counts only in its target's conversation. The last edit
+    # in display order wins, and a redaction is permanent. An edit is also a message, so
+    # it takes the latest text when it is superseded, and loses its text when its target
+    # is redacted.
 
     def apply_amendments(self, entries: Iterable[ChatMessage]) -> list[ChatMessage]:
         """Apply edits, redactions and reactions, and update references after forks."""
@@ -512,15 +481,16 @@ class Reader:
         # those that an edit on the page refers to.
         subjects = {message.id: message for message in messages}
         for position, message in enumerate(messages):
-            if message.target is None:
+            body = message.body
+            if not isinstance(body, Amendment):
                 continue
-            matches = self._resolve(message.target)
+            matches = self.resolve(body.target, message.conversation)
             target = matches[0] if len(matches) == 1 else None
             if target is not None:
-                current_reference = Reference(target.id, message.target.hlc)
-                messages[position] = replace(message, target=current_reference)
-            if message.kind == "edit":
-                subject = target or self._assumed_target(message, message.target)
+                current = replace(body, target=Reference(target.id, body.target.hlc))
+                messages[position] = replace(message, body=current)
+            if isinstance(body, Edit):
+                subject = target or self._assumed_target(message, body.target)
                 subjects.setdefault(subject.id, subject)
 
         amendments = self._load_amendments(subjects.values())
@@ -533,10 +503,10 @@ class Reader:
         """
         Return a stand-in for an edit's target when the target is missing or ambiguous.
         """
-        for entry in self._resolve(Reference(reference.id)):
+        for entry in self.resolve(Reference(reference.id), edit.conversation):
             if entry.id == reference.id:
                 return entry
-        # Assume that the target has the same nick and room as the edit.
+        # Assume that the target has the same sender and conversation as the edit.
         return replace(edit, id=reference.id, hlc=reference.hlc or 0, fork=True)
 
     def _withdrawn_reactions(self, amendments: Amendments) -> set[EntryId]:
@@ -544,12 +514,14 @@ class Reader:
         reactions = [
             amendment
             for amendment in chain.from_iterable(amendments.values())
-            if amendment.kind == "react"
+            if isinstance(amendment.body, Reaction)
         ]
         return {
             reaction_id
             for reaction_id, its_amendments in self._load_amendments(reactions).items()
-            if any(amendment.kind == "redact" for amendment in its_amendments)
+            if any(
+                isinstance(amendment.body, Redaction) for amendment in its_amendments
+            )
         }
 
     def _load_amendments(self, messages: Iterable[ChatMessage]) -> Amendments:
@@ -575,17 +547,15 @@ class Reader:
     def _select_amendments(
         self, message: ChatMessage, reference: bytes
     ) -> Iterator[ChatMessage]:
-        # The unary pluses make SQLite use the index on target.
-        same_conversation = "target = :target AND +name = :room AND +peer IS :peer"
+        # The unary plus makes SQLite use the index on target.
+        same_conversation = "target = :target AND +name = :name"
         for condition, limit in _AMENDMENT_QUERIES:
             yield from self.select(
                 f"{same_conversation} AND {condition}",
                 limit,
                 target=reference,
-                room=message.room,
-                peer=message.peer,
-                author=message.id.author,
-                nick=message.nick,
+                name=message.conversation.id,
+                sender=message.sender,
             )
 
 
@@ -594,85 +564,109 @@ def in_display_order(messages: Iterable[ChatMessage]) -> list[ChatMessage]:
     return sorted(messages, key=lambda message: (message.hlc, message.id))
 
 
-def conversation_filter(room: RoomName | None, peer: AuthorKey | None) -> str:
-    """
-    Build the SQL condition that selects a conversation.
-
-    The caller must bind the same values to the ``:room`` and ``:peer`` parameters.
-
-    Args:
-        room: The conversation, or None for all conversations.
-        peer: If given, select only the direct messages to and from this node.
-    """
-    if room is None:
-        # Almost every entry has a room. The unary plus stops SQLite from using the
-        # index on room, which would be slower than scanning by arrival number.
-        condition = "+room IS NOT NULL"
-    else:
-        condition = "room = (SELECT id FROM rooms WHERE name = :room)"
-    if peer is not None:
-        condition += " AND peer = :peer"
-    return condition
+def scope_filter(scope: Scope) -> ScopeFilter:
+    """Build the condition that selects the messages in some conversations."""
+    condition, parameters = _conversations_in(scope)
+    if isinstance(scope, Conversation):
+        # This form lets SQLite use the indexes that start with the conversation.
+        condition = f"conversation = (SELECT id FROM conversations WHERE {condition})"
+    return ScopeFilter(condition=condition, parameters=parameters)
 
 
-def _message_from_row(row: Sequence[Any]) -> ChatMessage:
-    """Convert a row of ``_SELECT_MESSAGES`` to a message."""
-    n, author, epoch, signed_epoch, seq, hlc, room, nick, kind, text = row[:10]
-    wall_ms, arrived_ms, late, target, gap, peer, addressee, tags = row[10:]
-    return ChatMessage(
-        n=n,
-        id=EntryId(author=author, epoch=to_unsigned(epoch), seq=seq),
-        room=room,
-        nick=nick,
-        kind=kind,
-        text=text,
-        wall_ms=wall_ms,
-        arrived_ms=arrived_ms,
-        late=bool(late),
-        target=unpack_reference(target) if target else None,
-        gap=bool(gap),
-        peer=peer,
-        fork=signed_epoch != epoch,
-        hlc=to_unsigned(hlc),
-        to=addressee,
-        tags=tags,
+def _conversations_in(scope: Scope) -> ScopeFilter:
+    """Build the condition that selects rows of the ``conversations`` table."""
+    if scope is None:
+        return ScopeFilter(condition="TRUE", parameters={})
+    if not isinstance(scope, Readable):
+        return ScopeFilter(condition="name = :scope", parameters={"scope": scope.id})
+    return ScopeFilter(
+        condition=f"""(
+            type = '{ConversationType.PUBLIC}'
+            OR :scope_person IN (first_person, second_person)
+            OR +name IN (SELECT value FROM json_each(:scope_rooms))
+        )""",
+        parameters={
+            "scope_person": scope.person,
+            "scope_rooms": json.dumps([room.id for room in scope.private_rooms]),
+        },
     )
 
 
 def _amend(
     message: ChatMessage, amendments: Amendments, withdrawn_reactions: set[EntryId]
 ) -> ChatMessage:
-    """
-    Apply a message's latest edit and its reactions, or blank it if it is redacted.
-    """
-    if message.kind == "edit" and message.target:
-        return _amend_edit(message, amendments.get(message.target.id, []))
+    """Apply a message's latest edit and its reactions, or blank it if it is deleted."""
+    if message.redacted:
+        return message
+    if isinstance(message.body, Edit):
+        return _amend_edit(message, amendments.get(message.body.target.id, []))
+    if message.id not in amendments:
+        return message
 
-    edited = None
-    nicks_by_emoji: dict[str, dict[str, None]] = {}
-    for amendment in in_display_order(amendments.get(message.id, [])):
-        if amendment.kind in _REMOVAL_KINDS and message.kind in REDACTABLE_KINDS:
-            return replace(message, text="", redacted=True)
-        if amendment.kind == "edit" and message.kind in EDITABLE_KINDS:
-            edited = amendment.text
-        elif amendment.kind == "react" and amendment.id not in withdrawn_reactions:
-            nicks_by_emoji.setdefault(amendment.text, {})[amendment.nick] = None
-
-    reactions = [
-        (emoji, tuple(nicks)[:MAX_NICKS_PER_EMOJI])
-        for emoji, nicks in nicks_by_emoji.items()
-    ]
-    return replace(message, edited=edited, reactions=tuple(reactions[:MAX_EMOJI]))
+    its_amendments = in_display_order(amendments[message.id])
+    if isinstance(message.body, Deletable) and _has_removal(its_amendments):
+        return replace(_without_content(message), redacted=True)
+    edit = _latest_edit(message, its_amendments)
+    if edit is not None and isinstance(message.body, Written):
+        message = _with_text_of(message, edit)
+    current = [each for each in its_amendments if each.id not in withdrawn_reactions]
+    return replace(message, reactions=_group_reactions(current))
 
 
 def _amend_edit(edit: ChatMessage, target_amendments: list[ChatMessage]) -> ChatMessage:
-    """Make an edit entry reflect the current state of the message that it edits."""
-    sender = (edit.id.author, edit.nick, edit.room)
-    edited = None
-    for amendment in in_display_order(target_amendments):
-        if amendment.kind in _REMOVAL_KINDS:
-            return replace(edit, text="", redacted=True)
-        is_same_sender = (amendment.id.author, amendment.nick, amendment.room) == sender
-        if amendment.kind == "edit" and is_same_sender:
-            edited = None if amendment.text == edit.text else amendment.text
-    return replace(edit, edited=edited)
+    """Make an edit reflect the current state of the message that it edits."""
+    if _has_removal(target_amendments):
+        return replace(_without_content(edit), redacted=True)
+    latest = _latest_edit(edit, in_display_order(target_amendments))
+    if latest is None or latest.text == edit.text:
+        return edit
+    return _with_text_of(edit, latest)
+
+
+def _has_removal(amendments: Iterable[ChatMessage]) -> bool:
+    return any(isinstance(each.body, Redaction | Hide) for each in amendments)
+
+
+def _latest_edit(
+    message: ChatMessage, amendments: Sequence[ChatMessage]
+) -> ChatMessage | None:
+    """Return the last of the amendments that is an edit by the message's sender."""
+    for amendment in reversed(amendments):
+        is_same_sender = amendment.sender == message.sender
+        is_same_conversation = amendment.conversation == message.conversation
+        if isinstance(amendment.body, Edit) and is_same_sender and is_same_conversation:
+            return amendment
+    return None
+
+
+def _with_text_of(message: ChatMessage, edit: ChatMessage) -> ChatMessage:
+    assert isinstance(edit.body, Edit)
+    body = replace(message.body, text=edit.body.text, mentions=edit.body.mentions)
+    return replace(message, body=body, formatting=edit.formatting, edited=True)
+
+
+def _group_reactions(
+    amendments: Iterable[ChatMessage],
+) -> tuple[tuple[str, tuple[PersonId, ...]], ...]:
+    """Return each emoji in the amendments with the people who reacted with it."""
+    people_by_emoji: dict[str, dict[PersonId, None]] = {}
+    for amendment in amendments:
+        if isinstance(amendment.body, Reaction) and not amendment.redacted:
+            people = people_by_emoji.setdefault(amendment.body.emoji, {})
+            people[amendment.sender] = None
+    return tuple(
+        (emoji, tuple(people)[:MAX_PEOPLE_PER_EMOJI])
+        for emoji, people in islice(people_by_emoji.items(), MAX_EMOJI)
+    )
+
+
+def _without_content(message: ChatMessage) -> ChatMessage:
+    """Return a message without its text, formatting, tags and reactions."""
+    body = message.body
+    if isinstance(body, Written | Edit):
+        body = replace(body, text="", mentions={})
+    elif isinstance(body, Topic):
+        body = replace(body, text="")
+    elif isinstance(body, Reaction):
+        body = replace(body, emoji="")
+    return replace(message, body=body, formatting=None, tags="", reactions=())

@@ -221,7 +221,7 @@ def move_aside(path: Path, wall_ms: int, *, is_outdated: bool = False) -> Path:
         for rule in rules:
             with suppress(sqlite3.IntegrityError):
                 new.execute(
-                    f"INSERT INTO old_rules VALUES ({', '.join('?' * 9)})", rule
+                    f"INSERT INTO old_rules VALUES ({', '.join('?' * 8)})", rule
                 )
         set_mark(new, "n", last_n)
         set_mark(new, "salvage", old_path.name)
@@ -283,7 +283,7 @@ def _recover_old_rules(old: sqlite3.Connection) -> list[tables.Row]:
     with suppress(Exception):
         rules.extend(
             old.execute(
-                "SELECT author, epoch, seq, hlc, wall, room, nick, kind, text"
+                "SELECT author, epoch, seq, hlc, wall, room, sender, body"
                 " FROM old_rules WHERE length(author) = 32 AND seq > 0"
             )
         )

@@ -53,14 +53,8 @@ ESTABLISHED_FRACTION = 1 / 2
 MAX_ESTABLISHED_SHARE = 1 / 8
 """The part of all usage that an established author may store, or have sent recently."""
 
-_BATCH_HLC = f"""coalesce(
-    (SELECT hlc FROM entries WHERE feed = runs.feed AND seq = last), {2**63 - 1}
-)"""
-"""An SQL expression on ``runs`` for the time of a batch. A batch that is dated too far
-in the future to be shown gets the highest possible time."""
-
 _SELECT_OLDEST_FEEDS = f"""
-    SELECT id, author, {_BATCH_HLC} AS oldest FROM feeds CROSS JOIN runs
+    SELECT id, author, hlc AS oldest FROM feeds CROSS JOIN runs
         ON n = (SELECT n FROM runs WHERE feed = id ORDER BY first LIMIT 1)
     {{where}} ORDER BY oldest, id LIMIT {MAX_DELETIONS_PER_STEP}
 """
@@ -96,12 +90,6 @@ _DELETE_OBSOLETE_KEYS = f"""
 """
 """A statement that deletes the keys of feeds that have no batches left. It keeps an
 author's last key in each room, which shows that the author has joined."""
-
-_DELETE_NICKS = f"""
-    DELETE FROM users WHERE author = :author
-    AND nick IN (SELECT nick FROM users WHERE author = :author LIMIT :limit)
-    RETURNING {row_cost("users")}
-"""
 
 # The branches of a forked feed refer to each other, so they are deleted together.
 _DELETE_EMPTY_FEEDS = f"""
@@ -397,7 +385,7 @@ class Retention:
     ) -> Iterator[_StoredBatch]:
         """Yield a feed's batches in order, as long as their times are accepted."""
         rows = self._database.execute(
-            f"SELECT last, tip, cost, length(encoded), {_BATCH_HLC}"
+            "SELECT last, tip, cost, length(encoded), hlc"
             " FROM runs WHERE feed = ? ORDER BY first",
             (feed_row,),
         )
@@ -417,8 +405,9 @@ class Retention:
         )
         parameters = {"feed": feed_row, "last": newest.last, "tip": newest.tip}
         below_floor = "WHERE feed = :feed AND seq <= :last"
-        (rooms,) = execute(
-            f"SELECT json_group_array(DISTINCT room) FROM entries {below_floor}",
+        (conversations,) = execute(
+            "SELECT json_group_array(DISTINCT conversation)"
+            f" FROM entries {below_floor}",
             parameters,
         ).fetchone()
         execute("DELETE FROM runs WHERE feed = :feed AND first <= :last", parameters)
@@ -426,9 +415,9 @@ class Retention:
             cursor = execute(f"DELETE FROM {table} {below_floor}", parameters)
             step.deleted_entries += cursor.rowcount
         execute(
-            "DELETE FROM rooms WHERE id IN (SELECT value FROM json_each(?))"
-            " AND NOT EXISTS (SELECT 1 FROM entries WHERE room = rooms.id)",
-            (rooms,),
+            "DELETE FROM conversations WHERE id IN (SELECT value FROM json_each(?)) AND"
+            " NOT EXISTS (SELECT 1 FROM entries WHERE conversation = conversations.id)",
+            (conversations,),
         )
 
         # A batch that was in flight may have been stored below the existing floor.
@@ -457,7 +446,6 @@ class Retention:
         if is_enough():
             return
         delete(_DELETE_OBSOLETE_KEYS)
-        delete(_DELETE_NICKS)
         # The next local batch has to chain to the floor of its feed.
         if author != self._local_author:
             delete(_DELETE_EMPTY_FEEDS)

@@ -8,7 +8,7 @@ from itertools import islice
 from pathlib import Path
 from typing import NamedTuple
 
-from gossipchat.chat.directory import MAX_USERS
+from gossipchat.chat.conversation import Conversation
 from gossipchat.chat.events import (
     RECENT_MESSAGES_PER_ROOM,
     OrderKey,
@@ -35,15 +35,27 @@ from gossipchat.store.database import (
     to_signed,
     to_unsigned,
 )
-from gossipchat.store.reader import MAX_ROOMS, NEWEST_FIRST
+from gossipchat.store.reader import MAX_CONVERSATIONS, NEWEST_FIRST
 from gossipchat.store.room_records import read_private_rooms
-from gossipchat.types import AuthorKey, FeedId, RoomName
+from gossipchat.store.rows import conversation_from_id
+from gossipchat.types import AuthorKey, FeedId
 
 ARRIVAL_NUMBER_JUMP = 1_000_000
 """Number of arrival numbers that are skipped after a power failure. This is more than
 the number of entries that can be written between two syncs."""
 
 BOOT_ID_FILE = Path("/proc/sys/kernel/random/boot_id")
+
+_SELECT_HIGHEST_MESSAGE_HLC = """
+    SELECT max((SELECT max(hlc) FROM entries WHERE conversation = conversations.id))
+    FROM conversations
+"""
+
+# This reads batches, because the last local entry need not be a message.
+_SELECT_HIGHEST_LOCAL_HLC = """
+    SELECT max((SELECT hlc FROM runs WHERE feed = feeds.id ORDER BY first DESC LIMIT 1))
+    FROM feeds WHERE author = ?
+"""
 
 
 class StoredState(StoredChat, frozen=True):
@@ -97,11 +109,6 @@ def read_state(
         (author, decode_introduction(body), to_unsigned(hlc))
         for author, hlc, body in database.execute("SELECT * FROM openings")
     ]
-    direct_message_peers = database.execute(
-        "SELECT DISTINCT peer FROM entries INDEXED BY private_by_peer"
-        " CROSS JOIN feeds ON id = feed WHERE peer IS NOT NULL AND author = ?",
-        (local_author,),
-    ).fetchall()
     members = list(tables.read_facts(database, PersistMember))
     counters = tables.read_facts(database, PersistCounter)
     private_rooms, records = read_private_rooms(database, local_author)
@@ -114,8 +121,6 @@ def read_state(
         highest_local_hlc=highest_local_hlc,
         last_n=last_n,
         introductions=introductions,
-        users=_read_users(database),
-        direct_message_peers=[peer for (peer,) in direct_message_peers],
         next_due_ms=tables.next_due_ms(database),
         rules=tuple(tables.read_rule_changes(database)),
         private_rooms=private_rooms,
@@ -173,15 +178,6 @@ def _boot_id() -> str:
         return ""
 
 
-def _read_users(database: sqlite3.Connection) -> list[tuple[AuthorKey, str]]:
-    """Return the nicks that fit in memory. If not all do, the authors take turns."""
-    return database.execute(
-        "SELECT author, nick FROM users"
-        " ORDER BY row_number() OVER (PARTITION BY author), author LIMIT ?",
-        (MAX_USERS,),
-    ).fetchall()
-
-
 def _read_feeds(database: sqlite3.Connection) -> Iterator[Feed]:
     rows = database.execute(
         "SELECT id, author, epoch, signed, floor, floor_tip, root_first, root_prev"
@@ -231,22 +227,23 @@ def _read_batch_ranges(
 
 def _read_recent_order_keys(
     database: sqlite3.Connection,
-) -> dict[RoomName, list[OrderKey]]:
+) -> dict[Conversation, list[OrderKey]]:
     """
-    Return the sort keys of the latest messages in each recently active room.
+    Return the sort keys of the latest messages in each recently active conversation.
 
-    The keys of a room are in descending order. The room with the newest message is
-    last.
+    The keys of a conversation are in descending order. The conversation with the newest
+    message is last.
     """
-    keys_by_room = {}
-    for room_row, name in database.execute(
-        "SELECT id, name FROM rooms ORDER BY"
-        f" (SELECT max(n) FROM entries WHERE room = rooms.id) DESC LIMIT {MAX_ROOMS}"
+    recent: dict[Conversation, list[OrderKey]] = {}
+    for conversation_row, name in database.execute(
+        "SELECT id, name FROM conversations ORDER BY"
+        " (SELECT max(n) FROM entries WHERE conversation = conversations.id) DESC"
+        f" LIMIT {MAX_CONVERSATIONS}"
     ):
         rows = database.execute(
             "SELECT hlc, author, epoch, seq FROM entries JOIN feeds ON id = feed"
-            f" WHERE room = ? {NEWEST_FIRST} LIMIT {RECENT_MESSAGES_PER_ROOM}",
-            (room_row,),
+            f" WHERE conversation = ? {NEWEST_FIRST} LIMIT {RECENT_MESSAGES_PER_ROOM}",
+            (conversation_row,),
         )
         keys = [
             OrderKey(
@@ -255,9 +252,8 @@ def _read_recent_order_keys(
             for hlc, author, epoch, seq in rows
         ]
         if keys:
-            keys_by_room[name] = keys
-    names = sorted(keys_by_room, key=lambda name: keys_by_room[name])
-    return {name: keys_by_room[name] for name in names}
+            recent[conversation_from_id(name)] = keys
+    return dict(sorted(recent.items(), key=lambda item: item[1]))
 
 
 def _highest_hlcs(
@@ -270,11 +266,9 @@ def _highest_hlcs(
     some entries are dated far in the future, the first value covers the other authors
     and the second covers this node, so that the clock can judge the two separately.
     """
-    highest = fetch_value(
-        database,
-        "SELECT max((SELECT max(hlc) FROM entries WHERE room IS id))"
-        " FROM (SELECT id FROM rooms UNION ALL SELECT NULL)",
-    )
+    highest_local = fetch_value(database, _SELECT_HIGHEST_LOCAL_HLC, local_author)
+    highest_message = fetch_value(database, _SELECT_HIGHEST_MESSAGE_HLC)
+    highest = max({highest_local, highest_message} - {None}, default=None)
     margin_start = _last_hlc_at(wall_ms + MAX_FUTURE_MS - SKEW_MARGIN_MS)
     # If the wall clock is still far ahead, our own entries would look trustworthy, and
     # the hybrid clock could not go back when the wall clock is corrected.
@@ -286,11 +280,14 @@ def _highest_hlcs(
     # they must not advance it now. Entries beyond the margin do count. They were
     # accepted for display when they arrived, which means that our wall clock is behind.
     margin_end = _last_hlc_at(wall_ms + MAX_FUTURE_MS)
-    highest_remote, highest_local = database.execute(
-        "SELECT max(hlc) FILTER (WHERE author != ? AND (hlc <= ? OR hlc > ?)),"
-        " max(hlc) FILTER (WHERE author = ?) FROM entries JOIN feeds ON id = feed",
-        (local_author, margin_start, margin_end, local_author),
-    ).fetchone()
+    highest_remote = fetch_value(
+        database,
+        "SELECT max(hlc) FROM entries JOIN feeds ON id = feed"
+        " WHERE author != ? AND (hlc <= ? OR hlc > ?)",
+        local_author,
+        margin_start,
+        margin_end,
+    )
     return _hlc_or_zero(highest_remote), _hlc_or_zero(highest_local)
 
 

@@ -1,7 +1,7 @@
 """
 Protect the statements that grant or revoke access from retention.
 
-A *statement* is a change to a room's rules (a mode, invitation or kick) or to the
+A *statement* is a change to a room's rules (such as a mode or a kick) or to the
 members of a private room. It starts out like any other row: charged to an author, and
 safe unless retention picks that author. When retention does reach a statement, the
 statement moves to a protected account, from which no other author can displace it.
@@ -13,14 +13,16 @@ that does not fit is refused, and is then deleted like a message.
 import sqlite3
 
 from gossipchat.store.accounting import EVICTABLE, DiskBudget, UsageAccount, row_cost
-from gossipchat.store.database import fetch_value
+from gossipchat.store.database import IS_RULE_CHANGE, fetch_value
+from gossipchat.store.rows import ConversationType
 from gossipchat.types import AuthorKey
 
-SELECT_RULE_CHANGES = """
-    SELECT author, epoch, seq, hlc, wall, name AS room, nick, kind, text
-    FROM entries INDEXED BY {index}
-    JOIN feeds ON feeds.id = feed JOIN rooms ON rooms.id = entries.room
-    WHERE kind IN ('mode', 'invite', 'kick') AND (kind = 'mode' OR name NOT LIKE '&%')
+SELECT_RULE_CHANGES = f"""
+    SELECT author, epoch, seq, hlc, wall, name AS room, sender, body
+    FROM entries INDEXED BY {{index}}
+    JOIN feeds ON feeds.id = feed JOIN conversations ON conversations.id = conversation
+    WHERE {IS_RULE_CHANGE}
+    AND (kind IN ('mode', 'archive') OR type = '{ConversationType.PUBLIC}')
 """
 """A query for the entries that change room rules, with the columns of ``old_rules``. In
 a private room, an invitation or kick only announces a membership change."""

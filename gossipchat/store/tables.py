@@ -1,8 +1,8 @@
 """
 Write batches, messages and small facts to the database tables.
 
-Each batch is stored exactly as it was signed, in the ``runs`` table. Each of its
-entries also gets a row in ``entries``, which history queries and search use. All
+Each batch is stored exactly as it was signed, in the ``runs`` table. Each chat
+message in it also gets a row in ``entries``, which history queries and search use. All
 functions that write must be called inside a transaction.
 """
 
@@ -22,14 +22,15 @@ from msgspec import Struct, convert, msgpack, to_builtins
 from msgspec.structs import replace
 
 from gossipchat.chat import events
+from gossipchat.chat.conversation import Conversation
 from gossipchat.chat.events import (
-    ChatMessage,
     Persist,
     RememberRoom,
     RoomRecord,
     StoredBatch,
 )
-from gossipchat.chat.messages import HISTORY_KINDS, ROOM_CHANGE, try_decode
+from gossipchat.chat.message import ChatMessage
+from gossipchat.chat.messages import ROOM_CHANGE, try_decode
 from gossipchat.chat.private_rooms import room_of
 from gossipchat.chat.room_members import (
     HashChain,
@@ -39,6 +40,7 @@ from gossipchat.chat.room_members import (
     decode_change,
 )
 from gossipchat.chat.rules import RULE_KINDS
+from gossipchat.chat.spans import plain_text
 from gossipchat.effects import Rename
 from gossipchat.errors import DecodeError, StoreError
 from gossipchat.log.batch import MAX_BATCH_ENTRIES, Batch
@@ -49,7 +51,7 @@ from gossipchat.log.ranges import Ranges, span
 from gossipchat.membership.events import ForgetMember, PersistCounter, PersistMember
 from gossipchat.membership.remembered import worth_remembering
 from gossipchat.memory import MIB, Budget
-from gossipchat.store.accounting import ROW_BYTES, batch_cost, messages_cost
+from gossipchat.store.accounting import batch_cost, messages_cost
 from gossipchat.store.branches import (
     has_other_entry,
     move_cost,
@@ -66,9 +68,15 @@ from gossipchat.store.database import (
 )
 from gossipchat.store.reader import OLDEST_FIRST
 from gossipchat.store.retention import Retention
+from gossipchat.store.rows import (
+    body_from_columns,
+    content_columns,
+    conversation_columns,
+    conversation_from_id,
+)
 from gossipchat.store.search import split_words
 from gossipchat.store.statements import SELECT_RULE_CHANGES
-from gossipchat.types import AuthorKey, EntryId, FeedId, RoomName
+from gossipchat.types import AuthorKey, EntryId, FeedId
 
 WAL_BYTES_PER_ROW = 1_500
 """Estimated growth of the write-ahead log (WAL) for each entry that is written."""
@@ -80,13 +88,13 @@ MAX_LOADED_RULE_BYTES = 12 * MIB
 """Memory for the rule changes that are read from disk at one time."""
 
 LOADED_RULE_BYTES = 700
-"""Approximate memory for such a change, without its text."""
+"""Approximate memory for such a change, without the contents of its body."""
 
 MAX_BYTES_PER_STEP = 256 * 1024
 """Approximate size of the entries that are revealed or reread in one transaction."""
 
 FEED_CACHE_SIZE = 8192
-ROOM_CACHE_SIZE = 2048
+CONVERSATION_CACHE_SIZE = 2048
 
 _ROWS_PER_INSERT = (64, 16, 4, 1)
 """The numbers of rows that one INSERT statement can have. Each statement releases the
@@ -151,7 +159,9 @@ class LogTables:
         self._committed_next_n = next_n
         self._committed_written_bytes = 0
         self._feed_row = lru_cache(FEED_CACHE_SIZE)(self._upsert_feed)
-        self._room_row = lru_cache(ROOM_CACHE_SIZE)(self._upsert_room)
+        self._conversation_row = lru_cache(CONVERSATION_CACHE_SIZE)(
+            self._upsert_conversation
+        )
 
     def commit(self) -> None:
         """Record that the transaction has been committed."""
@@ -167,9 +177,9 @@ class LogTables:
         self.clear_caches()
 
     def clear_caches(self) -> None:
-        """Forget the cached row IDs. Call this after feeds or rooms were deleted."""
+        """Forget the cached row IDs. Call this after retention has deleted rows."""
         self._feed_row.cache_clear()
-        self._room_row.cache_clear()
+        self._conversation_row.cache_clear()
 
     # --- Storing batches --------------------------------------------------------------
 
@@ -259,7 +269,7 @@ class LogTables:
         self.retention.record_arrival(author, cost, request.arrived_ms)
         # A batch that is dated in the future counts toward today. Otherwise an author
         # could evade the daily quota by spreading a flood over future dates.
-        written_ms = min(milliseconds(stored.messages[-1].hlc), request.arrived_ms)
+        written_ms = min(milliseconds(batch.entries()[-1].hlc), request.arrived_ms)
         self.retention.add(None if request.is_local else author, size, written_ms)
 
         for record in stored.records:
@@ -283,7 +293,7 @@ class LogTables:
     def _rows_for_batch(
         self, feed: _FeedRow, stored: StoredBatch, request: Persist, cost: int
     ) -> Iterator[tuple[str, Row]]:
-        """Yield the table name and row for a batch and for each of its entries."""
+        """Yield the table name and row for a batch and for each of its messages."""
         batch = stored.batch
         batch_row = (
             self.next_n,
@@ -291,19 +301,20 @@ class LogTables:
             batch.first,
             batch.last,
             batch.tip,
+            to_signed(batch.entries()[-1].hlc),
             cost,
             batch.encoded,
         )
         yield "runs", batch_row
-        for n, message in enumerate(stored.messages, start=self.next_n):
+        for message in stored.messages:
             if message.due_ms is None:
+                n = self.next_n + message.id.seq - batch.first
                 row = self._entry_row(
                     n, feed.id, message, request.arrived_ms, is_local=request.is_local
                 )
                 yield "entries", row
             else:
-                encoded = msgpack.encode(message)
-                yield "future", (feed.id, message.id.seq, message.due_ms, encoded)
+                yield "future", _future_row(feed.id, message)
 
     # --- Messages that are shown after their batch was stored -------------------------
 
@@ -340,7 +351,8 @@ class LogTables:
         Decode the next few batches of a feed again with the current room keys.
 
         A key that arrives late can make an encrypted message readable, and a removal
-        can invalidate one. A message whose kind changes gets a new arrival number.
+        can invalidate one. A message that is new, or whose kind changes, gets a new
+        arrival number.
 
         Returns:
             The changed messages, the request for the next step if there is one, and all
@@ -355,13 +367,19 @@ class LogTables:
         step_end = self._reread_step_end(request.feed, first, last)
 
         changed: list[ChatMessage] = []
-        rules: dict[RoomName, list[ChatMessage]] = {}
+        rules: dict[Conversation, list[ChatMessage]] = {}
         for feed_row, message in self._decode_again(request, first, step_end, chains):
-            previous_kind = self._delete_outdated_row(feed_row, message)
-            if previous_kind is None:
+            previous_kind = self._stored_kind(feed_row, message)
+            if previous_kind == message.kind:
                 continue
-            if previous_kind in RULE_KINDS and message.room is not None:
-                rules[message.room] = []
+            if previous_kind is None and self._postpone(feed_row, message):
+                continue
+            if previous_kind in RULE_KINDS:
+                rules[message.conversation] = []
+            self.database.execute(
+                "DELETE FROM entries WHERE feed = ? AND seq = ?",
+                (feed_row, message.id.seq),
+            )
             is_late = request.wall_ms - message.wall_ms > events.LATE_MS
             is_fork = message.id.feed != request.feed
             marked = replace(message, late=is_late, fork=is_fork)
@@ -369,19 +387,24 @@ class LogTables:
             self._charge_again(feed_row, message)
         if rules:
             for rule_change in read_rule_changes(self.database):
-                if rule_change.room is not None and rule_change.room in rules:
-                    rules[rule_change.room].append(rule_change)
-
-        remaining = None
-        if step_end < last:
-            (next_first,) = self._select_signed_batches(
-                "min(first)", request.feed, step_end + 1, last
-            ).fetchone()
-            if next_first:
-                remaining = replace(request, first=next_first, last=last, chains=chains)
+                if rule_change.conversation in rules:
+                    rules[rule_change.conversation].append(rule_change)
         return events.RereadDone(
-            messages=tuple(changed), remaining=remaining, rules=tuple(rules.items())
+            messages=tuple(changed),
+            remaining=self._next_reread(
+                replace(request, last=last, chains=chains), step_end
+            ),
+            rules=tuple(rules.items()),
         )
+
+    def _next_reread(
+        self, request: events.Reread, step_end: int
+    ) -> events.Reread | None:
+        """Return the request for the batches after ``step_end``, if there are any."""
+        (next_first,) = self._select_signed_batches(
+            "min(first)", request.feed, step_end + 1, request.last or 0
+        ).fetchone()
+        return replace(request, first=next_first) if next_first else None
 
     def _select_signed_batches(
         self, columns: str, signed: FeedId, first: int, last: int, suffix: str = ""
@@ -421,11 +444,11 @@ class LogTables:
         return step_end
 
     def _charge_again(self, feed_row: int, message: ChatMessage) -> None:
-        """Add the text of a message that was decrypted late to its batch's cost."""
+        """Add a message that was decrypted late to its batch's cost."""
         self.database.execute(
             "UPDATE runs SET cost = cost + ? WHERE n = (SELECT n FROM runs"
             " WHERE feed = ? AND first <= ? ORDER BY first DESC LIMIT 1)",
-            (messages_cost([message]) - ROW_BYTES, feed_row, message.id.seq),
+            (messages_cost([message]), feed_row, message.id.seq),
         )
 
     def _read_chains(self, request: events.Reread) -> dict[HeldSpan, HashChain]:
@@ -475,26 +498,25 @@ class LogTables:
                 for message in request.read(batch, tip, chains):
                     yield feed_row, message
 
-    def _delete_outdated_row(self, feed_row: int, message: ChatMessage) -> str | None:
-        """
-        Delete a message's row if its kind has changed, and return the previous kind.
+    def _stored_kind(self, feed_row: int, message: ChatMessage) -> str | None:
+        """Return the kind in a message's row, or None if it has no row."""
+        query = "SELECT kind FROM entries WHERE feed = ? AND seq = ?"
+        kind: str | None = fetch_value(self.database, query, feed_row, message.id.seq)
+        return kind
 
-        A future-dated message has no row in ``entries`` yet, so its copy in ``future``
-        is updated instead.
-        """
-        self.database.execute(
+    def _postpone(self, feed_row: int, message: ChatMessage) -> bool:
+        """Update or add a message in ``future``, or return False if it is due."""
+        updated = self.database.execute(
             "UPDATE future SET line = ? WHERE feed = ? AND seq = ?",
             (msgpack.encode(message), feed_row, message.id.seq),
         )
-        previous_kind: str | None = fetch_value(
-            self.database,
-            "DELETE FROM entries WHERE feed = ? AND seq = ? AND kind != ?"
-            " RETURNING kind",
-            feed_row,
-            message.id.seq,
-            message.kind,
-        )
-        return previous_kind
+        if updated.rowcount:
+            return True
+        if message.due_ms is None:
+            return False
+        self._insert("future", [_future_row(feed_row, message)])
+        self._charge_again(feed_row, message)
+        return True
 
     def _insert_late(
         self, feed_row: int, message: ChatMessage, wall_ms: int
@@ -535,14 +557,10 @@ class LogTables:
         *,
         is_local: bool,
     ) -> Row:
-        """Build a message's row for ``entries``, and register its room and sender."""
-        author = message.id.author
-        room_row = None
-        if message.room is not None:
-            nick = message.nick if message.kind in HISTORY_KINDS else None
-            room_row = self._room_row(message.room, author, nick)
-        is_ours = is_local or author == self._local_author
-        search_text = split_words(message.text)
+        """Build a message's row for ``entries``, and register its conversation."""
+        is_ours = is_local or message.id.author == self._local_author
+        content = content_columns(message)
+        target = message.target
         return (
             n,
             feed_row,
@@ -551,17 +569,19 @@ class LogTables:
             message.wall_ms,
             arrived_ms,
             int(message.late),
-            room_row,
-            message.nick,
-            message.kind,
-            message.text,
-            message.token if is_ours else None,
-            pack_reference(message.target) if message.target else None,
             int(message.gap),
-            message.peer,
-            search_text if search_text != message.text else None,
-            message.to,
+            int(message.redacted),
+            self._conversation_row(message.conversation),
+            message.sender,
+            message.kind.value,
+            message.token if is_ours else None,
+            pack_reference(target) if target else None,
+            content.mentions,
             message.tags,
+            content.body,
+            content.text,
+            content.spans,
+            _search_text(message) if content.text else None,
         )
 
     def _upsert_feed(self, feed: FeedId, signed_epoch: int) -> _FeedRow:
@@ -584,16 +604,15 @@ class LogTables:
         last, tip = last_batch or (floor, floor_tip)
         return _FeedRow(id=row_id, last=last, tip=tip)
 
-    def _upsert_room(self, name: RoomName, author: AuthorKey, nick: str | None) -> int:
-        """Return a room's row ID, and record the author's nick if one is given."""
-        self.database.execute("INSERT OR IGNORE INTO rooms (name) VALUES (?)", (name,))
-        row_id: int = fetch_value(
-            self.database, "SELECT id FROM rooms WHERE name = ?", name
+    def _upsert_conversation(self, conversation: Conversation) -> int:
+        """Find or create a conversation's row, and return its row ID."""
+        self.database.execute(
+            "INSERT OR IGNORE INTO conversations"
+            " (name, type, first_person, second_person) VALUES (?, ?, ?, ?)",
+            conversation_columns(conversation),
         )
-        if nick is not None:
-            self.database.execute(
-                "INSERT OR IGNORE INTO users VALUES (?, ?)", (author, nick)
-            )
+        query = "SELECT id FROM conversations WHERE name = ?"
+        row_id: int = fetch_value(self.database, query, conversation.id)
         return row_id
 
     def _insert(self, table: str, rows: Sequence[Row]) -> None:
@@ -608,6 +627,18 @@ class LogTables:
                 start += size
 
 
+def _future_row(feed_row: int, message: ChatMessage) -> Row:
+    return feed_row, message.id.seq, message.due_ms, msgpack.encode(message)
+
+
+def _search_text(message: ChatMessage) -> str | None:
+    """Return the text to index, or None if that is the text as it was typed."""
+    text = message.text
+    plain = text if message.formatting is None else plain_text(message.formatting)
+    words = split_words(plain)
+    return None if words == text else words
+
+
 def next_due_ms(database: sqlite3.Connection) -> int | None:
     """Return when the next future-dated message is due, or None if there is none."""
     due_ms: int | None = fetch_value(database, "SELECT min(due) FROM future")
@@ -616,7 +647,7 @@ def next_due_ms(database: sqlite3.Connection) -> int | None:
 
 def read_rule_changes(database: sqlite3.Connection) -> Iterator[ChatMessage]:
     """
-    Yield the mode changes, invitations and kicks in display order.
+    Yield the changes to the rules of rooms in display order.
 
     If they exceed ``MAX_LOADED_RULE_BYTES``, the largest authors' oldest are omitted.
     """
@@ -624,7 +655,8 @@ def read_rule_changes(database: sqlite3.Connection) -> Iterator[ChatMessage]:
     changes: dict[int, ChatMessage] = {}
     for index, change in enumerate(_read_all_rule_changes(database)):
         changes[index] = change
-        budget.charge(change.id.author, index, LOADED_RULE_BYTES + 4 * len(change.text))
+        size = LOADED_RULE_BYTES + 4 * len(msgpack.encode(change.body))
+        budget.charge(change.id.author, index, size)
         for _, evicted in budget.evict():
             del changes[evicted]
     yield from changes.values()
@@ -633,18 +665,14 @@ def read_rule_changes(database: sqlite3.Connection) -> Iterator[ChatMessage]:
 def _read_all_rule_changes(database: sqlite3.Connection) -> Iterator[ChatMessage]:
     current = SELECT_RULE_CHANGES.format(index="rules")
     rows = database.execute(f"{current} UNION SELECT * FROM old_rules {OLDEST_FIRST}")
-    for author, epoch, seq, hlc, wall_ms, room, nick, kind, text in rows:
+    for author, epoch, seq, hlc, wall_ms, room, sender, body in rows:
         yield ChatMessage(
-            n=0,
             id=EntryId(author=author, epoch=to_unsigned(epoch), seq=seq),
-            room=room,
-            nick=nick,
-            kind=kind,
-            text=text,
-            wall_ms=wall_ms,
-            arrived_ms=0,
-            late=False,
             hlc=to_unsigned(hlc),
+            wall_ms=wall_ms,
+            conversation=conversation_from_id(room),
+            sender=sender,
+            body=body_from_columns("", body),
         )
 
 

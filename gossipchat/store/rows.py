@@ -1,0 +1,155 @@
+"""
+Convert messages to and from the rows of the ``entries`` table.
+
+A body is split between two columns. ``text`` holds what a person wrote, and ``body``
+holds the other fields as MessagePack. Most messages have no other fields and no
+formatting, so reading them decodes nothing.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from enum import StrEnum
+from functools import lru_cache
+from typing import Any, NamedTuple
+
+from msgspec import msgpack
+from msgspec.structs import replace
+
+from gossipchat.chat.bodies import Body, Edit, Say, Topic, Written
+from gossipchat.chat.conversation import (
+    Conversation,
+    DirectConversation,
+    PrivateRoom,
+    parse_conversation,
+)
+from gossipchat.chat.message import ChatMessage
+from gossipchat.chat.spans import Spans, mentioned_people, mentions_here
+from gossipchat.errors import DecodeError, UsageError
+from gossipchat.identity.person import PersonId
+from gossipchat.store.database import to_unsigned
+from gossipchat.types import EntryId
+
+EVERYONE = "*"
+"""Stands for ``@here`` in the ``mentions`` column."""
+
+SELECT_MESSAGES = """
+    SELECT n, author, epoch, signed, seq, hlc, wall, arrived, late, gap, erased,
+           name, sender, text, body, spans, tags
+    FROM entries CROSS JOIN feeds ON feeds.id = feed
+    CROSS JOIN conversations ON conversations.id = conversation
+"""
+"""A query for the columns that ``message_from_row`` takes."""
+
+WithText = Written | Topic | Edit
+"""The bodies whose text is stored in the ``text`` column, and indexed for search."""
+
+_BODY_DECODER: msgpack.Decoder[Body] = msgpack.Decoder(Body)
+_SPANS_DECODER: msgpack.Decoder[Spans] = msgpack.Decoder(Spans)
+
+
+class ConversationType(StrEnum):
+    """The values of the ``type`` column in the ``conversations`` table."""
+
+    PUBLIC = "public"
+    PRIVATE = "private"
+    DIRECT = "direct"
+
+
+class ContentColumns(NamedTuple):
+    """The columns of ``entries`` that are derived from a message's body."""
+
+    text: str
+    body: bytes | None
+    spans: bytes | None
+    mentions: str | None
+
+
+def content_columns(message: ChatMessage) -> ContentColumns:
+    """Encode a message's body and formatting."""
+    body = message.body
+    if not isinstance(body, WithText):
+        return ContentColumns(
+            text="", body=msgpack.encode(body), spans=None, mentions=None
+        )
+    is_text_only = isinstance(body, Say) and body == Say(text=body.text)
+    formatting = message.formatting
+    return ContentColumns(
+        text=body.text,
+        body=None if is_text_only else msgpack.encode(replace(body, text="")),
+        spans=None if formatting is None else msgpack.encode(formatting),
+        mentions=None if formatting is None else _mentions_column(formatting),
+    )
+
+
+def conversation_columns(
+    conversation: Conversation,
+) -> tuple[str, str, PersonId | None, PersonId | None]:
+    """Return the name, the type and the two people for a row of ``conversations``."""
+    if isinstance(conversation, DirectConversation):
+        first, second = conversation.people
+        return conversation.id, ConversationType.DIRECT, first, second
+    if isinstance(conversation, PrivateRoom):
+        return conversation.id, ConversationType.PRIVATE, None, None
+    return conversation.id, ConversationType.PUBLIC, None, None
+
+
+def message_from_row(row: Sequence[Any]) -> ChatMessage:
+    """
+    Convert a row of ``SELECT_MESSAGES`` to a message.
+
+    Raises:
+        DecodeError: The row is corrupt.
+    """
+    n, author, epoch, signed_epoch, seq, hlc, wall_ms, arrived_ms = row[:8]
+    late, gap, erased, conversation_id, sender, text, body, spans, tags = row[8:]
+    return ChatMessage(
+        n=n,
+        id=EntryId(author=author, epoch=to_unsigned(epoch), seq=seq),
+        hlc=to_unsigned(hlc),
+        wall_ms=wall_ms,
+        arrived_ms=arrived_ms,
+        conversation=conversation_from_id(conversation_id),
+        sender=sender,
+        body=body_from_columns(text, body),
+        formatting=None if spans is None else _decode(_SPANS_DECODER, spans),
+        tags=tags,
+        late=bool(late),
+        gap=bool(gap),
+        fork=signed_epoch != epoch,
+        redacted=bool(erased),
+    )
+
+
+def body_from_columns(text: str, encoded: bytes | None) -> Body:
+    """Put a body back together, or raise ``DecodeError`` if it is corrupt."""
+    if encoded is None:
+        return Say(text=text)
+    body: Body = _decode(_BODY_DECODER, encoded)
+    return replace(body, text=text) if isinstance(body, WithText) else body
+
+
+@lru_cache(maxsize=1024)
+def conversation_from_id(conversation_id: str) -> Conversation:
+    """Parse a stored conversation ID, or raise ``DecodeError`` if it is corrupt."""
+    try:
+        conversation = parse_conversation(conversation_id)
+    except UsageError:
+        raise DecodeError("a stored room name is invalid") from None
+    if isinstance(conversation, str):
+        raise DecodeError("a stored conversation ID is invalid")
+    return conversation
+
+
+def _mentions_column(spans: Spans) -> str | None:
+    mentioned: list[str] = sorted(mentioned_people(spans))
+    if mentions_here(spans):
+        mentioned.append(EVERYONE)
+    return " ".join(mentioned) or None
+
+
+def _decode(decoder: msgpack.Decoder[Any], encoded: bytes) -> Any:
+    try:
+        return decoder.decode(encoded)
+    except (ValueError, RecursionError):
+        raise DecodeError("a stored message is invalid") from None

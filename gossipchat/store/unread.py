@@ -1,0 +1,183 @@
+"""
+Find a person's unread messages and mentions in a conversation.
+
+Counts are derived from the stored messages each time, instead of being incremented as
+messages arrive. They are therefore right however edits, deletions, mutes and backfilled
+messages interleave. Two things keep that cheap: counting stops at ``MAX_COUNT``, and a
+count can resume from the previous one.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator
+from itertools import islice
+
+from msgspec import Struct
+
+from gossipchat.chat.bodies import Edit, MessageKind, Written
+from gossipchat.chat.conversation import Conversation, DirectConversation
+from gossipchat.chat.message import ChatMessage
+from gossipchat.chat.spans import mentioned_people, mentions_here
+from gossipchat.identity.person import PersonId
+from gossipchat.store.database import kind_in
+from gossipchat.store.reader import Reader, scope_filter
+from gossipchat.store.rows import EVERYONE
+
+MAX_COUNT = 100
+"""Number of unread messages or mentions in a conversation at which counting stops."""
+
+MAX_CANDIDATES = 10 * MAX_COUNT
+"""Maximum number of messages that are loaded for one count. A candidate is rejected
+only if it has been hidden, or if an edit has removed the mention."""
+
+_FROM_OTHERS = "NOT erased AND sender NOT IN (SELECT value FROM json_each(:ignored))"
+
+_UNREAD_KINDS = kind_in((MessageKind.SAY, MessageKind.EMOTE, MessageKind.NOTICE))
+
+
+class UnreadQuery(Struct, frozen=True, kw_only=True):
+    """Everything that a count depends on, apart from the stored messages."""
+
+    person: PersonId
+    conversation: Conversation
+    read_marker: int
+    """The arrival number of the last message that the person has read."""
+    muted_people: frozenset[PersonId] = frozenset()
+
+
+class Unread(Struct, frozen=True, kw_only=True):
+    """The result of a count. Messages are listed by arrival number, newest first."""
+
+    query: UnreadQuery
+    newest: int
+    """The arrival number up to which the messages have been examined."""
+    messages: tuple[int, ...] = ()
+    mentions: tuple[int, ...] = ()
+
+
+def count_unread(
+    reader: Reader, query: UnreadQuery, newest: int, previous: Unread | None = None
+) -> Unread:
+    """
+    Find the unread messages from other people, and those that mention the person.
+
+    Deleted messages and messages from muted people do not count. Every direct message
+    counts as a mention.
+
+    Args:
+        reader: The reader to query.
+        query: What to count.
+        newest: The arrival number of the conversation's last message.
+        previous: An earlier result. If it is for the same query, the messages that it
+            skipped are not examined again. A muted bot may have sent a million.
+    """
+    if newest <= query.read_marker:
+        return Unread(query=query, newest=newest)
+    if previous is not None and previous.query != query:
+        previous = None
+    messages = _find_unread(reader, query, newest, previous)
+    if previous is not None and len(messages) < len(previous.messages) == MAX_COUNT:
+        # A deletion has made room for a message that the last count never reached.
+        messages = _find_unread(reader, query, newest, previous=None)
+
+    if isinstance(query.conversation, DirectConversation) or not messages:
+        mentions = messages
+    else:
+        mentions = _find_mentions(reader, query)
+    return Unread(query=query, newest=newest, messages=messages, mentions=mentions)
+
+
+def is_mention(message: ChatMessage, person: PersonId) -> bool:
+    """Return whether someone else's message is direct, or mentions the person."""
+    if message.sender == person or message.redacted:
+        return False
+    if not isinstance(message.body, Written | Edit):
+        return False
+    if isinstance(message.conversation, DirectConversation):
+        return True
+    spans = message.formatting or ()
+    return person in mentioned_people(spans) or mentions_here(spans)
+
+
+def _find_unread(
+    reader: Reader, query: UnreadQuery, newest: int, previous: Unread | None
+) -> tuple[int, ...]:
+    in_conversation, parameters = scope_filter(query.conversation)
+    arrivals = reader.select(
+        f"{in_conversation} AND n > :after AND n <= :newest AND {_UNREAD_KINDS}"
+        f" AND {_FROM_OTHERS} ORDER BY n DESC",
+        MAX_CANDIDATES,
+        after=max(query.read_marker, previous.newest if previous else 0),
+        newest=newest,
+        ignored=_ignored_senders(query),
+        **parameters,
+    )
+    found = list(islice(_still_visible(reader, arrivals), MAX_COUNT))
+    if previous is not None:
+        known = _select_by_arrival(reader, previous.messages)
+        found += islice(_still_visible(reader, known), MAX_COUNT - len(found))
+    return tuple(message.n for message in found)
+
+
+def _find_mentions(reader: Reader, query: UnreadQuery) -> tuple[int, ...]:
+    in_conversation, parameters = scope_filter(query.conversation)
+    rows = reader.database.execute(
+        f"""
+        SELECT n FROM entries INDEXED BY entries_by_mention
+        WHERE {in_conversation} AND n > :after AND mentions IS NOT NULL
+        AND (instr(mentions, :person) OR instr(mentions, '{EVERYONE}'))
+        AND {_FROM_OTHERS} ORDER BY n DESC LIMIT {MAX_CANDIDATES}
+        """,
+        {
+            "after": query.read_marker,
+            "person": query.person,
+            "ignored": _ignored_senders(query),
+            **parameters,
+        },
+    )
+    candidates = _select_by_arrival(reader, tuple(n for (n,) in rows))
+    found: set[int] = set()
+    for message in _still_visible(reader, _edits_as_targets(reader, candidates)):
+        if message.n > query.read_marker and is_mention(message, query.person):
+            found.add(message.n)
+        if len(found) == MAX_COUNT:
+            break
+    return tuple(sorted(found, reverse=True))
+
+
+def _edits_as_targets(
+    reader: Reader, messages: Iterator[ChatMessage]
+) -> Iterator[ChatMessage]:
+    """Replace each edit with the message that it edits, which is the one to count."""
+    for message in messages:
+        if isinstance(message.body, Edit):
+            targets = reader.resolve(message.body.target, message.conversation)
+            yield from (
+                target
+                for target in targets
+                if target.sender == message.sender and isinstance(target.body, Written)
+            )
+        else:
+            yield message
+
+
+def _select_by_arrival(
+    reader: Reader, numbers: tuple[int, ...]
+) -> Iterator[ChatMessage]:
+    where = "n IN (SELECT value FROM json_each(:numbers)) ORDER BY n DESC"
+    return reader.select(where, len(numbers), numbers=json.dumps(numbers))
+
+
+def _still_visible(
+    reader: Reader, messages: Iterator[ChatMessage]
+) -> Iterator[ChatMessage]:
+    """Apply the amendments to messages, and skip those that are deleted or hidden."""
+    while step := list(islice(messages, MAX_COUNT)):
+        for message in reader.apply_amendments(step):
+            if not message.redacted:
+                yield message
+
+
+def _ignored_senders(query: UnreadQuery) -> str:
+    return json.dumps([query.person, *query.muted_people])
