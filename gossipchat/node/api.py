@@ -2,7 +2,8 @@
 The node's interface for frontends.
 
 Frontends import this module and no other part of the node. It provides ``ChatNode``,
-the types that its methods take and return, and a helper for listening on a port.
+``PersonView``, the types that their methods take and return, and a helper for listening
+on a port.
 """
 
 from contextlib import suppress
@@ -12,25 +13,14 @@ from typing import Any
 from twisted.internet.error import CannotListenError
 from twisted.python.failure import Failure
 
-from gossipchat.chat.directory import UNKNOWN_RECIPIENT as UNKNOWN_RECIPIENT
-from gossipchat.chat.events import ChatMessage as ChatMessage
-from gossipchat.chat.events import PrivateRoom as PrivateRoom
 from gossipchat.chat.events import PrivateRoomChanged as PrivateRoomChanged
 from gossipchat.chat.events import Receipt as Receipt
 from gossipchat.chat.events import ReceiptChanged as ReceiptChanged
-from gossipchat.chat.events import RoomMember as RoomMember
-from gossipchat.chat.events import User as User
-from gossipchat.chat.messages import VOID as VOID
-from gossipchat.chat.messages import casefold_name as casefold_name
-from gossipchat.chat.moderation import user_id as user_id
-from gossipchat.chat.rules import host_of as host_of
-from gossipchat.chat.rules import login_of as login_of
-from gossipchat.chat.rules import matches as matches
-from gossipchat.chat.rules import parse_mode_command as parse_mode_command
-from gossipchat.chat.rules import parse_mode_entry as parse_mode_entry
-from gossipchat.chat.rules import parse_target as parse_target
-from gossipchat.chat.users import UserId as UserId
-from gossipchat.chat.users import escape_spaces as escape_spaces
+from gossipchat.chat.message import ChatMessage as ChatMessage
+from gossipchat.chat.room_view import PrivateRoomView as PrivateRoomView
+from gossipchat.chat.room_view import RoomMember as RoomMember
+from gossipchat.chat.room_view import RoomState as RoomState
+from gossipchat.chat.rules import RoomRules as RoomRules
 from gossipchat.errors import RefusedError as RefusedError
 from gossipchat.errors import StoreError as StoreError
 from gossipchat.errors import UsageError as UsageError
@@ -43,22 +33,20 @@ from gossipchat.net.addresses import connection_uid as connection_uid
 from gossipchat.net.connections import wall_ms as wall_ms
 from gossipchat.node.async_utils import Unsubscribe as Unsubscribe
 from gossipchat.node.chat_node import ChatNode as ChatNode
-from gossipchat.node.chat_node import Room as Room
-from gossipchat.node.chat_node import Unread as Unread
-from gossipchat.node.chat_node import UserSession as UserSession
+from gossipchat.node.conversations import ConversationState as ConversationState
 from gossipchat.node.data_dir import read_json as read_json
 from gossipchat.node.data_dir import replace_file as replace_file
 from gossipchat.node.data_dir import write_json as write_json
 from gossipchat.node.member import UserEvent as UserEvent
+from gossipchat.node.person_view import PersonView as PersonView
+from gossipchat.node.person_view import RoomSummary as RoomSummary
 from gossipchat.node.settings import is_loopback as is_loopback
 from gossipchat.node.status import NodeStatus as NodeStatus
-from gossipchat.node.user_files import ReadMark as ReadMark
-from gossipchat.store.reader import DirectConversation as DirectConversation
+from gossipchat.node.user_files import MuteTarget as MuteTarget
 from gossipchat.types import AuthorKey as AuthorKey
 from gossipchat.types import EntryId as EntryId
 from gossipchat.types import NodeName as NodeName
 from gossipchat.types import any_room_name as any_room_name
-from gossipchat.types import conversation_name as conversation_name
 from gossipchat.types import new_private_room_name as new_private_room_name
 
 

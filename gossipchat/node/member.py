@@ -75,7 +75,7 @@ from gossipchat.node.status import (
     retention_warnings,
 )
 from gossipchat.peer import Event
-from gossipchat.replication.events import LinkOpened
+from gossipchat.replication.events import FloorRaised, LinkOpened
 from gossipchat.routing.events import Route
 from gossipchat.store.reader import Reader
 from gossipchat.store.startup import StoredState
@@ -926,12 +926,20 @@ class RunningMember:
         )
         self._add_job(maintenance.check, stored.last_n)
         store_config = self.settings.config_for("store")
-        self.store.enforce(store_config, on_floor=self.driver.feed_from_thread)
+        self.store.enforce(store_config, on_floor=self._floor_raised)
         self._add_job(maintenance.trim, store_config)
         self._add_job(maintenance.limit_log, self.settings.data / "node.log")
         if stored.salvage_from is not None:
             holds = self.peer.replication.holds
             self._add_job(maintenance.salvage, stored.salvage_from, holds)
+
+    def _floor_raised(self, floor: FloorRaised) -> None:
+        """Report a deletion by retention. This runs on the store's writer thread."""
+        self.driver.feed_from_thread(floor)
+        self._reactor.callFromThread(self._history_trimmed)
+
+    def _history_trimmed(self) -> None:
+        """React to the deletion of old messages. ``ChatNode`` overrides this hook."""
 
     def _add_job(
         self, job: Callable[..., Coroutine[Any, Any, None]], *args: Any

@@ -87,6 +87,8 @@ OLDEST_FIRST = "ORDER BY hlc, author, epoch, seq"
 
 NEWEST_FIRST = "ORDER BY hlc DESC, author DESC, epoch DESC, seq DESC"
 
+_MAX_INTEGER = 2**63 - 1
+
 _RELATED_FEEDS = """feeds WHERE author = :author AND signed = coalesce(
     (SELECT signed FROM feeds WHERE author = :author AND epoch = :epoch), :epoch
 )"""
@@ -376,6 +378,27 @@ class Reader:
             for name, topic, newest, last_ms in rows
         ]
 
+    def last_arrival(
+        self, conversation: Conversation, max_n: int | None, max_wall_ms: int | None
+    ) -> tuple[int, int | None]:
+        """
+        Find the last message with text to arrive in a conversation, within limits.
+
+        Returns:
+            The message's arrival number and wall time, or 0 and None if there is none.
+        """
+        in_conversation, parameters = scope_filter(conversation)
+        for name, limit in {"n": max_n, "wall": max_wall_ms}.items():
+            parameters[name] = (
+                _MAX_INTEGER if limit is None else min(max(limit, 0), _MAX_INTEGER)
+            )
+        row = self.database.execute(
+            f"SELECT n, wall FROM entries WHERE {in_conversation} AND n <= :n"
+            f" AND wall <= :wall AND {kind_in(HISTORY_KINDS)} ORDER BY n DESC LIMIT 1",
+            parameters,
+        ).fetchone()
+        return row or (0, None)
+
     # --- Batches and disk usage -------------------------------------------------------
 
     def batches(
@@ -640,8 +663,8 @@ def _latest_edit(
 
 
 def _with_text_of(message: ChatMessage, edit: ChatMessage) -> ChatMessage:
-    assert isinstance(edit.body, Edit)
-    body = replace(message.body, text=edit.body.text, mentions=edit.body.mentions)
+    mentions = edit.body.mentions if isinstance(edit.body, Edit) else {}
+    body = replace(message.body, text=edit.text, mentions=mentions)
     return replace(message, body=body, formatting=edit.formatting, edited=True)
 
 

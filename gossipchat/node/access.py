@@ -1,0 +1,86 @@
+"""Decide which conversations a local person may read, and what they are called."""
+
+from __future__ import annotations
+
+from gossipchat.chat.conversation import (
+    Conversation,
+    DirectConversation,
+    PrivateRoom,
+    PublicRoom,
+)
+from gossipchat.errors import RefusedError
+from gossipchat.identity.person import PersonId
+from gossipchat.node.people import PeopleService
+from gossipchat.node.rooms import RoomService
+from gossipchat.store.reader import Readable
+
+
+class Access:
+    """
+    One local person's right to read conversations.
+
+    Anyone may read a public room. A private room may be read by its members, and a
+    direct conversation by its two people. The node's owner has no special rights.
+    """
+
+    def __init__(
+        self, person: PersonId, people: PeopleService, rooms: RoomService
+    ) -> None:
+        self.person = person
+        self._people = people
+        self._rooms = rooms
+
+    @property
+    def is_active(self) -> bool:
+        """Whether the person belongs to this node and has not been removed."""
+        is_local = self._people.local_account(self.person) is not None
+        return is_local and not self._people.get(self.person).is_removed
+
+    def can_read(self, conversation: Conversation) -> bool:
+        """Return whether the person may read a conversation."""
+        if not self.is_active:
+            return False
+        if isinstance(conversation, PublicRoom):
+            return True
+        if isinstance(conversation, DirectConversation):
+            return self.person in conversation.people
+        return self._rooms.may_read(self.person, conversation)
+
+    def require_active(self) -> None:
+        """Raise ``RefusedError`` if the person has been removed."""
+        if not self.is_active:
+            raise RefusedError("this account has been removed from the node")
+
+    def require(self, conversation: Conversation) -> None:
+        """
+        Raise ``RefusedError`` unless the person may read a conversation.
+
+        The error is the same whether or not the conversation exists.
+        """
+        if self.can_read(conversation):
+            return
+        self.require_active()
+        if isinstance(conversation, PrivateRoom):
+            raise RefusedError(
+                f"you are not a member of a private room named {conversation.name}"
+            )
+        raise RefusedError("you are not part of that direct conversation")
+
+    def readable(self) -> Readable:
+        """Return everything that the person may read, as a scope for a query."""
+        self.require_active()
+        rooms = frozenset(self._rooms.private_rooms(self.person))
+        return Readable(person=self.person, private_rooms=rooms)
+
+    def scope(self, conversation: Conversation | None) -> Conversation | Readable:
+        """Check a conversation and return it, or return ``readable`` for None."""
+        if conversation is None:
+            return self.readable()
+        self.require(conversation)
+        return conversation
+
+    def name_of(self, conversation: Conversation) -> str:
+        """Return the name that the person sees, such as ``#lobby`` or ``@bert``."""
+        if isinstance(conversation, DirectConversation):
+            return "@" + self._people.get(conversation.other(self.person)).nick
+        return conversation.name

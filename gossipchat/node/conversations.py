@@ -1,0 +1,402 @@
+"""
+Each local person's list of conversations, with its unread counts and mutes.
+
+The node owns this state, so that all of a person's clients agree on it. It is derived
+from the stored messages and the person's ``Preferences``. A new message only marks its
+conversation as changed. ``RefreshScheduler`` recomputes the changed conversations a
+little later, and only for the people who have a client watching.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Mapping
+from functools import partial
+from typing import Any
+
+from msgspec import Struct
+from msgspec.structs import replace
+from twisted.internet.defer import Deferred, DeferredLock
+from twisted.internet.interfaces import IReactorTime
+from twisted.logger import Logger
+
+from gossipchat.chat.conversation import (
+    Conversation,
+    DirectConversation,
+    PrivateRoom,
+    PublicRoom,
+)
+from gossipchat.chat.room_view import RoomState
+from gossipchat.errors import GossipChatError
+from gossipchat.identity.person import PersonId
+from gossipchat.node.access import Access
+from gossipchat.node.async_utils import CoalescedCall, Unsubscribe, Watchers, deferred
+from gossipchat.node.rooms import RoomService
+from gossipchat.node.user_files import Bookmark, Preferences
+from gossipchat.store.reader import ConversationSummary, Readable, Reader
+from gossipchat.store.unread import Unread, UnreadQuery, count_unread
+
+log = Logger()
+
+MAX_LISTED = 1000
+"""Maximum number of conversations in a person's list. A malicious member can create any
+number of rooms, so the ones that the person has opened or was added to come first."""
+
+MAX_CHANGED = 100
+"""Number of changed conversations above which whole lists are recomputed."""
+
+REFRESH_DELAY = 0.02
+"""Seconds for which changes are collected after a quiet period."""
+
+MIN_REFRESH_INTERVAL = 0.2
+"""Seconds between two refreshes while messages keep arriving."""
+
+MAX_REFRESH_INTERVAL = 5.0
+"""The longest pause after a refresh, which a stall may have made look slow."""
+
+REST_FACTOR = 9
+"""A refresh is followed by a pause this many times as long, so that refreshing takes
+about a tenth of the time when there are many people or many unread messages."""
+
+
+class ConversationState(Struct, frozen=True, kw_only=True):
+    """A conversation as it appears in one person's list."""
+
+    conversation: Conversation
+    name: str
+    """The name that the person sees, such as ``#lobby`` or ``@bert``."""
+    topic: str = ""
+    is_joined: bool = False
+    """Whether clients show the conversation among the person's own. That is so if the
+    person has opened it, has been added to it, or has an unread mention in it. Closing
+    it hides it until the next mention or direct message. An archived room is hidden."""
+    is_muted: bool = False
+    is_archived: bool = False
+    is_gone: bool = False
+    """True only in the update that removes the conversation from the list."""
+    unread: int = 0
+    """The number of unread messages, up to ``store.unread.MAX_COUNT``. Like
+    ``mentions``, it is 0 in a conversation that is muted or archived."""
+    mentions: int = 0
+    """How many unread messages mention the person or are direct messages."""
+    read_marker: int = 0
+    """The arrival number of the last message that the person has read."""
+    read_until_ms: int | None = None
+    """The read marker as a time, or None if the person has read nothing."""
+    newest: int = 0
+    """The arrival number of the last message, or 0 if there is none."""
+    last_ms: int | None = None
+    """The time of the last message, or None if there is none."""
+
+    @property
+    def sort_key(self) -> str:
+        """A string that sorts rooms before direct conversations, and both by name."""
+        group = 1 if isinstance(self.conversation, DirectConversation) else 0
+        return f"{group} {self.name[1:].casefold()} {self.conversation.id}"
+
+
+class _Counted(Struct, frozen=True, kw_only=True):
+    """What the database holds for one conversation."""
+
+    summary: ConversationSummary
+    unread: Unread
+
+
+class _Inputs(Struct, frozen=True, kw_only=True):
+    """A copy of a person's state that the reader thread can use safely."""
+
+    readable: Readable
+    bookmarks: Mapping[Conversation, Bookmark]
+    muted_conversations: frozenset[Conversation]
+    muted_people: frozenset[PersonId]
+    previous: Mapping[Conversation, Unread]
+
+
+class ConversationList:
+    """
+    Compute one person's ``ConversationState`` values, and report changes to watchers.
+
+    Args:
+        access: The person's access rights.
+        preferences: The person's bookmarks and mutes.
+        rooms: The source of rules and private rooms.
+        read: Runs a query on the store's reader thread.
+    """
+
+    def __init__(
+        self,
+        access: Access,
+        preferences: Preferences,
+        rooms: RoomService,
+        read: Callable[[Callable[[Reader], Any]], Deferred[Any]],
+    ) -> None:
+        self._access = access
+        self._preferences = preferences
+        self._rooms = rooms
+        self._read = read
+        self._watchers: Watchers[ConversationState] = Watchers(on_empty=self._forget)
+        self._states: dict[Conversation, ConversationState] = {}
+        self._counts: dict[Conversation, Unread] = {}
+        # Refreshes take turns, so that an older result never replaces a newer one.
+        self._lock = DeferredLock()
+
+    @property
+    def is_watched(self) -> bool:
+        """Whether any client is watching the list."""
+        return len(self._watchers) > 0
+
+    def watch(self, watcher: Callable[[ConversationState], None]) -> Unsubscribe:
+        """Call a watcher with each state that differs from the last one computed."""
+        return self._watchers.add(watcher)
+
+    def is_muted(self, conversation: Conversation) -> bool:
+        """Return whether a conversation, or the other person in it, is muted."""
+        if conversation in self._preferences.muted_conversations:
+            return True
+        if not isinstance(conversation, DirectConversation):
+            return False
+        return conversation.other(self._access.person) in self._preferences.muted_people
+
+    @deferred
+    async def refresh(
+        self, changed: Collection[Conversation] | None = None
+    ) -> list[ConversationState]:
+        """
+        Recompute some conversations, or all of them, and notify the watchers.
+
+        Returns:
+            The states that were computed, in list order.
+        """
+        async with self._lock:
+            if changed is not None:
+                changed = [each for each in changed if self._is_relevant(each)]
+                if len(self._states.keys() | changed) > MAX_LISTED:
+                    changed = None
+            states = await self._compute(changed)
+            examined = list(self._states) if changed is None else changed
+            self._publish(states, examined)
+            if not self.is_watched:
+                self._forget()
+        return sorted(states.values(), key=lambda state: state.sort_key)
+
+    def _is_relevant(self, conversation: Conversation) -> bool:
+        return conversation in self._states or self._access.can_read(conversation)
+
+    async def _compute(
+        self, changed: Collection[Conversation] | None
+    ) -> dict[Conversation, ConversationState]:
+        if changed is not None and not changed:
+            return {}
+        inputs = _Inputs(
+            readable=self._access.readable(),
+            bookmarks=dict(self._preferences.bookmarks),
+            muted_conversations=self._preferences.muted_conversations,
+            muted_people=self._preferences.muted_people,
+            previous=dict(self._counts),
+        )
+        counts: list[_Counted] = await self._read(partial(_count, inputs, changed))
+        states = {}
+        for counted in counts:
+            conversation = counted.summary.conversation
+            topic = counted.summary.topic
+            if isinstance(conversation, PrivateRoom) and not topic:
+                # A new member may know the topic only from their invitation.
+                topic = await self._rooms.topic(conversation)
+            states[conversation] = self._state_of(counted, topic)
+            self._counts[conversation] = counted.unread
+        # Access is checked last, because it may have ended during the reads.
+        self._access.require_active()
+        return {
+            conversation: state
+            for conversation, state in states.items()
+            if self._access.can_read(conversation)
+        }
+
+    def _state_of(self, counted: _Counted, topic: str) -> ConversationState:
+        conversation = counted.summary.conversation
+        bookmark = self._preferences.bookmark(conversation)
+        is_muted = self.is_muted(conversation)
+        is_archived = (
+            not isinstance(conversation, DirectConversation)
+            and self._rooms.rules(conversation).is_archived
+        )
+        unread = counted.unread
+        if is_muted or is_archived:
+            unread = replace(unread, messages=(), mentions=())
+        return ConversationState(
+            conversation=conversation,
+            name=self._access.name_of(conversation),
+            topic=topic,
+            is_joined=not is_archived and self._is_joined(bookmark, unread),
+            is_muted=is_muted,
+            is_archived=is_archived,
+            unread=len(unread.messages),
+            mentions=len(unread.mentions),
+            read_marker=unread.query.read_marker,
+            read_until_ms=bookmark.read_until_ms,
+            newest=counted.summary.newest,
+            last_ms=counted.summary.last_ms,
+        )
+
+    def _is_joined(self, bookmark: Bookmark, unread: Unread) -> bool:
+        conversation = unread.query.conversation
+        if isinstance(conversation, PrivateRoom):
+            room = self._rooms.view(self._access.person, conversation)
+            if room is None or room.state not in (RoomState.INVITED, RoomState.JOINED):
+                return False
+        closed_at = bookmark.closed_at
+        if bookmark.is_open or max(unread.mentions, default=0) > (closed_at or 0):
+            return True
+        if isinstance(conversation, DirectConversation):
+            has_news = unread.newest > (closed_at or 0)
+            return has_news and not self.is_muted(conversation)
+        return isinstance(conversation, PrivateRoom) and closed_at is None
+
+    def _publish(
+        self,
+        states: Mapping[Conversation, ConversationState],
+        examined: Collection[Conversation],
+    ) -> None:
+        updates = [
+            state
+            for conversation, state in states.items()
+            if state != self._states.get(conversation)
+        ]
+        self._states.update(states)
+        for conversation in examined:
+            if conversation in states:
+                continue
+            self._counts.pop(conversation, None)
+            last = self._states.pop(conversation, None)
+            if last is not None:
+                updates.append(
+                    ConversationState(
+                        conversation=conversation, name=last.name, is_gone=True
+                    )
+                )
+        for state in updates:
+            self._watchers.notify(state)
+
+    def _forget(self) -> None:
+        self._states.clear()
+        self._counts.clear()
+
+
+class RefreshScheduler:
+    """
+    Collect the conversations that have changed, and refresh the watched lists.
+
+    Args:
+        reactor: The reactor that times the refreshes.
+        lists: Returns the lists of all local people.
+    """
+
+    def __init__(
+        self, reactor: IReactorTime, lists: Callable[[], Collection[ConversationList]]
+    ) -> None:
+        self._reactor = reactor
+        self._lists = lists
+        self._timer = CoalescedCall(reactor, self._refresh)
+        self._changed: set[Conversation] = set()
+        self._has_everything_changed = False
+        # Whether a refresh is scheduled or running.
+        self._is_busy = False
+        self._is_stopped = False
+        self._rests_until = 0.0
+
+    def mark_changed(self, conversation: Conversation) -> None:
+        """Schedule a refresh of one conversation. This runs for every message."""
+        if len(self._changed) < MAX_CHANGED:
+            self._changed.add(conversation)
+        else:
+            self._has_everything_changed = True
+        self._schedule()
+
+    def mark_all_changed(self) -> None:
+        """Schedule a refresh of every conversation."""
+        self._has_everything_changed = True
+        self._schedule()
+
+    def stop(self) -> None:
+        """Cancel the next refresh, and schedule no more."""
+        self._is_stopped = True
+        self._timer.cancel()
+
+    def _schedule(self) -> None:
+        if not self._is_busy and not self._is_stopped:
+            self._is_busy = True
+            rest = self._rests_until - self._reactor.seconds()
+            self._timer.schedule(max(rest, REFRESH_DELAY))
+
+    @deferred
+    async def _refresh(self) -> None:
+        changed = None if self._has_everything_changed else self._changed
+        self._changed = set()
+        self._has_everything_changed = False
+        started_at = self._reactor.seconds()
+        try:
+            for conversations in list(self._lists()):
+                if conversations.is_watched and not self._is_stopped:
+                    await _refresh_or_log(conversations, changed)
+        finally:
+            now = self._reactor.seconds()
+            rest = max(REST_FACTOR * (now - started_at), MIN_REFRESH_INTERVAL)
+            self._rests_until = now + min(rest, MAX_REFRESH_INTERVAL)
+            self._is_busy = False
+        if self._changed or self._has_everything_changed:
+            self._schedule()
+
+
+async def _refresh_or_log(
+    conversations: ConversationList, changed: Collection[Conversation] | None
+) -> None:
+    try:
+        await conversations.refresh(changed)
+    except GossipChatError as exc:
+        # The person was removed, or the disk is failing, which the status reports.
+        log.debug("cannot refresh a list of conversations: {error}", error=str(exc))
+
+
+def _count(
+    inputs: _Inputs, changed: Collection[Conversation] | None, reader: Reader
+) -> list[_Counted]:
+    """Summarize and count conversations. This runs on the reader thread."""
+    counts = []
+    for summary in _summarize(inputs, changed, reader):
+        conversation = summary.conversation
+        query = UnreadQuery(
+            person=inputs.readable.person,
+            conversation=conversation,
+            read_marker=inputs.bookmarks.get(conversation, Bookmark()).read_marker,
+            muted_people=inputs.muted_people,
+        )
+        previous = inputs.previous.get(conversation)
+        unread = count_unread(reader, query, summary.newest, previous)
+        counts.append(_Counted(summary=summary, unread=unread))
+    return counts
+
+
+def _summarize(
+    inputs: _Inputs, changed: Collection[Conversation] | None, reader: Reader
+) -> list[ConversationSummary]:
+    """Summarize the conversations that belong in the list, even without messages."""
+    chosen = {*inputs.readable.private_rooms, *inputs.muted_conversations}
+    chosen.update(
+        conversation
+        for conversation, bookmark in inputs.bookmarks.items()
+        if bookmark.is_open or bookmark.read_until_ms is not None
+    )
+    if changed is None:
+        stored = reader.conversations(inputs.readable)
+        wanted = chosen
+    else:
+        stored = [summary for each in changed for summary in reader.conversations(each)]
+        wanted = chosen.intersection(changed)
+
+    summaries = {summary.conversation: summary for summary in stored}
+    for conversation in wanted - summaries.keys():
+        empty = ConversationSummary(conversation=conversation)
+        summaries[conversation] = next(iter(reader.conversations(conversation)), empty)
+    order = sorted(
+        summaries, key=lambda each: (each not in chosen, isinstance(each, PublicRoom))
+    )
+    return [summaries[conversation] for conversation in order[:MAX_LISTED]]

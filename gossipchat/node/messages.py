@@ -1,0 +1,126 @@
+"""
+Send and read messages for the node as a whole: retries, receipts and backfill.
+
+Nothing here checks who may read a conversation. Frontends use ``PersonView``, which
+does.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Any
+
+from twisted.internet.defer import Deferred
+from twisted.internet.task import deferLater
+
+from gossipchat.chat.bodies import MessageKind
+from gossipchat.chat.conversation import Conversation
+from gossipchat.chat.events import Receipt, ReceiptRequest, SendRequest
+from gossipchat.chat.message import ChatMessage
+from gossipchat.effects import BackfillRequest, Gap
+from gossipchat.identity.person import PersonId
+from gossipchat.node.async_utils import Signal, deferred
+from gossipchat.node.member import RunningMember
+from gossipchat.store.reader import Reader
+from gossipchat.types import EntryId, FeedId
+
+BACKFILL_TIMEOUT = 2.0
+"""Maximum seconds that ``history`` waits for messages that are missing from a page."""
+
+BACKFILL_STALL_TIMEOUT = 0.7
+"""Seconds without progress after which ``history`` returns an incomplete page."""
+
+POLL_INTERVAL = 0.05
+"""Seconds between progress checks while waiting for missing entries."""
+
+
+class MessageService:
+    """
+    The parts of sending and reading that do not depend on who is asking.
+
+    Args:
+        member: The running node.
+        reactor: The reactor that times the waits for backfill.
+        read: Runs a query on the store's reader thread.
+    """
+
+    def __init__(
+        self,
+        member: RunningMember,
+        reactor: Any,
+        read: Callable[[Callable[[Reader], Any]], Deferred[Any]],
+    ) -> None:
+        self._member = member
+        self._reactor = reactor
+        self.read = read
+        # Tokens are chosen by clients, so they are unique only for one sender.
+        self._sends_in_progress: dict[tuple[PersonId, str], Signal[EntryId]] = {}
+
+    def send_once(self, request: SendRequest) -> Deferred[EntryId]:
+        """Send a message, unless one with its token is already stored or pending."""
+        driver = self._member.driver
+        if request.token is None:
+            return driver.request(request)
+        key = (request.sender, request.token)
+        result = self._sends_in_progress.get(key)
+        if result is None:
+            result = Signal()
+            self._sends_in_progress[key] = result
+            sent = self.find_by_token(request.sender, request.token).addCallback(
+                lambda earlier_id: earlier_id or driver.request(request)
+            )
+            sent.addBoth(lambda outcome: self._sends_in_progress.pop(key).fire(outcome))
+        return result.wait()
+
+    def find_by_token(self, sender: PersonId, token: str) -> Deferred[EntryId | None]:
+        """Find the message that a local person sent with an idempotency token."""
+        return self.read(lambda reader: reader.find_by_token(sender, token))
+
+    def receipt(self, message: ChatMessage) -> Deferred[Receipt]:
+        """Find out which members have stored a message. This takes up to 2 seconds."""
+        request = ReceiptRequest(
+            request_id=object(), id=message.id, conversation=message.conversation
+        )
+        return self._member.driver.request(request)
+
+    @deferred
+    async def history(
+        self,
+        conversation: Conversation,
+        after: EntryId | None,
+        before: EntryId | None,
+        limit: int,
+        kinds: Sequence[MessageKind] | None,
+    ) -> list[ChatMessage]:
+        """Return a page of history, waiting briefly to backfill any gaps in it."""
+
+        def read_page(
+            known_gaps: Sequence[Gap], reader: Reader
+        ) -> tuple[list[ChatMessage], list[Gap]]:
+            page = reader.history(
+                conversation, after, before, limit, from_oldest=bool(after), kinds=kinds
+            )
+            return page, reader.gaps_in(page, before, limit, known_gaps, after)
+
+        started_at = self._reactor.seconds()
+        progress_at = started_at
+        previous_gaps: list[Gap] = []
+        initial_ends: dict[FeedId, int] = {}
+        page: list[ChatMessage]
+        while True:
+            known_gaps = self._member.peer.replication.gaps()
+            page, gaps = await self.read(partial(read_page, known_gaps))
+            now = self._reactor.seconds()
+            # In a busy cluster some newer entry is always in transit, so only the gaps
+            # that existed at the start are waited for.
+            initial_ends = initial_ends or {gap.feed: gap.last for gap in gaps}
+            gaps = [gap for gap in gaps if gap.first <= initial_ends.get(gap.feed, 0)]
+            if gaps != previous_gaps:
+                progress_at = now
+                previous_gaps = gaps
+            is_stalled = now - progress_at >= BACKFILL_STALL_TIMEOUT
+            if not gaps or is_stalled or now - started_at >= BACKFILL_TIMEOUT:
+                return page
+            self._member.driver.feed(BackfillRequest(tuple(gaps)))
+            await deferLater(self._reactor, POLL_INTERVAL)

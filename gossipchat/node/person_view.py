@@ -1,0 +1,690 @@
+"""The chat as one local person sees it. Frontends read and send only through this."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Sequence
+from typing import Protocol, TypeVar
+
+from msgspec import Struct
+from msgspec.structs import replace
+from twisted.internet.defer import Deferred
+
+from gossipchat.chat.bodies import (
+    HISTORY_KINDS,
+    Amendment,
+    Edit,
+    Hide,
+    MessageKind,
+    ModeChanges,
+    Reaction,
+    Redaction,
+    RuleChange,
+    SendableBody,
+    TagsOnly,
+    Topic,
+    Written,
+)
+from gossipchat.chat.conversation import (
+    Conversation,
+    DirectConversation,
+    PrivateRoom,
+    PublicRoom,
+    Room,
+    parse_conversation,
+)
+from gossipchat.chat.events import (
+    PrivateRoomChanged,
+    Receipt,
+    ReceiptChanged,
+    SendRequest,
+)
+from gossipchat.chat.message import ChatMessage
+from gossipchat.chat.room_view import PrivateRoomView
+from gossipchat.chat.rules import RoomRules
+from gossipchat.errors import RefusedError
+from gossipchat.identity.person import Person, PersonId
+from gossipchat.node.access import Access
+from gossipchat.node.async_utils import Unsubscribe, deferred
+from gossipchat.node.conversations import ConversationList, ConversationState
+from gossipchat.node.messages import MessageService
+from gossipchat.node.people import PeopleService
+from gossipchat.node.rooms import RoomService
+from gossipchat.node.user_files import Bookmark, MuteTarget, Preferences
+from gossipchat.store.reader import Deletable, Reader
+from gossipchat.store.search import search
+from gossipchat.store.unread import is_mention
+from gossipchat.types import EntryId, Reference
+
+T = TypeVar("T")
+
+MAX_PAGE_SIZE = 10_000
+"""Maximum number of messages that one request returns."""
+
+
+class RoomSummary(Struct, frozen=True, kw_only=True):
+    """A room that has messages or people."""
+
+    room: Room
+    people: int = 0
+    """The number of reachable people in the room, or of members in a private room."""
+    topic: str = ""
+    last_ms: int | None = None
+    """The time of the last message in Unix milliseconds, or None if there is none."""
+    is_archived: bool = False
+
+
+class ChatServices(Protocol):
+    """The parts of ``ChatNode`` that a view is built on."""
+
+    people: PeopleService
+    room_service: RoomService
+    message_service: MessageService
+
+    def watch(self, kind: type[T], watcher: Callable[[T], None]) -> Unsubscribe:
+        """Call a watcher with every chat event of one type."""
+
+
+class PersonView:
+    """
+    Everything that one local person can read and do. Get one from ``ChatNode.view``.
+
+    A method fails with ``RefusedError`` if the person may not read the conversation or
+    has been removed. Methods that return a Deferred report all errors through it. Where
+    a conversation is optional, None means all that the person may read.
+
+    Attributes:
+        id: The person's ID.
+        conversation_list: The list that the node refreshes when messages arrive.
+    """
+
+    def __init__(
+        self, node: ChatServices, access: Access, preferences: Preferences
+    ) -> None:
+        self.id = access.person
+        self._node = node
+        self._access = access
+        self._preferences = preferences
+        self._rooms = node.room_service
+        self._messages = node.message_service
+        self.conversation_list = ConversationList(
+            access, preferences, self._rooms, self._messages.read
+        )
+
+    # --- Names and access -------------------------------------------------------------
+
+    @property
+    def person(self) -> Person:
+        """The person, with their current names."""
+        return self._node.people.get(self.id)
+
+    def conversation(self, text: str) -> Conversation:
+        """
+        Resolve a conversation's ID, a room's name or ``@NICK``, and check access to it.
+
+        Raises:
+            UsageError: The name is invalid or ambiguous, or access is refused.
+        """
+        self._access.require_active()
+        parsed = parse_conversation(text)
+        if isinstance(parsed, str):
+            return self.direct(self._node.people.resolve(parsed).id)
+        self._access.require(parsed)
+        return parsed
+
+    def direct(self, other: PersonId) -> DirectConversation:
+        """Return the direct conversation with another person."""
+        self._access.require_active()
+        return DirectConversation.between(self.id, other)
+
+    def name_of(self, conversation: Conversation) -> str:
+        """Return the name that the person sees, such as ``#lobby`` or ``@bert``."""
+        return self._access.name_of(conversation)
+
+    def can_read(self, conversation: Conversation) -> bool:
+        """Return whether the person may read a conversation. This never raises."""
+        return self._access.can_read(conversation)
+
+    # --- Sending ----------------------------------------------------------------------
+
+    @deferred
+    async def send(
+        self,
+        conversation: Conversation,
+        body: Written | Topic | TagsOnly | RuleChange,
+        token: str | None = None,
+        tags: str = "",
+    ) -> EntryId:
+        """
+        Send a message, a topic or a change to a room's rules.
+
+        Args:
+            conversation: The conversation to send to.
+            body: What to send. Mentions are found in the text by the node.
+            token: An idempotency token. If the person has used it before, nothing is
+                sent and the result is the ID of the earlier message.
+            tags: The client-only tags that an IRC client attached.
+
+        Returns:
+            A Deferred that fires with the message's ID once it is on the local disk, or
+            fails with ``RateLimitError`` if the person is sending too fast.
+        """
+        return await self._send(conversation, body, token, tags)
+
+    @deferred
+    async def edit(
+        self, target: EntryId, text: str, token: str | None = None, tags: str = ""
+    ) -> EntryId:
+        """Replace the text of one of the person's messages. See ``send``."""
+
+        def build(message: ChatMessage) -> Edit:
+            if not isinstance(message.body, Written):
+                raise _wrong_kind("edit", message)
+            if message.sender != self.id:
+                raise self._not_own("edit", message)
+            return Edit(target=_reference_to(message), text=text)
+
+        return await self._amend(target, build, token, tags)
+
+    @deferred
+    async def react(
+        self, target: EntryId, emoji: str, token: str | None = None, tags: str = ""
+    ) -> EntryId:
+        """React to a message. To withdraw the reaction, ``delete`` the resulting ID."""
+
+        def build(message: ChatMessage) -> Reaction:
+            if message.kind not in HISTORY_KINDS:
+                raise _wrong_kind("react to", message)
+            return Reaction(target=_reference_to(message), emoji=emoji)
+
+        return await self._amend(target, build, token, tags)
+
+    @deferred
+    async def delete(
+        self,
+        target: EntryId,
+        token: str | None = None,
+        tags: str = "",
+        reason: str = "",
+    ) -> EntryId:
+        """
+        Delete one of the person's messages, which erases it on every node.
+
+        A room's operator can also pass someone else's message. That message is only
+        hidden, and the reason is sent along.
+        """
+
+        def build(message: ChatMessage) -> Redaction | Hide:
+            if not isinstance(message.body, Deletable):
+                raise _wrong_kind("delete", message)
+            if message.sender == self.id:
+                return Redaction(target=_reference_to(message))
+            room = message.conversation
+            if isinstance(room, Room) and self._rooms.is_operator(self.id, room):
+                return Hide(target=_reference_to(message), reason=reason)
+            raise self._not_own("delete", message)
+
+        return await self._amend(target, build, token, tags)
+
+    async def _amend(
+        self,
+        target: EntryId,
+        build: Callable[[ChatMessage], Amendment],
+        token: str | None,
+        tags: str,
+    ) -> EntryId:
+        # Every node enforces the same rules again when it reads the message.
+        message = await self._require_message(target)
+        if not message.redacted:
+            return await self._send(message.conversation, build(message), token, tags)
+        # This may be a retry of the request that deleted the message.
+        if token and (earlier := await self._messages.find_by_token(self.id, token)):
+            return earlier
+        raise RefusedError(f"message {target} has been deleted")
+
+    def _send(
+        self,
+        conversation: Conversation,
+        body: SendableBody,
+        token: str | None,
+        tags: str,
+    ) -> Deferred[EntryId]:
+        self._access.require(conversation)
+        request = SendRequest(
+            request_id=object(),
+            sender=self.id,
+            conversation=conversation,
+            body=body,
+            token=token,
+            tags=tags,
+        )
+        return self._rooms.send(request, self._messages.send_once)
+
+    def _not_own(self, action: str, message: ChatMessage) -> RefusedError:
+        nick = self._node.people.get(message.sender).nick
+        return RefusedError(
+            f"message {message.id} was sent by {nick}; only they can {action} it"
+        )
+
+    # --- Reading ----------------------------------------------------------------------
+
+    @deferred
+    async def message(self, target: EntryId) -> ChatMessage | None:
+        """Look up a message. The result is None if it is missing or unreadable."""
+        scope = self._access.readable()
+        message = await self._read(lambda reader: reader.message(target, scope))
+        return message if message and self.can_read(message.conversation) else None
+
+    @deferred
+    async def messages(
+        self, conversation: Conversation | None, since: int | None, limit: int
+    ) -> list[ChatMessage]:
+        """
+        Return messages of every kind in the order in which they arrived at this node.
+
+        Args:
+            conversation: The conversation, or None for all of them.
+            since: Return the first messages after this arrival number. With None,
+                return the most recent messages.
+            limit: The maximum number of messages.
+        """
+        scope = self._access.scope(conversation)
+        limit = min(limit, MAX_PAGE_SIZE)
+        page = await self._read(lambda reader: reader.messages(scope, since, limit))
+        return self._still_readable(page)
+
+    @deferred
+    async def history(
+        self,
+        conversation: Conversation,
+        before: EntryId | None = None,
+        limit: int = 50,
+        all_kinds: bool = False,
+        after: EntryId | None = None,
+    ) -> list[ChatMessage]:
+        """
+        Return a page of history, waiting briefly to backfill any gaps in it.
+
+        Messages are returned in the order of their ``sort_key``. If neither bound is
+        given, the newest page is returned.
+
+        Args:
+            conversation: The conversation.
+            before: Return the messages just before this one.
+            limit: The maximum number of messages.
+            all_kinds: Whether to include every kind, not just those with text.
+            after: Return the messages just after this one. This overrides ``before``.
+        """
+        self._access.require(conversation)
+        page = await self._messages.history(
+            conversation,
+            after=after,
+            before=None if after else before,
+            limit=min(limit, MAX_PAGE_SIZE),
+            kinds=None if all_kinds else HISTORY_KINDS,
+        )
+        self._access.require(conversation)
+        return page
+
+    @deferred
+    async def span(
+        self,
+        conversation: Conversation,
+        after: EntryId | int | None,
+        before: EntryId | int | None,
+        limit: int,
+        oldest: bool,
+        kinds: Sequence[MessageKind] | None,
+    ) -> list[ChatMessage]:
+        """
+        Return the stored messages between two exclusive bounds, oldest first.
+
+        A bound is a message ID, a time in Unix milliseconds according to the senders'
+        clocks, or None for no bound. Unlike ``history``, this never waits for backfill.
+
+        Args:
+            conversation: The conversation.
+            after: The lower bound.
+            before: The upper bound.
+            limit: The maximum number of messages.
+            oldest: Whether to return the oldest messages in the range or the newest.
+            kinds: The kinds of message to include, or None for all.
+        """
+        self._access.require(conversation)
+        limit = min(limit, MAX_PAGE_SIZE)
+        page = await self._read(
+            lambda reader: reader.history(
+                conversation, after, before, limit, from_oldest=oldest, kinds=kinds
+            )
+        )
+        return self._still_readable(page)
+
+    @deferred
+    async def search(
+        self, query: str, conversation: Conversation | None, limit: int
+    ) -> list[ChatMessage]:
+        """Return the newest messages that match a query, oldest first."""
+        scope = self._access.scope(conversation)
+        limit = min(limit, MAX_PAGE_SIZE)
+        page = await self._read(lambda reader: search(reader, query, scope, limit))
+        return self._still_readable(page)
+
+    @deferred
+    async def receipt(self, target: EntryId) -> Receipt:
+        """Find out which members have stored a message. This takes up to 2 seconds."""
+        return await self._messages.receipt(await self._require_message(target))
+
+    def watch_messages(self, watcher: Callable[[ChatMessage], None]) -> Unsubscribe:
+        """Call a watcher with each new message of any kind, in order of arrival."""
+        return self._watch(ChatMessage, watcher, lambda message: message.conversation)
+
+    def watch_receipts(self, watcher: Callable[[ReceiptChanged], None]) -> Unsubscribe:
+        """Call a watcher when more members have stored this node's latest messages."""
+        return self._watch(ReceiptChanged, watcher, lambda change: change.receipt.room)
+
+    def _watch(
+        self,
+        kind: type[T],
+        watcher: Callable[[T], None],
+        conversation_of: Callable[[T], Conversation | None],
+    ) -> Unsubscribe:
+        def notify_if_readable(event: T) -> None:
+            conversation = conversation_of(event)
+            if conversation is None:
+                is_readable = self._access.is_active
+            else:
+                is_readable = self._access.can_read(conversation)
+            if is_readable:
+                watcher(event)
+
+        self._access.require_active()
+        return self._node.watch(kind, notify_if_readable)
+
+    async def _read(self, query: Callable[[Reader], T]) -> T:
+        result: T = await self._messages.read(query)
+        self._access.require_active()
+        return result
+
+    def _still_readable(self, page: list[ChatMessage]) -> list[ChatMessage]:
+        """Drop the messages of rooms that the person lost while the page was read."""
+        conversations = {message.conversation for message in page}
+        lost = {each for each in conversations if not self.can_read(each)}
+        if not lost:
+            return page
+        return [message for message in page if message.conversation not in lost]
+
+    async def _require_message(self, target: EntryId) -> ChatMessage:
+        message = await self.message(target)
+        if message is None:
+            # A more specific error would reveal that an unreadable message exists.
+            raise RefusedError(
+                f"message {target} was not found on this node; it may not have arrived"
+                " yet"
+            )
+        return message
+
+    # --- Rooms ------------------------------------------------------------------------
+
+    @deferred
+    async def rooms(self) -> list[RoomSummary]:
+        """Return the rooms that have messages or people, sorted by name."""
+        scope = self._access.readable()
+        stored = await self._read(lambda reader: reader.conversations(scope))
+        rooms = {
+            summary.conversation: RoomSummary(
+                room=summary.conversation, topic=summary.topic, last_ms=summary.last_ms
+            )
+            for summary in stored
+            if isinstance(summary.conversation, Room)
+        }
+        for room, count in self._rooms.member_counts().items():
+            known = rooms.get(room) or RoomSummary(room=room)
+            rooms[room] = replace(known, people=count)
+        for room in scope.private_rooms:
+            known = rooms.get(room) or RoomSummary(room=room)
+            rooms[room] = replace(known, topic=await self._rooms.topic(room))
+        return [
+            replace(rooms[room], is_archived=self._rooms.rules(room).is_archived)
+            for room in sorted(rooms, key=lambda room: room.name)
+            if self.can_read(room)
+        ]
+
+    @deferred
+    async def topic(self, room: Room) -> str:
+        """Return a room's topic, or an empty string if it has none."""
+        self._access.require(room)
+        topic = await self._rooms.topic(room)
+        self._access.require(room)
+        return topic
+
+    def rules(self, room: Room) -> RoomRules:
+        """Return a room's modes, operators and ban lists."""
+        self._access.require(room)
+        return self._rooms.rules(room)
+
+    def is_operator(self, room: Room) -> bool:
+        """Return whether the person is an operator of a room."""
+        self._access.require(room)
+        return self._rooms.is_operator(self.id, room)
+
+    def parse_modes(self, room: Room, text: str) -> ModeChanges:
+        """Parse an IRC mode change such as ``+mo bert`` into a body for ``send``."""
+        self._access.require(room)
+        return self._rooms.parse_modes(room, text)
+
+    def invitations(self) -> list[PublicRoom]:
+        """Return the public rooms to which the person has been invited."""
+        self._access.require_active()
+        return self._rooms.invitations(self.id)
+
+    # --- Private rooms ----------------------------------------------------------------
+
+    @deferred
+    async def create_private_room(self, name: str) -> PrivateRoom:
+        """Create a private room. Its name gets a suffix if another room has it."""
+        self._access.require_active()
+        return await self._rooms.create(self.id, name)
+
+    @deferred
+    async def recreate_private_room(
+        self, room: PrivateRoom, members: Sequence[PersonId]
+    ) -> PrivateRoom:
+        """Create a successor to a private room, and invite the given people to it."""
+        self._access.require(room)
+        return await self._rooms.recreate(self.id, room, members)
+
+    @deferred
+    async def join_private_room(self, room: PrivateRoom) -> None:
+        """Accept an invitation to a private room."""
+        self._access.require(room)
+        await self._rooms.join(self.id, room)
+
+    @deferred
+    async def leave_private_room(self, room: PrivateRoom) -> None:
+        """Leave a private room, or decline an invitation to it."""
+        self._access.require(room)
+        await self._rooms.leave(self.id, room)
+
+    def private_rooms(self) -> list[PrivateRoom]:
+        """Return the private rooms that the person may read."""
+        self._access.require_active()
+        return self._rooms.private_rooms(self.id)
+
+    def private_room(self, room: PrivateRoom) -> PrivateRoomView | None:
+        """Describe a private room, or return None if the person may not read it."""
+        self._access.require_active()
+        return self._rooms.view(self.id, room)
+
+    def watch_private_rooms(
+        self, watcher: Callable[[PrivateRoom], None]
+    ) -> Unsubscribe:
+        """
+        Call a watcher with each of the person's private rooms whose members change.
+
+        The watcher is also called once for a room that the person can no longer read.
+        """
+        known = set(self.private_rooms())
+
+        def notify_if_known(change: PrivateRoomChanged) -> None:
+            room = change.room
+            if self.can_read(room):
+                known.add(room)
+                watcher(room)
+            elif room in known and self._access.is_active:
+                known.remove(room)
+                watcher(room)
+
+        return self._node.watch(PrivateRoomChanged, notify_if_known)
+
+    # --- The list of conversations ----------------------------------------------------
+
+    def conversations(self) -> Deferred[list[ConversationState]]:
+        """
+        Return the conversations that the person may read, sorted by ``sort_key``.
+
+        The list includes the rooms that the person has not joined.
+        """
+        return self.conversation_list.refresh()
+
+    def watch_conversations(
+        self, watcher: Callable[[ConversationState], None]
+    ) -> Unsubscribe:
+        """
+        Call a watcher with the new state of each conversation that changes.
+
+        To follow the list, call this and then ``conversations``. The watcher may also
+        receive states that the caller already has.
+        """
+        self._access.require_active()
+        return self.conversation_list.watch(watcher)
+
+    @deferred
+    async def open(self, conversation: Conversation) -> None:
+        """Add a conversation to the ones that the person has joined."""
+        self._access.require(conversation)
+        bookmark = self._preferences.bookmark(conversation)
+        opened = replace(bookmark, is_open=True, closed_at=None)
+        await self._set_bookmark(conversation, opened)
+
+    @deferred
+    async def close(self, conversation: Conversation) -> None:
+        """Hide a conversation until its next mention or direct message."""
+        newest, _ = await self._last_message(conversation)
+        bookmark = self._preferences.bookmark(conversation)
+        closed = replace(bookmark, is_open=False, closed_at=newest)
+        await self._set_bookmark(conversation, closed)
+
+    @deferred
+    async def mark_read(self, conversation: Conversation, n: int | None = None) -> int:
+        """
+        Mark a conversation as read up to arrival number ``n``, or to its end.
+
+        Returns:
+            The read marker. It never moves back, and never passes the last message.
+        """
+        newest, wall_ms = await self._last_message(conversation, max_n=n)
+        return await self._advance_marker(conversation, newest, wall_ms)
+
+    @deferred
+    async def mark_read_until(self, conversation: Conversation, wall_ms: int) -> int:
+        """Mark the messages sent at or before a time as read. See ``mark_read``."""
+        newest, _ = await self._last_message(conversation, max_wall_ms=wall_ms)
+        return await self._advance_marker(conversation, newest, wall_ms)
+
+    def read_until_ms(self, conversation: Conversation) -> int | None:
+        """Return the read marker as a time, or None if nothing has been read."""
+        self._access.require(conversation)
+        return self._preferences.bookmark(conversation).read_until_ms
+
+    async def _last_message(
+        self,
+        conversation: Conversation,
+        max_n: int | None = None,
+        max_wall_ms: int | None = None,
+    ) -> tuple[int, int | None]:
+        self._access.require(conversation)
+        return await self._read(
+            lambda reader: reader.last_arrival(conversation, max_n, max_wall_ms)
+        )
+
+    async def _advance_marker(
+        self, conversation: Conversation, n: int, wall_ms: int | None
+    ) -> int:
+        bookmark = self._preferences.bookmark(conversation)
+        times = [ms for ms in (wall_ms, bookmark.read_until_ms) if ms is not None]
+        advanced = replace(
+            bookmark,
+            read_marker=max(n, bookmark.read_marker),
+            read_until_ms=max(times, default=None),
+        )
+        await self._set_bookmark(conversation, advanced)
+        return advanced.read_marker
+
+    async def _set_bookmark(
+        self, conversation: Conversation, bookmark: Bookmark
+    ) -> None:
+        if bookmark != self._preferences.bookmark(conversation):
+            self._preferences.set_bookmark(conversation, bookmark)
+            await self._notify_watchers([conversation])
+
+    async def _notify_watchers(self, changed: Collection[Conversation] | None) -> None:
+        if self.conversation_list.is_watched:
+            await self.conversation_list.refresh(changed)
+
+    # --- Mutes and mentions -----------------------------------------------------------
+
+    @deferred
+    async def mute(self, target: MuteTarget) -> None:
+        """Mute a conversation, or a person in every conversation and under any name."""
+        self._access.require_active()
+        if isinstance(target, Conversation):
+            self._access.require(target)
+        elif target == self.id:
+            raise RefusedError("you cannot mute yourself")
+        self._preferences.set_muted(target, is_muted=True)
+        await self._notify_watchers(None)
+
+    @deferred
+    async def unmute(self, target: MuteTarget) -> None:
+        """Undo ``mute``, or fail with ``RefusedError`` if the target is not muted."""
+        if target not in self.muted():
+            if isinstance(target, Conversation):
+                name = self.name_of(target)
+            else:
+                name = self._node.people.get(target).nick
+            raise RefusedError(f"{name} is not muted")
+        self._preferences.set_muted(target, is_muted=False)
+        await self._notify_watchers(None)
+
+    def muted(self) -> list[MuteTarget]:
+        """Return the muted conversations, followed by the muted people."""
+        self._access.require_active()
+        conversations = self._preferences.muted_conversations
+        return [
+            *sorted(conversations, key=lambda conversation: conversation.id),
+            *sorted(self._preferences.muted_people),
+        ]
+
+    def is_person_muted(self, person: PersonId) -> bool:
+        """Return whether a person is muted."""
+        return person in self._preferences.muted_people
+
+    def is_muted(self, message: ChatMessage) -> bool:
+        """Return whether a message's sender or conversation is muted."""
+        return (
+            message.sender in self._preferences.muted_people
+            or message.conversation in self._preferences.muted_conversations
+        )
+
+    def is_mention(self, message: ChatMessage) -> bool:
+        """Return whether an unmuted message is direct or mentions the person."""
+        return is_mention(message, self.id) and not self.is_muted(message)
+
+
+def _reference_to(message: ChatMessage) -> Reference:
+    return Reference(id=message.id, hlc=message.hlc)
+
+
+def _wrong_kind(action: str, message: ChatMessage) -> RefusedError:
+    return RefusedError(
+        f"cannot {action} {message.id}: '{message.kind}' messages do not support that"
+    )
