@@ -33,8 +33,7 @@ class Access:
     @property
     def is_active(self) -> bool:
         """Whether the person belongs to this node and has not been removed."""
-        is_local = self._people.local_account(self.person) is not None
-        return is_local and not self._people.get(self.person).is_removed
+        return self._people.local_account(self.person) is not None
 
     def can_read(self, conversation: Conversation) -> bool:
         """Return whether the person may read a conversation."""

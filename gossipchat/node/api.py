@@ -17,6 +17,7 @@ from gossipchat.chat.events import PrivateRoomChanged as PrivateRoomChanged
 from gossipchat.chat.events import Receipt as Receipt
 from gossipchat.chat.events import ReceiptChanged as ReceiptChanged
 from gossipchat.chat.message import ChatMessage as ChatMessage
+from gossipchat.chat.presence_types import Presence as Presence
 from gossipchat.chat.room_view import PrivateRoomView as PrivateRoomView
 from gossipchat.chat.room_view import RoomMember as RoomMember
 from gossipchat.chat.room_view import RoomState as RoomState
@@ -31,6 +32,9 @@ from gossipchat.membership.events import Reachability as Reachability
 from gossipchat.membership.events import Status as Status
 from gossipchat.net.addresses import connection_uid as connection_uid
 from gossipchat.net.connections import wall_ms as wall_ms
+from gossipchat.node.accounts import Login as Login
+from gossipchat.node.accounts import Session as Session
+from gossipchat.node.accounts import SessionKind as SessionKind
 from gossipchat.node.async_utils import Unsubscribe as Unsubscribe
 from gossipchat.node.chat_node import ChatNode as ChatNode
 from gossipchat.node.conversations import ConversationState as ConversationState
@@ -38,6 +42,8 @@ from gossipchat.node.data_dir import read_json as read_json
 from gossipchat.node.data_dir import replace_file as replace_file
 from gossipchat.node.data_dir import write_json as write_json
 from gossipchat.node.member import UserEvent as UserEvent
+from gossipchat.node.people import OnlineSession as OnlineSession
+from gossipchat.node.people import PeopleService as PeopleService
 from gossipchat.node.person_view import PersonView as PersonView
 from gossipchat.node.person_view import RoomSummary as RoomSummary
 from gossipchat.node.settings import is_loopback as is_loopback

@@ -11,11 +11,12 @@ from twisted.internet.defer import Deferred
 
 from gossipchat import __version__
 from gossipchat.chat import events
-from gossipchat.chat.conversation import DirectConversation
+from gossipchat.chat.conversation import DirectConversation, PrivateRoom
 from gossipchat.chat.message import ChatMessage
-from gossipchat.identity.people import PersonChanged
-from gossipchat.identity.person import PersonId, PersonKind
+from gossipchat.identity.person import PersonChanged, PersonId, PersonKind
+from gossipchat.net.connections import wall_ms
 from gossipchat.node.access import Access
+from gossipchat.node.accounts import Accounts
 from gossipchat.node.async_utils import Unsubscribe, Watchers
 from gossipchat.node.conversations import ConversationList, RefreshScheduler
 from gossipchat.node.invites import InviteManager
@@ -44,12 +45,12 @@ class ChatNode(RunningMember):
 
     Attributes:
         people: The people in the cluster, and those who use this node.
+        accounts: The passwords and sessions with which those people sign in.
         frontends: The address of each frontend by name, or ``none`` if it is off.
         invites: Creates and accepts invite codes. The service sets this.
         log: The process's log. The service sets this.
     """
 
-    people: PeopleService
     invites: InviteManager
     log: LogOutput
 
@@ -131,6 +132,12 @@ class ChatNode(RunningMember):
 
     def _open_chat(self, stored: StoredState) -> None:
         super()._open_chat(stored)
+        self.people = PeopleService(self.peer.chat, self.driver.feed)
+        self.people.watch(PersonChanged, self._person_changed)
+        self.accounts = Accounts(
+            self.settings.data, self.people, self.transport.in_thread, wall_ms
+        )
+        self._closers.append(self.accounts.flush)
         self.room_service = RoomService(self, self._read)
         self.message_service = MessageService(self, self._reactor, self._read)
         self._preferences = PreferenceFiles(
@@ -143,20 +150,19 @@ class ChatNode(RunningMember):
         if isinstance(event, ChatMessage):
             self._refreshes.mark_changed(event.conversation)
         elif isinstance(event, events.PrivateRoomChanged):
-            self._refreshes.mark_changed(event.room)
-        elif isinstance(event, PersonChanged):
-            self._person_changed(event.person.id)
+            self._refreshes.mark_changed(PrivateRoom(event.room))
 
         watchers = self._watching.get(type(event))
         if watchers is not None:
             watchers.notify(event)
-        else:
+        elif not (self.has_chat and self.people.handle_event(event)):
             super()._handle_event(event)
 
     def _history_trimmed(self) -> None:
         self._refreshes.mark_all_changed()
 
-    def _person_changed(self, person: PersonId) -> None:
+    def _person_changed(self, change: PersonChanged) -> None:
+        person = change.person.id
         if not Access(person, self.people, self.room_service).is_active:
             self._views.pop(person, None)
             self._preferences.delete(person)

@@ -15,7 +15,7 @@ from twisted.internet.defer import Deferred
 from twisted.internet.task import deferLater
 
 from gossipchat.chat.bodies import MessageKind
-from gossipchat.chat.conversation import Conversation
+from gossipchat.chat.conversation import Conversation, PrivateRoom
 from gossipchat.chat.events import Receipt, ReceiptRequest, SendRequest
 from gossipchat.chat.message import ChatMessage
 from gossipchat.effects import BackfillRequest, Gap
@@ -79,9 +79,9 @@ class MessageService:
 
     def receipt(self, message: ChatMessage) -> Deferred[Receipt]:
         """Find out which members have stored a message. This takes up to 2 seconds."""
-        request = ReceiptRequest(
-            request_id=object(), id=message.id, conversation=message.conversation
-        )
+        conversation = message.conversation
+        room = conversation if isinstance(conversation, PrivateRoom) else None
+        request = ReceiptRequest(request_id=object(), id=message.id, room=room)
         return self._member.driver.request(request)
 
     @deferred

@@ -18,10 +18,7 @@ from gossipchat.chat.bodies import (
     ModeChanges,
     Reaction,
     Redaction,
-    RuleChange,
     SendableBody,
-    TagsOnly,
-    Topic,
     Written,
 )
 from gossipchat.chat.conversation import (
@@ -41,7 +38,7 @@ from gossipchat.chat.events import (
 from gossipchat.chat.message import ChatMessage
 from gossipchat.chat.room_view import PrivateRoomView
 from gossipchat.chat.rules import RoomRules
-from gossipchat.errors import RefusedError
+from gossipchat.errors import RefusedError, UsageError
 from gossipchat.identity.person import Person, PersonId
 from gossipchat.node.access import Access
 from gossipchat.node.async_utils import Unsubscribe, deferred
@@ -150,7 +147,7 @@ class PersonView:
     async def send(
         self,
         conversation: Conversation,
-        body: Written | Topic | TagsOnly | RuleChange,
+        body: SendableBody,
         token: str | None = None,
         tags: str = "",
     ) -> EntryId:
@@ -168,6 +165,9 @@ class PersonView:
             A Deferred that fires with the message's ID once it is on the local disk, or
             fails with ``RateLimitError`` if the person is sending too fast.
         """
+        if isinstance(body, Amendment):
+            # Only edit, react and delete check that the person may amend the target.
+            raise UsageError(f"a '{body.kind}' message cannot be sent directly")
         return await self._send(conversation, body, token, tags)
 
     @deferred
@@ -189,7 +189,7 @@ class PersonView:
     async def react(
         self, target: EntryId, emoji: str, token: str | None = None, tags: str = ""
     ) -> EntryId:
-        """React to a message. To withdraw the reaction, ``delete`` the resulting ID."""
+        """React to a message. See ``send``."""
 
         def build(message: ChatMessage) -> Reaction:
             if message.kind not in HISTORY_KINDS:
@@ -197,6 +197,23 @@ class PersonView:
             return Reaction(target=_reference_to(message), emoji=emoji)
 
         return await self._amend(target, build, token, tags)
+
+    @deferred
+    async def unreact(
+        self, target: EntryId, emoji: str, token: str | None = None
+    ) -> EntryId:
+        """Withdraw a reaction, by deleting each message that made it."""
+        message = await self._require_message(target)
+        reactions = await self._read(
+            lambda reader: reader.reactions_by(self.id, message, emoji)
+        )
+        if not reactions:
+            if token and (sent := await self._messages.find_by_token(self.id, token)):
+                return sent
+            raise RefusedError(f"you have not reacted to {target} with {emoji}")
+        for repeated in reactions[1:]:
+            await self.delete(repeated)
+        return await self.delete(reactions[0], token)
 
     @deferred
     async def delete(
@@ -217,7 +234,9 @@ class PersonView:
             if not isinstance(message.body, Deletable):
                 raise _wrong_kind("delete", message)
             if message.sender == self.id:
-                return Redaction(target=_reference_to(message))
+                return Redaction(
+                    target=_reference_to(message), target_kind=message.kind
+                )
             room = message.conversation
             if isinstance(room, Room) and self._rooms.is_operator(self.id, room):
                 return Hide(target=_reference_to(message), reason=reason)
@@ -379,7 +398,7 @@ class PersonView:
 
     def watch_receipts(self, watcher: Callable[[ReceiptChanged], None]) -> Unsubscribe:
         """Call a watcher when more members have stored this node's latest messages."""
-        return self._watch(ReceiptChanged, watcher, lambda change: change.receipt.room)
+        return self._watch(ReceiptChanged, watcher, _room_of_receipt)
 
     def _watch(
         self,
@@ -525,7 +544,7 @@ class PersonView:
         known = set(self.private_rooms())
 
         def notify_if_known(change: PrivateRoomChanged) -> None:
-            room = change.room
+            room = PrivateRoom(change.room)
             if self.can_read(room):
                 known.add(room)
                 watcher(room)
@@ -678,6 +697,11 @@ class PersonView:
     def is_mention(self, message: ChatMessage) -> bool:
         """Return whether an unmuted message is direct or mentions the person."""
         return is_mention(message, self.id) and not self.is_muted(message)
+
+
+def _room_of_receipt(change: ReceiptChanged) -> PrivateRoom | None:
+    name = change.receipt.room
+    return None if name is None else PrivateRoom(name)
 
 
 def _reference_to(message: ChatMessage) -> Reference:

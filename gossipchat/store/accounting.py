@@ -88,12 +88,6 @@ CHARGES = {
         cost=f"{2 * ROW_BYTES}",
         columns="author",
     ),
-    "openings": Charge(
-        author="{row}.author",
-        account=f"'{UsageAccount.STATE}'",
-        cost=f"{ROW_BYTES} + length({{row}}.body)",
-        columns="author, body",
-    ),
     "room_records": Charge(
         author="{row}.payer",
         account=(
@@ -127,6 +121,7 @@ BOUNDED = {
         " number of counters. A private room's name is deleted with its last record."
     ),
     "marks": "There is a fixed set of marks.",
+    "people": "There are at most twice as many rows as people that fit in memory.",
     "shards": "There is one row for each shard of the search index.",
 }
 """The tables that are not charged to authors, and what limits their size instead."""

@@ -160,8 +160,8 @@ SCHEMA = f"""
     CREATE INDEX future_by_id ON future (feed, seq);
     CREATE INDEX future_by_due ON future (due);
 
-    -- Each author's latest introduction. It holds their name, so it outlives its batch.
-    CREATE TABLE openings (author BLOB PRIMARY KEY, hlc INTEGER, body BLOB) STRICT;
+    -- Names, which outlive their batches, as MessagePack. See people.
+    CREATE TABLE people (id TEXT PRIMARY KEY, record BLOB NOT NULL) STRICT;
 
     -- Changes to room rules whose entries have been deleted by retention.
     CREATE TABLE old_rules (

@@ -326,6 +326,20 @@ class Reader:
         matches = list(self.select(where, 1, token=token, sender=sender))
         return matches[0].id if matches else None
 
+    def reactions_by(
+        self, sender: PersonId, message: ChatMessage, emoji: str
+    ) -> list[EntryId]:
+        """Return the IDs of a person's current reactions to a message with an emoji."""
+        reactions = [
+            amendment
+            for amendment in self._load_amendments([message]).get(message.id, [])
+            if isinstance(amendment.body, Reaction)
+            and amendment.sender == sender
+            and amendment.body.emoji == emoji
+        ]
+        current = self.apply_amendments(reactions)
+        return [reaction.id for reaction in current if not reaction.redacted]
+
     def select(
         self, where: str, limit: int, /, **parameters: object
     ) -> Iterator[ChatMessage]:

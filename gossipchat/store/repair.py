@@ -23,8 +23,8 @@ from itertools import count
 from pathlib import Path
 from typing import NamedTuple
 
+from gossipchat.chat.entries import EntryKind
 from gossipchat.chat.events import RoomRecord
-from gossipchat.chat.messages import ROOM_CHANGE, ROOM_KEY, ROOM_WELCOME
 from gossipchat.chat.room_members import decode_change
 from gossipchat.errors import DecodeError
 from gossipchat.log.batch import Batch, verify_batch
@@ -306,9 +306,13 @@ def _recover_room_records(old: sqlite3.Connection) -> Iterator[RoomRecord]:
         if column_types != [bytes, int, int, bytes] or seq < 1:
             continue
         is_valid_change = (
-            record.kind == ROOM_CHANGE and decode_change(record.body) is not None
+            record.kind == EntryKind.ROOM_CHANGE
+            and decode_change(record.body) is not None
         )
-        if is_valid_change or record.kind in (ROOM_KEY, ROOM_WELCOME):
+        if is_valid_change or record.kind in (
+            EntryKind.ROOM_KEY,
+            EntryKind.ROOM_WELCOME,
+        ):
             yield record
 
 

@@ -21,7 +21,7 @@ from typing import NamedTuple
 
 from msgspec import Struct, field
 
-from gossipchat.chat.messages import ROOM_CHANGE, ROOM_KEY
+from gossipchat.chat.entries import EntryKind
 from gossipchat.log.clock import milliseconds
 from gossipchat.replication.events import FloorRaised
 from gossipchat.store import statements
@@ -69,7 +69,8 @@ _SELECT_USAGE = f"""
 """A query for the usage of each author, starting with the one known the longest."""
 
 _KEYS = f"""
-    room_records WHERE payer = :author AND is_protected = 0 AND kind = '{ROOM_KEY}'
+    room_records WHERE payer = :author AND is_protected = 0
+    AND kind = '{EntryKind.ROOM_KEY}'
 """
 
 _SELECT_KEY_BYTES = f"SELECT total({row_cost('room_records')}) FROM {_KEYS}"
@@ -100,17 +101,11 @@ _DELETE_EMPTY_FEEDS = f"""
     ) RETURNING {row_cost("feeds")}
 """
 
-_DELETE_INTRODUCTION = f"""
-    DELETE FROM openings WHERE author = :author
-    AND NOT EXISTS (SELECT 1 FROM feeds WHERE author = :author)
-    RETURNING {row_cost("openings")}
-"""
-
 _SELECT_OLDEST_RECORDS = f"""
-    SELECT rowid, {row_cost("room_records")}, kind = '{ROOM_CHANGE}'
+    SELECT rowid, {row_cost("room_records")}, kind = '{EntryKind.ROOM_CHANGE}'
         AND EXISTS (SELECT 1 FROM facts WHERE kind = 'room' AND key = room)
     FROM room_records WHERE payer = ? AND is_protected = 0
-    ORDER BY kind = '{ROOM_CHANGE}', rowid LIMIT ?
+    ORDER BY kind = '{EntryKind.ROOM_CHANGE}', rowid LIMIT ?
 """
 """A query for an author's evictable room records, with their cost and whether they are
 statements. A change counts only if the room has a name on this node, which means that a
@@ -462,7 +457,6 @@ class Retention:
                 continue
             step.refused_statements += is_statement
             self._delete_record(record_row)
-        delete(_DELETE_INTRODUCTION)
 
     def _delete_rows(self, step: Step, author: AuthorKey, statement: str) -> None:
         """Run a statement that deletes an author's rows and returns their costs."""

@@ -4,6 +4,7 @@ import sqlite3
 from collections.abc import Iterator
 from contextlib import closing
 
+from gossipchat.chat.entries import EntryKind
 from gossipchat.chat.events import (
     KeysLoaded,
     LoadKeys,
@@ -12,7 +13,6 @@ from gossipchat.chat.events import (
     RoomRecord,
     StoredRoom,
 )
-from gossipchat.chat.messages import ROOM_CHANGE, ROOM_KEY
 from gossipchat.chat.private_rooms import RECORD_OVERHEAD_BYTES
 from gossipchat.memory import KIB, MIB
 from gossipchat.store.database import to_signed, to_unsigned
@@ -58,7 +58,7 @@ def read_private_rooms(
 ) -> tuple[tuple[StoredRoom, ...], tuple[RoomRecord, ...]]:
     """Return the rooms that invite this node, and all records of as many as fit."""
     parameters = {
-        "change": ROOM_CHANGE,
+        "change": EntryKind.ROOM_CHANGE,
         "local": local_author,
         "overhead": RECORD_OVERHEAD_BYTES,
         "limit": MAX_STARTUP_ROOMS,
@@ -91,11 +91,14 @@ def load_keys(database: sqlite3.Connection, request: LoadKeys) -> KeysLoaded:
     records = []
     for key_id in request.ids:
         rows = database.execute(
-            f"SELECT body FROM room_records WHERE kind = '{ROOM_KEY}'"
+            f"SELECT body FROM room_records WHERE kind = '{EntryKind.ROOM_KEY}'"
             " AND author = ? AND epoch = ? AND seq = ? LIMIT ?",
             (key_id.author, to_signed(key_id.epoch), key_id.seq, MAX_KEYS_PER_ID),
         )
-        records += [RoomRecord(id=key_id, kind=ROOM_KEY, body=body) for (body,) in rows]
+        records += [
+            RoomRecord(id=key_id, kind=EntryKind.ROOM_KEY, body=body)
+            for (body,) in rows
+        ]
     return KeysLoaded(records=tuple(records))
 
 

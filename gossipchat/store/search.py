@@ -22,7 +22,7 @@ from collections.abc import Iterator, Sequence
 from itertools import islice, pairwise
 from typing import NamedTuple
 
-from gossipchat.chat.events import ChatMessage
+from gossipchat.chat.message import ChatMessage
 from gossipchat.errors import UsageError
 from gossipchat.store.database import SEARCH_INDEX, SHARD_OF, SHARDS, fetch_value
 from gossipchat.store.reader import (

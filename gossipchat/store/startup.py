@@ -8,14 +8,13 @@ from itertools import islice
 from pathlib import Path
 from typing import NamedTuple
 
-from gossipchat.chat.conversation import Conversation
+from gossipchat.chat.conversation import ConversationId
 from gossipchat.chat.events import (
     RECENT_MESSAGES_PER_ROOM,
     OrderKey,
     RememberRoom,
     StoredChat,
 )
-from gossipchat.chat.messages import decode_introduction
 from gossipchat.chat.private_rooms import MAX_ROOM_NAMES
 from gossipchat.log.clock import (
     COUNTER_BITS,
@@ -35,9 +34,9 @@ from gossipchat.store.database import (
     to_signed,
     to_unsigned,
 )
+from gossipchat.store.people import read_people
 from gossipchat.store.reader import MAX_CONVERSATIONS, NEWEST_FIRST
 from gossipchat.store.room_records import read_private_rooms
-from gossipchat.store.rows import conversation_from_id
 from gossipchat.types import AuthorKey, FeedId
 
 ARRIVAL_NUMBER_JUMP = 1_000_000
@@ -105,22 +104,18 @@ def read_state(
         sqlite3.Error: The database cannot be read.
     """
     highest_hlc, highest_local_hlc = _highest_hlcs(database, wall_ms, local_author)
-    introductions = [
-        (author, decode_introduction(body), to_unsigned(hlc))
-        for author, hlc, body in database.execute("SELECT * FROM openings")
-    ]
     members = list(tables.read_facts(database, PersistMember))
     counters = tables.read_facts(database, PersistCounter)
     private_rooms, records = read_private_rooms(database, local_author)
     return StoredState(
         feeds={feed.id: feed for feed in _read_feeds(database)},
-        rooms=_read_recent_order_keys(database),
+        conversations=_read_recent_order_keys(database),
         members=tuple(worth_remembering(members)),
         counters={counter.what: counter.value for counter in counters},
         highest_hlc=highest_hlc,
         highest_local_hlc=highest_local_hlc,
         last_n=last_n,
-        introductions=introductions,
+        people=read_people(database),
         next_due_ms=tables.next_due_ms(database),
         rules=tuple(tables.read_rule_changes(database)),
         private_rooms=private_rooms,
@@ -227,14 +222,14 @@ def _read_batch_ranges(
 
 def _read_recent_order_keys(
     database: sqlite3.Connection,
-) -> dict[Conversation, list[OrderKey]]:
+) -> dict[ConversationId, list[OrderKey]]:
     """
     Return the sort keys of the latest messages in each recently active conversation.
 
     The keys of a conversation are in descending order. The conversation with the newest
     message is last.
     """
-    recent: dict[Conversation, list[OrderKey]] = {}
+    recent: dict[ConversationId, list[OrderKey]] = {}
     for conversation_row, name in database.execute(
         "SELECT id, name FROM conversations ORDER BY"
         " (SELECT max(n) FROM entries WHERE conversation = conversations.id) DESC"
@@ -252,7 +247,7 @@ def _read_recent_order_keys(
             for hlc, author, epoch, seq in rows
         ]
         if keys:
-            recent[conversation_from_id(name)] = keys
+            recent[name] = keys
     return dict(sorted(recent.items(), key=lambda item: item[1]))
 
 

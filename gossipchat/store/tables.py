@@ -23,6 +23,7 @@ from msgspec.structs import replace
 
 from gossipchat.chat import events
 from gossipchat.chat.conversation import Conversation
+from gossipchat.chat.entries import EntryKind, try_decode
 from gossipchat.chat.events import (
     Persist,
     RememberRoom,
@@ -30,7 +31,6 @@ from gossipchat.chat.events import (
     StoredBatch,
 )
 from gossipchat.chat.message import ChatMessage
-from gossipchat.chat.messages import ROOM_CHANGE, try_decode
 from gossipchat.chat.private_rooms import room_of
 from gossipchat.chat.room_members import (
     HashChain,
@@ -43,6 +43,7 @@ from gossipchat.chat.rules import RULE_KINDS
 from gossipchat.chat.spans import plain_text
 from gossipchat.effects import Rename
 from gossipchat.errors import DecodeError, StoreError
+from gossipchat.identity.statements import PersistPeople
 from gossipchat.log.batch import MAX_BATCH_ENTRIES, Batch
 from gossipchat.log.clock import milliseconds
 from gossipchat.log.entry import MAX_SEQ
@@ -66,6 +67,7 @@ from gossipchat.store.database import (
     to_signed,
     to_unsigned,
 )
+from gossipchat.store.people import write_people
 from gossipchat.store.reader import OLDEST_FIRST
 from gossipchat.store.retention import Retention
 from gossipchat.store.rows import (
@@ -108,6 +110,7 @@ Fact = (
     PersistMember
     | ForgetMember
     | PersistCounter
+    | PersistPeople
     | RememberRoom
     | events.RereadsFinished
 )
@@ -275,20 +278,6 @@ class LogTables:
         for record in stored.records:
             write_fact(self.database, record)
             self.written_bytes += len(record.body) + WAL_BYTES_PER_ROW
-        if batch.first == 1:
-            self._save_introduction(batch)
-
-    def _save_introduction(self, batch: Batch) -> None:
-        """
-        Save the author's introduction (a feed's first entry) unless it is outdated.
-        """
-        entry = batch.entries()[0]
-        if entry.kind == "open":
-            self.database.execute(
-                "INSERT INTO openings VALUES (?, ?, ?) ON CONFLICT DO UPDATE SET"
-                " hlc = excluded.hlc, body = excluded.body WHERE hlc <= excluded.hlc",
-                (batch.feed.author, to_signed(entry.hlc), entry.body),
-            )
 
     def _rows_for_batch(
         self, feed: _FeedRow, stored: StoredBatch, request: Persist, cost: int
@@ -703,6 +692,8 @@ def write_fact(database: sqlite3.Connection, fact: Fact | RoomRecord) -> None:
             database.execute(
                 "DELETE FROM facts WHERE kind = 'member' AND key = ?", (ascii(name),)
             )
+        case PersistPeople():
+            write_people(database, fact)
         case events.RereadsFinished():
             set_mark(database, "unsettled", 0)
         case RoomRecord():
@@ -712,7 +703,7 @@ def write_fact(database: sqlite3.Connection, fact: Fact | RoomRecord) -> None:
 def _write_room_record(database: sqlite3.Connection, record: RoomRecord) -> None:
     author, epoch, seq = record.id
     signer: bytes = author
-    if record.kind == ROOM_CHANGE:
+    if record.kind == EntryKind.ROOM_CHANGE:
         # Members repeat membership changes in later entries. Store each only once.
         digest = change_id(record.body)
         change = decode_change(record.body, is_verified=True)
