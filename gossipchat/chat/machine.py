@@ -103,7 +103,7 @@ class Chat:
         self.room_actions = RoomActions(state, self.private_rooms)
         self.moderation = Moderation(state, self.presence, self.room_actions)
         self.receipts = Receipts(
-            state, self._persisted_up_to, self.room_actions.member_nodes
+            state, self._persisted_up_to, self.room_actions.access.member_nodes
         )
         self._local_feed = LocalFeed(state, self.room_actions)
         self._names = Names(state, self._append_entries)

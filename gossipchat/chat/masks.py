@@ -9,20 +9,23 @@ from gossipchat.types import AuthorKey, NodeName
 _STARS = re.compile(r"\*{2,}")
 
 
-def mask_of(person: Person, node: NodeName, device: AuthorKey) -> str:
+def mask_of(
+    person: Person, node: NodeName, device: AuthorKey, username: str = ""
+) -> str:
     """Return the ``nick!user@host`` of a person on one of their devices."""
-    return f"{person.nick}!{login_of(person)}@{host_of(node, device)}"
+    return f"{person.nick}!{login_of(person, username)}@{host_of(node, device)}"
 
 
-def login_of(person: Person) -> str:
+def login_of(person: Person, username: str = "") -> str:
     """
     Return the user part of a person's mask, which does not change with their handle.
 
-    A guest's starts with ``~``, as IRC servers mark an unverified user, so that
-    ``*!~*@*`` matches all guests.
+    A guest's is the ``username`` that their client sent, after the ``~`` with which IRC
+    marks an unverified user. ``*!~*@*`` therefore matches all guests.
     """
-    prefix = "~" if person.kind is PersonKind.GUEST else ""
-    return prefix + person.id[:8]
+    if person.kind is not PersonKind.GUEST:
+        return person.id[:8]
+    return "~" + (re.sub(r"[^\w.-]", "", username)[:20] or person.id[:8])
 
 
 def host_of(node: NodeName, author: AuthorKey) -> str:

@@ -1,22 +1,42 @@
 """
-Check a local user's actions against a room's rules, before anything is sent.
+Check a local person's actions against a room's rules, before anything is sent.
 
 The rules and their meanings are defined in ``rules``.
 """
 
-from msgspec import Struct
-from msgspec.structs import replace
-
-from gossipchat.chat import rules as modes
-from gossipchat.chat.events import Profile, SayRequest, User
-from gossipchat.chat.messages import casefold_name
-from gossipchat.chat.presence import Presence
+from gossipchat.chat.bodies import (
+    Archive,
+    Hide,
+    Invitation,
+    Kick,
+    ModeChange,
+    ModeChanges,
+    Redaction,
+    RuleChange,
+    SendableBody,
+    Topic,
+)
+from gossipchat.chat.conversation import (
+    DirectConversation,
+    PrivateRoom,
+    PublicRoom,
+    Room,
+)
+from gossipchat.chat.events import SendRequest
+from gossipchat.chat.masks import mask_of
+from gossipchat.chat.modes import validate_mode_changes
+from gossipchat.chat.presence import Roster
 from gossipchat.chat.room_actions import RoomActions
-from gossipchat.chat.rules import RULE_KINDS, RoomRules, RuleSubject
+from gossipchat.chat.rules import (
+    LIST_MODES,
+    MAX_MASKS,
+    PRIVATE_ROOM_MODES,
+    RoomRules,
+    RuleSubject,
+)
 from gossipchat.chat.state import ChatState
-from gossipchat.chat.users import UserId, escape_spaces, format_user
 from gossipchat.errors import NotAdmittedError, RefusedError, UsageError
-from gossipchat.types import RoomName, any_room_name, room_name
+from gossipchat.identity.person import PersonId
 
 MAX_REASON_BYTES = 400
 
@@ -30,181 +50,209 @@ REFUSAL_REASONS = {
 }
 
 
-class Moderation(Struct):
-    """Enforce the rules of rooms on this node's users."""
+class Moderation:
+    """Enforce the rules of rooms on the people who use this node."""
 
-    _state: ChatState
-    _presence: Presence
-    _room_actions: RoomActions
+    def __init__(
+        self, state: ChatState, presence: Roster, room_actions: RoomActions
+    ) -> None:
+        self._state = state
+        self._presence = presence
+        self._room_actions = room_actions
 
-    def rules(self, room: str) -> RoomRules:
+    def rules(self, room: Room) -> RoomRules:
         """Return the current rules of a public or private room."""
-        rules_for = (
-            self._room_actions.rules
-            if room.startswith("&")
-            else self._state.rules.for_room
+        if isinstance(room, PrivateRoom):
+            return self._room_actions.access.rules(room)
+        return self._state.rules.for_room(room.name)
+
+    def check_join(self, person: PersonId, room: Room, key: str | None) -> None:
+        """Raise NotAdmittedError if a local person may not join a room with a key."""
+        self._room_actions.access.require_account(person)
+        if isinstance(room, PrivateRoom):
+            self._room_actions.access.require_member(room, person)
+            return
+        others = sum(
+            present.person != person for present in self._presence.in_room(room.name)
         )
-        return rules_for(any_room_name(room))
+        mode = self.rules(room).mode_blocking_join(self._subject(person), key, others)
+        if mode:
+            reason = REFUSAL_REASONS[mode]
+            raise NotAdmittedError(f"cannot join {room.name}: {reason} (+{mode})", mode)
 
-    def is_operator(self, room: RoomName, nick: str) -> bool:
-        """Return whether the local user with this nick is an operator of the room."""
-        account = self._presence.account_of(nick) or casefold_name(nick)
-        if room.startswith("&"):
-            account = self._room_actions.account_of(nick)
-        return "@" in self.rules(room).ranks(UserId(self._state.local_key, account))
-
-    def check_join(self, session: Profile, room: str, key: str | None) -> None:
-        """Raise NotAdmittedError if the session may not join the room with this key."""
-        if room.startswith("&"):
-            self._room_actions.require_member(any_room_name(room), session.account)
-        else:
-            subject = self._subject(session.nick, session.account)
-            self._check_entry(room_name(room), subject, key)
-
-    def authorize(self, request: SayRequest) -> SayRequest:
+    def authorize(self, request: SendRequest) -> None:
         """
-        Check that the user may send a message, and return the request to queue.
-
-        In a request that changes rules, nicks are expanded to full user IDs.
+        Check that the sender may send a message.
 
         Raises:
             UsageError: The request is invalid.
-            RefusedError: The room's rules forbid the request.
+            RefusedError: The room's rules forbid the request, or the sender's account
+                has been removed.
         """
-        if request.room.startswith("@"):
-            if request.kind in (*RULE_KINDS, "hide"):
-                raise UsageError(
-                    f"cannot use {request.kind!r} in a direct message ({request.room})"
-                )
-            return request
-        reason = request.text.partition(" ")[2] if request.kind == "kick" else ""
-        if len(reason.encode(errors="replace")) > MAX_REASON_BYTES:
-            raise UsageError(
-                f"the reason is too long (at most {MAX_REASON_BYTES} bytes)"
-            )
-        room, kind = any_room_name(request.room), request.kind
-        if room.startswith("&"):
-            account = self._room_actions.account_of(request.nick)
-            request = replace(request, room=room, account=account)
-            is_unrestricted = kind == "say" and not self._room_actions.has_rules(room)
-            if is_unrestricted or kind in ("found", "join", "leave", "invite", "kick"):
-                return request  # ``RoomActions`` checks membership and changes to it.
-            self._room_actions.require_member(room, account)
-            subject, is_in_room = self._subject(request.nick, account), True
-        elif (
-            self._state.rules.for_room(room).created_ms is None
-            and kind not in RULE_KINDS
-        ):
-            return request  # The common case: the room has no rules.
-        else:
-            login = self._presence.account_of(request.nick)
-            subject = self._subject(request.nick, login or casefold_name(request.nick))
-            if kind in RULE_KINDS:
-                return replace(request, text=self._rule_text(request, room, subject))
-            is_in_room = subject.id in map(user_id, self._presence.users_in(room))
-            # Sending without logging in joins the room implicitly.
-            if login is None and not is_in_room:
-                self._check_entry(room, subject, None)
-                is_in_room = True
-        rules = self.rules(room)
-        if mode := rules.mode_blocking_send(subject, is_in_room):
-            raise RefusedError(
-                f"cannot send to {room}: {REFUSAL_REASONS[mode]} (+{mode})"
-            )
-        if kind in ("hide", "mode") or (kind == "topic" and rules.has("t")):
-            self._check_operator(room, subject)
-        text = (
-            self._mode_text(request, room, subject) if kind == "mode" else request.text
-        )
-        return replace(request, text=text)
+        sender = request.sender
+        conversation = request.conversation
+        body = request.body
+        self._room_actions.access.require_account(sender)
+        _validate(body)
+        if isinstance(body, Redaction):
+            return  # No rule may stop someone from deleting what they wrote.
+        match conversation:
+            case PublicRoom():
+                self._authorize_public(sender, conversation, body)
+            case PrivateRoom():
+                self._authorize_private(sender, conversation, body)
+            case DirectConversation() if isinstance(body, RuleChange | Hide):
+                raise UsageError(f"cannot use '{body.kind}' in a direct message")
 
-    def _rule_text(
-        self, request: SayRequest, room: RoomName, subject: RuleSubject
-    ) -> str:
-        if request.kind == "mode":
-            return self._mode_text(request, room, subject)
-        if request.kind == "kick" or self.rules(room).has("i"):
-            self._check_operator(room, subject)
-        nick, _, reason = request.text.partition(" ")
-        target = escape_spaces(self._resolve_nick(nick, request, subject))
-        return target if request.kind == "invite" else f"{target} {reason}".rstrip()
-
-    def _mode_text(
-        self, request: SayRequest, room: RoomName, subject: RuleSubject
-    ) -> str:
-        changes = []
-        for change in modes.parse_mode_command(request.text):
-            if change.mode in modes.RANKS:
-                target = self._resolve_nick(change.value, request, subject)
-                changes.append(change._replace(value=target))
-            elif room[0] == "#" or change.mode in modes.PRIVATE_ROOM_MODES:
-                changes.append(modes.validate_change(change))
-            else:
-                reason = "a private room is always secret and invite-only"
-                raise RefusedError(
-                    f"cannot change mode {change.mode} in {room}: {reason}"
-                )
-        added = [change for change in changes if change.on]
-        is_claiming = any(
-            change.mode == "o" and change.user == subject.id for change in added
-        )
-        self._check_operator(room, subject, is_claiming)
-        rules, limit = self.rules(room), modes.MAX_MASKS
-        for mode in modes.LIST_MODES:
-            new = sum(change.mode == mode for change in added)
-            if new and len(rules.masks(mode)) + new > limit:
-                raise RefusedError(
-                    f"the +{mode} list of {room} is full ({limit} masks)"
-                )
-        return " ".join(map(str, changes))
-
-    def _check_entry(
-        self, room: RoomName, subject: RuleSubject, key: str | None
+    def _authorize_public(
+        self, sender: PersonId, room: PublicRoom, body: SendableBody
     ) -> None:
-        others = sum(
-            user_id(user) != subject.id for user in self._presence.users_in(room)
-        )
-        if mode := self.rules(room).mode_blocking_join(subject, key, others):
-            raise NotAdmittedError(
-                f"cannot join {room}: {REFUSAL_REASONS[mode]} (+{mode})", mode
+        rules = self.rules(room)
+        if rules.created_ms is None and not isinstance(body, RuleChange | Hide):
+            return  # The common case: the room has no rules.
+        _check_not_archived(room, rules, body)
+        match body:
+            case ModeChanges():
+                self._check_mode_changes(sender, room, body)
+            case Kick():
+                self._check_operator(sender, room)
+            case Invitation():
+                self._check_invitation(sender, room)
+            case Archive() if self._has_operator(room):
+                self._check_operator(sender, room)
+            case _:
+                # This includes archiving a room without an operator, such as one that
+                # was created by a typo.
+                is_in_room = self._is_in_room_or_enters(sender, room)
+                self._check_message(sender, room, body, is_in_room=is_in_room)
+
+    def _authorize_private(
+        self, sender: PersonId, room: PrivateRoom, body: SendableBody
+    ) -> None:
+        # ``RoomActions`` checks membership, and changes to it, when it signs.
+        if isinstance(body, Invitation | Kick):
+            return
+        access = self._room_actions.access
+        if not access.has_rules(room) and not isinstance(body, RuleChange | Hide):
+            return
+        access.require_member(room, sender)
+        _check_not_archived(room, self.rules(room), body)
+        if isinstance(body, ModeChanges):
+            _check_private_room_modes(room, body)
+            self._check_mode_changes(sender, room, body)
+        elif isinstance(body, Archive):
+            self._check_operator(sender, room)
+        else:
+            self._check_message(sender, room, body, is_in_room=True)
+
+    def _check_message(
+        self, sender: PersonId, room: Room, body: SendableBody, *, is_in_room: bool
+    ) -> None:
+        rules = self.rules(room)
+        mode = rules.mode_blocking_send(self._subject(sender), is_in_room=is_in_room)
+        if mode:
+            reason = REFUSAL_REASONS[mode]
+            raise RefusedError(f"cannot send to {room.name}: {reason} (+{mode})")
+        if isinstance(body, Hide) or (isinstance(body, Topic) and rules.has("t")):
+            self._check_operator(sender, room)
+
+    def _check_invitation(self, sender: PersonId, room: PublicRoom) -> None:
+        rules = self.rules(room)
+        # An invitation overrides a ban, so a banned person must not invite anyone.
+        if rules.has("i") or rules.is_banned(self._subject(sender)):
+            self._check_operator(sender, room)
+
+    def _check_mode_changes(
+        self, sender: PersonId, room: Room, body: ModeChanges
+    ) -> None:
+        claim = ModeChange(mode="o", is_set=True, person=sender)
+        self._check_operator(sender, room, is_claiming=claim in body.changes)
+        rules = self.rules(room)
+        for mode in LIST_MODES:
+            added = sum(
+                change.is_set and change.mode == mode for change in body.changes
             )
+            if added and len(rules.masks(mode)) + added > MAX_MASKS:
+                raise RefusedError(
+                    f"the +{mode} list of {room.name} is full ({MAX_MASKS} masks)"
+                )
 
     def _check_operator(
-        self, room: RoomName, subject: RuleSubject, is_claiming: bool = False
+        self, person: PersonId, room: Room, *, is_claiming: bool = False
     ) -> None:
         """
-        Raise RefusedError unless the user is an operator or is claiming that rank.
+        Raise RefusedError unless the person is an operator or is claiming that rank.
 
         Anyone can claim the rank in a public room that has no reachable operator.
         """
-        rules = self.rules(room)
-        if "@" in rules.ranks(subject.id):
+        if self.rules(room).is_operator(person):
             return
-        users = (user for user in self._presence.users_in(room) if user.reachable)
-        if room[0] == "&" or any(rules.has(f"o {user_id(user)}") for user in users):
-            raise RefusedError(f"you are not an operator of {room}")
+        if isinstance(room, PrivateRoom) or self._has_operator(room):
+            raise RefusedError(f"you are not an operator of {room.name}")
         if not is_claiming:
-            raise RefusedError(f"no operator is in {room}; give yourself mode +o first")
+            raise RefusedError(
+                f"no operator is in {room.name}; give yourself mode +o first"
+            )
 
-    def _resolve_nick(
-        self, nick: str, request: SayRequest, subject: RuleSubject
-    ) -> str:
-        """Expand a nick to ``nick=KEY/ACCOUNT``. The sender need not be logged in."""
-        if request.room.startswith("&"):
-            member = self._room_actions.find_member(request.room, request.account, nick)
-            return format_user(member.nick, member.id)
-        if user := self._presence.user_by_nick(nick):
-            return format_user(user.nick, user_id(user))
-        if casefold_name(nick) != casefold_name(request.nick):
-            raise RefusedError(f"no user named {nick} is online")
-        return format_user(request.nick, subject.id)
+    def _has_operator(self, room: PublicRoom) -> bool:
+        """Return whether one of a room's operators is in it and reachable."""
+        rules = self.rules(room)
+        return any(
+            present.reachable and rules.is_operator(present.person)
+            for present in self._presence.in_room(room.name)
+        )
 
-    def _subject(self, nick: str, account: str) -> RuleSubject:
-        local_key, login = self._state.local_key, modes.login_of(account)
-        mask = f"{nick}!{login}@{modes.host_of(self._state.name, local_key)}"
-        return RuleSubject(UserId(local_key, account), mask)
+    def _is_in_room_or_enters(self, sender: PersonId, room: PublicRoom) -> bool:
+        """
+        Return whether the sender counts as being in a room.
+
+        Someone who sends without a session, for example from a script, joins the room
+        implicitly.
+
+        Raises:
+            NotAdmittedError: The room's modes do not allow that.
+        """
+        presence = self._presence.get(sender)
+        if presence is not None and room.name in presence.rooms:
+            return True
+        if self._presence.has_session(sender):
+            return False
+        self.check_join(sender, room, key=None)
+        return True
+
+    def _subject(self, id: PersonId) -> RuleSubject:
+        state = self._state
+        presence = self._presence.get(id)
+        mask = mask_of(
+            state.people.get(id),
+            node=state.name,
+            device=state.local_key,
+            username=presence.username if presence else "",
+        )
+        return RuleSubject(id=id, mask=mask)
 
 
-def user_id(user: User) -> UserId:
-    """Return the ID by which rules refer to a user."""
-    return UserId(user.author, user.account)
+def _validate(body: SendableBody) -> None:
+    if isinstance(body, ModeChanges):
+        validate_mode_changes(body)
+    elif isinstance(body, Kick):
+        size = len(body.reason.encode(errors="replace"))
+        if size > MAX_REASON_BYTES:
+            raise UsageError(
+                f"the reason is too long (at most {MAX_REASON_BYTES} bytes)"
+            )
+
+
+def _check_not_archived(room: Room, rules: RoomRules, body: SendableBody) -> None:
+    """Refuse everything in an archived room except restoring and moderating it."""
+    if rules.is_archived and not isinstance(body, Archive | Hide | Kick | ModeChanges):
+        raise RefusedError(f"{room.name} is archived; restore it to send messages")
+
+
+def _check_private_room_modes(room: PrivateRoom, body: ModeChanges) -> None:
+    for change in body.changes:
+        if change.mode not in (*PRIVATE_ROOM_MODES, "o"):
+            raise RefusedError(
+                f"cannot change mode {change.mode} in {room.name}: a private room is"
+                " always secret and invite-only"
+            )

@@ -14,37 +14,44 @@ whole, because a room that lacked one removal would encrypt for the removed memb
 Every restart of every member adds a key, so most rooms eventually have more keys than
 fit in memory. An evicted key is read back when a message needs it (``LoadKeys``).
 
-The membership rules are in ``room_members``, the ciphers in ``encryption``, and the
-actions of local users in ``room_actions``.
+The membership rules are in ``room_members``, the ciphers in ``encryption``, the actions
+of local people in ``room_actions``, and their access rights in ``room_access``.
 """
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
-from functools import partial
 from hashlib import sha256
 from itertools import chain, islice
-from typing import Annotated, NamedTuple
 
-from msgspec import Meta, Struct, field, msgpack
+from msgspec import Struct, msgpack
 from msgspec.structs import replace
 
-from gossipchat.chat import events, messages, room_members
+from gossipchat.chat import events, room_members
+from gossipchat.chat.conversation import PrivateRoom
 from gossipchat.chat.encryption import (
+    Envelope,
     MessageCipher,
     NodeCipher,
     RoomId,
     RoomKey,
-    key_seq,
 )
-from gossipchat.chat.events import ChatMessage, RememberRoom, Reread, RoomRecord
-from gossipchat.chat.messages import (
-    ROOM_CHANGE,
-    ROOM_KEY,
-    ROOM_WELCOME,
-    MessageBody,
-    try_decode,
+from gossipchat.chat.entries import EntryKind, try_decode
+from gossipchat.chat.events import RememberRoom, Reread, RoomRecord
+from gossipchat.chat.known_room import (
+    RECORD_OVERHEAD_BYTES,
+    KnownRoom,
+    RoomWelcome,
+    SeatNote,
 )
-from gossipchat.chat.room_members import Chains, MemberList, RoomChange, Seat
+from gossipchat.chat.message import ChatMessage
+from gossipchat.chat.room_decryption import (
+    ReadableKey,
+    SenderOf,
+    decrypt_entry,
+    key_seq_of,
+)
+from gossipchat.chat.room_members import Act, MemberList, RoomChange, Seat
+from gossipchat.chat.room_rereads import RereadQueue
 from gossipchat.effects import BackfillRequest, Gap, Notify
 from gossipchat.errors import UsageError
 from gossipchat.log.batch import SIGNATURE_BYTES, Batch
@@ -58,8 +65,11 @@ from gossipchat.types import (
     new_private_room_name,
 )
 
+RECORD_KINDS = (EntryKind.ROOM_CHANGE, EntryKind.ROOM_KEY, EntryKind.ROOM_WELCOME)
+"""The kinds of entry that are stored as ``RoomRecord``."""
+
 MAX_JOINED_BYTES = 24 * MIB
-"""Memory for the changes and welcomes of all rooms that a local user has joined. An
+"""Memory for the changes and welcomes of all rooms that a local person has joined. An
 invitation takes 2 kB, plus 80 bytes for each member of the room."""
 
 MAX_ROOM_BYTES = 8 * MIB
@@ -80,16 +90,7 @@ MAX_WANTED_KEYS = 1024
 """Maximum number of keys that wait to be read from disk."""
 
 KEYS_PER_LOAD = 8
-
-MAX_MEMBER_BYTES = 2 * MIB
-"""The budget, within one room, for the members other than the founder. It stops them
-from making the room so large that it is unloaded."""
-
-ROOM_BYTES = 4096
-"""Approximate memory for a room without any records."""
-
-RECORD_OVERHEAD_BYTES = 1200
-"""Approximate memory that a record uses in addition to its body."""
+"""Number of keys in one read from disk, which are added in one reactor turn."""
 
 SPAN_BYTES = 200
 HASH_BYTES = 80
@@ -105,34 +106,9 @@ is long enough to be unique."""
 MAX_CACHED_KEYS = 1024
 """Maximum number of decrypted keys in the cache."""
 
-MAX_KEYS_WANTED = 3
+MAX_BACKFILLED_KEYS = 3
 """Maximum number of keys per feed that are backfilled ahead of the surrounding entries.
 Each one adds a gap to the feed, and a feed can have only a few gaps."""
-
-OPERATOR_KINDS = ("mode", "kick", "hide")
-"""Kinds of message that are void unless their author is, or was, an operator."""
-
-_Short = Annotated[str, Meta(max_length=256)]
-
-
-class SeatNote(Struct, frozen=True, omit_defaults=True):
-    """A member's identity, encrypted in an invitation or in the envelope of a key."""
-
-    nick: _Short = ""
-    account: _Short = ""
-    """Empty for the user who runs the node."""
-    name: _Short = ""
-    """The name of the room."""
-
-
-class RoomWelcome(Struct, frozen=True, omit_defaults=True):
-    """The room state that an inviter sends to a new member, in one or more entries."""
-
-    topic: str = ""
-    rules: str = ""
-    """The rules, in the format of a ``mode`` entry."""
-    people: dict[bytes, SeatNote] = {}
-    keys: tuple[messages.Bytes32, ...] = ()
 
 
 class _RoomField(Struct):
@@ -141,121 +117,24 @@ class _RoomField(Struct):
     room: RoomId
 
 
-class KnownRoom(Struct, eq=False):
-    """Everything that this node knows about one private room."""
-
-    id: bytes
-    name: RoomName | None = None
-    """The room's permanent name on this node, or None if no local user was invited."""
-    inviter: AuthorKey = AuthorKey(b"")
-    """The node that published our invitation. Until we join, it pays for the room."""
-    is_joined: bool = False
-    """Whether this node has published a record in the room."""
-    is_loading: bool = False
-    """Whether stored changes may be missing. If so, the members are not computed."""
-    invitees: set[bytes] = set()
-    """The nodes that the founder or another invitee has invited."""
-    promoted: set[bytes] = set()
-    """The seats that the founder has ever made operators."""
-    has_skipped: bool = False
-    """Whether a record was left on disk because of who signed it."""
-    needs_load: bool = False
-    """Whether such a record may have become relevant since the latest load began."""
-    usage: Budget[bytes, object] = field(
-        default_factory=lambda: Budget("room", MAX_MEMBER_BYTES)
-    )
-    """The size of the changes and opened welcomes of each member but the founder."""
-    founder_items: set[object] = set()
-    founder_bytes: int = 0
-    changes: dict[bytes, RoomChange] = {}
-    records: dict[bytes, RoomRecord] = {}
-    """The latest entry that carried each change."""
-    keys: dict[tuple[bytes, AuthorKey], dict[RoomRecord, RoomKey]] = {}
-    """The published keys, by invitation ID and author."""
-    seats_with_evicted_keys: set[bytes] = set()
-    """The seats that have published more keys than those in ``keys``."""
-    welcomes: dict[RoomRecord, RoomKey] = {}
-    """Welcomes for this node that have not been decrypted yet."""
-    key_records: dict[RoomRecord, None] = {}
-    """Every key and welcome of the room that is in memory, as an ordered set."""
-    members: MemberList = field(default_factory=lambda: MemberList({}))
-    secrets: dict[bytes, bytes] = {}
-    """Older keys that arrived in welcomes, by their SHA-256."""
-    notes: dict[bytes, SeatNote | None] = {}
-    """A cache of the identity of each seat."""
-    people: dict[bytes, SeatNote] = {}
-    """The identities that arrived in welcomes."""
-    opened_welcomes: dict[bytes, dict[EntryId, RoomWelcome]] = {}
-    """The welcomes that contained a topic or rules, by invitation ID."""
-
-    @property
-    def founder(self) -> AuthorKey:
-        """The key of the node that created the room."""
-        return AuthorKey(self.id[:32])
-
-    @property
-    def size(self) -> int:
-        """An estimate of the room's bytes in memory, without its keys."""
-        return ROOM_BYTES + self.founder_bytes + self.usage.used
-
-    def admits(self, signer: bytes, size: int, *, seat: bytes = b"") -> bool:
-        """
-        Return whether to keep a member's record in memory, and remember if not.
-
-        Only the founder and the operators can remove members, so a flood by anyone else
-        never causes their changes to be refused.
-        """
-        if signer == self.founder:
-            return True
-        invitation = self.changes.get(seat)
-        if seat in self.promoted and invitation and invitation.to == signer:
-            fits = self.usage.used_by(signer) + size <= MAX_MEMBER_BYTES // 2
-        else:
-            fits = signer in self.invitees and self.usage.admits(signer, size)
-        self.has_skipped |= not fits
-        return fits
-
-    def charge(self, signer: bytes, item: object, size: int) -> None:
-        """Count a change or an opened welcome toward the room's size."""
-        if signer != self.founder:
-            self.usage.charge(signer, item, size)
-        elif item not in self.founder_items:
-            self.founder_items.add(item)
-            self.founder_bytes += size
-
-    def keys_of(self, seat: Seat) -> dict[RoomRecord, RoomKey]:
-        """Return the keys that a member has published."""
-        return self.keys.get((seat.id, seat.node), {})
-
-    def has_joined(self, seat: Seat) -> bool:
-        """Return whether an invitation was accepted. Joining publishes a key."""
-        has_key = bool(self.keys_of(seat)) or seat.id in self.seats_with_evicted_keys
-        return seat.is_founder or has_key
-
-    def precedence(self, seat: Seat) -> tuple[bool, ...]:
-        """
-        Return a sort key for a user's seats, with the seat in use first.
-
-        An ordinary member cannot displace that seat by inviting the user again.
-        """
-        return not seat.is_founder, not seat.is_operator, not self.has_joined(seat)
-
-
-class ReadableKey(NamedTuple):
-    """A key that this node can decrypt with, and the member it belongs to."""
-
-    room: RoomName
-    cipher: MessageCipher
-    seat: Seat
-
-
 class PrivateRooms:
-    """The private rooms that this node knows of, and the keys that it has for them."""
+    """
+    The private rooms that this node knows of, and the keys that it has for them.
 
-    def __init__(self, cipher: NodeCipher, stored: events.StoredChat) -> None:
-        self.cipher, self._local_key = cipher, cipher.local_key
+    Args:
+        cipher: This node's cipher.
+        stored: The state that was loaded from disk.
+        sender_of: Identifies the senders of messages.
+    """
+
+    def __init__(
+        self, cipher: NodeCipher, stored: events.StoredChat, sender_of: SenderOf
+    ) -> None:
+        self.cipher = cipher
+        self._local_key = cipher.local_key
+        self._sender_of = sender_of
         self.by_name: dict[RoomName, KnownRoom] = {}
-        """The rooms in memory to which a local user has ever been invited."""
+        """The rooms in memory to which a local person has ever been invited."""
         self._rooms: dict[bytes, KnownRoom] = {}
         self._names = {room.id: room.name for room in stored.room_names}
         """The names that have been given out, including those of unloaded rooms."""
@@ -281,20 +160,13 @@ class PrivateRooms:
         self.local_change_bytes = 0
         """The size of the changes that this node has published."""
         self._keys: dict[EntryId, list[RoomKey]] = {}
-        """Keys by the ID they were signed with. A forked feed can have several per
-        ID."""
+        """Keys by the ID they were signed with, which is not unique after a fork."""
         self._key_cache: dict[EntryId, list[ReadableKey]] = {}
         """The recently used keys, decrypted."""
         self._requested_keys = BoundedDict[FeedId, list[int]]()
-        self._removed: dict[FeedId, tuple[int, set[int]]] = {}
-        """For each feed named in a removal, the last entry named and the affected
-        keys."""
         self._dirty_rooms: dict[KnownRoom, bool] = {}
-        """Rooms with new records since ``apply_changes``. True if members may
-        change."""
-        self._stale: dict[FeedId, tuple[set[int], Reread | None]] = {}
-        """By feed, the keys whose messages need a reread, and the step to resume at."""
-        self._rereading: tuple[FeedId, set[int]] | None = None
+        """For each room with new records, whether its members may have changed."""
+        self._rereads = RereadQueue(self._readable_keys, sender_of)
         self._restore(stored)
         self.unpersisted_names = [
             effect
@@ -303,7 +175,7 @@ class PrivateRooms:
         ]
         """Room names that were not yet on disk at startup."""
         if not stored.needs_reread and not self.unpersisted_names:
-            self._stale.clear()
+            self._rereads.clear()
 
     def memory_usage(self) -> list[MemoryUsage]:
         """Return the usage of the budgets for private rooms."""
@@ -355,16 +227,16 @@ class PrivateRooms:
     def _add(
         self, record: RoomRecord, *, is_verified: bool = False, is_local: bool = False
     ) -> RoomRecord | None:
-        if record.kind != ROOM_CHANGE:
+        if record.kind != EntryKind.ROOM_CHANGE:
             return self._add_key(record)
-        change = room_members.decode_change(record.body, is_verified)
+        change = room_members.decode_change(record.body, is_verified=is_verified)
         if change is None:
             return None
         room = self._rooms.get(change.room)
         if room is None and change.to == self._local_key:
             room = self._track(change.room, record.id.author)
             # A room that this process has just created has no earlier records.
-            if not (is_local and change.act == "found"):
+            if not (is_local and change.act is Act.FOUND):
                 room.is_loading = True
                 self._loads[room] = 0
         if room is None:
@@ -380,7 +252,7 @@ class PrivateRooms:
             return None
         envelope = room_key.envelope.for_reader(self._local_key)
         room_key = replace(room_key, envelope=envelope)
-        if record.kind == ROOM_WELCOME and not envelope.keys:
+        if record.kind == EntryKind.ROOM_WELCOME and not envelope.keys:
             return None
         record = record._replace(body=msgpack.encode(room_key))
         author = record.id.author
@@ -394,7 +266,7 @@ class PrivateRooms:
         self._key_records[record] = room_key
         room.key_records[record] = None
         self._dirty_rooms.setdefault(room, False)
-        if record.kind == ROOM_WELCOME:
+        if record.kind == EntryKind.ROOM_WELCOME:
             room.welcomes[record] = room_key
         else:
             room.keys.setdefault((room_key.by, author), {})[record] = room_key
@@ -410,7 +282,11 @@ class PrivateRooms:
         return record
 
     def _budget_for(self, record: RoomRecord) -> Budget[AuthorKey, RoomRecord]:
-        return self._key_budget if record.kind == ROOM_KEY else self._welcome_budget
+        return (
+            self._key_budget
+            if record.kind == EntryKind.ROOM_KEY
+            else self._welcome_budget
+        )
 
     def _add_change(
         self, room: KnownRoom, record: RoomRecord, change: RoomChange
@@ -422,9 +298,8 @@ class PrivateRooms:
             return known  # New members must not depend on a copy in an outsider's feed.
         if not known and not self._admit_change(room, id, change, len(record.body)):
             return record
-        if publisher == self._local_key and not (
-            known and known.id.author == publisher
-        ):
+        is_new_copy = known is None or known.id.author != publisher
+        if publisher == self._local_key and is_new_copy:
             self.local_change_bytes += len(record.body) + RECORD_OVERHEAD_BYTES
         room.records[id] = record
         return record
@@ -443,10 +318,10 @@ class PrivateRooms:
         room.charge(change.author, id, size)
 
         widens_access = False
-        if change.act == "invite":
+        if change.act is Act.INVITE:
             widens_access = change.to not in room.invitees or id in room.promoted
             room.invitees.add(change.to)
-        elif change.act == "op" and change.author == room.founder:
+        elif change.act is Act.OP and change.author == room.founder:
             widens_access = change.to not in room.promoted
             room.promoted.add(change.to)
         if widens_access and room.has_skipped:
@@ -468,13 +343,13 @@ class PrivateRooms:
         room = self._rooms[room_key.room]
         del room.key_records[record]
         room.welcomes.pop(record, None)
-        if record.kind != ROOM_KEY:
+        if record.kind != EntryKind.ROOM_KEY:
             return
         id = record.id
         invitation = room.changes.get(room_key.by)
         if invitation is not None and invitation.to == id.author:
             room.seats_with_evicted_keys.add(room_key.by)
-        owner = room_key.by, id.author
+        owner = (room_key.by, id.author)
         del room.keys[owner][record]
         if not room.keys[owner]:
             del room.keys[owner]
@@ -483,22 +358,13 @@ class PrivateRooms:
         if self._keys[id]:
             return
         del self._keys[id]
-        if id.feed in self._removed:
-            _, seqs = self._removed[id.feed]
-            seqs.discard(id.seq)
-            if not seqs:
-                del self._removed[id.feed]
-        if id.feed in self._stale:
-            seqs, _ = self._stale[id.feed]
-            seqs.discard(id.seq)
-            if not seqs:
-                del self._stale[id.feed]
+        self._rereads.forget_key(id)
 
     # --- Loading and unloading rooms --------------------------------------------------
 
     def _track(self, id: bytes, inviter: AuthorKey) -> KnownRoom:
         """Start keeping a room's records in memory."""
-        room = KnownRoom(id, name=self._names.get(id), inviter=inviter)
+        room = KnownRoom(id=id, name=self._names.get(id), inviter=inviter)
         self._rooms[id] = room
         if room.name is not None:
             self.by_name[room.name] = room
@@ -584,7 +450,8 @@ class PrivateRooms:
     def apply_changes(self) -> list[events.Effect]:
         """Update members and open welcomes in the rooms that have new records."""
         effects: list[events.Effect] = []
-        dirty, self._dirty_rooms = self._dirty_rooms, {}
+        dirty = self._dirty_rooms
+        self._dirty_rooms = {}
         for room, has_changes in dirty.items():
             if room.is_loading or room.id not in self._rooms:
                 continue
@@ -602,78 +469,112 @@ class PrivateRooms:
 
     def _update_members(self, room: KnownRoom) -> list[events.Effect]:
         effects: list[events.Effect] = []
-        before, room.members = room.members.seats, MemberList(room.changes)
-        if room.name is None and (name := self._choose_name(room)):
-            room.name, self.by_name[name], before = name, room, {}
-            if len(self._names) < MAX_ROOM_NAMES:
-                self._names[room.id] = name
-                self._taken_names.add(name)
-            effects.append(RememberRoom(room.id, name))
+        previous_seats = room.members.seats
+        room.members = MemberList(room.changes)
+        name = self._choose_name(room) if room.name is None else None
+        if name is not None:
+            effects.append(self._assign_name(room, name))
+            previous_seats = {}  # No message could be shown while the room had no name.
         for seat in room.members.seats.values():
-            if seat != before.get(seat.id):
+            if seat != previous_seats.get(seat.id):
                 for record, room_key in room.keys_of(seat).items():
                     self._schedule_reread(room, record.id, room_key)
         return effects
+
+    # --- Names ------------------------------------------------------------------------
 
     def _choose_name(self, room: KnownRoom) -> RoomName | None:
         """
         Choose a room's local name, adding a suffix if the name is taken.
 
-        The first room to arrive keeps a name, whatever its date and even after the user
-        leaves it. A message to ``&family`` therefore never goes to a different group.
+        The first room to arrive keeps a name, whatever its date and even after we leave
+        it. A message to ``&family`` therefore never goes to a different group.
         """
-        suffix = sha256(room.id).hexdigest()
-        for seat in room.members.seats.values():
-            if seat.node == self._local_key and (
-                note := self._invitation_note(room, seat)
-            ):
-                with suppress(UsageError):
-                    name = new_private_room_name(note.name)
-                    candidates = [name, f"{name}~{suffix[:4]}", f"{name}~{suffix[:15]}"]
-                    if len(self._names) >= MAX_ROOM_NAMES:
-                        del candidates[:-1]
-                    for candidate in map(RoomName, candidates):
-                        is_taken = candidate in self._taken_names
-                        if not is_taken and candidate not in self.by_name:
-                            return candidate
+        digest = sha256(room.id).hexdigest()
+        suffixes = ["", f"~{digest[:4]}", f"~{digest[:15]}"]
+        if len(self._names) >= MAX_ROOM_NAMES:
+            suffixes = suffixes[-1:]
+        for name in self._names_in_invitations(room):
+            for suffix in suffixes:
+                candidate = RoomName(name + suffix)
+                if candidate not in self._taken_names and candidate not in self.by_name:
+                    return candidate
         return None
 
+    def _names_in_invitations(self, room: KnownRoom) -> Iterator[RoomName]:
+        """Yield the valid names that a room has in the invitations to this node."""
+        for seat in room.members.seats.values():
+            is_local = seat.node == self._local_key
+            note = self._invitation_note(room, seat) if is_local else None
+            if note is not None:
+                with suppress(UsageError):
+                    yield new_private_room_name(note.name)
+
+    def _assign_name(self, room: KnownRoom, name: RoomName) -> RememberRoom:
+        room.name = name
+        self.by_name[name] = room
+        if len(self._names) < MAX_ROOM_NAMES:
+            self._names[room.id] = name
+            self._taken_names.add(name)
+        return RememberRoom(id=room.id, name=name)
+
+    # --- Welcomes and identities ------------------------------------------------------
+
     def _open_welcomes(self, room: KnownRoom) -> None:
-        """Decrypt the pending welcomes, ignoring any that their invitation omits."""
+        """Apply the pending welcomes whose invitations have arrived."""
         secrets: dict[bytes, bytes] = {}
         for record, room_key in list(room.welcomes.items()):
             seat = room.members.seats.get(room_key.by)
             if seat is None:
                 continue
             del room.welcomes[record]
-            author = record.id.author
-            if (seat.node, seat.invitation.author) != (self._local_key, author):
+            welcome = self._admit_welcome(room, seat, record.id, room_key)
+            if welcome is None:
                 continue
-            if sha256(room_key.envelope.box).digest() not in seat.invitation.welcomes:
-                continue
-            _, plaintext = self.cipher.open_envelope(room.id, author, room_key.envelope)
-            welcome = try_decode(plaintext, RoomWelcome)
-            size = RECORD_OVERHEAD_BYTES + WELCOME_EXPANSION * len(plaintext)
-            if welcome is None or not room.admits(
-                author, size, seat=seat.invitation.by
-            ):
-                continue
-            room.charge(author, (record.id, room_key.envelope.sum), size)
             if welcome.topic or welcome.rules:
                 room.opened_welcomes.setdefault(seat.id, {})[record.id] = welcome
             for id, note in welcome.people.items():
                 room.people.setdefault(id, note)
                 room.notes.pop(id, None)
             secrets |= {sha256(key).digest(): key for key in welcome.keys}
+        if secrets:
+            self._add_secrets(room, secrets)
+
+    def _admit_welcome(
+        self, room: KnownRoom, seat: Seat, id: EntryId, room_key: RoomKey
+    ) -> RoomWelcome | None:
+        """Decrypt a welcome, unless its invitation omits it or the room is full."""
+        envelope = room_key.envelope
+        is_from_inviter = id.author == seat.invitation.author
+        is_listed = sha256(envelope.box).digest() in seat.invitation.welcomes
+        if seat.node != self._local_key or not is_from_inviter or not is_listed:
+            return None
+        _, plaintext = self.cipher.open_envelope(room.id, id.author, envelope)
+        welcome = try_decode(plaintext, RoomWelcome)
+        size = RECORD_OVERHEAD_BYTES + WELCOME_EXPANSION * len(plaintext)
+        if welcome is None or not room.admits(id.author, size, seat=seat.invitation.by):
+            return None
+        room.charge(id.author, (id, envelope.sum), size)
+        return welcome
+
+    def _add_secrets(self, room: KnownRoom, secrets: dict[bytes, bytes]) -> None:
+        """Add older keys from a welcome, and reread the messages that they decrypt."""
         room.secrets |= secrets
-        for keys in room.keys.values() if secrets else ():
-            for key_record, key in keys.items():
-                if key.envelope.sum in secrets:
-                    self._schedule_reread(room, key_record.id, key)
+        for keys in room.keys.values():
+            for record, room_key in keys.items():
+                if room_key.envelope.sum in secrets:
+                    self._schedule_reread(room, record.id, room_key)
 
     def _invitation_note(self, room: KnownRoom, seat: Seat) -> SeatNote | None:
-        author, note = seat.invitation.author, seat.invitation.note
-        plaintext = self.cipher.open_envelope(room.id, author, note)[1] if note else b""
+        invitation = seat.invitation
+        if invitation.note is None:
+            return None
+        return self._open_note(room, invitation.author, invitation.note)
+
+    def _open_note(
+        self, room: KnownRoom, author: bytes, envelope: Envelope
+    ) -> SeatNote | None:
+        _, plaintext = self.cipher.open_envelope(room.id, author, envelope)
         return try_decode(plaintext, SeatNote)
 
     def note_of(self, room: KnownRoom, seat: Seat) -> SeatNote | None:
@@ -687,9 +588,8 @@ class PrivateRooms:
             note = self._invitation_note(room, seat) or room.people.get(seat.id)
             keys = room.keys_of(seat)
             if keys and (note is None or seat.node == self._local_key):
-                envelope = next(reversed(keys.values())).envelope
-                _, plaintext = self.cipher.open_envelope(room.id, seat.node, envelope)
-                note = try_decode(plaintext, SeatNote) or note
+                newest_key = next(reversed(keys.values()))
+                note = self._open_note(room, seat.node, newest_key.envelope) or note
             room.notes[seat.id] = note
         return room.notes[seat.id]
 
@@ -703,57 +603,62 @@ class PrivateRooms:
     # --- Messages ---------------------------------------------------------------------
 
     def decrypt_message(self, batch: Batch, seq: int) -> ChatMessage | None:
-        """
-        Decrypt entry ``seq`` of a batch, or return None if that is not possible yet.
-        """
-        key = EntryId(*batch.signed, key_seq(batch.entries()[seq - batch.first].body))
+        """Decrypt entry ``seq`` of a batch, or return None if that is not possible."""
+        key_seq = key_seq_of(batch.entries()[seq - batch.first])
+        if key_seq is None:
+            return None
+        key = _signed_id(batch, key_seq)
         # The cache also remembers missing keys, such as those of other people's rooms.
         is_unknown = key not in self._key_cache and key not in self._keys
         if is_unknown and self._key_budget.usage().overflows:
             self._wanted_keys.put(key, None)
-        return _decrypt_message(self._readable_keys(key), batch, batch.tip, {}, seq)
+        keys = self._readable_keys(key)
+        return decrypt_entry(keys, self._sender_of, batch, batch.tip, {}, seq)
 
     def _readable_keys(self, id: EntryId) -> Sequence[ReadableKey]:
-        found = self._key_cache.get(id)
-        if found is None:
+        if id not in self._key_cache:
             if len(self._key_cache) >= MAX_CACHED_KEYS:
                 self._key_cache.clear()
-            found = self._key_cache[id] = []
-            for room_key in sorted(self._keys.get(id, ()), key=msgpack.encode):
-                room = self._rooms[room_key.room]
-                seat = room.members.seats.get(room_key.by)
-                if room.name is None or seat is None or seat.node != id.author:
-                    continue
-                if secret := self.secret_of(room, id, room_key):
-                    cipher = MessageCipher(secret, id, room_key)
-                    found.append(ReadableKey(room.name, cipher, seat))
-        return found
+            self._key_cache[id] = list(self._decrypt_keys(id))
+        return self._key_cache[id]
+
+    def _decrypt_keys(self, id: EntryId) -> Iterator[ReadableKey]:
+        # After a fork, every node must try the keys in the same order.
+        for room_key in sorted(self._keys.get(id, ()), key=msgpack.encode):
+            room = self._rooms[room_key.room]
+            seat = room.members.seats.get(room_key.by)
+            if room.name is None or seat is None or seat.node != id.author:
+                continue
+            secret = self.secret_of(room, id, room_key)
+            if secret:
+                cipher = MessageCipher(secret, id, room_key)
+                yield ReadableKey(room=PrivateRoom(room.name), cipher=cipher, seat=seat)
 
     def request_missing_keys(
         self, batch: Batch, contiguous_end: int
     ) -> list[BackfillRequest]:
         """
-        Request a batch's missing keys. Its feed is complete up to ``contiguous_end``.
+        Request the keys that a batch needs, ahead of the rest of its feed's history.
+
+        Args:
+            batch: A batch that has just arrived.
+            contiguous_end: The sequence number up to which its feed is complete.
         """
         if contiguous_end >= batch.first or not self.by_name:
             return []  # The common case.
-        wanted = [
-            seq
-            for seq in self._requested_keys.get(batch.feed, ())
-            if seq > contiguous_end
-        ]
-        before = len(wanted)
+        requested = self._requested_keys.get(batch.feed, ())
+        pending = [seq for seq in requested if seq > contiguous_end]
+        requests = []
         for entry in reversed(batch.entries()):
-            seq = key_seq(entry.body) if entry.kind == messages.ROOM_MESSAGE else 0
-            is_missing = (
-                0 < seq < batch.first and EntryId(*batch.signed, seq) not in self._keys
-            )
-            if is_missing and seq not in wanted and len(wanted) < MAX_KEYS_WANTED:
-                wanted = [*wanted, seq]
-                self._requested_keys.put(batch.feed, wanted)
-        return [
-            BackfillRequest((Gap(batch.feed, seq, seq),)) for seq in wanted[before:]
-        ]
+            seq = key_seq_of(entry)
+            if not seq or seq >= batch.first or _signed_id(batch, seq) in self._keys:
+                continue
+            if seq not in pending and len(pending) < MAX_BACKFILLED_KEYS:
+                pending.append(seq)
+                self._requested_keys.put(batch.feed, pending)
+                gap = Gap(feed=batch.feed, first=seq, last=seq)
+                requests.append(BackfillRequest((gap,)))
+        return requests
 
     # --- Rereading stored messages ----------------------------------------------------
 
@@ -761,78 +666,46 @@ class PrivateRooms:
         """Schedule a reread for a key that is new, or whose member's status changed."""
         self._key_cache.pop(id, None)
         seat = room.members.seats.get(room_key.by)
-        if room.name is None or seat is None or seat.node != id.author:
-            return
-        self._restart_reread(id.feed, {id.seq})
-        if ends := [span.last for span in _spans(seat, id.epoch)]:
-            last, keys = self._removed.get(id.feed, (0, set()))
-            keys.add(id.seq)
-            self._removed[id.feed] = max(last, *ends), keys
-
-    def _restart_reread(self, feed: FeedId, keys: set[int]) -> None:
-        known, _ = self._stale.get(feed, (set(), None))
-        known |= keys
-        self._stale[feed] = known, None
+        if room.name is not None and seat is not None and seat.node == id.author:
+            self._rereads.add(id, seat)
 
     def may_validate_removed_messages(self, batch: Batch) -> bool:
-        """
-        Return whether a batch may prove that a removed member's messages are valid.
-        """
-        return (
-            batch.signed in self._removed
-            and batch.first <= self._removed[batch.signed][0]
-        )
+        """Return whether a batch may prove that a removed member's messages count."""
+        return self._rereads.may_validate_removed_messages(batch)
 
     def handle_write_done(self, batch: Batch) -> None:
         """Restart a feed's reread if the persisted batch could change its result."""
-        if self.may_validate_removed_messages(batch):
-            self._restart_reread(batch.signed, self._removed[batch.signed][1])
+        self._rereads.handle_write_done(batch)
 
     @property
     def is_up_to_date(self) -> bool:
         """Whether no stored message is waiting to be decoded again."""
-        return not self._stale and self._rereading is None and not self._loads
+        return self._rereads.is_idle and not self._loads
 
     def next_reread(self, wall_ms: int) -> Reread | None:
-        """Return the next reread step, unless one is in progress. Feeds take turns."""
-        if self._rereading is not None or not self._stale:
-            return None
-        feed = next(iter(self._stale))
-        seqs, in_progress = self._stale.pop(feed)
-        self._rereading = feed, seqs
-        keys = {seq: self._readable_keys(EntryId(*feed, seq)) for seq in sorted(seqs)}
-        read = partial(_decrypt_batch, keys)
-        if in_progress is not None:
-            return replace(in_progress, read=read, wall_ms=wall_ms)
-        seats = {
-            key.seat.id: key.seat for readable in keys.values() for key in readable
-        }
-        spans = {span for seat in seats.values() for span in _spans(seat, feed.epoch)}
-        return Reread(feed, min(seqs), tuple(sorted(spans)), read, wall_ms)
+        """Return the next reread step, unless one is in progress."""
+        return self._rereads.next_step(wall_ms)
 
     def handle_reread_done(self, remaining: Reread | None) -> None:
         """Finish a reread step, and queue what remains of its feed."""
-        if self._rereading is not None and remaining is not None:
-            feed, seqs = self._rereading
-            if feed in self._stale:
-                self._restart_reread(feed, seqs)
-            else:
-                self._stale[feed] = seqs, remaining
-        self._rereading = None
+        self._rereads.handle_step_done(remaining)
 
 
 def records_in(batch: Batch) -> tuple[RoomRecord, ...]:
     """Return the changes, keys and welcomes in a batch."""
+    # A record is permanent. If its author could erase it, a node that received it late
+    # would compute different members.
     return tuple(
-        RoomRecord(EntryId(*batch.signed, seq), entry.kind, entry.body)
+        RoomRecord(id=_signed_id(batch, seq), kind=entry.kind, body=entry.body)
         for seq, entry in enumerate(batch.entries(), batch.first)
-        if entry.kind in (ROOM_CHANGE, ROOM_KEY, ROOM_WELCOME)
+        if entry.kind in RECORD_KINDS and not entry.is_erasable
     )
 
 
 def room_of(record: RoomRecord) -> bytes | None:
     """Return the ID of a record's room, or None if the record is malformed."""
-    body = record.body[SIGNATURE_BYTES:] if record.kind == ROOM_CHANGE else record.body
+    is_signed = record.kind == EntryKind.ROOM_CHANGE
+    body = record.body[SIGNATURE_BYTES:] if is_signed else record.body
     decoded = try_decode(body, _RoomField)
     return decoded.room if decoded else None
 
@@ -850,51 +723,6 @@ def _decoded_size(change: RoomChange) -> int:
     )
 
 
-def _spans(seat: Seat, epoch: int) -> Iterator[room_members.HeldSpan]:
-    return chain.from_iterable(seat.spans_in(epoch))
-
-
-def _decrypt_batch(
-    keys: Mapping[int, Sequence[ReadableKey]], batch: Batch, tip: bytes, chains: Chains
-) -> Iterator[ChatMessage]:
-    """
-    Yield the messages that the keys decrypt. This is safe to call from any thread.
-    """
-    for seq, entry in enumerate(batch.entries(), batch.first):
-        candidates = entry.kind == messages.ROOM_MESSAGE and keys.get(
-            key_seq(entry.body)
-        )
-        if candidates and (
-            message := _decrypt_message(candidates, batch, tip, chains, seq)
-        ):
-            yield message
-
-
-def _decrypt_message(
-    keys: Iterable[ReadableKey], batch: Batch, tip: bytes, chains: Chains, seq: int
-) -> ChatMessage | None:
-    """
-    Decrypt a message. Return None if no key fits or its validity is still unknown.
-    """
-    id, entry = EntryId(*batch.feed, seq), batch.entries()[seq - batch.first]
-    for room, cipher, seat in keys:
-        body = (
-            try_decode(cipher.decrypt(entry.body), MessageBody)
-            if cipher.id.seq < seq
-            else None
-        )
-        if body is None or body.kind not in messages.ROOM_KINDS:
-            continue
-        spans = seat.spans_in(batch.signed.epoch)
-        retained = [
-            room_members.is_in_spans(batch, seq, tip, removal_spans, chains)
-            for removal_spans in spans
-        ]
-        is_allowed = seat.was_operator or body.kind not in OPERATOR_KINDS
-        if not seat.is_valid or not is_allowed or False in retained:
-            return ChatMessage.from_entry(
-                id, entry, room, messages.VOID, MessageBody(body.nick, body.text)
-            )
-        if None not in retained:
-            return ChatMessage.from_entry(id, entry, room, body.kind, body)
-    return None
+def _signed_id(batch: Batch, seq: int) -> EntryId:
+    """Return an ID in the feed that a batch was signed for, even after a fork."""
+    return EntryId(author=batch.signed.author, epoch=batch.signed.epoch, seq=seq)

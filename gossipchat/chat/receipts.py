@@ -16,6 +16,7 @@ from itertools import islice
 from typing import NamedTuple
 
 from gossipchat.chat import events
+from gossipchat.chat.conversation import PrivateRoom
 from gossipchat.chat.events import Effect, Receipt
 from gossipchat.chat.state import ChatState
 from gossipchat.effects import (
@@ -24,7 +25,7 @@ from gossipchat.effects import (
     RequestCompleted,
     RequestRejected,
 )
-from gossipchat.types import AuthorKey, BoundedDict, EntryId, FeedId, NodeName, RoomName
+from gossipchat.types import AuthorKey, BoundedDict, EntryId, FeedId, NodeName
 from gossipchat.wire.datagrams import (
     DatagramMessage,
     ReceiptDatagram,
@@ -39,9 +40,11 @@ spread before receipts compete with it."""
 REPORT_INTERVAL = 1.0
 """Seconds between receipts to authors that keep sending. They are sent together."""
 
-FOLLOW_UP_INTERVAL, FOLLOW_UP_TIMEOUT = 2.0, 30.0
-"""How often, and for how long, members that have not confirmed one of our messages are
-queried, in seconds."""
+FOLLOW_UP_INTERVAL = 2.0
+"""Seconds between queries to the members that have not confirmed our message."""
+
+FOLLOW_UP_TIMEOUT = 30.0
+"""Seconds after which those members are no longer queried."""
 
 MAX_TALLIES = 64
 """Maximum number of tracked local batches, and also of pending receipt requests."""
@@ -51,8 +54,7 @@ MAX_REPORTERS = 64
 hash(author, member) are chosen, so both sides agree without coordinating."""
 
 RESPONSE_TIMEOUTS = (0.3, 0.5, 1.0)
-"""Seconds to wait after each round of queries. After the last, the request
-completes."""
+"""Seconds to wait after each round of queries. The last one ends the request."""
 
 TIMER_SLACK = 1e-6
 """Seconds by which a timer may fire early."""
@@ -62,9 +64,15 @@ class Tally(NamedTuple):
     """The members that have reported on an entry, and whether each of them has it."""
 
     id: EntryId
-    room: RoomName | None
+    room: PrivateRoom | None
+    """If set, only the nodes in this room are counted."""
     has: dict[AuthorKey, bool]
     since: float = 0.0
+
+
+class _Member(NamedTuple):
+    name: NodeName
+    is_reachable: bool
 
 
 class Receipts:
@@ -74,23 +82,21 @@ class Receipts:
     Args:
         state: The shared chat state.
         persisted_up_to: Returns how far a feed is on disk without gaps.
-        room_nodes: Returns the nodes in a private room, or None for any other room.
+        room_nodes: Returns the nodes in a private room.
     """
 
     def __init__(
         self,
         state: ChatState,
         persisted_up_to: Callable[[FeedId], int],
-        room_nodes: Callable[[RoomName | None], frozenset[AuthorKey] | None],
+        room_nodes: Callable[[PrivateRoom], frozenset[AuthorKey]],
     ) -> None:
-        self._state, self._local_key, self._persisted_up_to, self._room_nodes = (
-            state,
-            state.local_key,
-            persisted_up_to,
-            room_nodes,
-        )
-        self._members = {state.local_key: (state.name, True)}
-        """The name and reachability of each member that has not left."""
+        self._state = state
+        self._local_key = state.local_key
+        self._persisted_up_to = persisted_up_to
+        self._room_nodes = room_nodes
+        self._members = {state.local_key: _Member(name=state.name, is_reachable=True)}
+        """The members that have not left."""
         self._counted = lru_cache(maxsize=256)(self._choose_counted)
         self._reports_to = lru_cache(maxsize=256)(self._is_counted)
         self.tallies = BoundedDict[EntryId, Tally](MAX_TALLIES)
@@ -103,50 +109,33 @@ class Receipts:
     def handle_member(self, member: MemberIdentified) -> None:
         """Record that a member has joined, left or changed."""
         if member.left or member.key not in self._members:
-            self._counted.cache_clear()
-            self._reports_to.cache_clear()
-        self._members[member.key] = member.name, member.reachable
+            self._clear_caches()
         if member.left:
-            del self._members[member.key]
+            self._members.pop(member.key, None)
+        else:
+            self._members[member.key] = _Member(
+                name=member.name, is_reachable=member.reachable
+            )
 
     def forget(self, name: NodeName) -> None:
         """Stop counting a member that has been forgotten."""
-        for key, (member_name, _) in list(self._members.items()):
-            if member_name == name and key != self._local_key:
+        for key, member in list(self._members.items()):
+            if member.name == name and key != self._local_key:
                 del self._members[key]
-                self._counted.cache_clear()
-                self._reports_to.cache_clear()
+                self._clear_caches()
 
     def handle_datagram(self, received: DatagramMessage) -> list[Effect]:
         """Respond to a receipt query, or tally a receipt."""
-        sender, datagram = received.sender, received.datagram
+        sender = received.sender
+        datagram = received.datagram
         if isinstance(datagram, ReceiptQueryDatagram):
+            return [self._send_receipt(sender, datagram.feed)]
+        if isinstance(datagram, ReceiptDatagram):
             return [
-                SendDatagram(
-                    sender,
-                    ReceiptDatagram(
-                        datagram.feed, self._persisted_up_to(datagram.feed)
-                    ),
-                )
+                *self._update_tallies(sender, datagram),
+                *self._update_requests(sender, datagram),
             ]
-        effects: list[Effect] = []
-        if not isinstance(datagram, ReceiptDatagram):
-            return effects
-        for id, tally in self.tallies.items():
-            if (
-                sender not in tally.has
-                and id.seq <= datagram.end
-                and id.feed == datagram.feed
-            ):
-                tally.has[sender] = True
-                effects.append(Notify(events.ReceiptChanged(id, self._receipt(tally))))
-        for request_id, tally in list(self.pending_requests.items()):
-            if sender not in tally.has and tally.id.feed == datagram.feed:
-                tally.has[sender] = tally.id.seq <= datagram.end
-                effects += (
-                    [] if self._unresponsive(tally) else self._respond(request_id)
-                )
-        return effects
+        return []
 
     # --- Sending receipts for remote messages -----------------------------------------
 
@@ -155,65 +144,79 @@ class Receipts:
         for feed in feeds:
             if feed.author in self._members and self._reports_to(feed.author):
                 self._unreported[feed.author] = feed
-        has_new = not self._reported.issuperset(self._unreported)
-        return (
-            self._state.call_later(FIRST_REPORT_DELAY, self._report) if has_new else []
-        )
+        if self._reported.issuperset(self._unreported):
+            return []  # These authors wait for the end of the interval.
+        return self._state.call_later(FIRST_REPORT_DELAY, self._report)
 
-    def _report(self, interval_is_over: bool = False) -> list[Effect]:
-        if interval_is_over:
-            self._reported.clear()
+    def _report(self) -> list[Effect]:
+        """Send the receipts that are owed, at most one per author and interval."""
         due = [author for author in self._unreported if author not in self._reported]
+        if not due:
+            return []
         self._reported.update(due)
-        effects = (
-            self._state.call_later(REPORT_INTERVAL, self._report, True) if due else []
-        )
-        for feed in map(self._unreported.pop, due):
-            effects.append(
-                SendDatagram(
-                    feed.author, ReceiptDatagram(feed, self._persisted_up_to(feed))
-                )
-            )
+        effects = self._state.call_later(REPORT_INTERVAL, self._end_interval)
+        for author in due:
+            effects.append(self._send_receipt(author, self._unreported.pop(author)))
         return effects
+
+    def _end_interval(self) -> list[Effect]:
+        self._reported.clear()
+        return self._report()
+
+    def _send_receipt(self, to: AuthorKey, feed: FeedId) -> SendDatagram:
+        receipt = ReceiptDatagram(feed=feed, end=self._persisted_up_to(feed))
+        return SendDatagram(to, receipt)
 
     # --- Tracking local messages ------------------------------------------------------
 
-    def track(self, id: EntryId, room: RoomName | None) -> list[Effect]:
-        """
-        Track receipts for a batch's last entry in a private room, or outside of any.
-        """
+    def track(self, id: EntryId, room: PrivateRoom | None) -> list[Effect]:
+        """Track a batch's last entry in a private room, or its last outside of any."""
         if len(self._members) == 1:
             return []
-        tally = Tally(id, room, {self._local_key: True}, self._state.now)
+        tally = Tally(
+            id=id, room=room, has={self._local_key: True}, since=self._state.now
+        )
         self.tallies.put(id, tally)
-        notification = Notify(events.ReceiptChanged(id, self._receipt(tally)))
-        return [
-            notification,
-            *self._state.call_later(FOLLOW_UP_INTERVAL, self._follow_up),
-        ]
+        timer = self._state.call_later(FOLLOW_UP_INTERVAL, self._follow_up)
+        return [self._notify(tally), *timer]
+
+    def _update_tallies(
+        self, sender: AuthorKey, receipt: ReceiptDatagram
+    ) -> list[Effect]:
+        effects: list[Effect] = []
+        for id, tally in self.tallies.items():
+            if sender in tally.has:
+                continue
+            if id.seq <= receipt.end and id.feed == receipt.feed:
+                tally.has[sender] = True
+                effects.append(self._notify(tally))
+        return effects
 
     def _follow_up(self) -> list[Effect]:
         """Drop finished tallies, and query the members that have not confirmed yet."""
-        unconfirmed, now = {}, self._state.now
+        now = self._state.now
+        overdue = []
         for id, tally in list(self.tallies.items()):
-            if now >= tally.since + FOLLOW_UP_TIMEOUT or not (
-                unresponsive := self._unresponsive(tally)
-            ):
+            if now >= tally.since + FOLLOW_UP_TIMEOUT or not self._unresponsive(tally):
                 del self.tallies[id]
             elif now + TIMER_SLACK >= tally.since + FOLLOW_UP_INTERVAL:
-                unconfirmed[tally.room], newest = (
-                    unresponsive,
-                    ReceiptQueryDatagram(id.feed, id.seq),
-                )
+                overdue.append(tally)
+
+        # Receipts are cumulative, so only the newest tally of each room matters, and
+        # one query per member covers all rooms.
+        newest_by_room = {tally.room: tally for tally in overdue}
         recipients = dict.fromkeys(
-            key for unresponsive in unconfirmed.values() for key in unresponsive
+            key
+            for tally in newest_by_room.values()
+            for key in self._unresponsive(tally)
         )
-        timer = (
-            self._state.call_later(FOLLOW_UP_INTERVAL, self._follow_up)
-            if self.tallies
-            else []
-        )
-        return [*(SendDatagram(key, newest) for key in recipients), *timer]
+        effects: list[Effect] = [_query(key, overdue[-1].id) for key in recipients]
+        if self.tallies:
+            effects += self._state.call_later(FOLLOW_UP_INTERVAL, self._follow_up)
+        return effects
+
+    def _notify(self, tally: Tally) -> Notify:
+        return Notify(events.ReceiptChanged(id=tally.id, receipt=self._receipt(tally)))
 
     # --- Receipt requests -------------------------------------------------------------
 
@@ -224,36 +227,46 @@ class Receipts:
             return [RequestRejected(request.request_id, reason)]
         is_here = self._persisted_up_to(request.id.feed) >= request.id.seq
         self.pending_requests[request.request_id] = Tally(
-            request.id, request.room, {self._local_key: is_here}
+            id=request.id, room=request.room, has={self._local_key: is_here}
         )
-        return self._poll_unresponsive(request.request_id, 0)
+        return self._poll_unresponsive(request.request_id, attempts=0)
 
     def _poll_unresponsive(self, request_id: Hashable, attempts: int) -> list[Effect]:
         """Query the members that have not responded, or finish without them."""
         tally = self.pending_requests.get(request_id)
         if tally is None:
             return []
-        if attempts == len(RESPONSE_TIMEOUTS) or not (
-            unresponsive := self._unresponsive(tally)
-        ):
-            return self._respond(request_id)
-        query = ReceiptQueryDatagram(tally.id.feed, tally.id.seq)
+        unresponsive = self._unresponsive(tally)
+        if not unresponsive or attempts == len(RESPONSE_TIMEOUTS):
+            return [self._respond(request_id)]
         timer = self._state.call_later(
             RESPONSE_TIMEOUTS[attempts],
             self._poll_unresponsive,
             request_id,
             attempts + 1,
         )
-        return [*(SendDatagram(key, query) for key in unresponsive), *timer]
+        return [*(_query(key, tally.id) for key in unresponsive), *timer]
 
-    def _respond(self, request_id: Hashable) -> list[Effect]:
-        return [
-            RequestCompleted(
-                request_id, self._receipt(self.pending_requests.pop(request_id))
-            )
-        ]
+    def _update_requests(
+        self, sender: AuthorKey, receipt: ReceiptDatagram
+    ) -> list[Effect]:
+        effects: list[Effect] = []
+        for request_id, tally in list(self.pending_requests.items()):
+            if sender not in tally.has and tally.id.feed == receipt.feed:
+                tally.has[sender] = tally.id.seq <= receipt.end
+                if not self._unresponsive(tally):
+                    effects.append(self._respond(request_id))
+        return effects
+
+    def _respond(self, request_id: Hashable) -> RequestCompleted:
+        tally = self.pending_requests.pop(request_id)
+        return RequestCompleted(request_id, self._receipt(tally))
 
     # --- Choosing the members to count ------------------------------------------------
+
+    def _clear_caches(self) -> None:
+        self._counted.cache_clear()
+        self._reports_to.cache_clear()
 
     def _choose_counted(self, author: AuthorKey) -> list[AuthorKey]:
         """Return the members that report to an author, plus the author if a member."""
@@ -280,22 +293,32 @@ class Receipts:
         )
         return len(list(islice(preferred, MAX_REPORTERS))) < MAX_REPORTERS
 
+    def _counted_in(self, tally: Tally) -> list[AuthorKey]:
+        if tally.room is None:
+            return self._counted(tally.id.author)
+        return sorted(self._room_nodes(tally.room))
+
     def _unresponsive(self, tally: Tally) -> list[AuthorKey]:
         """Return the counted members that are reachable but have not reported."""
-        room_nodes = self._room_nodes(tally.room)
-        counted = (
-            self._counted(tally.id.author) if room_nodes is None else sorted(room_nodes)
-        )
-        keys = (key for key in counted if key not in tally.has and key in self._members)
-        return [key for key in keys if self._members[key][1]]
+        silent = (key for key in self._counted_in(tally) if key not in tally.has)
+        members = self._members
+        return [key for key in silent if key in members and members[key].is_reachable]
 
     def _receipt(self, tally: Tally) -> Receipt:
-        room_nodes = self._room_nodes(tally.room)
-        counted = self._counted(tally.id.author) if room_nodes is None else room_nodes
+        counted = self._counted_in(tally)
         have = filter(tally.has.get, counted)
-        names = [self._members[key][0] for key in have if key in self._members]
-        if room_nodes is None:
-            return Receipt(tuple(names), len(counted), len(self._members))
+        names = [self._members[key].name for key in have if key in self._members]
+        if tally.room is None:
+            return Receipt(
+                have=tuple(names), of=len(counted), members=len(self._members)
+            )
         return Receipt(
-            tuple(sorted(names)), len(room_nodes), len(room_nodes), tally.room
+            have=tuple(sorted(names)),
+            of=len(counted),
+            members=len(counted),
+            room=tally.room.name,
         )
+
+
+def _query(to: AuthorKey, id: EntryId) -> SendDatagram:
+    return SendDatagram(to, ReceiptQueryDatagram(id.feed, id.seq))

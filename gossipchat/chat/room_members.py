@@ -20,21 +20,25 @@ entries with old sequence numbers and dates.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
+from enum import StrEnum
 from functools import cached_property
 from hashlib import sha256
 from itertools import islice
-from typing import Literal, NamedTuple
+from typing import Annotated, NamedTuple
 
-from msgspec import Struct, field, msgpack
+from msgspec import Meta, Struct, field, msgpack
 
 from gossipchat.chat.encryption import Envelope, RoomId
-from gossipchat.chat.messages import Bytes32, Seq, Unsigned, try_decode
+from gossipchat.chat.entries import Bytes32, Unsigned, try_decode
 from gossipchat.log.batch import SIGNATURE_BYTES, Batch, is_valid_signature
+from gossipchat.log.entry import MAX_SEQ
 from gossipchat.log.feed import CHANGE_DOMAIN, Author
 from gossipchat.types import AuthorKey
 
 MAX_MEMBERS = 100
+
 TIP_BYTES = 16
+"""Length of the hash prefix that identifies the end of a span."""
 
 MAX_CHANGE_BYTES = 32_000
 """Maximum size of a change. It leaves room for the entry of any member who republishes
@@ -47,20 +51,37 @@ of the member's messages is checked against all of them."""
 MAX_SPANS = 64
 """Maximum number of spans per epoch in a removal. An unforked feed has far fewer."""
 
-Act = Literal["found", "invite", "op", "deop", "remove", "leave"]
+_Seq = Annotated[int, Meta(ge=1, le=MAX_SEQ)]
+
+
+class Act(StrEnum):
+    """What a ``RoomChange`` does."""
+
+    FOUND = "found"
+    """Create the room, and the founder's seat."""
+    INVITE = "invite"
+    """Create a seat."""
+    OP = "op"
+    """Make a member an operator. The change's ID identifies that *rank*."""
+    DEOP = "deop"
+    """End a rank."""
+    REMOVE = "remove"
+    """End another member's seat."""
+    LEAVE = "leave"
+    """End the author's own seat."""
 
 
 class HeldSpan(NamedTuple):
     """A range of consecutive entries of one epoch that a node holds."""
 
     epoch: int
-    first: Seq
-    last: Seq
+    first: _Seq
+    last: _Seq
     tip: bytes
     """A prefix of the last entry's hash. Empty if retention has deleted the entries."""
 
 
-class RoomChange(Struct, frozen=True, omit_defaults=True):
+class RoomChange(Struct, frozen=True, kw_only=True, omit_defaults=True):
     """
     A change to the members or operators of a private room.
 
@@ -82,8 +103,7 @@ class RoomChange(Struct, frozen=True, omit_defaults=True):
     rank: bytes = b""
     """In a removal, the ID of the ``op`` that made its author an operator."""
     note: Envelope | None = None
-    """In ``found`` and ``invite``, the encrypted names of the room and the new
-    member."""
+    """In ``found`` and ``invite``, the encrypted ``SeatNote``."""
     kept: tuple[Bytes32, ...] = ()
     """In a change that ends a seat or rank, that member's changes that remain valid."""
     spans: tuple[HeldSpan, ...] = ()
@@ -103,12 +123,13 @@ def change_id(body: bytes) -> bytes:
     return sha256(body[SIGNATURE_BYTES:]).digest()
 
 
-def decode_change(body: bytes, is_verified: bool = False) -> RoomChange | None:
-    """
-    Decode a change, or return None if it is malformed or its signature is invalid.
-    """
-    signature, packed = body[:SIGNATURE_BYTES], body[SIGNATURE_BYTES:]
-    change = try_decode(packed, RoomChange) if len(body) <= MAX_CHANGE_BYTES else None
+def decode_change(body: bytes, *, is_verified: bool = False) -> RoomChange | None:
+    """Decode a change, or return None if it is malformed or has a bad signature."""
+    if len(body) > MAX_CHANGE_BYTES:
+        return None
+    signature = body[:SIGNATURE_BYTES]
+    packed = body[SIGNATURE_BYTES:]
+    change = try_decode(packed, RoomChange)
     if change is None or is_verified:
         return change
     is_authentic = is_valid_signature(change.author, signature, CHANGE_DOMAIN + packed)
@@ -136,7 +157,7 @@ class Seat(Struct, dict=True):
     @property
     def is_founder(self) -> bool:
         """Whether this member created the room."""
-        return self.invitation.act == "found"
+        return self.invitation.act is Act.FOUND
 
     @property
     def is_operator(self) -> bool:
@@ -150,10 +171,11 @@ class Seat(Struct, dict=True):
 
     def spans_in(self, epoch: int) -> list[list[HeldSpan]]:
         """Return, for each removal, the spans of an epoch that it retains."""
-        return [spans.get(epoch, [])[:MAX_SPANS] for spans in self._spans]
+        return [spans.get(epoch, [])[:MAX_SPANS] for spans in self._spans_by_epoch]
 
     @cached_property
-    def _spans(self) -> list[dict[int, list[HeldSpan]]]:
+    def _spans_by_epoch(self) -> list[dict[int, list[HeldSpan]]]:
+        """Group the spans of each removal, because every message looks them up."""
         found: list[dict[int, list[HeldSpan]]] = [{} for _ in self.removals]
         for by_epoch, removal in zip(found, self.removals, strict=True):
             for span in removal.spans:
@@ -167,102 +189,121 @@ class Seat(Struct, dict=True):
         return self.is_operator
 
 
+class _Rank(NamedTuple):
+    """The operator status that one ``op`` change granted."""
+
+    holder: Seat
+    endings: list[RoomChange]
+    """The founder's ``deop`` changes for it. The rank is in force if there are none."""
+
+
 class MemberList:
-    """The members that result from a room's changes, which are given by ID."""
+    """
+    The members that result from a room's changes, which are given by ID.
+
+    Attributes:
+        seats: Every seat that traces back to the founder, including void and ended
+            ones. Each comes after its inviter's.
+        members: The seats that are valid and have not ended.
+        nodes: The nodes of those seats.
+        not_removed: The seats that are the subject of a void removal.
+        key_generation: Members create new keys whenever this value changes. It includes
+            the number of seats, because someone who joined and left in the meantime may
+            have received the current key along with the history.
+    """
 
     def __init__(self, changes: Mapping[bytes, RoomChange]) -> None:
-        self._changes_by_actor: dict[
-            tuple[bytes, bytes, Act], dict[bytes, RoomChange]
-        ] = {}
-        for id, change in sorted(
-            changes.items(), key=lambda item: (item[1].hlc, item[0])
-        ):
-            self._changes_by_actor.setdefault(
-                (change.by, change.author, change.act), {}
-            )[id] = change
+        self._by_actor: dict[tuple[bytes, bytes, Act], dict[bytes, RoomChange]] = {}
+        for id in sorted(changes, key=lambda id: (changes[id].hlc, id)):
+            change = changes[id]
+            actor = (change.by, change.author, change.act)
+            self._by_actor.setdefault(actor, {})[id] = change
+        self._ranks: dict[bytes, _Rank] = {}
         self.seats = {seat.id: seat for seat in self._build_seats(changes)}
-        """Every seat that traces back to the founder, including void and ended ones."""
         self.not_removed: list[Seat] = []
-        """The seats that are the subject of a void removal."""
-        self._ranks: dict[bytes, tuple[Seat, list[RoomChange]]] = {}
-        """For each ``op``, the seat that it promoted and the changes that revoked
-        it."""
+
         self._apply_founder()
         self._apply_operators()
         self._apply_members()
+
         self.members = [seat for seat in self.seats.values() if seat.is_member]
         self.nodes = frozenset(seat.node for seat in self.members)
-        self.key_generation = len(self.seats), tuple(seat.id for seat in self.members)
-        """Members create new keys whenever this value changes. It includes the number
-        of seats, because someone who joined and left in the meantime may have received
-        the current key along with the history."""
+        self.key_generation = (len(self.seats), tuple(seat.id for seat in self.members))
 
     def required_changes(self) -> Iterator[bytes]:
         """Yield the IDs of the changes that another node needs to compute this list."""
         for seat in self.seats.values():
             yield seat.id
-            yield from (id for id, _ in islice(self.changes_by(seat, "leave"), 1))
+            for id, _ in islice(self.changes_by(seat, Act.LEAVE), 1):
+                yield id
             if seat.was_operator:
-                yield from (
-                    id for id, _ in self.changes_by(seat, "op", "deop", "remove")
-                )
+                for id, _ in self.changes_by(seat, Act.OP, Act.DEOP, Act.REMOVE):
+                    yield id
 
     def changes_by(self, seat: Seat, *acts: Act) -> Iterator[tuple[bytes, RoomChange]]:
         """Yield the changes that a seat's node signed for it, grouped by act."""
         for act in acts:
-            yield from self._changes_by_actor.get((seat.id, seat.node, act), {}).items()
+            yield from self._by_actor.get((seat.id, seat.node, act), {}).items()
 
     def _build_seats(self, changes: Mapping[bytes, RoomChange]) -> list[Seat]:
-        """Create the seats, ordered so that each comes after its inviter's."""
         seats = [
-            Seat(id, change, is_valid=True, was_operator=True)
+            Seat(id=id, invitation=change, is_valid=True, was_operator=True)
             for id, change in sorted(changes.items())
-            if change.act == "found" and change.author == change.to == change.room[:32]
+            # A room's ID starts with the key of the only node that can found it.
+            if change.act is Act.FOUND
+            and change.author == change.to == change.room[:32]
         ]
-        for seat in seats:  # The list grows during the loop.
-            seats.extend(Seat(*item) for item in self.changes_by(seat, "invite"))
+        for inviter in seats:  # The list grows during the loop.
+            for id, change in self.changes_by(inviter, Act.INVITE):
+                seats.append(Seat(id=id, invitation=change))
         return seats
 
     def _apply_founder(self) -> None:
-        for founder in [seat for seat in self.seats.values() if seat.is_founder]:
-            for id, change in self.changes_by(founder, "op", "deop", "remove"):
+        """Apply rule 1: every change by the founder is valid."""
+        founders = [seat for seat in self.seats.values() if seat.is_founder]
+        for founder in founders:
+            for id, change in self.changes_by(founder, Act.OP, Act.DEOP, Act.REMOVE):
                 seat = self.seats.get(change.to)
-                if change.act == "deop" and change.to in self._ranks:
-                    _add_removal(self._ranks[change.to][1], change)
-                elif change.act == "op" and seat:
-                    seat.is_valid = seat.was_operator = True
-                    self._ranks[id] = seat, []
-                elif change.act == "remove" and seat and not seat.is_founder:
-                    _add_removal(seat.removals, change)
+                if change.act is Act.DEOP and change.to in self._ranks:
+                    _add_ending(self._ranks[change.to].endings, change)
+                elif change.act is Act.OP and seat:
+                    seat.is_valid = True
+                    seat.was_operator = True
+                    self._ranks[id] = _Rank(holder=seat, endings=[])
+                elif change.act is Act.REMOVE and seat and not seat.is_founder:
+                    _add_ending(seat.removals, change)
+        for id, rank in self._ranks.items():
+            if not rank.endings:
+                rank.holder.ranks.append(id)
 
     def _apply_operators(self) -> None:
-        for rank, (operator, endings) in self._ranks.items():
-            if not endings:
-                operator.ranks.append(rank)
-        for operator in [seat for seat in self.seats.values() if seat.was_operator]:
-            for id, change in self.changes_by(operator, "remove"):
+        """Apply rule 2: a removal counts unless the founder has overruled it."""
+        operators = [seat for seat in self.seats.values() if seat.was_operator]
+        for operator in operators:
+            for id, change in self.changes_by(operator, Act.REMOVE):
                 seat = self.seats.get(change.to)
-                holder, endings = self._ranks.get(change.rank, (None, []))
-                if seat is None or seat.is_founder or holder is not operator:
+                rank = self._ranks.get(change.rank)
+                if rank is None or rank.holder is not operator:
                     continue
-                if not seat.was_operator and _is_retained(
-                    id, endings + operator.removals
-                ):
-                    _add_removal(seat.removals, change)
+                if seat is None or seat.is_founder:
+                    continue
+                is_retained = _is_retained(id, rank.endings + operator.removals)
+                if is_retained and not seat.was_operator:
+                    _add_ending(seat.removals, change)
                 else:
                     self.not_removed.append(seat)
 
     def _apply_members(self) -> None:
+        """Apply rule 3: an invitation counts if its author's removals retain it."""
         for seat in self.seats.values():
-            seat.leaves = [change for _, change in self.changes_by(seat, "leave")]
+            seat.leaves = [change for _, change in self.changes_by(seat, Act.LEAVE)]
             if not seat.is_valid:
                 inviter = self.seats[seat.invitation.by]
-                seat.is_valid = inviter.is_valid and _is_retained(
-                    seat.id, inviter.removals
-                )
+                is_retained = _is_retained(seat.id, inviter.removals)
+                seat.is_valid = inviter.is_valid and is_retained
 
 
-def _add_removal(endings: list[RoomChange], ending: RoomChange) -> None:
+def _add_ending(endings: list[RoomChange], ending: RoomChange) -> None:
     if len(endings) < MAX_REMOVALS_PER_SEAT:
         endings.append(ending)
 
@@ -294,12 +335,15 @@ def chain_of(span: HeldSpan, batches: Iterable[tuple[int, bytes, bytes]]) -> Has
         batches: The first sequence number, previous hash and last hash of each stored
             batch in the span, from any branch, in descending order.
     """
-    tips, lowest, wanted = set(), span.last + 1, span.tip
+    tips = set()
+    lowest = span.last + 1
+    wanted = span.tip
     for first, prev, tip in batches:
         if wanted in (tip, tip[:TIP_BYTES]):
             tips.add(tip)
-            lowest, wanted = first, prev
-    return HashChain(frozenset(tips), lowest)
+            lowest = first
+            wanted = prev
+    return HashChain(tips=frozenset(tips), first=lowest)
 
 
 def is_in_spans(

@@ -13,7 +13,7 @@ from gossipchat.chat.events import (
     RoomRecord,
     StoredRoom,
 )
-from gossipchat.chat.private_rooms import RECORD_OVERHEAD_BYTES
+from gossipchat.chat.known_room import RECORD_OVERHEAD_BYTES
 from gossipchat.memory import KIB, MIB
 from gossipchat.store.database import to_signed, to_unsigned
 from gossipchat.types import AuthorKey, EntryId

@@ -1,0 +1,110 @@
+"""
+Decrypt the messages of private rooms, and decide whether each of them is valid.
+
+These functions change nothing, so the store can call them from its own thread.
+"""
+
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+from gossipchat.chat.bodies import Archive, Hide, Kick, ModeChanges, Void
+from gossipchat.chat.conversation import PrivateRoom
+from gossipchat.chat.decoding import build_message, decode_payload
+from gossipchat.chat.encryption import MessageCipher, key_seq
+from gossipchat.chat.entries import EntryKind, MessagePayload
+from gossipchat.chat.message import ChatMessage
+from gossipchat.chat.room_members import Chains, Seat, is_in_spans
+from gossipchat.identity.person import AccountId, PersonId
+from gossipchat.log.batch import Batch
+from gossipchat.log.entry import Entry
+from gossipchat.types import AuthorKey, EntryId
+
+OperatorBody = ModeChanges | Kick | Hide | Archive
+"""The messages that are void unless their author is, or was, an operator."""
+
+SenderOf = Callable[[AuthorKey, AccountId], PersonId]
+"""Returns the person on whose behalf a device wrote. It must be thread-safe."""
+
+
+class ReadableKey(NamedTuple):
+    """A key that this node can decrypt with, and the member it belongs to."""
+
+    room: PrivateRoom
+    cipher: MessageCipher
+    seat: Seat
+
+
+def key_seq_of(entry: Entry) -> int | None:
+    """Return the sequence number of the key that an entry needs, if it needs one."""
+    is_encrypted = entry.kind == EntryKind.ROOM_MESSAGE and not entry.is_erased
+    return key_seq(entry.body) if is_encrypted else None
+
+
+def decrypt_batch(
+    keys: Mapping[int, Sequence[ReadableKey]],
+    sender_of: SenderOf,
+    batch: Batch,
+    tip: bytes,
+    chains: Chains,
+) -> Iterator[ChatMessage]:
+    """
+    Yield the messages in a batch that some keys decrypt.
+
+    Args:
+        keys: The candidate keys for each sequence number in the batch's feed.
+        sender_of: Identifies the senders.
+        batch: The batch.
+        tip: The hash of the batch's last entry.
+        chains: The hash chains of the spans that removals of the author retain.
+    """
+    for seq, entry in enumerate(batch.entries(), batch.first):
+        needed = key_seq_of(entry)
+        if needed is not None and needed in keys:
+            message = decrypt_entry(keys[needed], sender_of, batch, tip, chains, seq)
+            if message is not None:
+                yield message
+
+
+def decrypt_entry(
+    keys: Iterable[ReadableKey],
+    sender_of: SenderOf,
+    batch: Batch,
+    tip: bytes,
+    chains: Chains,
+    seq: int,
+) -> ChatMessage | None:
+    """Decrypt an entry, or return None if no key fits or its validity is unknown."""
+    entry = batch.entries()[seq - batch.first]
+    for room, cipher, seat in keys:
+        if cipher.id.seq >= seq:
+            continue  # A key must be published before it is used.
+        payload = decode_payload(cipher.decrypt(entry.body))
+        if payload is None:
+            continue
+        verdicts = [
+            is_in_spans(batch, seq, tip, spans, chains)
+            for spans in seat.spans_in(batch.signed.epoch)
+        ]
+        is_void = not _may_send(seat, payload) or False in verdicts
+        if not is_void and None in verdicts:
+            continue
+        message = build_message(
+            EntryId(author=batch.feed.author, epoch=batch.feed.epoch, seq=seq),
+            entry,
+            payload,
+            conversation=room,
+            sender=sender_of(batch.feed.author, payload.account),
+        )
+        return _voided(message) if is_void else message
+    return None
+
+
+def _may_send(seat: Seat, payload: MessagePayload) -> bool:
+    needs_operator = isinstance(payload.body, OperatorBody)
+    return seat.is_valid and (seat.was_operator or not needs_operator)
+
+
+def _voided(message: ChatMessage) -> ChatMessage:
+    return replace(message, body=Void(), formatting=None, tags="", token=None)

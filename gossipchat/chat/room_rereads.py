@@ -1,0 +1,142 @@
+"""
+Keep track of the stored messages that have to be decoded again.
+
+A message of a private room can decode differently once its key arrives, or once its
+author's invitation or removal does. The store then *rereads* that part of the feed, one
+step at a time.
+"""
+
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from functools import partial
+from itertools import chain
+
+from msgspec import Struct, field
+from msgspec.structs import replace
+
+from gossipchat.chat.events import Reread
+from gossipchat.chat.room_decryption import ReadableKey, SenderOf, decrypt_batch
+from gossipchat.chat.room_members import HeldSpan, Seat
+from gossipchat.log.batch import Batch
+from gossipchat.types import EntryId, FeedId
+
+
+class _StaleFeed(Struct, kw_only=True):
+    """The keys in a feed whose messages need a reread, by sequence number."""
+
+    keys: set[int] = field(default_factory=set)
+    next_step: Reread | None = None
+    """The step to resume at, or None to start from the first key."""
+
+
+class _RemovedFeed(Struct, kw_only=True):
+    """A feed that is named in a removal."""
+
+    keys: set[int] = field(default_factory=set)
+    """The keys of the removed member, by sequence number."""
+    last: int = 0
+    """The last entry that a removal retains."""
+
+
+class RereadQueue:
+    """
+    The feeds that are waiting for a reread. They take turns, one step each.
+
+    Args:
+        readable_keys: Returns the usable keys that were published with an ID.
+        sender_of: Identifies the senders of the messages.
+    """
+
+    def __init__(
+        self,
+        readable_keys: Callable[[EntryId], Sequence[ReadableKey]],
+        sender_of: SenderOf,
+    ) -> None:
+        self._readable_keys = readable_keys
+        self._sender_of = sender_of
+        self._stale: dict[FeedId, _StaleFeed] = {}
+        self._removed: dict[FeedId, _RemovedFeed] = {}
+        self._in_progress: tuple[FeedId, set[int]] | None = None
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether no reread is waiting or in progress."""
+        return not self._stale and self._in_progress is None
+
+    def add(self, key: EntryId, seat: Seat) -> None:
+        """Schedule a reread of the messages that a member encrypted with a key."""
+        self._restart(key.feed, [key.seq])
+        ends = [span.last for span in _retained_spans(seat, key.epoch)]
+        if ends:
+            removed = self._removed.setdefault(key.feed, _RemovedFeed())
+            removed.keys.add(key.seq)
+            removed.last = max(removed.last, *ends)
+
+    def forget_key(self, key: EntryId) -> None:
+        """Drop the work for a key that is no longer in memory."""
+        for table in (self._removed, self._stale):
+            if key.feed in table:
+                table[key.feed].keys.discard(key.seq)
+                if not table[key.feed].keys:
+                    del table[key.feed]
+
+    def clear(self) -> None:
+        """Drop the waiting rereads, because the store is known to be up to date."""
+        self._stale.clear()
+
+    def may_validate_removed_messages(self, batch: Batch) -> bool:
+        """Return whether a batch may prove that a removed member's messages count."""
+        removed = self._removed.get(batch.signed)
+        return removed is not None and batch.first <= removed.last
+
+    def handle_write_done(self, batch: Batch) -> None:
+        """Restart a feed's reread if the persisted batch could change its result."""
+        if self.may_validate_removed_messages(batch):
+            self._restart(batch.signed, self._removed[batch.signed].keys)
+
+    def next_step(self, wall_ms: int) -> Reread | None:
+        """Return the next step, unless one is in progress."""
+        if self._in_progress is not None or not self._stale:
+            return None
+        feed = next(iter(self._stale))
+        stale = self._stale.pop(feed)
+        self._in_progress = (feed, stale.keys)
+        keys = {
+            seq: self._readable_keys(
+                EntryId(author=feed.author, epoch=feed.epoch, seq=seq)
+            )
+            for seq in sorted(stale.keys)
+        }
+        read = partial(decrypt_batch, keys, self._sender_of)
+        if stale.next_step is not None:
+            return replace(stale.next_step, read=read, wall_ms=wall_ms)
+
+        seats = {key.seat.id: key.seat for key in chain.from_iterable(keys.values())}
+        spans: set[HeldSpan] = set()
+        for seat in seats.values():
+            spans.update(_retained_spans(seat, feed.epoch))
+        return Reread(
+            feed=feed,
+            first=min(stale.keys),
+            spans=tuple(sorted(spans)),
+            read=read,
+            wall_ms=wall_ms,
+        )
+
+    def handle_step_done(self, remaining: Reread | None) -> None:
+        """Finish a step, and queue what remains of its feed."""
+        if self._in_progress is not None and remaining is not None:
+            feed, keys = self._in_progress
+            if feed in self._stale:
+                self._restart(feed, keys)  # The feed became stale again meanwhile.
+            else:
+                self._stale[feed] = _StaleFeed(keys=keys, next_step=remaining)
+        self._in_progress = None
+
+    def _restart(self, feed: FeedId, keys: Iterable[int]) -> None:
+        stale = self._stale.setdefault(feed, _StaleFeed())
+        stale.keys.update(keys)
+        stale.next_step = None
+
+
+def _retained_spans(seat: Seat, epoch: int) -> Iterator[HeldSpan]:
+    return chain.from_iterable(seat.spans_in(epoch))

@@ -1,0 +1,339 @@
+"""
+The rules of rooms, and the private rooms of the people on this node.
+
+Frontends use these operations through ``PersonView``, which supplies the person.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Callable, Iterable
+from contextlib import asynccontextmanager
+from typing import Any, Protocol, TypeVar
+
+from twisted.internet.defer import Deferred
+from twisted.internet.task import deferLater
+
+from gossipchat.chat import events
+from gossipchat.chat.bodies import (
+    Invitation,
+    Kick,
+    MessageKind,
+    ModeChanges,
+    SendableBody,
+    Topic,
+)
+from gossipchat.chat.conversation import PrivateRoom, PublicRoom, Room
+from gossipchat.chat.events import SendRequest
+from gossipchat.chat.modes import parse_mode_changes
+from gossipchat.chat.room_access import RoomAccess
+from gossipchat.chat.room_actions import changes_members
+from gossipchat.chat.room_view import PrivateRoomView, RoomState
+from gossipchat.chat.rules import RoomRules
+from gossipchat.errors import RefusedError
+from gossipchat.identity.person import PersonId
+from gossipchat.node.async_utils import Signal, deferred
+from gossipchat.node.member import RunningMember
+from gossipchat.store.reader import Reader
+from gossipchat.types import AuthorKey, EntryId, RoomName, new_private_room_name
+
+T = TypeVar("T")
+
+CATCH_UP_TIMEOUT = 30.0
+"""Maximum seconds that a removal from a private room waits for the members' entries.
+Without a limit, a member could postpone its removal by announcing entries and then
+withholding them."""
+
+CATCH_UP_STALL_TIMEOUT = 6.0
+"""Seconds without progress after which a removal stops waiting for entries."""
+
+POLL_INTERVAL = 0.05
+"""Seconds between progress checks while waiting for missing entries."""
+
+INVENTORY_DELAY = 2.0
+"""Seconds that a new neighbor is given to send its inventory."""
+
+Deliver = Callable[[SendRequest | events.InviteRequest], Deferred[EntryId]]
+"""Passes a request to chat, unless its idempotency token has already been used."""
+
+
+class Read(Protocol):
+    """Runs a database query in the store's reader thread."""
+
+    def __call__(self, query: Callable[[Reader], T], /) -> Deferred[T]:
+        """Return a Deferred that fires with the query's result."""
+
+
+class RoomService:
+    """
+    Operations on the rules of rooms and on private rooms.
+
+    Args:
+        member: The running member, whose chat state machine must exist.
+        read: Runs database queries.
+        reactor: The reactor.
+    """
+
+    def __init__(self, member: RunningMember, read: Read, reactor: Any) -> None:
+        self._member = member
+        self._read = read
+        self._reactor = reactor
+        self._started_at: float = reactor.seconds()
+        self._changes_in_progress: dict[PrivateRoom, Signal[None]] = {}
+
+    @property
+    def _access(self) -> RoomAccess:
+        return self._member.peer.chat.room_actions.access
+
+    # --- Rules ------------------------------------------------------------------------
+
+    def rules(self, room: Room) -> RoomRules:
+        """Return a room's modes, operators and lists."""
+        return self._member.peer.chat.moderation.rules(room)
+
+    def is_operator(self, person: PersonId, room: Room) -> bool:
+        """Return whether a person is an operator of a room."""
+        return self.rules(room).is_operator(person)
+
+    def invitations(self, person: PersonId) -> list[PublicRoom]:
+        """Return the public rooms to which a person has been invited."""
+        return self._member.peer.chat.rules.invitations(person)
+
+    def parse_modes(self, room: Room, text: str) -> ModeChanges:
+        """Parse a command such as ``+mo bert``, or raise UsageError."""
+        return parse_mode_changes(text, self._member.peer.chat.people, self.rules(room))
+
+    @deferred
+    async def topic(self, room: Room) -> str:
+        """
+        Return a room's topic, or an empty string if it has none.
+
+        A new member of a private room may be unable to read the message that set the
+        topic, so the topic that came with the invitation is also considered.
+        """
+        latest = await self._read(
+            lambda reader: reader.history(
+                room,
+                after=None,
+                before=None,
+                limit=1,
+                from_oldest=False,
+                kinds=[MessageKind.TOPIC],
+            )
+        )
+        candidates = [(message.hlc, message.text) for message in latest]
+        if isinstance(room, PrivateRoom):
+            candidates.append(self._access.welcome_topic(room))
+        _, topic = max(candidates, default=(0, ""))
+        return topic
+
+    # --- Reading private rooms --------------------------------------------------------
+
+    def private_rooms(self, person: PersonId) -> list[PrivateRoom]:
+        """Return the private rooms that a local person may read, sorted by name."""
+        return self._access.readable_rooms(person)
+
+    def view(self, person: PersonId, room: PrivateRoom) -> PrivateRoomView | None:
+        """Return a person's view of a private room, or None if they have no access."""
+        return self._access.view(room, person)
+
+    def may_read(self, person: PersonId, room: PrivateRoom) -> bool:
+        """Return whether a local person may read a private room."""
+        return self._access.may_read(room, person)
+
+    def member_counts(self) -> dict[RoomName, int]:
+        """Return the number of members of every private room on this node."""
+        rooms = self._member.peer.chat.private_rooms.by_name
+        return {name: len(room.members.members) for name, room in rooms.items()}
+
+    # --- Changing private rooms -------------------------------------------------------
+
+    @deferred
+    async def create(self, person: PersonId, name: str) -> PrivateRoom:
+        """
+        Create a private room with a person as its founder.
+
+        Returns:
+            The room. Its name has a suffix, as in ``&name~abcd``, if another room on
+            this node already has the name.
+
+        Raises:
+            UsageError: The name is invalid.
+            RefusedError: The person is already in a room with this name.
+        """
+        namesake = self.view(person, PrivateRoom(new_private_room_name(name)))
+        if namesake is not None and namesake.state is RoomState.JOINED:
+            raise RefusedError(
+                f"you already have a room named {namesake.room.name}; choose a"
+                " different name"
+            )
+        return await self._create(person, name)
+
+    @deferred
+    async def join(self, person: PersonId, room: PrivateRoom) -> None:
+        """Accept an invitation to a private room."""
+        await self._wait_for_changes(room)
+        request = events.JoinRoomRequest(request_id=object(), sender=person, room=room)
+        await self._member.driver.request(request)
+
+    @deferred
+    async def leave(self, person: PersonId, room: PrivateRoom) -> None:
+        """Leave a private room, or decline an invitation to it."""
+        request = events.LeaveRoomRequest(request_id=object(), sender=person, room=room)
+        async with self._changing(room, person):
+            await self._catch_up(room)
+            await self._member.driver.request(request)
+
+    @deferred
+    async def recreate(
+        self, person: PersonId, room: PrivateRoom, members: Iterable[PersonId]
+    ) -> PrivateRoom:
+        """
+        Move some members of a private room to a new room with the same topic.
+
+        This is the way out when a room's founder is gone or is no longer trusted.
+        """
+        invitees = [id for id in dict.fromkeys(members) if id != person]
+        self._check_movable(person, room, invitees)
+        new_room = await self._create(person, room.name.partition("~")[0])
+        topic = await self.topic(room)
+        bodies: list[SendableBody] = [Topic(text=topic)] if topic else []
+        bodies += [Invitation(person=invitee) for invitee in invitees]
+        for body in bodies:
+            request = SendRequest(
+                request_id=object(), sender=person, conversation=new_room, body=body
+            )
+            await self.send(request, self._member.driver.request)
+        # Leave the old room, so that the person does not keep posting there by habit.
+        await self.leave(person, room)
+        return new_room
+
+    def send(self, request: SendRequest, deliver: Deliver) -> Deferred[EntryId]:
+        """
+        Send a message, in the right order with respect to changes of its room.
+
+        A message that follows a removal from a private room must wait for it. Otherwise
+        the removed member could still decrypt the message.
+        """
+        room = request.conversation
+        if not isinstance(room, PrivateRoom):
+            return deliver(request)
+        if changes_members(request):
+            return self._change_members(room, request, deliver)
+        change = self._changes_in_progress.get(room)
+        if change is None:
+            return deliver(request)
+        return change.wait().addCallback(lambda _: self.send(request, deliver))
+
+    async def _create(self, person: PersonId, name: str) -> PrivateRoom:
+        request = events.CreateRoomRequest(
+            request_id=object(), sender=person, name=name
+        )
+        return self._access.room_created_by(await self._member.driver.request(request))
+
+    def _check_movable(
+        self, person: PersonId, room: PrivateRoom, invitees: Iterable[PersonId]
+    ) -> None:
+        """Check all invitees first, so that a refusal leaves no half-filled room."""
+        known, _ = self._access.require_member(room, person)
+        people = self._member.peer.chat.people
+        for id in invitees:
+            invitee = people.get(id)
+            is_member = self._access.seats_of(known, id, known.members.members)
+            if not is_member or invitee.is_removed:
+                raise RefusedError(f"{invitee.nick} is not a member of {room.name}")
+            people.require_trusted(id)
+
+    @deferred
+    async def _change_members(
+        self, room: PrivateRoom, request: SendRequest, deliver: Deliver
+    ) -> EntryId:
+        body = request.body
+        async with self._changing(room, request.sender):
+            if isinstance(body, Invitation):
+                invitation = events.InviteRequest(
+                    request_id=request.request_id,
+                    sender=request.sender,
+                    room=room,
+                    invitation=body,
+                    topic=await self.topic(room),
+                    token=request.token,
+                )
+                return await deliver(invitation)
+            if _ends_seat_or_rank(body):
+                await self._catch_up(room)
+            return await deliver(request)
+
+    @asynccontextmanager
+    async def _changing(
+        self, room: PrivateRoom, person: PersonId
+    ) -> AsyncIterator[None]:
+        """Delay a room's later messages and changes until the block has ended."""
+        await self._wait_for_changes(room)
+        # Someone outside the room must not be able to delay its messages.
+        self._access.require_member(room, person)
+        self._changes_in_progress[room] = Signal()
+        try:
+            yield
+        finally:
+            self._changes_in_progress.pop(room).fire(None)
+
+    async def _wait_for_changes(self, room: PrivateRoom) -> None:
+        while room in self._changes_in_progress:
+            await self._changes_in_progress[room].wait()
+
+    # --- Catching up before a removal -------------------------------------------------
+
+    async def _catch_up(self, room: PrivateRoom) -> None:
+        """
+        Wait for the entries of a room's members that are known to be on their way.
+
+        A removal lists which of the member's entries remain valid. Entries that had not
+        arrived yet would be left out, and so become invalid.
+        """
+        authors = self._access.member_nodes(room)
+        if authors - {self._member.key}:
+            await self._wait_for_inventories()
+        await self._wait_for_entries(authors)
+
+    async def _wait_for_inventories(self) -> None:
+        """Give neighbors time to announce entries after startup or a partition."""
+        replication = self._member.peer.replication
+        deadline = self._reactor.seconds() + CATCH_UP_STALL_TIMEOUT
+        while True:
+            if replication.last_linked is None:
+                expected_at = self._started_at + CATCH_UP_STALL_TIMEOUT
+            else:
+                expected_at = replication.last_linked + INVENTORY_DELAY
+            if self._reactor.seconds() >= min(expected_at, deadline):
+                return
+            await deferLater(self._reactor, POLL_INTERVAL)
+
+    async def _wait_for_entries(self, authors: frozenset[AuthorKey]) -> None:
+        """Wait for the entries of some authors that neighbors have announced so far."""
+        replication = self._member.peer.replication
+        # In a busy cluster some newer entry is always in transit, so only the gaps that
+        # exist now are waited for.
+        ends = {
+            gap.feed: gap.last
+            for gap in replication.gaps()
+            if gap.feed.author in authors
+        }
+        now = self._reactor.seconds()
+        deadline = now + CATCH_UP_TIMEOUT
+        stall_deadline = now + CATCH_UP_STALL_TIMEOUT
+        while now < min(deadline, stall_deadline):
+            if not any(
+                gap.first <= ends.get(gap.feed, 0) for gap in replication.gaps()
+            ):
+                return
+            entry_count = replication.entries
+            await deferLater(self._reactor, POLL_INTERVAL)
+            now = self._reactor.seconds()
+            if replication.entries != entry_count:
+                stall_deadline = now + CATCH_UP_STALL_TIMEOUT
+
+
+def _ends_seat_or_rank(body: SendableBody) -> bool:
+    if isinstance(body, ModeChanges):
+        return any(change.mode == "o" and not change.is_set for change in body.changes)
+    return isinstance(body, Kick)
