@@ -78,6 +78,7 @@ setup(
         "markdown-it-py>=4",
         "linkify-it-py>=2.2",
         "prometheus_client>=0.26",
+        "segno>=1.6",
         "urwid>=5.3,<6",
         *(["google-re2>=1.1.20251105"] if has_re2_wheel() else []),
     ],

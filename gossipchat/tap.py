@@ -12,6 +12,7 @@ service. Nothing in this module may therefore open a socket or the database.
 from __future__ import annotations
 
 import os
+import re
 import shlex
 import textwrap
 import tomllib
@@ -72,7 +73,12 @@ HELP_SECTIONS = {
     ),
     "Encryption": ("keyring FILE", "open"),
     "Identity and storage": ("name NAME", "nick NICK", "data DIR"),
-    "Connecting clients": ("irc ENDPOINT", "web ENDPOINT", "socket-group GROUP"),
+    "Connecting clients": (
+        "irc ENDPOINT",
+        "web ENDPOINT",
+        "web-url URL",
+        "socket-group GROUP",
+    ),
     "Using the node like a Serf agent": (
         "no-chat",
         "tag KEY=VALUE",
@@ -94,6 +100,8 @@ HELP_EPILOG = (
     " server off. It accepts only local connections unless it names an interface, as in"
     " tcp:8080:interface=0.0.0.0."
 )
+
+WEB_URL = re.compile(r"https://(?P<host>[\w.:\[\]-]+)(?P<path>/[\w./~-]*)?", re.ASCII)
 
 HELP_WIDTH = 80
 HELP_INDENT = " " * 8
@@ -196,7 +204,10 @@ class Options(usage.Options):
         ["irc", None, None, "Where to serve IRC clients. Default: tcp:6667, or a free"
          " port if that is in use."],
         ["web", None, None, "Where to serve the web UI. Default: tcp:8080, or a free"
-         " port if that is in use."],
+         " port if that is in use. Browsers on other devices get HTTPS with a"
+         " self-signed certificate."],
+        ["web-url", None, None, "Public address of the web UI behind a reverse proxy,"
+         " such as https://chat.example.com/. Sign-in links use it."],
         ["metrics", None, None, "Where to serve /metrics, /livez and /readyz, for"
          " example tcp:9746. Default: none."],
         ["socket-group", None, None, "Give this Unix group full access to the node"
@@ -423,7 +434,14 @@ def _make_frontends(
     if settings.web != "none" and node.has_chat:
         from gossipchat.frontends.web.server import WebFrontend
 
-        yield WebFrontend(node, settings.web, settings.data, reactor, irc=take_over)
+        yield WebFrontend(
+            node,
+            settings.web,
+            settings.data,
+            reactor,
+            irc=take_over,
+            public_url=settings.web_url,
+        )
     if settings.metrics != "none":
         from gossipchat.frontends.metrics import MetricsFrontend
 
@@ -551,6 +569,18 @@ def _parse_endpoint(name: str, text: str) -> str:
     return text
 
 
+def _parse_web_url(name: str, text: str) -> str:
+    match = WEB_URL.fullmatch(text)
+    if match is None:
+        raise UsageError(
+            f"--{name} {text}: expected an HTTPS address such as"
+            " https://chat.example.com/"
+        )
+    # Browsers normalize their Origin header in the same way.
+    host = match["host"].lower().removesuffix(":443")
+    return f"https://{host}{(match['path'] or '').rstrip('/')}/"
+
+
 def _parse_proxy(name: str, text: str) -> ProxyConfig | None:
     return None if text == "none" else ProxyConfig.parse(text, os.environ)
 
@@ -564,6 +594,7 @@ _TEXT_PARSERS: dict[str, Callable[[str, str], object]] = {
     "keyring": _parse_path,
     "irc": _parse_endpoint,
     "web": _parse_endpoint,
+    "web-url": _parse_web_url,
     "metrics": _parse_endpoint,
     "event-handler": lambda _, text: EventHandler.parse(text),
     "log-level": lambda _, text: log_level(text),

@@ -1,14 +1,24 @@
-"""Open the web UI in the user's browser, starting a node if necessary."""
+"""Sign a browser in to the web UI, starting a node if necessary."""
 
 from __future__ import annotations
 
+import hashlib
+import html
 import os
+import re
+import ssl
 import subprocess
 import sys
 from collections.abc import Sequence
+from functools import partial
 from pathlib import Path
+from urllib.parse import urlsplit
 
-from gossipchat.client.connection import connect, default_data_dir
+import segno
+
+from gossipchat.api import schema
+from gossipchat.cli.output import print_line
+from gossipchat.client.connection import Client, connect, default_data_dir
 from gossipchat.errors import NodeNotRunningError, RefusedError
 from gossipchat.tui.background_node import BackgroundNode
 
@@ -16,48 +26,116 @@ OPENER_TIMEOUT = 2.0
 """Seconds to wait for the program that opens a URL to fail. If it is still running
 after that, it is assumed to be the browser itself and is left running."""
 
+REDIRECT_FILE = "open-web-ui.html"
 
-def open_web_ui(
-    data_dir: Path, node_options: Sequence[str], *, print_link: bool
-) -> list[str]:
-    """
-    Open the web UI, and return the lines to print for the user.
+REDIRECT_PAGE = """\
+<!doctype html>
+<meta charset="utf-8">
+<meta http-equiv="refresh" content="0;url={url}">
+<title>gossipchat</title>
+<a href="{url}">Open gossipchat</a>
+"""
 
-    Args:
-        data_dir: The node's data directory.
-        node_options: The options for starting a node, if none is running.
-        print_link: Return a sign-in link instead of opening a browser.
-    """
-    lines = []
+LOOPBACK_HOSTS = ("127.0.0.1", "::1")
+
+_CERTIFICATE = re.compile(r"-----BEGIN CERTIFICATE-----[^-]*-----END CERTIFICATE-----")
+
+
+def open_web_ui(data_dir: Path, node_options: Sequence[str]) -> None:
+    """Open the web UI in the user's browser, or print a link if that is impossible."""
+    with _connect_or_start(data_dir, node_options) as client:
+        secret = urlsplit(client.request(schema.LinkRequest()).url).fragment
+        url = client.request(schema.StatusRequest()).frontends["web"]
+    link = f"{url}#{secret}"
     try:
-        client = connect(data_dir)
-    except NodeNotRunningError:
-        client = BackgroundNode(
-            data_dir, node_options, stop_when_idle=False
-        ).wait_until_ready()
-        option = "" if data_dir == default_data_dir() else f" --data {data_dir}"
-        lines.append(
-            f"Started a background node. Stop it with `gossipchat leave{option}`."
-        )
-    with client:
-        link = client.request("link")["url"]
-    if print_link:
-        return [*lines, link]
-    # Strip the token, because other users can see the browser's command line.
-    url = link.partition("#")[0]
-    return [*lines, _open_or_explain(url)]
-
-
-def _open_or_explain(url: str) -> str:
-    if not _has_display():
-        port = url.rstrip("/").rpartition(":")[2]
-        tunnel = f"ssh -L {port}:127.0.0.1:{port} THIS-HOST"
-        return f"The web UI is at {url}; to reach it from another host, run: {tunnel}"
-    try:
-        _launch_browser(url)
+        _launch_browser(data_dir, link)
     except RefusedError as exc:
-        return f"The web UI is at {url} ({exc})."
-    return f"Opened {url} in your browser."
+        _print_note(f"Cannot open a browser: {exc}.")
+        _print_note(_explain_link(link))
+        print_line(link)
+        return
+    print_line(f"Opened {url} in your browser.")
+    # A sandboxed browser, such as a Snap package, cannot read the data directory.
+    _print_note("If it shows an error, run `gossipchat web --link` and open that link.")
+
+
+def print_sign_in_link(
+    data_dir: Path, node_options: Sequence[str], account: str | None
+) -> None:
+    """Print a one-time link for the node's owner or for an account."""
+    with _connect_or_start(data_dir, node_options) as client:
+        link = client.request(schema.LinkRequest(account=account)).url
+        local_url = client.request(schema.StatusRequest()).frontends["web"]
+    is_for_other_devices = urlsplit(link).hostname not in LOOPBACK_HOSTS
+    if is_for_other_devices and sys.stderr.isatty():
+        segno.make(link).terminal(out=sys.stderr, compact=True, border=2)
+    _print_note(_explain_link(link))
+
+    is_behind_proxy = urlsplit(link).port != urlsplit(local_url).port
+    fingerprint = _certificate_fingerprint(data_dir)
+    if is_for_other_devices and not is_behind_proxy and fingerprint is not None:
+        _print_note(
+            "If the browser warns about the certificate, check that its SHA-256"
+            f" fingerprint is\n{fingerprint}"
+        )
+    print_line(link)
+
+
+def _connect_or_start(data_dir: Path, node_options: Sequence[str]) -> Client:
+    try:
+        return connect(data_dir)
+    except NodeNotRunningError:
+        node = BackgroundNode(data_dir, node_options, stop_when_idle=False)
+        client = node.wait_until_ready()
+    option = "" if data_dir == default_data_dir() else f" --data {data_dir}"
+    _print_note(f"Started a background node. Stop it with `gossipchat leave{option}`.")
+    return client
+
+
+def _print_note(text: str) -> None:
+    """Print to standard error, so that a script receives only the link."""
+    print(text, file=sys.stderr)
+
+
+def _explain_link(link: str) -> str:
+    text = "This link signs in one browser, and expires in an hour."
+    parts = urlsplit(link)
+    if parts.hostname not in LOOPBACK_HOSTS:
+        return text
+    return (
+        f"{text}\nIt works only on this computer, or through"
+        f" `ssh -L {parts.port}:127.0.0.1:{parts.port} THIS-HOST`.\nFor a phone, start"
+        f" the node with `--web tcp:{parts.port}:interface=0.0.0.0`."
+    )
+
+
+def _certificate_fingerprint(data_dir: Path) -> str | None:
+    try:
+        pem = _CERTIFICATE.search((data_dir / "web.pem").read_text("latin-1"))
+    except OSError:
+        return None
+    if pem is None:
+        return None
+    digest = hashlib.sha256(ssl.PEM_cert_to_DER_cert(pem[0])).digest()
+    return digest.hex(":").upper()
+
+
+def _write_redirect(data_dir: Path, link: str) -> str:
+    """
+    Write a private page that redirects to a link, and return the page's URL.
+
+    Other users can see the browser's command line, and could use the link first.
+    Jupyter avoids that in the same way.
+    """
+    path = data_dir.absolute() / REDIRECT_FILE
+    open_private = partial(os.open, mode=0o600)
+    try:
+        path.unlink(missing_ok=True)
+        with open(path, "x", encoding="utf-8", opener=open_private) as file:
+            file.write(REDIRECT_PAGE.format(url=html.escape(link)))
+    except OSError as exc:
+        raise RefusedError(f"cannot write {path}: {exc.strerror}") from None
+    return path.as_uri()
 
 
 def _has_display() -> bool:
@@ -66,7 +144,10 @@ def _has_display() -> bool:
     return bool(os.environ.get("DISPLAY") or os.environ.get("WAYLAND_DISPLAY"))
 
 
-def _launch_browser(url: str) -> None:
+def _launch_browser(data_dir: Path, link: str) -> None:
+    if not _has_display():
+        raise RefusedError("there is no display")
+    url = _write_redirect(data_dir, link)
     opener = "open" if sys.platform == "darwin" else "xdg-open"
     try:
         process = subprocess.Popen(  # noqa: S603
@@ -78,10 +159,8 @@ def _launch_browser(url: str) -> None:
         )
         process.wait(OPENER_TIMEOUT)
     except OSError:
-        raise RefusedError(
-            f"cannot open a browser: {opener} is not installed"
-        ) from None
+        raise RefusedError(f"{opener} is not installed") from None
     except subprocess.TimeoutExpired:
         return
     if process.returncode:
-        raise RefusedError(f"cannot open a browser: {opener} failed")
+        raise RefusedError(f"{opener} failed")

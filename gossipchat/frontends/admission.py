@@ -20,7 +20,6 @@ from typing import Any, NamedTuple, TypeVar
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IDelayedCall, IReactorTime, ISSLTransport
 
-from gossipchat.node.api import connection_uid
 from gossipchat.types import BoundedDict
 
 T = TypeVar("T")
@@ -51,8 +50,6 @@ class ClientSource(NamedTuple):
 
     network: str
     """An IPv4 address, an IPv6 /64 network, or ``local`` for this host."""
-    uid: int | None = None
-    """The OS user of a local client, if the kernel knows it."""
 
 
 def source_of(transport: Any) -> ClientSource:
@@ -69,9 +66,7 @@ def source_of(transport: Any) -> ClientSource:
     if isinstance(address, ipaddress.IPv6Address) and address.ipv4_mapped:
         address = address.ipv4_mapped
     if address.is_loopback:
-        host = transport.getHost()
-        uid = connection_uid((peer.host, peer.port), (host.host, host.port))
-        return ClientSource("local", uid)
+        return ClientSource("local")
     if address.version == 6:
         return ClientSource(str(ipaddress.IPv6Network((address, 64), strict=False)))
     return ClientSource(str(address))

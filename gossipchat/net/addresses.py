@@ -1,8 +1,7 @@
 """
 Resolve host names, inspect the local interfaces and choose an address to advertise.
 
-This module also identifies the local user behind a loopback connection. That lookup and
-the list of network interfaces use netlink, so they work only on Linux.
+The list of network interfaces uses netlink, so it works only on Linux.
 """
 
 import fcntl
@@ -42,11 +41,6 @@ IFA_LOCAL = 2
 IFA_F_TENTATIVE = 0x40
 SIOCGIFFLAGS = 0x8913
 IFF_RUNNING = 0x40
-NETLINK_SOCK_DIAG = 4
-SOCK_DIAG_BY_FAMILY = 20
-INET_DIAG_NOCOOKIE = -1
-ALL_TCP_STATES = -1
-TCP_LISTEN = 10
 
 
 class NetworkInterface(Struct, frozen=True):
@@ -372,63 +366,3 @@ def resolve_local_addresses(
     # Fail early if there is no address to advertise.
     choose_advertise_address(bound, requested)
     return bound, requested
-
-
-# --- The owner of a loopback connection -----------------------------------------------
-
-
-def connection_uid(client: tuple[str, int], server: tuple[str, int]) -> int | None:
-    """
-    Return the ID of the user that owns the client end of a loopback TCP connection.
-
-    The lookup uses sock_diag(7). It takes about 0.1 ms and needs no privileges.
-
-    Returns:
-        The user ID, or None if the connection is not over loopback, the client has
-        closed it, or the kernel does not know the client. The last case occurs when the
-        node runs in a container and the client is outside it.
-    """
-    # The kernel lists an IPv4 client under IPv4, even if the server is dual-stack.
-    client_address = canonical_address(*client)
-    server_address = canonical_address(*server)
-    client_ip = ipaddress.ip_address(client_address.host)
-    server_ip = ipaddress.ip_address(server_address.host)
-    is_loopback = client_ip.is_loopback and server_ip.is_loopback
-    if not is_loopback or client_ip.version != server_ip.version:
-        return None
-
-    try:
-        socket_type = socket.SOCK_RAW | socket.SOCK_NONBLOCK
-        with socket.socket(
-            socket.AF_NETLINK, socket_type, NETLINK_SOCK_DIAG
-        ) as netlink:
-            # The kernel queues its response before send() returns.
-            netlink.send(_sock_diag_request(client_address, server_address))
-            response = netlink.recv(4096)
-        # The type is in the netlink header. The rest is in struct inet_diag_msg.
-        kind, state, uid, inode = struct.unpack_from("=4xH11xB62xII", response)
-    except (OSError, struct.error):
-        return None
-
-    # A socket that its process has closed has no inode and is listed as owned by root.
-    # If the socket is gone, the kernel returns any listener on the same port instead.
-    if kind != SOCK_DIAG_BY_FAMILY or not inode or state == TCP_LISTEN:
-        return None
-    return int(uid)
-
-
-def _sock_diag_request(client: Address, server: Address) -> bytes:
-    """Build a request (struct inet_diag_req_v2) for the client end of a connection."""
-    family = socket.AF_INET6 if ":" in client.host else socket.AF_INET
-    endpoints = struct.pack(
-        ">HH16s16s", client.port, server.port, client.packed, server.packed
-    )
-    body = struct.pack(
-        "=BB2xi36s4xq",
-        family,
-        socket.IPPROTO_TCP,
-        ALL_TCP_STATES,
-        endpoints,
-        INET_DIAG_NOCOOKIE,
-    )
-    return _netlink_request(SOCK_DIAG_BY_FAMILY, NLM_F_REQUEST, body)

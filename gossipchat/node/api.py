@@ -30,7 +30,8 @@ from gossipchat.membership.events import Member as Member
 from gossipchat.membership.events import QueryReply as QueryReply
 from gossipchat.membership.events import Reachability as Reachability
 from gossipchat.membership.events import Status as Status
-from gossipchat.net.addresses import connection_uid as connection_uid
+from gossipchat.net.addresses import DOCUMENTATION_ADDRESSES as DOCUMENTATION_ADDRESSES
+from gossipchat.net.addresses import source_address_for as source_address_for
 from gossipchat.net.connections import wall_ms as wall_ms
 from gossipchat.node.accounts import Login as Login
 from gossipchat.node.accounts import Session as Session

@@ -47,6 +47,7 @@ class ChatNode(RunningMember):
         people: The people in the cluster, and those who use this node.
         accounts: The passwords and sessions with which those people sign in.
         frontends: The address of each frontend by name, or ``none`` if it is off.
+        web_url: The address for sign-in links, or None if the web UI is off.
         invites: Creates and accepts invite codes. The service sets this.
         log: The process's log. The service sets this.
     """
@@ -63,6 +64,7 @@ class ChatNode(RunningMember):
     ) -> None:
         super().__init__(settings, reactor, on_event, on_crash)
         self.frontends = {"irc": "none", "web": "none"}
+        self.web_url: str | None = None
         self._watching: dict[type, Watchers[Any]] = {
             event_type: Watchers() for event_type in WATCHABLE_TYPES
         }

@@ -6,7 +6,8 @@ from the signal on SIGTERM. A node makes simpler promises to users and scripts:
 
 - If it cannot start, it prints one line and exits with status 1, even as a daemon.
 - Once it is ready, it prints one line that begins with ``gossipchat up:``. A daemon
-  also prints its startup warnings, since the user does not see its log.
+  also prints its startup warnings, since the user does not see its log. If the output
+  is a terminal, a sign-in link for the web UI follows.
 - On the first signal it leaves the cluster and exits with status 0. On the second
   signal it exits immediately. See ``gossipchat.signals``.
 """
@@ -62,12 +63,15 @@ class ProcessControl:
 
     Attributes:
         is_attended: Whether a user or a client is waiting for the node to start.
+        prints_to_terminal: Whether the startup message goes to a terminal. Anything
+            else may be a log, which must not receive secrets.
         idle_timeout: Seconds without a user after which the node should exit, or None.
     """
 
     def __init__(self, reactor: Any, pid_path: Path | None = None) -> None:
         idle_timeout = os.environ.get(IDLE_TIMEOUT_VARIABLE)
         self.is_attended = has_terminal() or idle_timeout is not None
+        self.prints_to_terminal = os.isatty(STDOUT_FD)
         self.idle_timeout: int | None = None
         if idle_timeout is not None and idle_timeout.isdecimal():
             self.idle_timeout = int(idle_timeout)
@@ -77,6 +81,7 @@ class ProcessControl:
         self._owns_pid_file = False
         self._reporter = StartupReporter()
         self._up_line = ""
+        self._terminal_lines: list[str] = []
 
     @property
     def is_daemon(self) -> bool:
@@ -132,6 +137,15 @@ class ProcessControl:
         # about 40 ms to every full garbage collection.
         gc.freeze()
 
+    def show_on_terminal(self, line: str) -> None:
+        """Show a line that contains a secret, unless it could end up in a log."""
+        if not self.prints_to_terminal:
+            return
+        if self.is_daemon:
+            self._terminal_lines.append(line)
+        else:
+            write_line(STDOUT_FD, line)
+
     def release_parent(self, warnings: Sequence[str]) -> None:
         """
         Make a daemon's parent print the startup message and any warnings, and exit.
@@ -140,7 +154,7 @@ class ProcessControl:
         The call has no effect in the foreground, or if it is repeated.
         """
         self._reporter.succeeded(
-            stdout=[self._up_line],
+            stdout=[self._up_line, *self._terminal_lines],
             stderr=[f"gossipchat: warning: {warning}" for warning in warnings],
         )
 

@@ -135,6 +135,7 @@ class NodeService(Service):
         else:
             listen, advertise = self._wait_for_addresses()
             node.open(listen, advertise)
+        self._warn_if_open_to_local_users()
 
         node.invites = InviteManager(
             settings=node.settings,
@@ -179,6 +180,16 @@ class NodeService(Service):
             )
             self._warn_at_startup(text)
             node.add_warning("unencrypted", text)
+
+    def _warn_if_open_to_local_users(self) -> None:
+        settings = self.node.settings
+        # A node that is open to the whole network has already given a stronger warning.
+        if self.node.keyring is None and not settings.open and not settings.lacks_key:
+            self._warn_at_startup(
+                "this node has no key, so other users of this computer can join it and"
+                " read its public rooms; create a key with `gossipchat keygen --write`,"
+                " or pass --open to hide this warning"
+            )
 
     def _warn_at_startup(self, text: str) -> None:
         log.warn("{text}", text=text)
@@ -230,8 +241,16 @@ class NodeService(Service):
             f" web={node.frontends['web']}"
         )
         self._process.ready(f"{node.name} {node.address}", endpoints)
+        self._show_sign_in_link()
         if self._process.is_daemon:
             self._report_to_parent()
+
+    def _show_sign_in_link(self) -> None:
+        node = self.node
+        if node.web_url is not None and self._process.prints_to_terminal:
+            secret = node.accounts.create_sign_in_link(node.people.owner)
+            link = f"{node.frontends['web']}#{secret}"
+            self._process.show_on_terminal(f"Open the web UI (one-time link): {link}")
 
     @deferred
     async def _report_to_parent(self) -> None:

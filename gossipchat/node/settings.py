@@ -127,6 +127,7 @@ class NodeSettings:
     """Whether the node uses the user's standard data directory."""
     irc: str | None = None
     web: str | None = None
+    web_url: str | None = None
     metrics: str = "none"
     socket_group: str | None = None
     event_handlers: tuple[EventHandler, ...] = ()

@@ -41,7 +41,11 @@ SHARED = (
 )
 """Modules that every component may import."""
 
-SHARED_BY_SERVERS = ("gossipchat.frontends.admission", "gossipchat.frontends.http")
+SHARED_BY_SERVERS = (
+    "gossipchat.frontends.admission",
+    "gossipchat.frontends.http",
+    "gossipchat.frontends.tls",
+)
 """The limits on anonymous clients, which every server for clients applies."""
 
 SCHEMA = "gossipchat.api.schema"

@@ -14,7 +14,6 @@ import click
 
 from gossipchat.cli.completion import NodeOptionsCommand
 from gossipchat.cli.interrupts import defer_interrupts
-from gossipchat.cli.output import print_line
 from gossipchat.cli.parameters import data_option
 from gossipchat.cli.session import Session, pass_session
 
@@ -60,21 +59,30 @@ def chat(data_dir: Path, plain: bool, node_options: tuple[str, ...]) -> None:
 @click.option(
     "--link", is_flag=True, help="Print a sign-in link instead of opening a browser."
 )
+@click.option(
+    "--account", metavar="NICK", help="Print a sign-in link for an account instead."
+)
 @node_options_argument
-def web(data_dir: Path, link: bool, node_options: tuple[str, ...]) -> None:
+def web(
+    data_dir: Path, link: bool, account: str | None, node_options: tuple[str, ...]
+) -> None:
     """
     Chat in your browser.
 
     If no node is running, one is started with the NODE OPTIONS (see `gossipchat help
     node`). That node runs until you stop it with `gossipchat leave`.
 
-    Use --link if the node runs in a container or as a different user, because it cannot
-    recognize your browser in those cases.
+    The browser is signed in with a link that works once, and stays signed in until you
+    revoke its session (see `gossipchat sessions`). Use --link for another browser or
+    a phone.
     """
-    from gossipchat.cli.web import open_web_ui
+    from gossipchat.cli.web import open_web_ui, print_sign_in_link
 
-    for line in open_web_ui(data_dir, node_options, print_link=link):
-        print_line(line)
+    # Opening an account's link here would sign the owner's browser in to that account.
+    if link or account is not None:
+        print_sign_in_link(data_dir, node_options, account)
+    else:
+        open_web_ui(data_dir, node_options)
 
 
 @click.command()

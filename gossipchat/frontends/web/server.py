@@ -1,12 +1,17 @@
 """
 The service that listens for browsers.
 
+A port that other devices can reach serves both HTTP and HTTPS, and tells them apart by
+the first byte. The owner's browser then needs no exception for the self-signed
+certificate, and other devices are redirected to HTTPS (see ``site``).
+
 Requests are handled by ``site``, which is imported only when the first browser
 connects. Importing it takes 6 MB and a tenth of a second, and most nodes never need it.
 """
 
 from __future__ import annotations
 
+import socket
 from collections.abc import Callable
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -17,28 +22,39 @@ from twisted.internet.interfaces import IAddress, IListeningPort
 from twisted.internet.protocol import Factory, Protocol, connectionDone
 from twisted.internet.threads import deferToThreadPool
 from twisted.logger import Logger
+from twisted.protocols.tls import TLSMemoryBIOFactory
 from twisted.python.failure import Failure
 
 from gossipchat.frontends.admission import ConnectionSlots, Slot, SlotLimits
 from gossipchat.node.api import (
+    DOCUMENTATION_ADDRESSES,
     ChatNode,
     RefusedError,
     is_loopback,
     listen_for_frontend,
+    source_address_for,
     wall_ms,
 )
 
 if TYPE_CHECKING:
+    from twisted.internet.ssl import CertificateOptions
+
     from gossipchat.frontends.web.site import WebSite
 
 log = Logger()
 
 DEFAULT_PORT = 8080
 
-WILDCARD_ADDRESSES = ("0.0.0.0", "::")  # noqa: S104
-"""Addresses that a server can listen on, but that a browser cannot connect to."""
+CERTIFICATE_FILE = "web.pem"
 
-WEB_LIMITS = SlotLimits(anonymous=128, authenticated=32, deadline=30.0)
+TLS_HANDSHAKE = b"\x16"
+"""The first byte of a TLS connection (RFC 8446, section 5.1)."""
+
+WILDCARD_ADDRESSES = {"0.0.0.0": "127.0.0.1", "::": "::1"}  # noqa: S104
+"""Addresses that a server can listen on but a browser cannot connect to, each with the
+loopback address that it includes."""
+
+WEB_LIMITS = SlotLimits(anonymous=128, authenticated=64, deadline=30.0)
 """The limits on connections. Each signed-in tab has one authenticated connection, which
 is its WebSocket. A connection that only fetches a file remains anonymous."""
 
@@ -65,6 +81,7 @@ class WebFrontend(Service):
         static: The directory with the web UI's files. Defaults to the packaged one.
         irc: Takes over requests for ``/irc``. Browsers refuse to connect to port 6667,
             so IRC clients that run in a browser use this port instead.
+        public_url: The address of a reverse proxy in front of the web UI, if any.
     """
 
     def __init__(
@@ -76,6 +93,7 @@ class WebFrontend(Service):
         wall_ms: Callable[[], int] = wall_ms,
         static: Path | None = None,
         irc: IrcHandoff | None = None,
+        public_url: str | None = None,
     ) -> None:
         self._node = node
         self._endpoint = endpoint
@@ -83,6 +101,7 @@ class WebFrontend(Service):
         self._reactor = reactor
         self._wall_ms = wall_ms
         self._static = static
+        self._public_url = public_url
         self._port: IListeningPort | None = None
         self.factory = BrowserFactory(
             self._load_site, irc, ConnectionSlots(WEB_LIMITS, reactor)
@@ -93,7 +112,8 @@ class WebFrontend(Service):
         Start listening. If no endpoint was configured, a failure is only logged.
 
         Raises:
-            RefusedError: The configured endpoint is invalid or unavailable.
+            RefusedError: The configured endpoint is invalid or unavailable, or the
+                certificate cannot be loaded.
         """
         super().startService()  # type: ignore[no-untyped-call]
         try:
@@ -112,16 +132,20 @@ class WebFrontend(Service):
             return
 
         address: Any = self._port.getHost()
-        scheme = "https" if (self._endpoint or "").startswith("ssl:") else "http"
-        host = _url_host(address.host)
-        self._node.frontends["web"] = f"{scheme}://{host}:{address.port}/"
-        if scheme == "http" and not is_loopback(address.host):
-            log.warn(
-                "the web UI is reachable from other hosts without encryption, so its"
-                " traffic can be intercepted; use --web ssl:… or an SSH tunnel"
-                " (ssh -L {port}:127.0.0.1:{port})",
-                port=address.port,
-            )
+        is_tls_only = (self._endpoint or "").startswith("ssl:")
+        if not is_tls_only and not is_loopback(address.host):
+            self.factory.tls = _load_certificate(self._data_dir / CERTIFICATE_FILE)
+
+        remote_url = _url("https", _address_for_others(address.host), address.port)
+        if address.host in WILDCARD_ADDRESSES or is_loopback(address.host):
+            local_host = WILDCARD_ADDRESSES.get(address.host, address.host)
+            scheme = "https" if is_tls_only else "http"
+            local_url = _url(scheme, local_host, address.port)
+        else:
+            local_url = remote_url
+        self._node.frontends["web"] = local_url
+        direct_url = local_url if is_loopback(address.host) else remote_url
+        self._node.web_url = self._public_url or direct_url
 
     def stopService(self) -> Deferred[None]:
         """Stop listening, and wait until every connection is closed."""
@@ -146,8 +170,13 @@ class WebFrontend(Service):
         def load() -> WebSite:
             from gossipchat.frontends.web.site import STATIC_DIR, WebSite
 
-            static_dir = self._static or STATIC_DIR
-            return WebSite(self._node, self._reactor, self._wall_ms, static_dir)
+            return WebSite(
+                node=self._node,
+                reactor=self._reactor,
+                wall_ms=self._wall_ms,
+                static_dir=self._static or STATIC_DIR,
+                public_url=self._public_url,
+            )
 
         return deferToThreadPool(self._reactor, self._reactor.getThreadPool(), load)
 
@@ -160,6 +189,9 @@ class BrowserFactory(Factory[Protocol]):
         load_site: Creates the site that handles the requests.
         irc: Takes over requests for ``/irc``, or None if IRC is disabled.
         slots: Limits the connections.
+
+    Attributes:
+        tls: The certificate for connections that start a TLS handshake, if any.
     """
 
     noisy = False
@@ -173,6 +205,7 @@ class BrowserFactory(Factory[Protocol]):
         self.slots = slots
         self._load_site = load_site
         self.irc = irc
+        self.tls: CertificateOptions | None = None
         self.connections: set[BrowserConnection] = set()
         self._site: WebSite | None = None
         self._is_loading = False
@@ -241,26 +274,27 @@ class BrowserFactory(Factory[Protocol]):
 
 
 class BrowserConnection(Protocol):
-    """Pause a connection until the site is loaded, and then forward its events."""
+    """Pause a connection until the site is loaded, and then serve HTTP or HTTPS."""
 
     transport: Any
     _slot: Slot
+    _site: WebSite
 
     def __init__(self, factory: BrowserFactory) -> None:
         self._factory = factory
-        self._protocol: Protocol | None = None
-        self._has_received_data = False
+        self._protocol: Any = None
+        self._dispatcher: _Dispatcher | None = None
 
     def start(self, site: WebSite) -> None:
-        """Connect the site's protocol, and start reading."""
-        self._protocol = site.create_protocol(self._slot)
-        self._protocol.makeConnection(self.transport)
+        """Start reading."""
+        self._site = site
         self.transport.resumeProducing()
 
     def close(self) -> None:
         """Close the connection after flushing the buffered output."""
-        self.transport.unregisterProducer()
-        self.transport.loseConnection()
+        transport = (self._dispatcher or self).transport
+        transport.unregisterProducer()
+        transport.loseConnection()
 
     def connectionMade(self) -> None:
         """Pause the connection until the factory starts it."""
@@ -269,26 +303,97 @@ class BrowserConnection(Protocol):
         self._factory.add(self)
 
     def dataReceived(self, data: bytes) -> None:
-        """Forward data, or hand off to IRC if the first request is for ``/irc``."""
-        is_for_irc = not self._has_received_data and data.startswith(b"GET /irc ")
-        self._has_received_data = True
-        if is_for_irc and self._factory.irc is not None:
-            # From the site's point of view, the connection ends here.
-            self.connectionLost()
-            self.transport.unregisterProducer()
-            self._protocol = self._factory.irc(self.transport, data)
-        elif self._protocol is not None:
-            self._protocol.dataReceived(data)
+        """Forward data, through TLS if the first byte starts a handshake."""
+        if self._protocol is None:
+            self._connect_protocol(wants_tls=data.startswith(TLS_HANDSHAKE))
+        self._protocol.dataReceived(data)
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
         """Forward the event, and stop counting the connection toward the limit."""
         if self._protocol is not None:
             self._protocol.connectionLost(reason)
+        self._release()
+
+    def _connect_protocol(self, *, wants_tls: bool) -> None:
+        dispatcher = _Dispatcher(
+            http=self._site.create_protocol(self._slot),
+            irc=self._factory.irc,
+            on_handoff=self._release,
+        )
+        self._dispatcher = dispatcher
+        self._protocol = dispatcher
+        if wants_tls and self._factory.tls is not None:
+            tls_factory = TLSMemoryBIOFactory(
+                self._factory.tls,
+                isClient=False,
+                wrappedFactory=Factory.forProtocol(lambda: dispatcher),
+                clock=self._factory.slots.clock,
+            )
+            self._protocol = tls_factory.buildProtocol(self.transport.getPeer())
+        self._protocol.makeConnection(self.transport)
+
+    def _release(self) -> None:
         self._slot.release()
         self._factory.remove(self)
 
 
-def _url_host(listen_host: str) -> str:
-    if listen_host in WILDCARD_ADDRESSES:
-        return "127.0.0.1"
-    return f"[{listen_host}]" if ":" in listen_host else listen_host
+class _Dispatcher(Protocol):
+    """Forward a connection to the site, or to IRC if its request is for ``/irc``."""
+
+    transport: Any
+
+    def __init__(
+        self, http: Protocol, irc: IrcHandoff | None, on_handoff: Callable[[], None]
+    ) -> None:
+        self._protocol = http
+        self._irc = irc
+        self._on_handoff = on_handoff
+        self._has_received_data = False
+
+    def connectionMade(self) -> None:
+        self._protocol.makeConnection(self.transport)
+
+    def dataReceived(self, data: bytes) -> None:
+        is_for_irc = not self._has_received_data and data.startswith(b"GET /irc ")
+        self._has_received_data = True
+        if is_for_irc and self._irc is not None:
+            # From the site's point of view, the connection ends here.
+            self.connectionLost()
+            self._on_handoff()
+            self.transport.unregisterProducer()
+            self._protocol = self._irc(self.transport, data)
+        else:
+            self._protocol.dataReceived(data)
+
+    def connectionLost(self, reason: Failure = connectionDone) -> None:
+        self._protocol.connectionLost(reason)
+
+
+def _load_certificate(path: Path) -> CertificateOptions:
+    # Most nodes serve only loopback, and these modules are large.
+    from OpenSSL import SSL, crypto
+
+    from gossipchat.frontends.tls import load_tls_options
+
+    try:
+        options = load_tls_options(path)
+        options.getContext()  # Report a key that does not match its certificate now.
+    except (OSError, ValueError, crypto.Error, SSL.Error) as exc:
+        raise RefusedError(
+            f"cannot load the web UI's certificate {path}: {exc}; it must contain a"
+            " private key and a certificate, or delete it to get a self-signed one"
+        ) from None
+    return options
+
+
+def _address_for_others(listen_host: str) -> str:
+    """Return the address at which other devices most likely reach a listening port."""
+    if listen_host not in WILDCARD_ADDRESSES:
+        return listen_host
+    default_route = source_address_for(DOCUMENTATION_ADDRESSES[4])
+    return default_route or socket.gethostname()
+
+
+def _url(scheme: str, host: str, port: int) -> str:
+    bracketed = f"[{host}]" if ":" in host else host
+    return f"{scheme}://{bracketed}:{port}/"

@@ -4,10 +4,11 @@ Serve the web UI's static files, and accept its WebSocket at ``/socket``.
 Any website that the user visits can send requests to this port, and so can other users
 of the same host. The site defends against both:
 
-- A request from this host must have a local name in ``Host``. An attacker's domain
-  could otherwise be pointed at 127.0.0.1 (DNS rebinding).
-- The WebSocket requires an ``Origin`` that matches the web UI itself.
 - The WebSocket authenticates its user (see ``websocket``).
+- A request from another device must use HTTPS.
+- A plain request from this host must have a local name or the reverse proxy's name in
+  ``Host``. An attacker's domain could otherwise point at 127.0.0.1 (DNS rebinding).
+- The WebSocket requires an ``Origin`` that matches the web UI itself.
 - The static files contain no secrets, and fetching them has no side effects.
 """
 
@@ -15,10 +16,12 @@ from __future__ import annotations
 
 import gzip
 import hashlib
+import re
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 from typing import Any
+from urllib.parse import urlsplit
 
 from twisted.internet.protocol import Protocol, connectionDone
 from twisted.python.failure import Failure
@@ -26,7 +29,6 @@ from twisted.web.http import CACHED
 
 from gossipchat.frontends.admission import Slot, uses_tls
 from gossipchat.frontends.http import (
-    INVALID_HOST,
     SingleRequestChannel,
     accept_websocket,
     host_headers,
@@ -35,6 +37,7 @@ from gossipchat.frontends.http import (
     send_response,
     send_text,
 )
+from gossipchat.frontends.web.user_agent import describe_browser
 from gossipchat.frontends.web.websocket import (
     ApiSocket,
     WebSocketContext,
@@ -77,10 +80,17 @@ COMMON_HEADERS = {
 }
 """The headers that are sent with every response."""
 
+INVALID_HOST = (
+    "Invalid Host header. Use localhost, 127.0.0.1 or [::1], or start the node with"
+    " --web-url if it is behind a reverse proxy."
+)
+HTTPS_REQUIRED = "Other devices must use HTTPS."
 INVALID_ORIGIN = "Cross-origin WebSocket connections are not allowed."
 METHOD_NOT_ALLOWED = "Only GET and HEAD requests are supported."
 NOT_FOUND = "Not found."
 NOT_A_WEBSOCKET = "This endpoint accepts only WebSocket connections."
+
+_HOST = re.compile(r"[\w.:\[\]-]+", re.ASCII)
 
 
 class WebSite:
@@ -92,6 +102,7 @@ class WebSite:
         reactor: The reactor.
         wall_ms: Returns the wall-clock time in milliseconds since the Unix epoch.
         static_dir: The directory with the files to serve. They are read only once.
+        public_url: The address of a reverse proxy in front of the web UI, if any.
     """
 
     def __init__(
@@ -100,7 +111,9 @@ class WebSite:
         reactor: Any,
         wall_ms: Callable[[], int],
         static_dir: Path = STATIC_DIR,
+        public_url: str | None = None,
     ) -> None:
+        self._public_host = urlsplit(public_url).netloc if public_url else None
         self._context = WebSocketContext(node, reactor, wall_ms)
         self._files = {
             f"/{path.name}".encode(): _StaticFile(path)
@@ -122,8 +135,14 @@ class WebSite:
     def _handle(self, connection: _HttpConnection, request: Any) -> None:
         for name, value in COMMON_HEADERS.items():
             request.setHeader(name, value)
-        if not _has_valid_host(request):
+        is_encrypted = uses_tls(connection.transport)
+        is_local = is_loopback(connection.transport.getPeer().host)
+        host = _host_of(request)
+        if host is None or (is_local and not is_encrypted and not self._is_ours(host)):
             send_text(request, 403, INVALID_HOST)
+        elif not is_local and not is_encrypted:
+            request.setHeader(b"location", f"https://{host}/".encode())
+            send_text(request, 307, HTTPS_REQUIRED)
         elif request.method not in (b"GET", b"HEAD"):
             request.setHeader(b"allow", b"GET, HEAD")
             send_text(request, 405, METHOD_NOT_ALLOWED)
@@ -134,12 +153,18 @@ class WebSite:
         else:
             send_text(request, 404, NOT_FOUND)
 
+    def _is_ours(self, host: str) -> bool:
+        return is_local_host(host) or host == self._public_host
+
     def _upgrade(self, connection: _HttpConnection, request: Any) -> None:
         scheme = b"https" if uses_tls(connection.transport) else b"http"
-        own_origin = b"%b://%b" % (scheme, request.getHeader(b"host"))
+        own_origins = [b"%b://%b" % (scheme, request.getHeader(b"host"))]
+        if self._public_host is not None:
+            own_origins.append(f"https://{self._public_host}".encode())
+        origins = request.requestHeaders.getRawHeaders(b"origin", [])
         if not is_websocket_handshake(request):
             send_text(request, 400, NOT_A_WEBSOCKET)
-        elif request.requestHeaders.getRawHeaders(b"origin") != [own_origin]:
+        elif len(origins) != 1 or origins[0] not in own_origins:
             send_text(request, 403, INVALID_ORIGIN)
         else:
             connection.upgrade(request, self._context)
@@ -184,6 +209,7 @@ class _HttpConnection(Protocol):
             context,
             self.transport,
             self._slot,
+            label=describe_browser(request.getHeader(b"user-agent") or b""),
             # Look the method up late, because the upgrade replaces it.
             parse=lambda data: self._channel.dataReceived(data),
         )
@@ -202,15 +228,9 @@ class _HttpConnection(Protocol):
         self._channel.connectionLost(reason)
 
 
-def _has_valid_host(request: Any) -> bool:
-    """
-    Return whether the ``Host`` header is acceptable, to prevent DNS rebinding.
-
-    A request from loopback must use a local host name. A request from another machine
-    may use any name, because remote clients always need the sign-in token.
-    """
+def _host_of(request: Any) -> str | None:
+    """Return a request's ``Host``, or None if it is missing, repeated or malformed."""
     hosts = host_headers(request)
-    if len(hosts) != 1:
-        return False
-    is_local = is_loopback(request.transport.getPeer().host)
-    return not is_local or is_local_host(hosts[0])
+    if len(hosts) != 1 or _HOST.fullmatch(hosts[0]) is None:
+        return None
+    return hosts[0]

@@ -3,37 +3,36 @@ Carry the client API (docs/reference/api.md) over the web UI's WebSocket.
 
 Each text message is one request, response or event.
 
-The kernel is asked which OS user opened the connection. The node's own user and root
-need no credentials. Everyone else, including anyone on another host, must first send
-``{"key": TOKEN}`` with the token from ``gossipchat web --link``. A cookie would not be
-safe, because browsers send a host's cookies to all of its ports.
+The browser's first message is a ``SignIn``, with the secret of a one-time link, the
+token of an earlier session, or both. A link is exchanged for a token, which the browser
+keeps in its local storage. A cookie would not be safe, because browsers send a host's
+cookies to all of its ports, where other users' programs may be listening.
 
-The token has 128 random bits and a connection gets one try, so guessing is hopeless.
-Wrong tokens therefore never delay the right one, as a rate limit would.
-
-``api.requests.WEB_REQUESTS`` lists the requests that the web UI may make.
+Links and tokens have 128 random bits and a connection gets one try, so guessing is
+hopeless. Wrong tokens therefore never delay the right one, as a rate limit would.
 """
 
 from __future__ import annotations
 
-import hmac
-import json
-import os
+from collections import Counter
 from collections.abc import Callable
+from enum import StrEnum
 from typing import Any
 
+from msgspec import Struct, json
+from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime
+from twisted.internet.protocol import connectionDone
 from twisted.python.failure import Failure
 from twisted.web.websocket import WebSocketTransport
 from wsproto.utilities import ProtocolError
 
 from gossipchat.api.connection import MAX_REQUEST_BYTES, ApiConnection
 from gossipchat.api.pacing import PacedInput, Pacer
-from gossipchat.api.protocol import JsonObject
-from gossipchat.api.requests import OWNER_WEB_REQUESTS, WEB_REQUESTS
 from gossipchat.api.streams import MessageTotals
 from gossipchat.frontends.admission import Slot
-from gossipchat.node.api import ChatNode
+from gossipchat.identity.person import PersonId
+from gossipchat.node.api import ChatNode, Login, SessionKind, Unsubscribe
 
 MAX_ANONYMOUS_BYTES = 4096
 """Maximum number of bytes that a browser can send before it has signed in."""
@@ -42,15 +41,29 @@ MAX_INCOMPLETE_BYTES = 2 * MAX_REQUEST_BYTES
 """Maximum number of bytes that a browser can send without completing a message. Twisted
 buffers a message of any size."""
 
-SIGN_IN_REQUIRED = (
-    "Sign-in required. Run `gossipchat web --link` on the node's host, and open the"
-    " link that it prints."
-)
-INVALID_LINK = (
-    "This link is no longer valid. Links expire when the node restarts. Run"
-    " `gossipchat web --link` to get a new one."
-)
-TOO_MANY_TABS = "Too many open tabs. Close one and reload this page."
+MAX_TABS_PER_ACCOUNT = 12
+MAX_TABS_OF_ALL_ACCOUNTS = 48
+"""Maximum number of tabs of everyone but the owner. It is below the port's limit, so
+that accounts cannot lock the owner out."""
+
+
+class SignIn(Struct, frozen=True, forbid_unknown_fields=True):
+    """The first message from a browser."""
+
+    link: str | None = None
+    """The secret in the fragment of the URL that was opened."""
+    token: str | None = None
+    """The token that the browser has stored."""
+
+
+class Refusal(StrEnum):
+    """Why a browser is not served. The web UI has an explanation for each reason."""
+
+    SIGN_IN_REQUIRED = "sign_in_required"
+    INVALID_LINK = "invalid_link"
+    SIGNED_OUT = "signed_out"
+    """The session has just been revoked, or its account has been removed."""
+    TOO_MANY_TABS = "too_many_tabs"
 
 
 class WebSocketContext:
@@ -72,6 +85,15 @@ class WebSocketContext:
         node.memory_sources.append(self.totals.usage)
         self.pacer = Pacer(clock)
         self.anonymous_pacer = Pacer(clock)
+        self.tabs: Counter[PersonId] = Counter()
+
+    def has_room_for(self, person: PersonId) -> bool:
+        """Return whether a person may open another tab."""
+        owner = self.node.people.owner
+        return person == owner or (
+            self.tabs[person] < MAX_TABS_PER_ACCOUNT
+            and self.tabs.total() - self.tabs[owner] < MAX_TABS_OF_ALL_ACCOUNTS
+        )
 
 
 class ApiSocket:
@@ -85,6 +107,7 @@ class ApiSocket:
         context: The state that is shared with the other sockets.
         transport: The underlying TCP or TLS transport.
         slot: The connection's slot, which also enforces the deadline for signing in.
+        label: Describes the browser in the list of sessions.
         parse: Twisted's WebSocket parser, which calls back into this object.
     """
 
@@ -93,14 +116,18 @@ class ApiSocket:
         context: WebSocketContext,
         transport: Any,
         slot: Slot,
+        label: str,
         parse: Callable[[bytes], None],
     ) -> None:
         self._context = context
         self._tcp = transport
         self._slot = slot
+        self._label = label
         self._parse = parse
         self._input = PacedInput(transport, context.anonymous_pacer, self._parse_frames)
         self._api: ApiConnection | None = None
+        self._has_tried_to_sign_in = False
+        self._close_session: Unsubscribe | None = None
         self._received_bytes = 0
         self._incomplete_bytes = 0
         self.disconnecting = False
@@ -143,25 +170,19 @@ class ApiSocket:
         self._socket = transport
 
     def negotiationFinished(self) -> None:
-        """Start serving the node's owner, or ask anyone else for the token."""
-        if self._slot.source.uid in (0, os.getuid()):
-            self._start_api(OWNER_WEB_REQUESTS)
-        else:
-            self._send_json({"key": "wanted", "text": SIGN_IN_REQUIRED})
+        """Do nothing, because the browser sends the first message."""
 
     def textMessageReceived(self, message: str) -> None:
-        """Handle a token or an API request. Requests are ignored until sign-in."""
+        """Handle a ``SignIn`` or an API request. Requests are ignored until sign-in."""
         self._incomplete_bytes = 0
         if self.disconnecting:
             return
-        token = _parse_token(message)
-        if self._api is None:
-            if token is not None:
-                self._sign_in(token)
-        # A tab that was opened with a link sends its token even if it does not need to.
-        elif token is None:
+        if self._api is not None:
             line = message.replace("\n", " ").encode()
             self._api.dataReceived(line + b"\n")  # type: ignore[no-untyped-call]
+        elif not self._has_tried_to_sign_in:
+            self._has_tried_to_sign_in = True
+            Deferred.fromCoroutine(self._sign_in(_parse_sign_in(message)))
 
     def bytesMessageReceived(self, data: bytes | bytearray) -> None:
         """Abort the connection, because the web UI never sends binary messages."""
@@ -174,15 +195,14 @@ class ApiSocket:
         """Release the socket's buffered input and its API connection."""
         self.disconnecting = True
         self._input.discard()
-        if self._api is not None:
-            self._api.connectionLost(reason)
+        self._stop_api()
 
     # --- The transport of the ApiConnection -------------------------------------------
 
     def write(self, line: bytes) -> None:
         """Send one line of JSON as a text message."""
         if not self.disconnecting:
-            self._socket.sendTextMessage(line.decode("ascii").rstrip("\n"))
+            self._socket.sendTextMessage(line.decode().rstrip("\n"))
 
     def registerProducer(self, producer: Any, streaming: bool) -> None:
         """Register a producer in place of the HTTP channel, for backpressure."""
@@ -216,47 +236,75 @@ class ApiSocket:
 
     # --- Authentication ---------------------------------------------------------------
 
-    def _sign_in(self, token: str) -> None:
-        expected = self._context.node.web_token.encode()
-        if hmac.compare_digest(token.encode(errors="replace"), expected):
-            self._start_api(WEB_REQUESTS)
-        else:
-            self._refuse(INVALID_LINK)
+    async def _sign_in(self, sign_in: SignIn) -> None:
+        accounts = self._context.node.accounts
+        login = accounts.check_token(sign_in.token or "", SessionKind.BROWSER)
+        invited = accounts.redeem_link(sign_in.link or "")
+        # A browser that is already signed in as the link's person keeps its session.
+        if invited is not None and (login is None or login.person != invited):
+            token = await accounts.create_browser_token(invited, self._label)
+            self._send_json({"token": token})
+            login = accounts.check_token(token, SessionKind.BROWSER)
 
-    def _start_api(self, allowed_requests: frozenset[str]) -> None:
-        if not self._slot.authenticate():
-            self._refuse(TOO_MANY_TABS)
+        if self.disconnecting:
             return
+        if login is not None:
+            self._start_api(login)
+        elif sign_in.link:
+            self._refuse(Refusal.INVALID_LINK)
+        else:
+            self._refuse(Refusal.SIGN_IN_REQUIRED)
+
+    def _start_api(self, login: Login) -> None:
         context = self._context
+        if not context.has_room_for(login.person) or not self._slot.authenticate():
+            self._refuse(Refusal.TOO_MANY_TABS)
+            return
+        detach = context.node.accounts.open_session(login, on_end=self._sign_out)
+        context.tabs[login.person] += 1
+
+        def close_session() -> None:
+            detach()
+            # Unlike subtracting from one count, this drops a count that reaches zero.
+            context.tabs -= Counter([login.person])
+
+        self._close_session = close_session
         self._input.pacer = context.pacer
         self._api = ApiConnection(
             context.node,
             context.wall_ms,
             context.pacer,
             context.totals,
-            allowed_requests,
+            person=login.person,
+            session=login.session,
         )
         self._api.makeConnection(self)  # type: ignore[no-untyped-call]
 
-    def _refuse(self, reason: str) -> None:
-        self._send_json({"id": None, "error": {"kind": "refused", "text": reason}})
+    def _stop_api(self) -> None:
+        if self._api is not None:
+            api = self._api
+            self._api = None
+            api.connectionLost(connectionDone)
+        if self._close_session is not None:
+            self._close_session()
+            self._close_session = None
+
+    def _sign_out(self) -> None:
+        self._refuse(Refusal.SIGNED_OUT)
+        # The connection can stay open for seconds if the browser does not read. Its
+        # queued requests must not run in the meantime.
+        self._stop_api()
+
+    def _refuse(self, reason: Refusal) -> None:
+        self._send_json({"refused": reason})
         self.loseConnection()
 
-    def _send_json(self, message: JsonObject) -> None:
-        self.write(json.dumps(message).encode("ascii"))
+    def _send_json(self, message: object) -> None:
+        self.write(json.encode(message))
 
 
-def _parse_token(message: str) -> str | None:
-    """
-    Extract the token from a ``{"key": ...}`` sign-in message.
-
-    Return an empty string if the message is malformed, or None if it is not a sign-in
-    message.
-    """
-    if not message.startswith('{"key"'):
-        return None
+def _parse_sign_in(message: str) -> SignIn:
     try:
-        token = json.loads(message)["key"]
-    except (ValueError, KeyError, RecursionError):
-        return ""
-    return token if isinstance(token, str) else ""
+        return json.decode(message, type=SignIn)
+    except ValueError:
+        return SignIn()

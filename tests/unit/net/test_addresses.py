@@ -1,7 +1,4 @@
-"""Tests for choosing and validating addresses, and for identifying local clients."""
-
-import os
-import socket
+"""Tests for choosing and validating addresses."""
 
 import pytest
 
@@ -9,13 +6,11 @@ from gossipchat.errors import AddressUnavailableError, UsageError
 from gossipchat.net.addresses import (
     NetworkInterface,
     choose_advertise_address,
-    connection_uid,
     resolve_local_addresses,
 )
 from gossipchat.types import Address
 
 WILDCARD = "0.0.0.0"  # noqa: S104
-NOBODY_UID = 65534
 
 INTERFACES = [
     NetworkInterface(index=1, name="docker0", host="172.17.0.1"),
@@ -88,31 +83,3 @@ def test_unusable_address_is_rejected_with_an_explanation(
 ) -> None:
     with pytest.raises(UsageError, match=message):
         resolve_local_addresses((listen_host, 1), advertise)
-
-
-@pytest.mark.loopback
-@pytest.mark.parametrize(
-    ("family", "host"), [(socket.AF_INET, "127.0.0.1"), (socket.AF_INET6, "::1")]
-)
-def test_connection_uid_is_known_only_for_an_open_loopback_connection(
-    family: int, host: str
-) -> None:
-    """
-    A closed socket or a listening socket must not be mistaken for the client.
-
-    The kernel reports a closed socket as owned by root. For an unknown connection, it
-    reports the listener on the same port.
-    """
-    uid = os.getuid() or NOBODY_UID
-    with socket.create_server((host, 0), family=family) as server:
-        server_address = server.getsockname()[:2]
-        with socket.create_connection(server_address) as client:
-            os.fchown(client.fileno(), uid, -1)
-            # A half-closed connection, as from a pipe into netcat, is still open.
-            client.shutdown(socket.SHUT_WR)
-            client_address = client.getsockname()[:2]
-            assert connection_uid(client_address, server_address) == uid
-
-        assert connection_uid(client_address, server_address) is None
-        assert connection_uid(server_address, (host, 1)) is None
-        assert connection_uid(("192.0.2.1", 1), server_address) is None

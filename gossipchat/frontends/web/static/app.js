@@ -6,10 +6,11 @@
  * `connection`.
  */
 
-import { BrowserStorage, isWindowActive, linkKey, listen, notify } from "./browser.js";
-import { RoomView } from "./chat.js";
+import { Account, SignInPage } from "./account.js";
+import { BrowserStorage, Credentials, isWindowActive, listen, notify } from "./browser.js";
+import { LOBBY, RoomView } from "./chat.js";
 import { ClusterView } from "./cluster.js";
-import { Help } from "./commands.js";
+import { ACTIONS, Help, isAvailable } from "./commands.js";
 import { Connection } from "./connection.js";
 import { History } from "./history.js";
 import { Invite } from "./invite.js";
@@ -19,10 +20,9 @@ import { html, render } from "./preact.js";
 import { NewPrivateRoom, Readers } from "./private.js";
 import { Finder, Sidebar } from "./rooms.js";
 import { Speaker } from "./speaker.js";
-import { Chat, isDirect, isPrivateRoom } from "./state.js";
+import { Chat } from "./state.js";
 import { clock, nameOf, plain } from "./words.js";
 
-const LOBBY = "#lobby";
 const DRAW_MS = 16;
 /**
  * Minimum interval between renders caused by node events, so that typing stays
@@ -37,6 +37,7 @@ class App {
   speaker = new Speaker(this);
 
   // UI state
+  /** The open conversation. */
   room = null;
   /** The view shown on a small screen: "chat", "rooms" or "cluster". */
   view = "chat";
@@ -48,6 +49,8 @@ class App {
   /** The message whose delivery the diagram shows. Defaults to our last message. */
   chosen = null;
   problem = null;
+  /** The lines that the last slash command printed. */
+  output = null;
   /**
    * Filter for the member table, which also sets `member` (the open row) and
    * `isUnfolded`.
@@ -56,9 +59,10 @@ class App {
 
   constructor() {
     const url = new URL("socket", location.href.replace(/^http/, "ws"));
-    this.connection = new Connection(url, linkKey(), {
+    this.credentials = new Credentials();
+    this.connection = new Connection(url, this.credentials, {
       opened: (hello) => this.opened(hello),
-      changed: (connectionState, closeReason) => this.set({ connectionState, closeReason, changedAt: Date.now() }),
+      changed: (connectionState, refusal) => this.connectionChanged(connectionState, refusal),
     });
     listen(this);
     // Keep relative times current.
@@ -67,29 +71,32 @@ class App {
 
   // --- node events -----------------------------------------------------------------
 
-  /** On each new connection, request the current state and any missed messages. */
-  async opened({ name, id, nick }) {
-    const { chat, connection } = this;
-    if (chat.me.id && chat.me.id !== id) return location.reload();
-    chat.me = { name, id, nick };
-    chat.users.clear();
-    this.cluster = new Cluster(name, this.cluster.updates);
-    if (!this.room) {
-      this.begin();
-      // Rendering an empty room would only delay its messages.
-      clearTimeout(this.drawing);
-      this.drawing = setTimeout(() => this.drawNow(), UPDATE_MS);
+  connectionChanged(connectionState, refusal) {
+    if (refusal === "signed_out") {
+      this.credentials.forgetToken();
+      this.storage?.clear();
     }
-    this.request("login");
-    if (chat.away) this.request("away", { text: chat.away });
-    for (const room of chat.joined) this.join(room);
-    const messages = await this.request("tail", { last: 1 });
-    if (!messages) return; // The request failed.
+    this.set({ connectionState, refusal, changedAt: Date.now() });
+  }
+
+  /** On each new connection, request the current state and any missed messages. */
+  async opened(hello) {
+    const { chat, connection } = this;
+    const { socket } = connection;
+    if (chat.me.person && chat.me.person !== hello.person) return location.reload();
+    const { away } = chat.self;
+    chat.me = hello;
+    this.cluster = new Cluster(hello.name, this.cluster.updates);
+    const [conversations, messages] = await Promise.all([this.request("conversations"), this.request("tail", { last: 1 })]);
+    if (!conversations || !messages) return; // The connection was lost.
     const n = messages[0]?.n ?? 0;
     if (n < chat.newest) return location.reload(); // The node's database was replaced.
+    for (const room of chat.rooms.values()) room.is_listed = false;
+    for (const conversation of conversations) chat.room(conversation.id, conversation);
     chat.newest ??= n;
-    const { socket } = connection;
-    await this.history.fetch(chat.room(this.room), "all");
+    if (this.room) this.refreshRooms(); // People may have been renamed in the meantime.
+    else this.begin();
+    await this.history.fetch(this.room, "all");
     this.drawNow(); // Show the messages before loading hundreds of members.
     if (socket !== connection.socket) return;
     const follow = (command, fields, onItem) =>
@@ -98,64 +105,61 @@ class App {
         this.drawUpdates();
       });
     follow("tail", { follow: true, since: chat.newest }, (message) => this.receiveMessage(message));
+    follow("conversations", { follow: true }, (conversation) => this.conversationChanged(conversation));
+    follow("people", { follow: true }, (person) => this.personChanged(person));
     follow("members", { follow: true }, (member) => this.memberChanged(member));
-    follow("users", { follow: true }, (user) => this.userChanged(user));
-    follow("status", { follow: true }, (status) => (this.cluster.status = status));
-    follow("private_rooms", { follow: true }, (readers) => this.readersChanged(readers));
+    follow("watch_status", {}, (status) => (this.cluster.status = status));
+    follow("private_rooms", { follow: true }, (readers) => chat.room(readers.room, { kind: "private", readers }));
     follow("receipts", {}, (receipt) => chat.addReceipt(receipt));
-    await this.readMarks();
-    follow("marks", { follow: true }, (mark) => chat.marked(mark));
     this.listRooms();
-    this.mute();
+    await this.request("login");
+    if (away) this.request("away", { text: away });
     this.speaker.send();
+    chat.commands = (await this.request("commands", {}, [])).filter(isAvailable);
   }
 
   /** Restore the state stored in this browser before the first render. */
   begin() {
-    this.storage = new BrowserStorage(this.chat.me.id);
-    for (const name of this.storage.load("rooms", [LOBBY]))
-      this.chat.room(name).joined = true;
+    const { chat } = this;
+    this.storage = new BrowserStorage(chat.me.person);
     this.speaker.restore();
-    this.go(this.storage.load("room", LOBBY));
+    this.show(chat.rooms.get(this.storage.load("room")) ?? chat.room(LOBBY));
+    const isNewcomer = !chat.sections.rooms.some(({ kind }) => kind === "public");
+    if (isNewcomer) this.request("join", { room: LOBBY });
   }
 
   receiveMessage(message) {
-    const room = this.chat.room(this.room);
-    const isSeen = this.isReading && room.scrollPosition === null;
-    const { stale, mentioned } = this.chat.receiveMessage(message, isSeen ? room : null);
-    if (stale) this.history.refresh(stale);
-    // After a partition, the last topic to arrive may not be the one that wins.
-    if (message.kind === "topic") this.listRoomsSoon();
-    if (mentioned && !isWindowActive()) notify(this, message, mentioned.name);
+    const room = this.chat.receiveMessage(message);
+    const isNewRoom = !room.is_listed && !room.isInDirectory;
+    if (isNewRoom || message.summary) this.listRoomsSoon();
+    const shouldAlert = message.is_mention && !message.late && !message.target;
+    if (shouldAlert && !isWindowActive()) notify(this, message, room);
   }
 
-  /** Move a conversation and its draft when the peer changes nick. */
-  userChanged(user) {
-    const { from, to } = this.chat.userChanged(user) ?? {};
-    if (!to) return;
-    this.speaker.rename(from, to);
-    if (this.room !== from && this.room !== to) return;
-    const isTyping = document.activeElement === this.box;
-    this.room = to;
-    this.speaker.resumeEdit();
-    this.drawNow();
-    this.speaker.showDraft();
-    if (isTyping) this.box.focus();
-    this.storage.store("room", to);
-    this.history.fetch(this.chat.room(to), "all");
+  conversationChanged(conversation) {
+    if (!conversation.is_listed) this.listRoomsSoon();
+    this.chat.room(conversation.id, conversation);
   }
 
-  readersChanged(readers) {
-    this.chat.readersChanged(readers);
-    if (readers.state === "invited") this.listRoomsSoon(); // Fetch the room's topic.
+  personChanged(person) {
+    const before = this.chat.personChanged(person);
+    if (!before) return;
+    if (before.is_muted !== person.is_muted) {
+      for (const room of this.chat.rooms.values()) room.clear();
+      this.history.fetch(this.room, "all");
+    } else if (before.nick !== person.nick || before.name !== person.name) this.refreshRooms();
   }
 
-  /** Open a newly created private room. `readers` is empty if the request failed. */
-  privateRoomCreated(readers) {
-    if (!readers) return;
-    this.readersChanged(readers);
-    this.go(readers.room);
-    this.set({ dialog: "readers" });
+  refreshRooms() {
+    for (const room of this.chat.rooms.values()) if (room.isRequested) this.history.refresh(room);
+  }
+
+  /** Carry out the part of a slash command that is left to the client. */
+  applyResult({ switch_to: conversation, lines, action, argument }) {
+    if (conversation) this.show(this.chat.room(conversation.id, conversation));
+    if (action in ACTIONS) ACTIONS[action](this, argument);
+    else if (action) this.showNotice("That command is not available in the web UI.");
+    else if (lines) this.set({ output: lines });
   }
 
   memberChanged(member) {
@@ -163,19 +167,6 @@ class App {
     clearTimeout(this.receiptTimer);
     // Let the member sync first.
     this.receiptTimer = setTimeout(() => this.refreshReceipt(), 1500);
-  }
-
-  /**
-   * Load the read marks. Nothing is marked read before then, or the unread position
-   * would be lost.
-   */
-  async readMarks() {
-    const search = { words: this.chat.me.nick, limit: 100, display: true };
-    const found = await this.connection.request("search", search).catch(() => []);
-    for (const mark of await this.request("marks", {}, [])) this.chat.marked(mark, found);
-    const room = this.chat.room(this.room);
-    if (!this.hasMarks) room.newAfter = (room.unread && room.read) || null;
-    this.set({ hasMarks: true });
   }
 
   listRoomsSoon() {
@@ -186,8 +177,8 @@ class App {
   }
 
   async listRooms() {
-    for (const { room, ...about } of await this.request("rooms", {}, []))
-      Object.assign(this.chat.room(room), about);
+    const listing = await this.request("rooms", { archived: true });
+    if (listing) this.chat.setDirectory(listing);
     this.draw();
   }
 
@@ -206,75 +197,55 @@ class App {
 
   // --- rooms -----------------------------------------------------------------------
 
-  /** Open a room, or a direct message conversation with `@NICK`. */
-  go(text) {
-    const name = this.chat.named(text);
-    const room = this.chat.room(name);
+  /** Show a conversation without joining it. */
+  show(room) {
     this.set({ view: "chat" });
-    if (name === this.room) return room;
-    if (this.room) this.chat.room(this.room).newAfter = null;
+    if (room === this.room) return room;
+    if (this.room) this.room.newAfter = null;
     room.newAfter = (room.unread && room.read) || null;
-    this.set({ room: name, menu: null, chosen: null, problem: null });
-    this.speaker.mayBeInWrongRoom = false;
+    this.set({ room, menu: null, chosen: null, problem: null, output: null });
     this.speaker.resumeEdit();
     // Replace the message box now, or the next key would act on the previous draft.
     if (this.box) this.drawNow();
-    this.storage.store("room", name);
-    if (!isDirect(name) && !room.joined) this.join(room);
+    this.storage.store("room", room.id);
     this.history.fetch(room, "all");
     return room;
   }
 
-  /** Join `room` and persist that. The join is undone if the node rejects the name. */
-  async join(room) {
-    if (isPrivateRoom(room.name)) return; // The node tracks private room membership.
-    this.storeJoined(room, true);
-    try {
-      await this.connection.request("join", { room: room.name });
-    } catch ({ kind, message }) {
-      if (kind === "usage") {
-        this.storeJoined(room, false);
-        if (!this.speaker.hasUnsentText(room.name)) this.forgetInvalidRoom(room.name);
-      }
-      if (kind !== "lost") this.showNotice(message);
-    }
+  /** Show a conversation, and add it to the user's list. An invitation stays open. */
+  go(room) {
+    this.show(room);
+    const isInvitation = room.readers && room.readers.state !== "joined";
+    if (!(room.is_listed && room.is_joined) && !isInvitation && !room.is_archived) this.request("join", { room: room.id });
   }
 
-  forgetInvalidRoom(name) {
-    if (this.room === name) {
-      this.go(LOBBY);
-      this.speaker.mayBeInWrongRoom = true;
-    }
-    this.chat.rooms.delete(name);
+  /** Join a room by name, which creates it if it is new. */
+  async join(name) {
+    const conversation = await this.request("join", { room: name });
+    if (conversation) this.show(this.chat.room(conversation.id, conversation));
   }
 
-  leave(name) {
-    this.request("part", { room: name });
-    this.storeJoined(this.chat.room(name), false);
-    this.go(LOBBY);
+  leave(room) {
+    this.request("part", { room: room.id });
+    this.show(this.chat.room(LOBBY));
   }
 
-  storeJoined(room, isJoined) {
-    room.joined = isJoined;
-    const names = this.chat.joined.map(({ name }) => name);
-    this.storage.store("rooms", names.filter((name) => !isPrivateRoom(name)));
+  async createPrivateRoom(name) {
+    this.privateRoomCreated(await this.request("create_room", { room: name, private: true }));
+  }
+
+  /** Open a newly created private room. `details` is empty if the request failed. */
+  privateRoomCreated(details) {
+    if (!details) return;
+    this.show(this.chat.room(details.room, { kind: "private", readers: details.private }));
+    this.set({ dialog: "readers" });
   }
 
   /** Switch to the previous or next conversation in the sidebar. */
   step(by) {
-    const names = [...this.chat.joined, ...this.chat.people].map(({ name }) => name);
-    this.go(names.at((names.indexOf(this.room) + by) % names.length));
-  }
-
-  /** Mute or unmute `room`. Without a room, only fetch the mute list. */
-  async mute(room, isMuted = true) {
-    const response = await this.request(isMuted ? "mute" : "unmute", { room });
-    if (response) this.chat.muted = new Set(response.muted);
-    if (response && room && isDirect(room)) {
-      for (const cachedRoom of this.chat.rooms.values()) cachedRoom.clear();
-      this.history.fetch(this.chat.room(this.room), "all");
-    }
-    this.draw();
+    const { rooms, people } = this.chat.sections;
+    const all = [...rooms, ...people];
+    if (all.length) this.show(all.at((all.indexOf(this.room) + by) % all.length));
   }
 
   /** Whether the chat is visible. On a phone, the rooms or cluster view may hide it. */
@@ -282,27 +253,33 @@ class App {
     return isWindowActive() && (this.view === "chat" || this.box?.offsetParent !== null);
   }
 
+  isReadingEndOf = (room) => room === this.room && room.scrollPosition === null && this.isReading;
+
   /** Mark `room` as read because the user has scrolled to its end. */
-  seeEnd(room) {
-    if (!this.hasMarks || !isWindowActive() || this.room !== room.name) return;
-    if (room.unread) this.draw();
-    if (!this.chat.seen(room)) return;
-    for (const conversation of [room.name, ...room.former]) {
-      const name = conversation.replace(/^(@[^@]+)@.*/, "$1"); // Marks are stored by nick.
-      this.request("read", { room: name, n: room.read });
-    }
+  async seeEnd(room) {
+    // The node may already have counted messages that have not been displayed yet.
+    const n = Math.min(room.newest, this.chat.newest);
+    const isLoaded = room.isRequested && !room.fetching;
+    if (!isLoaded || !isWindowActive() || this.room !== room || n <= room.read || room.isMarking) return;
+    room.isMarking = true;
+    const isMarked = await this.request("read", { room: room.id, n });
+    room.isMarking = false;
+    if (!isMarked) return;
+    room.read = Math.max(room.read, n);
+    this.drawUpdates();
   }
 
   /** Place the unread divider at the current end when the window loses focus. */
   lookAway() {
-    const room = this.chat.rooms.get(this.room);
+    const { room } = this;
     if (room?.scrollPosition === null) room.newAfter = this.chat.newest;
   }
 
   escape() {
     if (this.menu) this.set({ menu: null });
     else if (this.speaker.editing) this.speaker.edit(null);
-    else this.history.toEnd(this.chat.room(this.room));
+    else this.history.toEnd(this.room);
+    this.set({ output: null });
     this.box.focus();
   }
 
@@ -310,8 +287,8 @@ class App {
 
   get shownMessage() {
     const { chat } = this;
-    const isOursWithReceipt = (message) => chat.isMine(message) && chat.receiptOf(message);
-    return this.chosen ?? chat.room(this.room).messages.findLast(isOursWithReceipt);
+    const isOursWithReceipt = (message) => message.is_own && chat.receiptOf(message);
+    return this.chosen ?? this.room.messages.findLast(isOursWithReceipt);
   }
 
   choose(message) {
@@ -374,6 +351,7 @@ const CONNECTION_WARNINGS = {
 };
 
 const DIALOGS = {
+  account: Account,
   finder: Finder,
   help: Help,
   invite: Invite,
@@ -383,16 +361,19 @@ const DIALOGS = {
 
 function Page({ app }) {
   const { chat, cluster, dialog, connectionState, view } = app;
-  const { mentionCount, me } = chat;
-  if (!app.room || connectionState === "closed")
+  const { me, self } = chat;
+  if (app.refusal) return html`<${SignInPage} refusal=${app.refusal} />`;
+  if (!app.room)
     return html`<p class="wait" role="status">
-      ${connectionState === "lost" && "Can't connect to gossipchat. Is the node running?"}${app.closeReason}
+      ${connectionState === "lost" ? "Can't connect to gossipchat. Is the node running?" : app.problem}
     </p>`;
-  document.title = `${mentionCount ? `(${mentionCount}) ` : ""}${nameOf(app.room)} · ${nameOf(me.nick)}`;
+  const unseen = chat.waiting.filter((room) => !app.isReadingEndOf(room));
+  const mentionCount = unseen.reduce((sum, { mentions }) => sum + mentions, 0);
+  document.title = `${mentionCount ? `(${mentionCount}) ` : ""}${nameOf(app.room.name)} · ${nameOf(self.nick)}`;
   const summary = CONNECTION_WARNINGS[connectionState]
     ? { isBad: true, text: `${CONNECTION_WARNINGS[connectionState]} (since ${clock(app.changedAt)})` }
     : cluster.summary(Date.now());
-  const isAlone = cluster.members.size === 1;
+  const isAlone = me.is_owner && cluster.members.size === 1;
   const tab = (name, title) =>
     html`<button
       aria-current=${view === name ? "page" : null}
@@ -403,9 +384,11 @@ function Page({ app }) {
   return html`
     <div class=${`page show-${view}`}>
       <header class=${summary.isBad ? "bad" : ""}>
-        <b><bdi>${nameOf(me.nick)}</bdi></b>
+        <button class="self" title="Name, sessions and IRC client settings" onClick=${() => app.set({ dialog: "account" })}>
+          <bdi>${nameOf(self.nick)}</bdi> ▾
+        </button>
         <p role="status">${plain(summary.text)}</p>
-        ${chat.away && button("Clear away status", () => app.request("away"), "act")}
+        ${self.away && button("Clear away status", () => app.request("away"), "act")}
         ${isAlone && button("Invite or join", () => app.set({ dialog: "invite" }), "send")}
         <button class="find" onClick=${() => app.set({ dialog: "finder" })}>
           Search<span> or jump to a room <kbd>Ctrl K</kbd></span>
@@ -419,7 +402,7 @@ function Page({ app }) {
         </button>
       </header>
       <${Sidebar} app=${app} />
-      <${RoomView} app=${app} room=${chat.room(app.room)} />
+      <${RoomView} app=${app} room=${app.room} />
       <${ClusterView} app=${app} />
       <nav class="tabs" aria-label="Views">
         ${tab("chat", "Chat")} ${tab("rooms", mentionCount ? `Rooms (${mentionCount})` : "Rooms")}

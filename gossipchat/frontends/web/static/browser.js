@@ -3,10 +3,10 @@
  * files.
  */
 
-import { isDirect } from "./state.js";
+import { textOf } from "./spans.js";
 import { nameOf, plain } from "./words.js";
 
-/** Persistent browser storage, namespaced by node ID. */
+/** Persistent browser storage, namespaced by the person's ID. */
 export class BrowserStorage {
   constructor(id) {
     this.prefix = `${id} `;
@@ -22,6 +22,10 @@ export class BrowserStorage {
     return JSON.parse(localStorage.getItem(this.prefix + key)) ?? fallback;
   }
 
+  clear() {
+    for (const key of Object.keys(localStorage)) if (key.startsWith(this.prefix)) localStorage.removeItem(key);
+  }
+
   /** Return all values whose keys start with `key`. */
   all(key) {
     const matches = ([name]) => name.startsWith(this.prefix + key);
@@ -32,14 +36,24 @@ export class BrowserStorage {
 }
 
 /**
- * Return the access key from the URL fragment and move it to this tab's session
- * storage.
+ * The sign-in link that this tab was opened with, and the browser's session token.
+ *
+ * Local storage belongs to one origin. A cookie would be sent to every port of the host.
  */
-export function linkKey() {
-  const key = location.hash.slice(1) || sessionStorage.getItem("key");
-  if (key) sessionStorage.setItem("key", key);
-  history.replaceState(null, "", location.pathname);
-  return key;
+export class Credentials {
+  link = location.hash.slice(1) || null;
+
+  constructor() {
+    history.replaceState(null, "", location.pathname);
+  }
+
+  get signIn() {
+    return { link: this.link, token: localStorage.getItem("token") };
+  }
+
+  storeToken = (token) => localStorage.setItem("token", token);
+  forgetToken = () => localStorage.removeItem("token");
+  forgetLink = () => (this.link = null);
 }
 
 /** Whether this tab is visible and focused. */
@@ -49,9 +63,9 @@ export const isWindowActive = () => document.hasFocus() && !document.hidden;
 export function notify(app, message, room) {
   if (app.storage.load("sound")) beep();
   if (!app.storage.load("notify")) return;
-  const where = isDirect(room) ? "" : ` in ${nameOf(room)}`;
-  const title = nameOf(message.display_nick ?? message.nick) + where;
-  const notification = new Notification(title, { body: plain(message.text), tag: room });
+  const where = room.kind === "direct" ? "" : ` in ${nameOf(message.room)}`;
+  const body = plain(textOf(message.spans));
+  const notification = new Notification(nameOf(message.nick) + where, { body, tag: room.id });
   notification.onclick = () => {
     window.focus();
     app.go(room);
@@ -78,13 +92,14 @@ function beep() {
 
 /** Handle global keyboard shortcuts. `commands.js` lists them in the help dialog. */
 function pressed(app, event) {
+  if (!app.room || app.refusal) return;
   const { key, code, altKey, ctrlKey, metaKey, target } = event;
   const isTyping = target.matches("input, textarea");
   // With Alt held, some keyboards produce a different character, so use the key code.
   const name = altKey ? `Alt ${code.replace("Key", "")}` : key;
   const action = {
     "Ctrl k": () => app.set({ dialog: "finder" }),
-    "Alt A": () => app.go(app.chat.waiting[0]?.name ?? app.room),
+    "Alt A": () => app.go(app.chat.waiting[0] ?? app.room),
     "Alt ArrowUp": () => app.step(-1),
     "Alt ArrowDown": () => app.step(1),
     "?": () => !isTyping && app.set({ dialog: "help" }),
@@ -103,7 +118,8 @@ export function listen(app) {
   // A new link was opened in this tab.
   addEventListener("hashchange", () => location.reload());
   // All tabs share one draft per conversation, so they must not overwrite each other.
-  addEventListener("storage", ({ key }) => {
+  addEventListener("storage", ({ key, newValue }) => {
+    if (key === "token" && newValue) return location.reload(); // Another tab has signed in.
     if (app.box && key === app.storage.prefix + app.speaker.draftKey) app.speaker.showDraft();
   });
   addEventListener("focus", () => app.draw());

@@ -2,19 +2,21 @@
  * The center pane: a conversation and its messages.
  */
 
+import { AccountNotices, hostOf } from "./account.js";
 import { Composer } from "./composer.js";
 import { updateText } from "./members.js";
-import { Pure, button, richText } from "./parts.js";
+import { Pure, button } from "./parts.js";
 import { Component, html } from "./preact.js";
 import { Lock, MembershipBanner } from "./private.js";
-import { isDirect } from "./state.js";
+import { renderSpans, truncate } from "./spans.js";
 import { clock, color, count, day, nameOf, plain } from "./words.js";
+
+export const LOBBY = "#lobby";
 
 const EMOJI = ["👍", "❤️", "😂", "🎉", "👀", "✅"];
 
 /** Longer messages are truncated, with a button to show the rest. */
-const MAX_CHARACTERS = 3000;
-const MAX_ROWS = 20;
+const PREVIEW = { characters: 3000, lines: 20 };
 
 /** Fetch more history within this distance of either end of the loaded messages. */
 const PREFETCH_PX = 600;
@@ -23,36 +25,59 @@ const PREFETCH_PX = 600;
 const AT_END_PX = 30;
 
 export function RoomView({ app, room }) {
-  const { name, topic, readers } = room;
-  const matches = (candidate) => candidate.name === name;
-  const person = isDirect(name) && (app.chat.people.find(matches) ?? {});
-  const muted = person?.user ? `@${person.nick.toLowerCase()}` : name;
-  const isMuted = app.chat.muted.has(muted);
-  const about = person ? `Direct message · ${presenceText(person)}` : topic;
+  const { id, name, topic, topic_spans, readers } = room;
+  const person = app.chat.people.get(room.person);
+  const isDirect = room.kind === "direct";
+  const isMuted = Boolean(person ? person.is_muted : room.is_muted);
+  const mute = () => app.request(isMuted ? "unmute" : "mute", { room: person ? `@${person.id}` : id });
+  const canLeave = room.is_listed && room.is_joined && room.kind === "public" && id !== LOBBY;
+  const aboutRoom = topic_spans ? renderSpans(topic_spans) : plain(topic);
   return html`
     <main class="chat" aria-label=${`Chat in ${nameOf(name)}`}>
       <div class="head">
         <h1><bdi>${nameOf(person?.nick ?? name)}</bdi></h1>
-        <p class="about" dir="auto">${richText(about)}</p>
+        <p class="about" dir="auto">${isDirect ? plain(aboutPerson(person)) : aboutRoom}</p>
         ${readers && html`<${Lock} ...${{ app, readers }} />`}
-        ${!person && button("Topic", () => app.speaker.begin(`/topic ${topic}`), "")}
-        ${room.joined && !readers && name !== "#lobby" && button("Leave", () => app.leave(name), "")}
-        <button aria-pressed=${isMuted} onClick=${() => app.mute(muted, !isMuted)}>
-          ${isMuted ? "Muted" : "Mute"}
-        </button>
+        ${!isDirect && button("Topic", () => app.speaker.begin(`/topic ${topic}`), "")}
+        ${canLeave && button("Leave", () => app.leave(room), "")}
+        <button aria-pressed=${isMuted} onClick=${mute}>${isMuted ? "Muted" : "Mute"}</button>
       </div>
+      <${AccountNotices} app=${app} />
       ${readers && html`<${MembershipBanner} ...${{ app, readers }} />`}
-      <${Log} key=${name} app=${app} room=${room} />
-      <${Composer} key=${`box ${name}`} app=${app} to=${person?.nick ?? name} />
+      ${person && html`<${PersonBanner} ...${{ app, person }} />`}
+      ${room.is_archived && html`<${ArchiveBanner} ...${{ app, room }} />`}
+      <${Log} key=${id} app=${app} room=${room} />
+      <${Composer} key=${`box ${id}`} app=${app} to=${person?.nick ?? name} />
     </main>
   `;
 }
 
-function presenceText({ user }) {
-  if (!user) return "Offline, will receive messages later";
-  if (!user.reachable) return "Unreachable, will receive messages later";
-  return user.away === null ? `Online on ${nameOf(user.node)}` : `Away: ${user.away}`;
+const aboutPerson = (person) => `${person?.name || "Direct message"} · ${presenceText(person)}`;
+
+function presenceText(person) {
+  if (person?.is_removed) return "Account removed";
+  if (!person?.online) return "Offline, will receive messages later";
+  if (!person.reachable) return "Unreachable, will receive messages later";
+  return person.away === null ? `Online on ${nameOf(person.node ?? "")}` : `Away: ${person.away}`;
 }
+
+/** Warn that someone other than the expected person may read a direct conversation. */
+function PersonBanner({ app, person }) {
+  const nick = nameOf(person.nick);
+  if (person.has_changed_key)
+    return html`<p class="standing" role="status">
+      <span>${nick} has a new key, and may not be the ${nameOf(person.handle)} you know. Direct messages are blocked until the key is accepted.</span>
+      ${button("Verify", () => app.speaker.enqueue(`/verify ${person.nick}`), "act")}
+    </p>`;
+  const host = ["account", "guest"].includes(person.kind) && hostOf(app.chat, person);
+  if (!host || host === nameOf(app.chat.self.nick)) return null;
+  return html`<p class="standing note" role="note">${host} runs the node that ${nick} uses, and can read this conversation.</p>`;
+}
+
+const ArchiveBanner = ({ app, room }) => html`<p class="standing" role="status">
+  <span>This room is archived.</span>
+  ${button("Restore", () => app.request("archive", { room: room.id, archived: false }), "act")}
+</p>`;
 
 /**
  * The message list. At the bottom it follows new messages. Elsewhere it preserves the
@@ -166,7 +191,7 @@ class Log extends Component {
     }
     if (kind === "written") return html`<${PendingMessage} key=${key} app=${app} one=${one} />`;
     if (kind === "news") return html`<${ClusterUpdate} key=${key} ...${{ app, update, late }} />`;
-    const isMine = app.chat.isMine(message);
+    const isMine = Boolean(message.is_own);
     const isChosen = app.chosen?.id === message.id;
     const receipt = isMine || isChosen ? app.chat.receiptOf(message) : null;
     const flags = { isSame, isMine, isChosen, isLast, isOpen: app.menu === message.id };
@@ -176,31 +201,19 @@ class Log extends Component {
 
 const JumpToLatest = ({ app, room }) =>
   button(
-    `${room.below ? `${room.below} new` : "Jump to latest"} ↓`,
+    `${room.unread ? `${room.unread} new` : "Jump to latest"} ↓`,
     () => app.history.toEnd(room),
     "below",
   );
 
-/** Text prefixes for moderation messages. */
-const RULES = { mode: "set mode ", invite: "invited ", kick: "removed " };
-
-/** Matches the user IDs that follow nicks in moderation messages. */
-const USER_IDS = /=[0-9a-f]{64}\/\S*/gu;
-
-/** Remove the user IDs from a moderation message, and turn `+o:bert` into `+o bert`. */
-function readableRule(kind, text) {
-  const readable = text.replace(USER_IDS, "");
-  return kind === "mode" ? readable.replace(/((?:^| )[+-]\w):/gu, "$1 ") : readable;
-}
-
 /** A single chat message. */
 class Message extends Pure {
   render({ app, id, message, receipt, isSame, isMine, isChosen, isLast, isOpen }) {
-    const { kind, late, redacted, reactions, edited, fork, gap } = message;
-    const nick = nameOf(message.display_nick ?? message.nick);
-    const mentionClass = app.chat.mentionsMe(message) ? " call" : "";
+    const { kind, late, redacted, reactions, edited, fork, gap, summary } = message;
+    const nick = nameOf(message.nick);
+    const mentionClass = message.is_mention && app.room.kind !== "direct" ? " call" : "";
     const notes = [
-      edited && "edited",
+      edited && !redacted && "edited",
       late && `arrived at ${clock(message.arrived)}`,
       fork && "from a forked feed",
       gap && "an earlier message is missing",
@@ -213,36 +226,30 @@ class Message extends Pure {
       onClick=${() => app.set({ menu: isOpen ? null : message.id })}
     >⋯</button>`;
     return html`
-      <li data-key=${id} class=${`line ${redacted ? "gone" : kind}${mentionClass}`}>
+      <li data-key=${id} class=${`line ${redacted ? "gone" : summary ? "change" : kind}${mentionClass}`}>
         <time datetime=${message.time} aria-hidden=${isSame}>${clock(message.time)}</time>
-        <bdi class=${`nick ${isMine ? "me" : color(message.nick)}`} title=${nick}
-        >${nick}</bdi>
+        <bdi class=${`nick ${isMine ? "me" : color(message.sender)}`} title=${message.name ? `${nameOf(message.name)} (${nick})` : nick}
+        >${!summary && nick}</bdi>
         <div class="said">
-          <p dir="auto">${this.text(message, nick)}</p>
+          <div class="text" dir="auto">${this.text(message, nick)}</div>
           ${notes.map((note) => html`<small>${note}</small>`)}
           ${reactions && html`<${Reactions} ...${{ app, message, reactions }} />`}
           ${isOpen && html`<${Menu} ...${{ app, message, isMine, nick }} />`}
         </div>
         ${receipt && html`<${Receipt} ...${{ app, message, receipt, isChosen }} />`}
-        ${kind !== "topic" && !RULES[kind] && !redacted && more}
+        ${!summary && !redacted && more}
       </li>
     `;
   }
 
-  text({ kind, redacted, text: originalText, edited }, nick) {
+  text({ kind, redacted, summary, spans }, nick) {
     if (redacted) return "This message was deleted.";
-    const text = edited ?? originalText;
-    if (RULES[kind]) return [RULES[kind], richText(readableRule(kind, originalText))];
-    if (kind === "topic")
-      return text ? ["set the topic: ", richText(text)] : "cleared the topic";
-    const rows = text.slice(0, MAX_CHARACTERS).split("\n", MAX_ROWS + 1);
-    const shown = this.state.isExpanded ? text : rows.slice(0, MAX_ROWS).join("\n");
-    const more = text.length - shown.length;
-    const expand = () => this.setState({ isExpanded: true });
+    if (summary) return plain(summary);
+    const shown = this.state.isExpanded ? { spans } : truncate(spans, PREVIEW);
     return [
       kind === "emote" && `${nick} `,
-      richText(shown),
-      more > 0 && button(`… ${count(more, "more character")}`, expand),
+      renderSpans(shown.spans),
+      shown.isTruncated && button("… Show all", () => this.setState({ isExpanded: true })),
     ];
   }
 }
@@ -264,17 +271,16 @@ function Receipt({ app, message, receipt: { have, of, members }, isChosen }) {
 }
 
 function Reactions({ app, message, reactions }) {
-  const chip = ([emoji, nicks]) => {
-    const isMine = nicks.includes(app.chat.me.nick);
+  const chip = ({ emoji, nicks, is_own: isMine }) => {
     const names = nicks.map(nameOf).join(", ");
     return html`<button
       aria-pressed=${isMine}
       aria-label=${`${plain(emoji)}: ${names}`}
       title=${names}
-      onClick=${() => app.speaker.react(message, emoji, isMine)}
+      onClick=${() => app.speaker.react(message, emoji)}
     >${plain(emoji)} ${nicks.length}</button>`;
   };
-  return html`<div class="reactions">${Object.entries(reactions).map(chip)}</div>`;
+  return html`<div class="reactions">${reactions.map(chip)}</div>`;
 }
 
 const focusFirst = (menu) => menu?.firstElementChild.focus();
@@ -282,6 +288,7 @@ const focusFirst = (menu) => menu?.firstElementChild.focus();
 /** The message actions menu, shown below the text. */
 function Menu({ app, message, isMine, nick }) {
   const { speaker } = app;
+  const sender = app.chat.people.get(message.sender);
   const menuItem = (text, action, label) => {
     const clicked = ({ target }) => {
       target.closest("li").querySelector(".more").focus();
@@ -297,7 +304,7 @@ function Menu({ app, message, isMine, nick }) {
       ${EMOJI.map(react)}
       ${isMine && menuItem("Edit", () => speaker.edit(message))}
       ${isMine && menuItem("Delete", () => speaker.refer("redact", message))}
-      ${!isMine && menuItem(`Message ${nick}`, () => app.go(`@${message.display_nick ?? message.nick}`))}
+      ${!isMine && sender && menuItem(`Message ${nick}`, () => app.go(app.chat.roomWith(sender)))}
       ${menuItem("Message info", () => app.choose(message))}
     </div>
   `;
@@ -307,16 +314,16 @@ function Menu({ app, message, isMine, nick }) {
 function PendingMessage({ app, one }) {
   const { speaker } = app;
   const actions = html`<small class="refusal">
-    ${one.target ? "Edit not saved" : "Not sent"}: ${plain(one.refusal ?? "")} ·${" "}
+    ${one.editing ? "Edit not saved" : "Not sent"}: ${plain(one.refusal ?? "").replace(/^Not (sent|saved): /i, "")} ·${" "}
     ${button("Retry", () => speaker.retry(one))} ·${" "}
-    ${!one.target && [button("Edit", () => speaker.revise(one)), " · "]}
+    ${button("Edit", () => speaker.revise(one))} ·${" "}
     ${button("Delete", () => speaker.discard(one))}
   </small>`;
   return html`
     <li data-key=${one.token} class=${`line ${one.refusal ? "refused" : "written"}`}>
       <time>${clock(one.time)}</time>
-      <bdi class="nick me">${nameOf(one.nick)}</bdi>
-      <div class="said"><p dir="auto">${plain(one.text)}</p>${one.refusal && actions}</div>
+      <bdi class="nick me">${nameOf(app.chat.self.nick)}</bdi>
+      <div class="said"><div class="text" dir="auto">${plain(one.text)}</div>${one.refusal && actions}</div>
       ${!one.refusal && html`<span class="got" aria-label="Sending">…</span>`}
     </li>
   `;

@@ -216,13 +216,15 @@ function Member({ app, member, isMe }) {
   const { name, id, tags, status } = member;
   const visibleTags = Object.entries(tags).filter(([tag]) => !HIDDEN_TAGS.includes(tag));
   const isGone = status === "dead";
-  const person = app.chat.people.find(({ user }) => user?.node === name);
+  const person = [...app.chat.people.values()].find(
+    ({ kind, devices }) => kind === "owner" && devices.some((device) => device.id === id),
+  );
   return html`
     <p class="soft">
       ${locationOf(member)}${app.cluster.status.linked.includes(name) && ", directly linked"}
       ${visibleTags.map(([tag, value]) => html`<br />${nameOf(`${tag} = ${value}`)}`)}
     </p>
-    ${id && !isMe && button("Message", () => app.go(person?.name ?? `@${name}`), "act")}
+    ${person && !isMe && button("Message", () => app.go(app.chat.roomWith(person)), "act")}
     ${isGone && html`<p class="soft">To remove this member permanently, run <code>gossipchat forget</code>.</p>`}
   `;
 }

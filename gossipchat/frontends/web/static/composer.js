@@ -2,7 +2,6 @@
  * The message box. Its content is stored as a draft for each conversation.
  */
 
-import { COMMANDS } from "./commands.js";
 import { button } from "./parts.js";
 import { Component, html } from "./preact.js";
 import { nameOf, plain } from "./words.js";
@@ -52,11 +51,11 @@ export class Composer extends Component {
     const { chat, room } = this.props.app;
     const before = box.value.slice(0, box.selectionStart);
     const prefix = before.match(/\S+$/u)?.[0].toLowerCase();
-    const authors = chat.room(room).messages.map(({ display_nick, nick }) => display_nick ?? nick);
-    const nicks = [...authors.reverse(), ...chat.people.map(({ nick }) => nick)];
-    const others = [...chat.listed.map(({ name }) => name), ...Object.keys(COMMANDS)];
-    const matches = (name) =>
-      name.toLowerCase().startsWith(prefix) && name !== chat.me.nick;
+    const { rooms, otherRooms, people } = chat.sections;
+    const authors = room.messages.map(({ nick }) => nick).reverse();
+    const nicks = [...authors, ...people.map(({ person }) => chat.people.get(person)?.nick ?? "")];
+    const others = [...people, ...rooms, ...otherRooms, ...chat.commands].map(({ name }) => name);
+    const matches = (name) => name.toLowerCase().startsWith(prefix) && name !== chat.self.nick;
     const found = prefix && [...nicks, ...others].find(matches);
     if (!found) return false;
     const isMention = prefix.length === before.length && nicks.includes(found);
@@ -67,7 +66,7 @@ export class Composer extends Component {
   }
 
   render({ app, to }) {
-    const { speaker, problem } = app;
+    const { speaker, problem, output } = app;
     const { editing } = speaker;
     const label = editing ? "Edit message" : `Message ${nameOf(to)}`;
     const editingBanner = html`<p class="soft">
@@ -76,6 +75,7 @@ export class Composer extends Component {
     </p>`;
     return html`
       <form onSubmit=${(event) => this.send(event)}>
+        ${output && html`<p class="output soft" role="status">${plain(output.join("\n"))}</p>`}
         ${problem && html`<p class="problem" role="alert">${plain(problem)}</p>`}
         ${editing && editingBanner}
         <textarea

@@ -25,12 +25,12 @@ export class Connection {
   /**
    * `opened(hello)` is called for each new connection and must request all state again.
    *
-   * `changed(state, text)` reports "open", "silent" (the node is unresponsive), "lost"
-   * or "closed" (access was denied, and `text` says why). `key` is the access key from
-   * the URL, if any.
+   * `changed(state, refusal)` reports "open", "silent" (the node is unresponsive), "lost"
+   * or "closed" (access was denied, and `refusal` says why). `credentials` supplies the
+   * sign-in message, and stores the token that a link is exchanged for.
    */
-  constructor(url, key, { opened, changed }) {
-    Object.assign(this, { url, key, opened, changed });
+  constructor(url, credentials, { opened, changed }) {
+    Object.assign(this, { url, credentials, opened, changed });
     this.connectionState = null;
     this.number = 0;
     this.requests = new Map();
@@ -41,7 +41,7 @@ export class Connection {
 
   connect() {
     this.socket = new WebSocket(this.url);
-    this.socket.onopen = () => this.key && this.write({ key: this.key });
+    this.socket.onopen = () => this.write(this.credentials.signIn);
     this.socket.onmessage = ({ data }) => this.receive(JSON.parse(data));
     this.socket.onclose = () => this.lost();
   }
@@ -65,7 +65,7 @@ export class Connection {
   }
 
   send(command, fields, request) {
-    if (this.socket.readyState !== WebSocket.OPEN)
+    if (this.socket.readyState !== WebSocket.OPEN || !this.isSignedIn)
       return request.reject(new RequestError({ kind: "lost", text: "Not connected to the node." }));
     this.requests.set((this.number += 1), request);
     this.write({ v: 1, id: this.number, do: command, ...fields });
@@ -74,12 +74,13 @@ export class Connection {
   receive(message) {
     this.receivedAt = Date.now();
     const request = this.requests.get(message.id);
-    if (message.key && this.key) return; // We already sent the key on open.
-    if (message.key || message.id === null)
-      return this.changeState("closed", message.text ?? message.error.text);
+    if (message.token) return this.credentials.storeToken(message.token);
+    if (message.refused) return this.changeState("closed", message.refused);
+    if (message.gossipchat) this.isSignedIn = true;
     this.changeState("open");
     if (message.gossipchat) {
       this.failures = 0;
+      this.credentials.forgetLink();
       this.opened(message);
     }
     if (!request) return;
@@ -103,17 +104,19 @@ export class Connection {
   lost() {
     const requests = [...this.requests.values()];
     this.requests.clear();
+    this.isSignedIn = false;
     if (this.connectionState !== "closed") this.changeState("lost");
     for (const { reject } of requests)
       reject(new RequestError({ kind: "lost", text: "Not connected to the node." }));
+    if (this.connectionState === "closed") return;
     const pause = RETRY_MS[Math.min(this.failures, RETRY_MS.length - 1)];
     this.failures += 1;
     setTimeout(() => this.connect(), pause);
   }
 
-  changeState(connectionState, text) {
+  changeState(connectionState, refusal) {
     if (connectionState === this.connectionState) return;
     this.connectionState = connectionState;
-    this.changed(connectionState, text);
+    this.changed(connectionState, refusal);
   }
 }

@@ -1,9 +1,7 @@
 /**
  * Loads a conversation's history page by page as the user scrolls, and reloads it when
- * loaded messages change.
+ * names change.
  */
-
-import { isDirect } from "./state.js";
 
 const PAGE_SIZE = 80;
 /** Minimum interval between reloads of a room whose messages are changing. */
@@ -21,7 +19,7 @@ export class History {
   }
 
   page = (room, fields) =>
-    this.app.request("history", { room: room.name, extra_rooms: room.former, display: true, ...fields });
+    this.app.request("history", { room: room.id, ...fields });
 
   /**
    * Fetch the page "older" or "newer" than the loaded messages, or "all" for the
@@ -54,7 +52,7 @@ export class History {
     this.app.draw();
   }
 
-  /** Reload the loaded messages after a change, at most once per `REFRESH_MS`. */
+  /** Reload the loaded messages after a rename, at most once per `REFRESH_MS`. */
   async refresh(room) {
     room.isStale = true;
     if (room.isRefreshing || !room.isRequested) return;
@@ -62,7 +60,7 @@ export class History {
     while (room.isStale) {
       room.isStale = false;
       // Muted messages count toward the limit.
-      const hasMuted = [...this.app.chat.muted].some(isDirect);
+      const hasMuted = [...this.app.chat.people.values()].some(({ is_muted }) => is_muted);
       const limit = hasMuted ? 1000 : Math.min(1000, room.messages.length) || 1;
       const before = room.atEnd ? null : room.messages.at(-1)?.id;
       const page = await this.page(room, { limit, before });
@@ -77,7 +75,7 @@ export class History {
 
   /** Jump to a message, loading the history around it if necessary. */
   async show(message) {
-    const room = this.app.go(this.app.chat.conversationOf(message));
+    const room = this.app.show(this.app.chat.roomOf(message));
     if (!room.messages.some(({ id }) => id === message.id)) {
       const limit = PAGE_SIZE / 2;
       const older = await this.page(room, { limit, before: message.id });

@@ -3,7 +3,7 @@
  */
 
 import { Component, html } from "./preact.js";
-import { plain, withLinks } from "./words.js";
+import { plain } from "./words.js";
 
 /** A component that renders again only when a prop or state value changes identity. */
 export class Pure extends Component {
@@ -16,13 +16,19 @@ export class Pure extends Component {
 export const button = (text, onClick, name = "link") =>
   html`<button type="button" class=${name} onClick=${onClick}>${text}</button>`;
 
-/** Render user text with clickable links. Links are never prefetched. */
-export const richText = (text) =>
-  withLinks(plain(text)).map((part) =>
-    part.href
-      ? html`<a href=${part.href} target="_blank" rel="noreferrer">${part.href}</a>`
-      : part,
-  );
+/** Base class for dialogs that send requests and display their errors. */
+export class RequestDialog extends Component {
+  async request(command, fields) {
+    this.setState({ errorText: null });
+    const showError = ({ message }) => this.setState({ errorText: message });
+    return this.props.app.connection.request(command, fields).catch(showError);
+  }
+
+  get errorNotice() {
+    const { errorText } = this.state;
+    return errorText && html`<p class="problem" role="alert">${plain(errorText)}</p>`;
+  }
+}
 
 /** A modal dialog that closes on Esc or on a click outside it. */
 export class Dialog extends Component {

@@ -4,14 +4,13 @@
  * `room.readers` is the room's latest `private_rooms` item (docs/reference/api.md).
  */
 
-import { Dialog, button } from "./parts.js";
-import { Component, html } from "./preact.js";
+import { Dialog, RequestDialog, button } from "./parts.js";
+import { html } from "./preact.js";
 import { count, nameOf } from "./words.js";
 
 const LOCK = "Only members, and the people who run their nodes, can read this room.";
 
-const displayName = ({ nick, node }) =>
-  nick === node ? nameOf(nick) : `${nameOf(nick)} on ${nameOf(node)}`;
+const displayName = ({ nick }) => nameOf(nick);
 
 /** The lock button in the room header. */
 export function Lock({ app, readers: { members, voided_invites, voided_removals } }) {
@@ -30,31 +29,17 @@ export function MembershipBanner({ app, readers: { room, state, invited_by } }) 
       You ${state === "left" ? "left" : "were removed from"} this room and won't receive new messages.
     </p>`;
   return html`<p class="standing" role="status">
-    <span><bdi>${displayName(invited_by)}</bdi> has invited you to this private room.</span>
-    ${button("Join", () => app.request("room", { room, join: true }), "send")}
-    ${button("Decline", () => app.request("room", { room, leave: true }), "act")}
+    <span><bdi>${invited_by ? displayName(invited_by) : "Someone"}</bdi> has invited you to this private room.</span>
+    ${button("Join", () => app.request("join", { room }), "send")}
+    ${button("Decline", () => app.request("leave_room", { room }), "act")}
   </p>`;
-}
-
-/** Base class for dialogs that send requests and display their errors. */
-class RequestDialog extends Component {
-  async request(command, fields) {
-    this.setState({ errorText: null });
-    const showError = ({ message }) => this.setState({ errorText: message });
-    return this.props.app.connection.request(command, fields).catch(showError);
-  }
-
-  get errorNotice() {
-    const { errorText } = this.state;
-    return errorText && html`<p class="problem" role="alert">${errorText}</p>`;
-  }
 }
 
 export class NewPrivateRoom extends RequestDialog {
   async create(event) {
     event.preventDefault();
     const room = event.target.elements.room.value.trim();
-    this.props.app.privateRoomCreated(await this.request("room", { room, private: true }));
+    this.props.app.privateRoomCreated(await this.request("create_room", { room, private: true }));
   }
 
   render({ app }) {
@@ -85,15 +70,15 @@ export class Readers extends RequestDialog {
   async recreate(event, room) {
     event.preventDefault();
     const invitees = new FormData(event.target).getAll("along");
-    this.props.app.privateRoomCreated(await this.request("room", { room, recreate: invitees }));
+    this.props.app.privateRoomCreated(await this.request("recreate_room", { room, members: invitees }));
   }
 
   async leave(room) {
-    if (await this.request("room", { room, leave: true })) this.props.app.set({ dialog: null });
+    if (await this.request("leave_room", { room })) this.props.app.set({ dialog: null });
   }
 
   member(room, me, member) {
-    const { user: who, rank, joined } = member;
+    const { id: who, rank, joined } = member;
     const isBelow = me?.rank === "founder" ? member !== me : me?.rank === "operator" && rank === "member";
     const [title, sign] = rank === "member" ? ["Make operator", "+"] : ["Revoke operator", "-"];
     const promote = () => this.request("mode", { room, text: `${sign}o ${who}` });
@@ -106,19 +91,19 @@ export class Readers extends RequestDialog {
   }
 
   render({ app }) {
-    const { readers } = app.chat.room(app.room);
+    const { readers } = app.room;
     if (!readers) return null;
     const { room, members, voided_invites, voided_removals } = readers;
-    const me = members.find(app.chat.isMe);
+    const me = members.find(({ id }) => id === app.chat.me.person);
     const undone = (done, command) => (member) =>
       html`<li>
         <bdi>${displayName(member)}</bdi>
         <small>was ${done} by someone who no longer had permission</small>
-        ${button("Redo", () => this.request(command, { room, user: member.user }))}
+        ${button("Redo", () => this.request(command, { room, user: member.id }))}
       </li>`;
     const inviteeCheckbox = (member) =>
-      html`<label><input type="checkbox" name="along" value=${member.user} /> ${displayName(member)}</label>`;
-    const others = app.chat.people.filter(({ nick }) => !members.some((other) => other.nick === nick));
+      html`<label><input type="checkbox" name="along" value=${member.id} /> ${displayName(member)}</label>`;
+    const others = [...app.chat.people.values()].filter(({ id, is_removed }) => !is_removed && !members.some((other) => other.id === id));
     return html`
       <${Dialog} app=${app} name="private" label="Room members">
         <form method="dialog"><button>Close</button></form>
@@ -133,7 +118,7 @@ export class Readers extends RequestDialog {
         ${this.errorNotice}
         <form onSubmit=${(event) => this.invite(event, room)}>
           <input name="who" required autofocus autocomplete="off" list="others" aria-label="Person to invite" placeholder="Nick" />
-          <datalist id="others">${others.map(({ name }) => html`<option value=${name.slice(1)} />`)}</datalist>
+          <datalist id="others">${others.map(({ nick }) => html`<option value=${nick} />`)}</datalist>
           <button class="send">Invite</button>
           <label><input type="checkbox" name="past" /> Share message history</label>
         </form>

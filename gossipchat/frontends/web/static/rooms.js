@@ -3,30 +3,30 @@
  * messages.
  */
 
-import { COMMANDS } from "./commands.js";
 import { Dialog, button } from "./parts.js";
 import { Component, html } from "./preact.js";
-import { isDirect, isPrivateRoom, conversationName } from "./state.js";
-import { clock, color, count, day, nameOf, plain } from "./words.js";
+import { renderExcerpt } from "./spans.js";
+import { clock, color, count, day, nameOf } from "./words.js";
 
 const MAX_LISTED = 60;
 const MAX_NAME_MATCHES = 8;
 
 /** The list of rooms and people, with unread counts. */
 export function Sidebar({ app }) {
-  const { listed, joined, people } = app.chat;
-  const entry = (name, room, text, note) => {
-    const isMuted = app.chat.muted.has(name);
-    const waiting = !isMuted && note !== "invited" && (room?.joined ? room.unread : room?.unreadMentions);
-    const badge = waiting && html`<b class=${room.unreadMentions ? "hot" : ""}>${waiting}</b>`;
-    return html`<li key=${name}>
+  const { rooms, otherRooms, people } = app.chat.sections;
+  const entry = (room, text, note) => {
+    const isWaiting = room.is_listed && !room.is_muted && note !== "invited" && !app.isReadingEndOf(room);
+    const waiting = isWaiting && (room.is_joined ? room.unread : room.mentions);
+    const badge = waiting && html`<b class=${room.mentions ? "hot" : ""}>${waiting}</b>`;
+    const isActive = room.kind === "direct" || (room.is_listed && room.is_joined);
+    return html`<li key=${room.id}>
       <button
-        aria-current=${app.room === name ? "page" : null}
-        class=${(room?.joined || isDirect(name)) && !note ? "" : "off"}
-        onClick=${() => app.go(name)}
+        aria-current=${app.room === room ? "page" : null}
+        class=${isActive && !note ? "" : "off"}
+        onClick=${() => app.go(room)}
       >
-        <bdi>${nameOf(text)}${room?.readers && " 🔒"}</bdi>
-        ${badge || html`<small>${isMuted ? "muted" : note}</small>`}
+        <bdi>${nameOf(text)}${room.kind === "private" && " 🔒"}</bdi>
+        ${badge || html`<small>${room.is_muted ? "muted" : note}</small>`}
       </button>
     </li>`;
   };
@@ -39,12 +39,15 @@ export function Sidebar({ app }) {
       </ul>
       ${entries.length > MAX_LISTED && find(`${entries.length - MAX_LISTED} more`)}`;
   const standing = ({ readers }) => (readers?.state === "joined" ? "" : readers?.state);
-  const roomEntry = (room) => entry(room.name, room, room.name, standing(room));
-  const person = ({ name, room, nick, user }) => entry(name, room, nick, state(user));
+  const roomEntry = (room) => entry(room, room.name, standing(room));
+  const person = (room) => {
+    const other = app.chat.people.get(room.person);
+    return entry(room, other?.nick ?? room.name, state(other));
+  };
   return html`
     <nav class="rooms" aria-label="Rooms and people">
-      ${list("Rooms", joined, roomEntry)}
-      ${list("Other rooms", listed.filter((room) => !room.joined), roomEntry)}
+      ${list("Rooms", rooms, roomEntry)}
+      ${list("Other rooms", otherRooms, roomEntry)}
       ${list("People", people, person)}
       ${find("Find or create a room")}
       ${button("New private room", () => app.set({ dialog: "private" }), "link private")}
@@ -52,10 +55,12 @@ export function Sidebar({ app }) {
   `;
 }
 
-function state(user) {
-  if (!user) return "offline";
-  if (!user.reachable) return "unreachable";
-  return user.away === null ? "" : "away";
+function state(person) {
+  if (person?.has_changed_key) return "new key";
+  if (!person?.online) return "offline";
+  if (!person.reachable) return "unreachable";
+  if (person.away !== null) return "away";
+  return person.kind === "guest" ? "guest" : "";
 }
 
 /**
@@ -80,10 +85,12 @@ export class Finder extends Component {
     clearTimeout(this.timer);
     if (!isSearching) return;
     const search = async () => {
-      const fields = { words, limit: 40, display: true };
-      const messages = await this.props.app.request("search", fields, []);
+      // A half-typed filter such as "from:an" is an error, which is shown in the dialog.
+      let errorText = null;
+      const request = this.props.app.connection.request("search", { words, limit: 40 });
+      const messages = await request.catch(({ message }) => ((errorText = message), []));
       if (this.state.words === words)
-        this.setState({ messages: messages.reverse(), isSearching: false });
+        this.setState({ messages: messages.reverse(), isSearching: false, errorText });
     };
     this.timer = setTimeout(search, 150);
   }
@@ -92,11 +99,12 @@ export class Finder extends Component {
   get choices() {
     const { app } = this.props;
     const part = this.state.words.trim().toLowerCase();
-    const names = [...app.chat.listed, ...app.chat.people].map(({ name }) => name);
-    const room = (name, note) => ({
-      key: name,
-      show: html`<b>${nameOf(name)}</b> ${note}`,
-      open: () => app.go(name),
+    const known = Object.values(app.chat.sections).flat();
+    const fullName = (room) => app.chat.people.get(room.person)?.name ?? "";
+    const choice = (room) => ({
+      key: room.id,
+      show: html`<b>${nameOf(room.name)}</b> ${nameOf(fullName(room))}`,
+      open: () => app.go(room),
     });
     const found = this.state.messages.map((message) => ({
       key: message.id,
@@ -104,19 +112,22 @@ export class Finder extends Component {
         <small>
           ${`${nameOf(message.room)}, ${day(message.time, Date.now())}, ${clock(message.time)} `}
         </small>
-        <b class=${color(message.nick)}>${nameOf(message.display_nick ?? message.nick)}</b>
-        ${` ${plain(message.edited ?? message.text).slice(0, 200)}`}
+        <b class=${color(message.sender)}>${nameOf(message.nick)}</b>${" "}
+        ${renderExcerpt(message.spans)}
       `,
       open: () => app.history.show(message),
     }));
-    const known = names.filter((name) => name.includes(part)).slice(0, MAX_NAME_MATCHES);
-    const isName = /^#?[^\s,#@]+$/u.test(part) && !names.includes(conversationName(part));
-    const create = () => COMMANDS["/private"].run(app, part);
-    const fresh = isPrivateRoom(part)
-      ? { ...room(conversationName(part), "Create private room"), open: create }
-      : room(conversationName(part), "Create room");
-    const createChoices = isName ? [fresh] : [];
-    const rooms = known.map((name) => room(name));
+    const matches = (room) => `${room.name} ${fullName(room)}`.toLowerCase().includes(part);
+    const rooms = known.filter(matches).slice(0, MAX_NAME_MATCHES).map(choice);
+    const name = /^[#&]/.test(part) ? part : `#${part}`;
+    const isPrivate = name.startsWith("&");
+    const isNew = /^[#&][^\s,#@:]+$/u.test(name) && !known.some((room) => room.name === name);
+    const create = {
+      key: "create",
+      show: html`<b>${nameOf(name)}</b> ${isPrivate ? "Create private room" : "Create room"}`,
+      open: () => (isPrivate ? app.createPrivateRoom(name) : app.join(name)),
+    };
+    const createChoices = isNew ? [create] : [];
     if (/^[#&]/.test(part)) return [...rooms, ...createChoices, ...found];
     // Pressing Enter before the results arrive must not create a room.
     return this.state.isSearching ? rooms : [...rooms, ...found, ...createChoices];
@@ -146,7 +157,7 @@ export class Finder extends Component {
 
   render({ app }) {
     const { choices } = this;
-    const { at, messages, words, isSearching } = this.state;
+    const { at, messages, words, isSearching, errorText } = this.state;
     const hasSearched = words.trim().length > 1 && !isSearching;
     const option = ({ key, show }, index) =>
       html`<li
@@ -179,7 +190,7 @@ export class Finder extends Component {
         >
           ${choices.map(option)}
         </ul>
-        <p role="status">${hasSearched && `${count(messages.length, "message")} found`}</p>
+        <p role="status">${hasSearched ? (errorText ?? `${count(messages.length, "message")} found`) : "Narrow a search with from:nick or in:#room"}</p>
       <//>
     `;
   }

@@ -1,12 +1,12 @@
 /**
- * Chat state: rooms, people and messages, and the rows displayed for them.
+ * The conversations, people and messages that the node has sent, and their rows.
  *
- * This module uses no DOM, clock or network, so the tests run it under Node.js.
- * Messages are the objects described in docs/reference/commands.md. They are replaced
- * rather than mutated, so components can detect changes by identity.
+ * The node decides what is unread, what is a mention and how things are ordered. This
+ * module only stores its objects (docs/reference/api.md). Messages are replaced rather
+ * than mutated, so components can detect changes by identity.
+ *
+ * There is no DOM, clock or network here, so the tests run it under Node.js.
  */
-
-import { mentions } from "./words.js";
 
 /** Messages loaded per room. Loading more at one end evicts messages at the other. */
 const MAX_MESSAGES = 400;
@@ -16,7 +16,7 @@ const MAX_MESSAGES_AT_END = 140;
 
 const MAX_ROOMS = 10000;
 const MAX_RECEIPTS = 200;
-const MAX_FORMER_NAMES = 8;
+const MAX_CHANGES = 1000;
 
 /**
  * A late message that arrives this close to a member's reconnection is attributed to
@@ -24,48 +24,22 @@ const MAX_FORMER_NAMES = 8;
  */
 const LATE_MS = 60000;
 
-const CHAT_KINDS = ["say", "emote", "notice", "private"];
-
-/** Whether `a` precedes `b` in the total order that all nodes display. */
-const isBefore = (a, b) =>
-  a.order === b.order
-    ? a.author < b.author || (a.author === b.author && a.seq < b.seq)
-    : a.order < b.order;
-
-export const isDirect = (room) => room.startsWith("@");
-
-/** Whether the name is that of a private room, which only its members can read. */
-export const isPrivateRoom = (room) => room.startsWith("&");
-
-/** Return the node's canonical name for a room or direct message conversation. */
-export const conversationName = (text) =>
-  casefold(isDirect(text) || isPrivateRoom(text) ? text : `#${text.replace(/^#/, "")}`);
+const bySortKey = (a, b) => (a.sort_key < b.sort_key ? -1 : 1);
+const byName = (a, b) => (a.name < b.name ? -1 : 1);
 
 /**
- * Apply Unicode case folding, which browsers lack: `Straße` becomes `strasse`, and `ı`
- * is unchanged.
+ * A conversation, with a contiguous range of its history. The fields of the node's
+ * latest `conversations` item are copied onto it.
  */
-const casefold = (text) =>
-  text
-    .toLowerCase()
-    .replace(/[^ -~ı]/gu, (character) => character.toUpperCase().toLowerCase())
-    .normalize();
-
-/** Strip the `~abcd` suffix that disambiguates a duplicate nick. */
-const unmarked = (nick) => nick.replace(/~\w+$/, "");
-
-/** A room or direct message conversation, with a contiguous range of its history. */
 class Room {
   topic = "";
-  joined = false;
+  is_listed = false;
   unread = 0;
-  /** The number of unread mentions or direct messages. */
-  unreadMentions = 0;
-  /** The number of messages that arrived while the user was scrolled up. */
-  below = 0;
-  /** The arrival numbers of the last read message and of the newest message. */
+  mentions = 0;
   read = 0;
   newest = 0;
+  /** Whether the room is in the node's directory of rooms. */
+  isInDirectory = false;
   /** The unread divider precedes the first message with a greater arrival number. */
   newAfter = null;
   messages = [];
@@ -76,22 +50,19 @@ class Room {
   atEnd = true;
   /** The scroll anchor, maintained by `Log`. Null means the end of the room. */
   scrollPosition = null;
-  /**
-   * For direct messages: the peer's node ID and the conversation's names before nick
-   * changes.
-   */
-  peer = null;
-  former = [];
+  /** Recent changes to messages, by ID. A page that is in flight may lack them. */
+  changes = new Map();
 
-  constructor(name) {
-    this.name = name;
+  constructor(id, isSenderMuted) {
+    Object.assign(this, { id, name: id, isSenderMuted });
   }
 
   /**
-   * Messages from muted people are hidden, but a muted room shows its messages when
-   * opened.
+   * Messages from muted people are hidden, but a muted conversation shows its messages
+   * when opened.
    */
-  shows = ({ muted }) => !muted || muted === this.name;
+  shows = ({ sender, is_muted }) =>
+    sender === this.person || !(this.isSenderMuted(sender) ?? (is_muted && !this.is_muted));
 
   /** Drop the loaded messages so that they are fetched again. */
   clear() {
@@ -103,7 +74,7 @@ class Room {
   add(message) {
     const { messages } = this;
     let at = messages.length;
-    while (at > 0 && isBefore(message, messages[at - 1])) at -= 1;
+    while (at > 0 && message.sort_key < messages[at - 1].sort_key) at -= 1;
     const isOutside =
       !this.isRequested ||
       (at === messages.length && !this.atEnd) ||
@@ -121,11 +92,12 @@ class Room {
    * `isLast` means that there are no more pages in that direction.
    */
   addPage(page, side, isLast) {
-    this.peer ??= page.at(-1)?.peer;
+    page = page.map((message) => this.changes.get(message.id) ?? message);
+    this.changes.clear();
     const ids = new Set(page.map(({ id }) => id));
     const others = this.messages.filter(({ id }) => !ids.has(id));
     this.messages = [...page.filter(this.shows), ...others];
-    this.messages.sort((a, b) => (isBefore(a, b) ? -1 : 1));
+    this.messages.sort(bySortKey);
     this[side === "newer" ? "atEnd" : "atStart"] = isLast;
     this.shorten(side === "newer" ? "atStart" : "atEnd");
   }
@@ -138,118 +110,84 @@ class Room {
     this[end] = false;
   }
 
+  /** Apply the result of an edit, a reaction or a deletion. */
+  change(message) {
+    this.replace([message]);
+    if (this.fetching && this.changes.size < MAX_CHANGES) this.changes.set(message.id, message);
+  }
+
   /** Update the loaded messages from `page`. Unchanged messages retain their identity. */
   replace(page) {
     const now = new Map(page.map((message) => [message.id, message]));
     this.messages = this.messages.map((message) => {
+      if (!now.has(message.id)) return message;
       const updated = { ...now.get(message.id), key: message.key };
-      const hasChanged =
-        updated.id && JSON.stringify(updated) !== JSON.stringify({ ...message, key: message.key });
+      const hasChanged = JSON.stringify(updated) !== JSON.stringify({ ...message, key: message.key });
       return hasChanged ? updated : message;
     });
   }
 }
 
-/** The state of all conversations and users. */
+/** The state of all conversations and people. */
 export class Chat {
-  me = { name: "", id: "", nick: "" };
-  /** The user's away message, or null. */
-  away = null;
+  /** The node's greeting, which identifies the node and the user. */
+  me = {};
+  /** Conversations and people, by ID. */
   rooms = new Map();
-  users = new Map();
-  muted = new Set();
+  people = new Map();
+  commands = [];
   receipts = new Map();
-  /** Outgoing messages that have not yet appeared in their room. */
+  /** Typed text that the node has not handled, or that has not yet appeared. */
   outbox = [];
   /** The latest arrival number. A new connection resumes from it. */
   newest = null;
 
-  room(name) {
-    if (!this.rooms.has(name)) {
-      const isIdle = (room) => !room.joined && !room.isRequested && !room.unreadMentions;
-      if (this.rooms.size >= MAX_ROOMS)
-        this.rooms.delete([...this.rooms.values()].find(isIdle)?.name);
-      this.rooms.set(name, new Room(name));
+  /** Return the conversation with this ID, after applying `fields` to it. */
+  room(id, fields = {}) {
+    if (!this.rooms.has(id)) {
+      const isIdle = (room) => !room.is_listed && !room.isRequested;
+      if (this.rooms.size >= MAX_ROOMS) this.rooms.delete([...this.rooms.values()].find(isIdle)?.id);
+      this.rooms.set(id, new Room(id, (sender) => this.people.get(sender)?.is_muted));
     }
-    return this.rooms.get(name);
+    return Object.assign(this.rooms.get(id), fields);
   }
 
-  isMine = (message) => message.author === this.me.id && message.nick === this.me.nick;
+  roomOf = (message) => this.room(message.conversation, { name: message.room });
 
-  /**
-   * Return the conversation of `message`. Two people with the same nick have separate
-   * conversations.
-   */
-  conversationOf = (message) => {
-    const name = message.conversation ?? message.room;
-    const renamed = message.peer && !this.rooms.has(name) && this.findByFormerName(name);
-    return renamed && renamed.peer === message.peer ? renamed.name : name;
-  };
+  roomWith = ({ conversation, id, nick }) =>
+    this.room(conversation, { kind: "direct", person: id, name: `@${nick}` });
 
-  findByFormerName = (name) => [...this.rooms.values()].find(({ former }) => former.includes(name));
-
-  /**
-   * Resolve `text` to a conversation name. A person may be `@NICK~abcd` or
-   * `@NICK@NODE`. A bare nick is left for the node to resolve, since it also knows
-   * offline users.
-   */
-  named(text) {
-    // A member of &family who omits the prefix must not end up in the public #family.
-    if (/^[^#&@]/.test(text) && this.rooms.get(conversationName(`&${text}`))?.readers) text = `&${text}`;
-    const name = this.rooms.has(text) ? text : conversationName(text);
-    if (!/^@.+[~@]/.test(name) || this.rooms.get(name)?.newest) return name;
-    const spellings = ({ id, short, node }) =>
-      [`${short}~${id.slice(0, 4)}`, `${short}@${node}`].map(conversationName);
-    const candidates = this.people.filter(({ user }) => user && spellings(user).includes(name));
-    return candidates.length === 1 ? candidates[0].name : name;
+  get self() {
+    return this.people.get(this.me.person) ?? { nick: this.me.nick, away: null };
   }
 
-  /**
-   * Return the target for new messages. If every message in `@bob` belongs to one of
-   * several Bobs, that Bob is the target.
-   */
-  sendTarget({ name, messages }) {
-    const [exact, other] = new Set(messages.map(this.conversationOf));
-    return !other && exact?.startsWith(`${name}@`) ? exact : name;
+  /** Replace the directory with the result of a `rooms` request. */
+  setDirectory(listing) {
+    for (const room of this.rooms.values()) room.isInDirectory = false;
+    for (const { room, kind, topic, is_archived } of listing) {
+      const known = this.room(room, { isInDirectory: true });
+      if (!known.is_listed) Object.assign(known, { kind, topic, is_archived });
+    }
   }
 
-  /** Whether `message` is from someone else and mentions the user. */
-  mentionsMe = (message) =>
-    !message.muted && !this.isMine(message) && mentions(message.edited ?? message.text, this.me.nick);
+  /** Store a person. Returns the previous record, if there is one. */
+  personChanged(person) {
+    const before = this.people.get(person.id);
+    this.people.set(person.id, person);
+    if (this.rooms.has(person.conversation)) this.roomWith(person);
+    return before;
+  }
 
-  /**
-   * Handle an incoming message. `seen` is the room whose end is visible, if any.
-   *
-   * The result may name a room that needs reloading (`stale`) or a room in which the
-   * user was mentioned or sent a direct message (`mentioned`).
-   */
-  receiveMessage(message, seen = null) {
+  /** Apply a message from the `tail` stream. Returns its conversation. */
+  receiveMessage(message) {
     this.newest = message.n;
-    const name = this.conversationOf(message);
-    if (!name) return {};
-    const room = this.room(name);
-    room.peer = message.peer;
-    const isLoaded = (id) => room.messages.some((other) => other.id === id);
-    if (message.kind === "void") {
-      // Do not match by ID, which a fork may have changed.
-      const matches = (other) => ["author", "seq", "order"].every((by) => other[by] === message[by]);
-      room.messages = room.messages.filter((other) => !matches(other));
-      return { stale: room };
-    }
-    if (message.target)
-      return { stale: isLoaded(message.target) || message.kind === "redact" ? room : null };
-    if (message.kind === "tagmsg") return {}; // Only IRC clients use these.
-    if (this.isMine(message)) message = this.arrived(message, name);
-    const isCounted = message.n <= room.newest; // Counted by the node; see `marked`.
-    room.newest = Math.max(room.newest, message.n);
-    if (!isLoaded(message.id)) room.add(message);
-    const isUnread = !message.muted && !this.isMine(message) && CHAT_KINDS.includes(message.kind);
-    if (!isUnread || isCounted || seen === room) return {};
-    const isMention = isDirect(name) || this.mentionsMe(message);
-    room.unread += 1;
-    room.unreadMentions += isMention;
-    room.below += room.scrollPosition !== null;
-    return { mentioned: isMention && !message.late ? room : null };
+    const room = this.roomOf(message);
+    if (message.is_own) message = this.arrived(message);
+    if (message.updated) room.change(message.updated);
+    if (message.target || message.kind === "tagmsg") return room; // Only IRC shows tags.
+    if (room.messages.some(({ id }) => id === message.id)) room.change(message);
+    else room.add(message);
+    return room;
   }
 
   /**
@@ -257,64 +195,27 @@ export class Chat {
    * row does not jump or get announced twice. The message may arrive before the node's
    * response.
    */
-  arrived(message, room) {
-    const matches = (pending) =>
-      pending.id === message.id ||
-      (pending.isSent &&
-        !pending.id &&
-        !pending.target &&
-        !pending.messageId &&
-        pending.room === room &&
-        pending.text === message.text);
-    const written = this.outbox.find(matches);
-    if (!written) return message;
-    written.messageId = message.id;
-    if (written.id) this.outbox = this.outbox.filter((pending) => pending !== written);
-    return { ...message, key: written.token };
+  arrived(message) {
+    const awaited = this.outbox.find(({ isSent, id }) => isSent && !id);
+    awaited?.arrivals.add(message.id);
+    const isSameText = awaited?.room === message.conversation && awaited.text === message.text && !awaited.isHidden;
+    const pending = this.outbox.find(({ id }) => id === message.id) ?? (isSameText && awaited);
+    if (!pending) return message;
+    if (pending.id) this.remove(pending);
+    else pending.isHidden = true;
+    return { ...message, key: pending.token };
   }
 
-  /** Record that the node persisted the outbox entry `written` as message `id`. */
-  written(written, id) {
-    const room = this.room(written.room);
-    const isLoaded = room.messages.some((message) => message.id === id);
-    written.id = id;
-    if (written.messageId !== id) written.messageId = null; // An earlier match by text was wrong.
-    if (isLoaded || !room.atEnd || !room.isRequested)
-      this.outbox = this.outbox.filter((pending) => pending !== written);
+  /** Record that the node has handled an outbox entry, and sent message `id`, if any. */
+  written(pending, id) {
+    const room = this.room(pending.room);
+    const hasArrived = pending.arrivals.has(id) || room.messages.some((message) => message.id === id);
+    pending.id = id;
+    if (!id || hasArrived || !room.atEnd || !room.isRequested) this.remove(pending);
   }
 
-  /** Mark `room` as read. Returns whether the read mark advanced. */
-  seen(room) {
-    Object.assign(room, { unread: 0, unreadMentions: 0, below: 0 });
-    const hasAdvanced = room.newest > room.read;
-    room.read = Math.max(room.read, room.newest);
-    return hasAdvanced;
-  }
-
-  /**
-   * Apply a read mark from any frontend. The initial marks include `unread` counts, and
-   * `found` holds recent messages that match the user's nick. Later calls report a mark
-   * that moved.
-   */
-  marked({ room: name, n, unread, newest }, found = []) {
-    if (isDirect(name) && this.findByFormerName(name)) return;
-    const room = this.room(name);
-    room.read = n;
-    const isMention = (message) => message.room === name && message.n > n && this.mentionsMe(message);
-    const unreadMentions = isDirect(name) ? unread : found.filter(isMention).length;
-    // The node counts each of a peer's nicks separately.
-    if (unread === undefined || room.former.length) {
-      if (n >= room.newest) Object.assign(room, { unread: 0, unreadMentions: 0 });
-    } else if (room.newest > newest) {
-      // More arrived since the node counted.
-      room.unread = Math.max(room.unread, unread);
-      room.unreadMentions = Math.max(room.unreadMentions, unreadMentions);
-    } else Object.assign(room, { unread, newest, unreadMentions });
-  }
-
-  /** Update the member list of a private room. */
-  readersChanged(readers) {
-    Object.assign(this.room(readers.room), { readers, joined: readers.members.length > 0 });
+  remove(pending) {
+    this.outbox = this.outbox.filter((other) => other !== pending);
   }
 
   /** Store a delivery receipt, evicting the oldest if the cache is full. */
@@ -329,108 +230,53 @@ export class Chat {
    * Return the best known receipt for a message. Receipts are cumulative within a feed,
    * and are requested only for the last of several messages.
    */
-  receiptOf({ id, seq, room = "" }) {
-    const among = isPrivateRoom(room) ? room : undefined;
+  receiptOf({ id, conversation }) {
+    const among = this.rooms.get(conversation)?.kind === "private" ? conversation : null;
     const feed = id.slice(0, id.lastIndexOf("/") + 1);
+    const seq = Number(id.slice(feed.length));
     let best = null;
     for (const [other, receipt] of this.receipts)
       if (other.startsWith(feed) && Number(other.slice(feed.length)) >= seq)
-        if (receipt.room === among && !(best?.have.length >= receipt.have.length))
+        if ((receipt.room ?? null) === among && !(best?.have.length >= receipt.have.length))
           best = receipt;
     return best;
   }
 
-  /** Whether a user is the local user, ignoring any `~abcd` suffix on the nick. */
-  isMe = ({ id, nick }) => id === this.me.id && unmarked(nick) === this.me.nick;
+  /** The conversations that the sidebar shows, in its three sections. */
+  get sections() {
+    const unsent = new Set(this.outbox.map(({ room }) => room));
+    const all = [...this.rooms.values()];
+    const listed = all.filter((room) => room.is_listed && !room.is_archived).sort(bySortKey);
+    const isMine = (room) => room.is_joined || room.kind === "private";
+    const rooms = listed.filter((room) => room.kind !== "direct" && isMine(room));
+    const isAvailable = (room) => room.isInDirectory && !room.is_archived;
+    const shown = new Set(rooms);
+    const isOther = (room) => room.is_listed ? !room.is_archived : isAvailable(room);
+    const otherRooms = all
+      .filter((room) => room.kind !== "direct" && !shown.has(room) && (isOther(room) || unsent.has(room.id)))
+      .sort(byName);
 
-  /** Apply a user update. Returns `{from, to}` if it renames a conversation. */
-  userChanged(user) {
-    const key = `${user.id} ${user.account}`;
-    const before = this.users.get(key);
-    if (before && this.isMe(before))
-      this.me = { ...this.me, nick: unmarked(user.nick) }; // Renamed in any frontend.
-    if (this.isMe(user)) this.away = user.away;
-    const short = conversationName(`@${unmarked(user.nick)}`);
-    if (user.conversation)
-      for (const other of this.users.values())
-        if (other.short === short) other.conversation ??= conversationName(`${short}@${other.node}`);
-    if (user.online === false) this.users.delete(key);
-    else this.users.set(key, { ...user, short });
-    if (before?.short === short) return null;
-    const to = user.conversation ?? short;
-    // This user now owns the name.
-    const previousOwner = this.findByFormerName(short) ?? this.findByFormerName(to);
-    if (previousOwner) previousOwner.former = previousOwner.former.filter((name) => name !== short && name !== to);
-    const room = before && this.rooms.get(before.conversation ?? before.short);
-    return room?.peer === user.id ? this.rename(room, to) : null;
+    const isPresent = (person) => !person.is_removed && (person.online || person.kind !== "guest");
+    const isContact = (person) =>
+      !this.rooms.get(person.conversation)?.is_listed &&
+      ((!person.is_self && isPresent(person)) || unsent.has(person.conversation));
+    const contacts = [...this.people.values()]
+      .filter(isContact)
+      .sort((a, b) => b.online - a.online || (a.nick < b.nick ? -1 : 1))
+      .map(this.roomWith);
+    return { rooms, otherRooms, people: [...listed.filter(({ kind }) => kind === "direct"), ...contacts] };
   }
 
-  /** Rename the conversation `old` to `to`, which may already have received a message. */
-  rename(old, to) {
-    const room = this.room(to);
-    this.rooms.delete(old.name);
-    room.clear();
-    room.peer = old.peer;
-    room.former = [...old.former, old.name].slice(-MAX_FORMER_NAMES);
-    room.newest = Math.max(room.newest, old.newest);
-    room.read = old.read;
-    room.unreadMentions = room.unread += old.unread;
-    for (const pending of this.outbox) if (pending.room === old.name) pending.room = to;
-    return { from: old.name, to };
-  }
-
-  /** All rooms, sorted by name, excluding direct messages. */
-  get listed() {
-    const rooms = [...this.rooms.values()].filter(({ name }) => !isDirect(name));
-    return rooms.sort((a, b) => (a.name < b.name ? -1 : 1));
-  }
-
-  get joined() {
-    return this.listed.filter((room) => room.joined);
-  }
-
-  /**
-   * People with an existing conversation, then other online users, each sorted by name.
-   */
-  get people() {
-    const people = new Map();
-    const hasUnsent = (name) => this.outbox.some(({ room }) => room === name);
-    for (const [name, room] of this.rooms)
-      if (isDirect(name) && (room.newest || room.messages.length || hasUnsent(name)))
-        people.set(name, { name, nick: name.slice(1), room });
-    for (const user of this.users.values()) {
-      const name = user.conversation ?? user.short;
-      if (!this.isMe(user))
-        people.set(name, { ...people.get(name), name, nick: user.nick, user });
-    }
-    const isOpen = ({ room }) => Boolean(room);
-    const compare = (a, b) => isOpen(b) - isOpen(a) || (a.name < b.name ? -1 : 1);
-    return [...people.values()].sort(compare);
-  }
-
-  /**
-   * Unmuted conversations with unread messages. Direct messages and mentions come
-   * first.
-   */
+  /** Unmuted conversations with unread messages. Those with mentions come first. */
   get waiting() {
-    const isWaiting = (room) =>
-      !this.muted.has(room.name) && (room.unreadMentions || (room.joined && room.unread));
-    const weight = (room) => (room.unreadMentions ? 2 : 0) + isDirect(room.name);
-    return [...this.rooms.values()]
-      .filter(isWaiting)
-      .sort((a, b) => weight(b) - weight(a));
+    const isWaiting = (room) => room.is_listed && !room.is_muted && (room.mentions || (room.is_joined && room.unread));
+    const compare = (a, b) => Boolean(b.mentions) - Boolean(a.mentions) || bySortKey(a, b);
+    return [...this.rooms.values()].filter(isWaiting).sort(compare);
   }
 
-  /** The total number of unread mentions and direct messages. */
-  get mentionCount() {
-    return this.waiting.reduce((mentionCount, room) => mentionCount + room.unreadMentions, 0);
-  }
-
-  /** Return the user's last message in `room` that can be edited or deleted. */
-  lastSentMessage(room) {
-    const matches = (message) => this.isMine(message) && !message.redacted && message.kind !== "topic";
-    return this.room(room).messages.findLast(matches);
-  }
+  /** Return the user's last message in `room` that can be edited. */
+  lastSentMessage = (room) =>
+    room.messages.findLast(({ is_own, redacted, summary }) => is_own && !redacted && !summary);
 
   /**
    * Return a room's rows from top to bottom: messages interleaved with membership
@@ -440,7 +286,7 @@ export class Chat {
     const rows = [];
     const { messages } = room;
     const from = room.atStart ? 0 : Date.parse(messages[0]?.time);
-    const isShown = ({ type }) => type !== "new" || !isDirect(room.name);
+    const isShown = ({ type }) => type !== "new" || room.kind !== "direct";
     const events = updates.filter((update) => update.time >= from && isShown(update));
     let [today, minute, isNew] = ["", 0, room.newAfter === null];
     const addRow = (row, time, isFirstNew = false) => {
@@ -459,14 +305,14 @@ export class Chat {
       const time = Date.parse(message.time);
       while (events[0]?.time < time) addUpdate(events.shift());
       if (!room.shows(message)) continue;
-      const isAfter = message.n > room.newAfter && !message.late && !this.isMine(message);
+      const isAfter = message.n > room.newAfter && !message.late && !message.is_own;
       addRow({ kind: "line", key: message.key ?? message.id, message }, time, !isNew && isAfter);
       isNew ||= isAfter;
     }
     if (!room.atEnd) return rows;
     events.forEach(addUpdate);
     for (const one of this.outbox)
-      if (one.room === room.name && !one.messageId && (!one.target || one.refusal))
+      if (one.room === room.id && !one.isHidden && (!one.editing || one.refusal))
         addRow({ kind: "written", key: one.token, one }, one.time);
     return rows;
   }

@@ -1,5 +1,5 @@
 /**
- * Pure text formatting for names, times, links and counts.
+ * Pure text formatting for names, times and counts.
  *
  * Nothing here produces HTML. Untrusted text becomes text nodes, and characters that
  * could reorder or hide text are escaped, as in `\u202e`.
@@ -7,7 +7,6 @@
 
 const CONTROL_CHARACTERS = /[^\P{Cc}\n\t]|[\p{Cs}\p{Zl}\p{Zp}\u202a-\u202e\u2066-\u2069]/gu;
 const INVISIBLE_CHARACTERS = /(?! )[\p{Cc}\p{Cf}\p{Cs}\p{Z}\p{DI}\u2800\u{1d159}]/gu;
-const LINK = /https?:\/\/[^\s<>"'`\\\p{C}\p{DI}]+/giu;
 
 const escaped = (character) =>
   `\\u${character.codePointAt(0).toString(16).padStart(4, "0")}`;
@@ -17,25 +16,6 @@ export const plain = (text) => text.replace(CONTROL_CHARACTERS, escaped);
 
 /** Escape invisible characters in a name so that they cannot disguise it as another. */
 export const nameOf = (name) => name.replace(INVISIBLE_CHARACTERS, escaped);
-
-/**
- * Split text into strings and `{href}` objects. Only http and https URLs become links.
- * Trailing punctuation and unmatched closing parentheses are excluded from a link.
- */
-export function withLinks(text) {
-  const parts = [];
-  let end = 0;
-  for (const { 0: found, index } of text.matchAll(LINK)) {
-    let href = found.replace(/[.,;:!?*_]+$/u, "");
-    if (href.endsWith(")") && !href.includes("(")) href = href.slice(0, -1);
-    if (!URL.canParse(href)) continue;
-    if (index > end) parts.push(text.slice(end, index));
-    parts.push({ href });
-    end = index + href.length;
-  }
-  if (end < text.length) parts.push(text.slice(end));
-  return parts;
-}
 
 /**
  * Format names as `clara and emil`, or as `34 members` if there are more than `limit`.
@@ -87,18 +67,9 @@ export function duration(time, now) {
   return count(Math.floor(seconds / 86400), "day");
 }
 
-/** Whether `text` contains `nick` as a whole word, ignoring case. */
-export function mentions(text, nick) {
-  const [haystack, needle] = [text.toLowerCase(), nick.toLowerCase()];
-  const isWord = (character) => /[\p{L}\p{N}_-]/u.test(character ?? " ");
-  for (let at = haystack.indexOf(needle); needle && at >= 0; at = haystack.indexOf(needle, at + 1))
-    if (!isWord(haystack[at - 1]) && !isWord(haystack[at + needle.length])) return true;
-  return false;
-}
-
-/** Map a nick deterministically to one of eight color classes. */
-export function color(nick) {
+/** Map a person's ID deterministically to one of eight color classes. */
+export function color(id) {
   let sum = 0;
-  for (const character of nick) sum = (sum * 31 + character.codePointAt(0)) % 65521;
+  for (const character of id) sum = (sum * 31 + character.codePointAt(0)) % 65521;
   return `c${sum % 8}`;
 }

@@ -1,0 +1,58 @@
+"""Load the TLS certificate of a frontend, creating a self-signed one if necessary."""
+
+from datetime import UTC, datetime
+from pathlib import Path
+
+from cryptography import x509
+from cryptography.hazmat.primitives import hashes, serialization
+from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
+from OpenSSL.crypto import X509
+from twisted.internet.ssl import CertificateOptions, PrivateCertificate
+
+from gossipchat.node.api import replace_file
+
+
+def load_tls_options(path: Path) -> CertificateOptions:
+    """
+    Load a PEM file with a private key, its certificate and any intermediates.
+
+    If the file does not exist, it is created with a new self-signed certificate.
+    """
+    if not path.exists():
+        replace_file(path, _generate_self_signed_pem(), sync=True)
+    pem = path.read_bytes()
+    certificate = PrivateCertificate.loadPEM(pem)
+    intermediates = x509.load_pem_x509_certificates(pem)[1:]
+    return CertificateOptions(
+        privateKey=certificate.privateKey.original,
+        certificate=certificate.original,
+        extraCertChain=list(map(X509.from_cryptography, intermediates)),
+    )
+
+
+def _generate_self_signed_pem() -> bytes:
+    key = ec.generate_private_key(ec.SECP256R1())
+    name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "gossipchat")])
+    # The host's addresses change, and a new certificate would make every device warn
+    # again. The certificate therefore names no address and lasts for decades.
+    alternative_names = x509.SubjectAlternativeName([x509.DNSName("localhost")])
+    usage = x509.ExtendedKeyUsage([ExtendedKeyUsageOID.SERVER_AUTH])
+    certificate = (
+        x509.CertificateBuilder()
+        .subject_name(name)
+        .issuer_name(name)
+        .public_key(key.public_key())
+        .serial_number(x509.random_serial_number())
+        .not_valid_before(datetime(2026, 1, 1, tzinfo=UTC))
+        .not_valid_after(datetime(2056, 1, 1, tzinfo=UTC))
+        .add_extension(alternative_names, critical=False)
+        .add_extension(usage, critical=False)
+        .sign(key, hashes.SHA256())
+    )
+    key_pem = key.private_bytes(
+        encoding=serialization.Encoding.PEM,
+        format=serialization.PrivateFormat.PKCS8,
+        encryption_algorithm=serialization.NoEncryption(),
+    )
+    return key_pem + certificate.public_bytes(serialization.Encoding.PEM)
