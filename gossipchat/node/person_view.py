@@ -38,6 +38,7 @@ from gossipchat.chat.events import (
 from gossipchat.chat.message import ChatMessage
 from gossipchat.chat.room_view import PrivateRoomView
 from gossipchat.chat.rules import RoomRules
+from gossipchat.chat.search_query import parse_query
 from gossipchat.errors import RefusedError, UsageError
 from gossipchat.identity.person import Person, PersonId
 from gossipchat.node.access import Access
@@ -381,10 +382,24 @@ class PersonView:
     async def search(
         self, query: str, conversation: Conversation | None, limit: int
     ) -> list[ChatMessage]:
-        """Return the newest messages that match a query, oldest first."""
+        """
+        Return the newest messages that match a query, oldest first.
+
+        Args:
+            query: The search, as described for ``parse_query``.
+            conversation: The conversation to search if the query has no ``in:``, or
+                None for all that the person can read.
+            limit: The maximum number of results.
+        """
+        parsed = parse_query(query)
+        if parsed.conversation is not None:
+            conversation = self.conversation(parsed.conversation)
         scope = self._access.scope(conversation)
+        sender = self._people.resolve(parsed.sender).id if parsed.sender else None
         limit = min(limit, MAX_PAGE_SIZE)
-        page = await self._read(lambda reader: search(reader, query, scope, limit))
+        page = await self._read(
+            lambda reader: search(reader, parsed.terms, scope, limit, sender)
+        )
         return self._still_readable(page)
 
     @deferred

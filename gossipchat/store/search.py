@@ -22,19 +22,26 @@ from collections.abc import Iterator, Sequence
 from itertools import islice, pairwise
 from typing import NamedTuple
 
+from gossipchat.chat.bodies import HISTORY_KINDS, Edit, MessageKind
 from gossipchat.chat.message import ChatMessage
-from gossipchat.errors import UsageError
-from gossipchat.store.database import SEARCH_INDEX, SHARD_OF, SHARDS, fetch_value
+from gossipchat.chat.search_query import Term, mark_matches
+from gossipchat.identity.person import PersonId
+from gossipchat.store.database import (
+    SEARCH_INDEX,
+    SHARD_OF,
+    SHARDS,
+    fetch_value,
+    kind_in,
+)
 from gossipchat.store.reader import (
     NEWEST_FIRST,
     PageLimiter,
     Reader,
-    conversation_filter,
+    Scope,
     in_display_order,
+    scope_filter,
 )
-from gossipchat.types import AuthorKey, EntryId, RoomName
-
-MAX_SEARCH_TERMS = 32
+from gossipchat.types import EntryId
 
 INDEX_STEP = 1000
 """Maximum number of entries that are indexed in one transaction, which takes about 20
@@ -86,66 +93,68 @@ class _Backlog(NamedTuple):
 
 def search(
     reader: Reader,
-    words: str,
-    room: RoomName | None,
+    terms: Sequence[Term],
+    scope: Scope,
     limit: int,
-    peer: AuthorKey | None = None,
+    sender: PersonId | None = None,
 ) -> list[ChatMessage]:
     """
-    Find the newest messages whose current text contains all of the given words.
+    Find the newest messages whose current text contains all of the given terms.
 
     Args:
         reader: The reader to query.
-        words: The search terms, separated by whitespace.
-        room: The conversation to search, or None to search all of them.
+        terms: The search terms. Without any, every message matches.
+        scope: The conversations to search.
         limit: The maximum number of results.
-        peer: If given, search only the direct messages to and from this node.
+        sender: If given, search only this person's messages.
 
     Returns:
-        The matching messages, oldest first.
-
-    Raises:
-        UsageError: There are no search terms, or too many.
+        The matching messages with their matches marked, oldest first.
     """
-    query = _build_fts_query(words)
     # Without a snapshot, a shard could be emptied between the two halves of the search.
     with reader.database:
         reader.database.execute("BEGIN")
-        return _search_snapshot(reader, query, room, limit, peer)
+        candidates = _select_candidates(reader, terms, scope, sender)
+        limiter = PageLimiter()
+        results: dict[EntryId, ChatMessage] = {}
+        for message in _current_messages(reader, candidates):
+            if len(results) >= limit:
+                break
+            results[message.id] = limiter.fit(mark_matches(message, terms))
+    return in_display_order(list(results.values()))
 
 
-def _search_snapshot(
-    reader: Reader,
-    query: str,
-    room: RoomName | None,
-    limit: int,
-    peer: AuthorKey | None,
-) -> list[ChatMessage]:
-    unindexed_matches = list(_search_unindexed(reader.database, query))
-    where = f"""n IN (
-        {_SELECT_INDEXED_MATCHES}
-        UNION ALL SELECT value FROM json_each(:unindexed)
-    ) AND {conversation_filter(room, peer)} {NEWEST_FIRST}"""
-    candidates = reader.select(
-        where,
-        MAX_CANDIDATES,
-        query=query,
-        unindexed=json.dumps(unindexed_matches),
-        room=room,
-        peer=peer,
-    )
+def _select_candidates(
+    reader: Reader, terms: Sequence[Term], scope: Scope, sender: PersonId | None
+) -> Iterator[ChatMessage]:
+    """Yield the messages and edits that match as they were written, newest first."""
+    in_scope, parameters = scope_filter(scope)
+    conditions = [in_scope, kind_in((*HISTORY_KINDS, MessageKind.EDIT))]
+    if sender is not None:
+        conditions.append("sender = :sender")
+        parameters["sender"] = sender
+    if terms:
+        query = _build_fts_query(terms)
+        unindexed_matches = list(_search_unindexed(reader.database, query))
+        conditions.append(
+            f"n IN ({_SELECT_INDEXED_MATCHES}"
+            " UNION ALL SELECT value FROM json_each(:unindexed))"
+        )
+        parameters["query"] = query
+        parameters["unindexed"] = json.dumps(unindexed_matches)
+    where = f"{' AND '.join(conditions)} {NEWEST_FIRST}"
+    return reader.select(where, MAX_CANDIDATES, **parameters)
 
-    limiter = PageLimiter()
-    results: dict[EntryId, ChatMessage] = {}
-    while len(results) < limit:
-        page = list(islice(candidates, CANDIDATES_PER_PAGE))
-        if not page:
-            break
+
+def _current_messages(
+    reader: Reader, candidates: Iterator[ChatMessage]
+) -> Iterator[ChatMessage]:
+    """Yield the messages that still have the text with which they matched."""
+    while page := list(islice(candidates, CANDIDATES_PER_PAGE)):
         for original, amended in zip(page, reader.apply_amendments(page), strict=True):
             message = _message_showing(reader, original.text, amended)
             if message is not None:
-                results[message.id] = limiter.fit(message)
-    return in_display_order(list(results.values())[:limit])
+                yield message
 
 
 def update_index(database: sqlite3.Connection) -> int | None:
@@ -224,27 +233,22 @@ def _message_showing(
     reader: Reader, matched_text: str, entry: ChatMessage
 ) -> ChatMessage | None:
     """Return the message whose current text comes from a matching entry, if any."""
-    if entry.kind != "edit":
-        is_unchanged = entry.edited is None and not entry.redacted
-        return entry if is_unchanged else None
-    if entry.target is None:
-        return None
-    message = reader.message(entry.target.id)
-    if message is not None and message.edited == matched_text:
+    if not isinstance(entry.body, Edit):
+        return None if entry.edited or entry.redacted else entry
+    # The scope matters: an edit in a public room can name a private message.
+    message = reader.message(entry.body.target.id, entry.conversation)
+    if message is not None and message.edited and message.text == matched_text:
         return message
     return None
 
 
-def _build_fts_query(words: str) -> str:
+def _build_fts_query(terms: Sequence[Term]) -> str:
     """Quote each search term as an FTS5 phrase, so that none acts as an operator."""
-    terms = words.replace("\0", " ").split()
-    searchable = [term for term in terms if any(map(str.isalnum, term))]
-    if not searchable:
-        raise UsageError("nothing to search for: enter at least one word")
-    if len(terms) > MAX_SEARCH_TERMS:
-        raise UsageError(f"a search can have at most {MAX_SEARCH_TERMS} words")
-    escaped = [split_words(term).replace('"', '""') for term in searchable]
-    return " ".join(f'"{term}"' for term in escaped)
+    phrases = []
+    for term in terms:
+        escaped = split_words(term.text).replace('"', '""')
+        phrases.append(f'"{escaped}"*' if term.is_prefix else f'"{escaped}"')
+    return " ".join(phrases)
 
 
 def _search_unindexed(database: sqlite3.Connection, query: str) -> Iterator[int]:

@@ -1,0 +1,73 @@
+"""Tests for the syntax of a search and the marking of matches."""
+
+import pytest
+
+from gossipchat.chat.bodies import Say
+from gossipchat.chat.conversation import parse_room
+from gossipchat.chat.markup import parse_markup
+from gossipchat.chat.message import ChatMessage
+from gossipchat.chat.search_query import SearchQuery, Term, mark_matches, parse_query
+from gossipchat.chat.spans import Match, Spans, plain_text, walk
+from gossipchat.errors import UsageError
+from gossipchat.identity.person import PersonId
+from gossipchat.types import AuthorKey, EntryId
+
+
+def result_for(query: str, text: str) -> Spans:
+    message = ChatMessage(
+        id=EntryId(author=AuthorKey(bytes(32)), epoch=1, seq=1),
+        hlc=0,
+        wall_ms=0,
+        conversation=parse_room("#lobby"),
+        sender=PersonId("a" * 32),
+        body=Say(text=text),
+        formatting=parse_markup(text, {}),
+    )
+    return mark_matches(message, parse_query(query).terms).spans
+
+
+def test_query_has_prefixes_exact_phrases_and_filters() -> None:
+    assert parse_query('dep x "disk full" from:@anna - in:#ops') == SearchQuery(
+        terms=(
+            Term(text="dep", is_prefix=True),
+            Term(text="x", is_prefix=False),
+            Term(text="disk full", is_prefix=False),
+        ),
+        sender="anna",
+        conversation="#ops",
+    )
+
+
+@pytest.mark.parametrize(
+    "query", ["", "?!", '""', "from: anna", "in:a in:b", "word " * 33]
+)
+def test_empty_or_malformed_query_is_rejected(query: str) -> None:
+    with pytest.raises(UsageError):
+        parse_query(query)
+
+
+@pytest.mark.parametrize(
+    ("query", "text", "marked"),
+    [
+        ("dep", "Deploy, redeploy and **deps**", ["Deploy", "deps"]),
+        ('"dep"', "dep deploy", ["dep"]),
+        ('"disk full"', "the disk, full; a disk", ["disk, full"]),
+        ("cafe", "İ Café", ["Café"]),
+        ("東京", "明日は東京です", ["東京"]),
+        ("max", "set `db_max_size`", ["max"]),
+        ("failed", "\x0304failed\x03", ["failed"]),
+        ("from:anna", "anna", []),
+    ],
+)
+def test_matches_are_marked(query: str, text: str, marked: list[str]) -> None:
+    spans = result_for(query, text)
+
+    matches = [span for span in walk(spans) if isinstance(span, Match)]
+    assert [plain_text(match.children) for match in matches] == marked
+    assert plain_text(spans) == plain_text(result_for("absent", text))
+
+
+def test_matching_code_block_is_reduced_to_its_matching_lines() -> None:
+    spans = result_for("keyerror", "see\n```\nfile a.py\nKeyError: 1\ndone\n```")
+
+    assert plain_text(spans) == "see\nKeyError: 1"
