@@ -4,6 +4,8 @@ Turn the payload of a log entry into a ``ChatMessage``.
 These functions use no state, so the store can call them from its own thread.
 """
 
+from msgspec.structs import replace
+
 from gossipchat.chat.bodies import (
     Amendment,
     Body,
@@ -21,11 +23,16 @@ from gossipchat.chat.message import ChatMessage
 from gossipchat.chat.spans import Spans
 from gossipchat.chat.validation import clean_body
 from gossipchat.identity.person import PersonId
+from gossipchat.log.clock import MAX_FUTURE_MS, SKEW_MARGIN_MS, milliseconds
 from gossipchat.log.entry import MAX_SEQ, Entry
 from gossipchat.types import EntryId, Reference
 
 RoomOnlyBody = Topic | Hide | RuleChange
 """The bodies that have no meaning in a direct conversation."""
+
+MAX_CLOCK_ADVANCE_MS = MAX_FUTURE_MS - SKEW_MARGIN_MS
+"""How far ahead an entry can be dated and still advance our clock. The limit for
+showing a message is ``MAX_FUTURE_MS``."""
 
 _AUTHOR_KEY_BYTES = 32
 
@@ -64,6 +71,11 @@ def build_message(
         tags=payload.tags if payload.tags.isprintable() else "",
         token=payload.token,
     )
+
+
+def postponed(message: ChatMessage) -> ChatMessage:
+    """Mark a message that is dated too far ahead with the time at which it is due."""
+    return replace(message, due_ms=milliseconds(message.hlc) - MAX_CLOCK_ADVANCE_MS)
 
 
 def formatting_of(body: Body) -> Spans | None:

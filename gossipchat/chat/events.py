@@ -261,8 +261,10 @@ class RereadDone(Struct, frozen=True):
     """The messages that now decode differently, with new arrival numbers."""
     remaining: Reread | None
     """The next step, or None if the feed is finished."""
-    rules: tuple[tuple[RoomName, list[ChatMessage]], ...] = ()
+    rules: tuple[tuple[PrivateRoom, list[ChatMessage]], ...] = ()
     """All remaining rule entries of each room in which a rule entry became void."""
+    next_due_ms: int | None = None
+    """The time at which the next future-dated message is due, if there is one."""
     failed: bool = False
 
 

@@ -15,7 +15,13 @@ from msgspec.structs import replace
 from gossipchat.chat.bodies import Edit, Void, Written
 from gossipchat.chat.causal_buffer import IncomingBatch, dependencies_of
 from gossipchat.chat.conversation import DirectConversation, PublicRoom
-from gossipchat.chat.decoding import RoomOnlyBody, build_message, decode_payload
+from gossipchat.chat.decoding import (
+    MAX_CLOCK_ADVANCE_MS,
+    RoomOnlyBody,
+    build_message,
+    decode_payload,
+    postponed,
+)
 from gossipchat.chat.entries import (
     BroadcastPayload,
     EntryKind,
@@ -30,14 +36,10 @@ from gossipchat.chat.state import ChatState, LogView
 from gossipchat.effects import HandlingFailed
 from gossipchat.errors import UsageError
 from gossipchat.log.batch import Batch
-from gossipchat.log.clock import MAX_FUTURE_MS, SKEW_MARGIN_MS, milliseconds
+from gossipchat.log.clock import MAX_FUTURE_MS, milliseconds
 from gossipchat.log.entry import Entry
 from gossipchat.log.feed import NEWEST_FIRST_ENTRIES
 from gossipchat.types import EntryId, room_name
-
-MAX_CLOCK_ADVANCE_MS = MAX_FUTURE_MS - SKEW_MARGIN_MS
-"""How far ahead an entry can be dated and still advance our clock. The limit for
-showing a message is ``MAX_FUTURE_MS``."""
 
 MICROSECONDS_PER_TURN = 4000
 """Estimated CPU time after which further entries are left for the next reactor turn.
@@ -199,8 +201,7 @@ class BatchDecoder:
         """Mark a message if it is future-dated, late, or missing a dependency."""
         state = self._state
         if ahead_ms > MAX_FUTURE_MS:
-            due_ms = milliseconds(message.hlc) - MAX_CLOCK_ADVANCE_MS
-            message = replace(message, due_ms=due_ms)
+            message = postponed(message)
         if state.wall_ms - message.wall_ms > LATE_MS and state.heads.has_newer(message):
             message = replace(message, late=True)
         if incoming.missing:

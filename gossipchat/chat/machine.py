@@ -390,7 +390,7 @@ class Chat:
         rooms = self.private_rooms
         steps = (
             rooms.next_load(),
-            rooms.next_reread(self._state.wall_ms),
+            rooms.next_reread(self._state.wall_ms, self._state.reference_ms),
             rooms.next_key_load(),
         )
         if any(steps):
@@ -425,16 +425,17 @@ class Chat:
         if done.failed:
             return self._state.call_later(REREAD_RETRY_DELAY, self._reread)
         shown = self._redeliver(done.messages)
-        for name, rule_changes in done.rules:
-            self.rules.replace(name, rule_changes)
+        for room, rule_changes in done.rules:
+            self.rules.replace(room.name, rule_changes)
             # The backlog may contain a change that has just become void.
-            room = PrivateRoom(name)
             self._rule_backlog = deque(
                 item
                 for item in self._rule_backlog
                 if not isinstance(item, ChatMessage) or item.conversation != room
             )
-        return [shown, *self._reread()]
+        if done.next_due_ms is not None:
+            self._next_due_ms = min(self._next_due_ms, done.next_due_ms)
+        return [shown, *self._reveal_later(), *self._reread()]
 
     # --- Persistence ------------------------------------------------------------------
 
@@ -621,7 +622,7 @@ def _deserves_receipt(batch: Batch, arrived_ms: int) -> bool:
     return any(entry.kind != EntryKind.ROOM_MESSAGE for entry in entries)
 
 
-def _last_entry_by_audience(stored: StoredBatch) -> dict[RoomName | None, EntryId]:
+def _last_entry_by_audience(stored: StoredBatch) -> dict[PrivateRoom | None, EntryId]:
     """
     Return the entries of a local batch for which receipts are tracked.
 
@@ -629,8 +630,8 @@ def _last_entry_by_audience(stored: StoredBatch) -> dict[RoomName | None, EntryI
     under the key None the last entry that concerns the whole cluster.
     """
     batch = stored.batch
-    last_entries: dict[RoomName | None, EntryId] = {
-        message.conversation.name: message.id
+    last_entries: dict[PrivateRoom | None, EntryId] = {
+        message.conversation: message.id
         for message in stored.messages
         if isinstance(message.conversation, PrivateRoom)
     }

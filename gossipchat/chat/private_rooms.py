@@ -607,7 +607,7 @@ class PrivateRooms:
         key_seq = key_seq_of(batch.entries()[seq - batch.first])
         if key_seq is None:
             return None
-        key = _signed_id(batch, key_seq)
+        key = batch.signed.entry(key_seq)
         # The cache also remembers missing keys, such as those of other people's rooms.
         is_unknown = key not in self._key_cache and key not in self._keys
         if is_unknown and self._key_budget.usage().overflows:
@@ -651,7 +651,7 @@ class PrivateRooms:
         requests = []
         for entry in reversed(batch.entries()):
             seq = key_seq_of(entry)
-            if not seq or seq >= batch.first or _signed_id(batch, seq) in self._keys:
+            if not seq or seq >= batch.first or batch.signed.entry(seq) in self._keys:
                 continue
             if seq not in pending and len(pending) < MAX_BACKFILLED_KEYS:
                 pending.append(seq)
@@ -682,9 +682,9 @@ class PrivateRooms:
         """Whether no stored message is waiting to be decoded again."""
         return self._rereads.is_idle and not self._loads
 
-    def next_reread(self, wall_ms: int) -> Reread | None:
+    def next_reread(self, wall_ms: int, reference_ms: int) -> Reread | None:
         """Return the next reread step, unless one is in progress."""
-        return self._rereads.next_step(wall_ms)
+        return self._rereads.next_step(wall_ms, reference_ms)
 
     def handle_reread_done(self, remaining: Reread | None) -> None:
         """Finish a reread step, and queue what remains of its feed."""
@@ -696,7 +696,7 @@ def records_in(batch: Batch) -> tuple[RoomRecord, ...]:
     # A record is permanent. If its author could erase it, a node that received it late
     # would compute different members.
     return tuple(
-        RoomRecord(id=_signed_id(batch, seq), kind=entry.kind, body=entry.body)
+        RoomRecord(id=batch.signed.entry(seq), kind=entry.kind, body=entry.body)
         for seq, entry in enumerate(batch.entries(), batch.first)
         if entry.kind in RECORD_KINDS and not entry.is_erasable
     )
@@ -721,8 +721,3 @@ def _decoded_size(change: RoomChange) -> int:
         + sum(SPAN_BYTES + len(span.tip) for span in change.spans)
         + HASH_BYTES * (len(change.kept) + len(change.welcomes))
     )
-
-
-def _signed_id(batch: Batch, seq: int) -> EntryId:
-    """Return an ID in the feed that a batch was signed for, even after a fork."""
-    return EntryId(author=batch.signed.author, epoch=batch.signed.epoch, seq=seq)

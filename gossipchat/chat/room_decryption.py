@@ -11,15 +11,16 @@ from msgspec.structs import replace
 
 from gossipchat.chat.bodies import Archive, Hide, Kick, ModeChanges, Void
 from gossipchat.chat.conversation import PrivateRoom
-from gossipchat.chat.decoding import build_message, decode_payload
+from gossipchat.chat.decoding import build_message, decode_payload, postponed
 from gossipchat.chat.encryption import MessageCipher, key_seq
 from gossipchat.chat.entries import EntryKind, MessagePayload
 from gossipchat.chat.message import ChatMessage
 from gossipchat.chat.room_members import Chains, Seat, is_in_spans
 from gossipchat.identity.person import AccountId, PersonId
 from gossipchat.log.batch import Batch
+from gossipchat.log.clock import MAX_FUTURE_MS, milliseconds
 from gossipchat.log.entry import Entry
-from gossipchat.types import AuthorKey, EntryId
+from gossipchat.types import AuthorKey
 
 OperatorBody = ModeChanges | Kick | Hide | Archive
 """The messages that are void unless their author is, or was, an operator."""
@@ -45,6 +46,7 @@ def key_seq_of(entry: Entry) -> int | None:
 def decrypt_batch(
     keys: Mapping[int, Sequence[ReadableKey]],
     sender_of: SenderOf,
+    reference_ms: int,
     batch: Batch,
     tip: bytes,
     chains: Chains,
@@ -55,16 +57,19 @@ def decrypt_batch(
     Args:
         keys: The candidate keys for each sequence number in the batch's feed.
         sender_of: Identifies the senders.
+        reference_ms: The time against which future-dated messages are judged.
         batch: The batch.
         tip: The hash of the batch's last entry.
         chains: The hash chains of the spans that removals of the author retain.
     """
     for seq, entry in enumerate(batch.entries(), batch.first):
         needed = key_seq_of(entry)
-        if needed is not None and needed in keys:
-            message = decrypt_entry(keys[needed], sender_of, batch, tip, chains, seq)
-            if message is not None:
-                yield message
+        if needed is None or needed not in keys:
+            continue
+        message = decrypt_entry(keys[needed], sender_of, batch, tip, chains, seq)
+        if message is not None:
+            is_too_early = milliseconds(message.hlc) - reference_ms > MAX_FUTURE_MS
+            yield postponed(message) if is_too_early else message
 
 
 def decrypt_entry(
@@ -91,7 +96,7 @@ def decrypt_entry(
         if not is_void and None in verdicts:
             continue
         message = build_message(
-            EntryId(author=batch.feed.author, epoch=batch.feed.epoch, seq=seq),
+            batch.feed.entry(seq),
             entry,
             payload,
             conversation=room,

@@ -93,20 +93,15 @@ class RereadQueue:
         if self.may_validate_removed_messages(batch):
             self._restart(batch.signed, self._removed[batch.signed].keys)
 
-    def next_step(self, wall_ms: int) -> Reread | None:
+    def next_step(self, wall_ms: int, reference_ms: int) -> Reread | None:
         """Return the next step, unless one is in progress."""
         if self._in_progress is not None or not self._stale:
             return None
         feed = next(iter(self._stale))
         stale = self._stale.pop(feed)
         self._in_progress = (feed, stale.keys)
-        keys = {
-            seq: self._readable_keys(
-                EntryId(author=feed.author, epoch=feed.epoch, seq=seq)
-            )
-            for seq in sorted(stale.keys)
-        }
-        read = partial(decrypt_batch, keys, self._sender_of)
+        keys = {seq: self._readable_keys(feed.entry(seq)) for seq in sorted(stale.keys)}
+        read = partial(decrypt_batch, keys, self._sender_of, reference_ms)
         if stale.next_step is not None:
             return replace(stale.next_step, read=read, wall_ms=wall_ms)
 

@@ -140,7 +140,7 @@ class ChatNode(RunningMember):
             self.settings.data, self.people, self.transport.in_thread, wall_ms
         )
         self._closers.append(self.accounts.flush)
-        self.room_service = RoomService(self, self._read)
+        self.room_service = RoomService(self, self._read, self._reactor)
         self.message_service = MessageService(self, self._reactor, self._read)
         self._preferences = PreferenceFiles(
             self._reactor, self.settings.data, stored.last_n

@@ -16,7 +16,7 @@ from twisted.internet.task import deferLater
 
 from gossipchat.chat.bodies import MessageKind
 from gossipchat.chat.conversation import Conversation, PrivateRoom
-from gossipchat.chat.events import Receipt, ReceiptRequest, SendRequest
+from gossipchat.chat.events import InviteRequest, Receipt, ReceiptRequest, SendRequest
 from gossipchat.chat.message import ChatMessage
 from gossipchat.effects import BackfillRequest, Gap
 from gossipchat.identity.person import PersonId
@@ -57,7 +57,7 @@ class MessageService:
         # Tokens are chosen by clients, so they are unique only for one sender.
         self._sends_in_progress: dict[tuple[PersonId, str], Signal[EntryId]] = {}
 
-    def send_once(self, request: SendRequest) -> Deferred[EntryId]:
+    def send_once(self, request: SendRequest | InviteRequest) -> Deferred[EntryId]:
         """Send a message, unless one with its token is already stored or pending."""
         driver = self._member.driver
         if request.token is None:

@@ -34,7 +34,7 @@ from gossipchat.identity.person import PersonId
 from gossipchat.node.async_utils import Signal, deferred
 from gossipchat.node.member import RunningMember
 from gossipchat.store.reader import Reader
-from gossipchat.types import AuthorKey, EntryId, RoomName, new_private_room_name
+from gossipchat.types import AuthorKey, EntryId, new_private_room_name
 
 T = TypeVar("T")
 
@@ -140,10 +140,15 @@ class RoomService:
         """Return whether a local person may read a private room."""
         return self._access.may_read(room, person)
 
-    def member_counts(self) -> dict[RoomName, int]:
-        """Return the number of members of every private room on this node."""
-        rooms = self._member.peer.chat.private_rooms.by_name
-        return {name: len(room.members.members) for name, room in rooms.items()}
+    def member_counts(self) -> dict[Room, int]:
+        """Count the reachable people in public rooms and members in private ones."""
+        chat = self._member.peer.chat
+        counts: dict[Room, int] = {
+            PublicRoom(name): size for name, size in chat.presence.room_sizes().items()
+        }
+        for name, known in chat.private_rooms.by_name.items():
+            counts[PrivateRoom(name)] = len(known.members.members)
+        return counts
 
     # --- Changing private rooms -------------------------------------------------------
 

@@ -22,7 +22,7 @@ from msgspec import Struct, convert, msgpack, to_builtins
 from msgspec.structs import replace
 
 from gossipchat.chat import events
-from gossipchat.chat.conversation import Conversation
+from gossipchat.chat.conversation import Conversation, PrivateRoom
 from gossipchat.chat.entries import EntryKind, try_decode
 from gossipchat.chat.events import (
     Persist,
@@ -356,15 +356,16 @@ class LogTables:
         step_end = self._reread_step_end(request.feed, first, last)
 
         changed: list[ChatMessage] = []
-        rules: dict[Conversation, list[ChatMessage]] = {}
+        rules: dict[PrivateRoom, list[ChatMessage]] = {}
         for feed_row, message in self._decode_again(request, first, step_end, chains):
             previous_kind = self._stored_kind(feed_row, message)
             if previous_kind == message.kind:
                 continue
             if previous_kind is None and self._postpone(feed_row, message):
                 continue
-            if previous_kind in RULE_KINDS:
-                rules[message.conversation] = []
+            room = message.conversation
+            if previous_kind in RULE_KINDS and isinstance(room, PrivateRoom):
+                rules[room] = []
             self.database.execute(
                 "DELETE FROM entries WHERE feed = ? AND seq = ?",
                 (feed_row, message.id.seq),
@@ -376,14 +377,16 @@ class LogTables:
             self._charge_again(feed_row, message)
         if rules:
             for rule_change in read_rule_changes(self.database):
-                if rule_change.conversation in rules:
-                    rules[rule_change.conversation].append(rule_change)
+                room = rule_change.conversation
+                if isinstance(room, PrivateRoom) and room in rules:
+                    rules[room].append(rule_change)
         return events.RereadDone(
             messages=tuple(changed),
             remaining=self._next_reread(
                 replace(request, last=last, chains=chains), step_end
             ),
             rules=tuple(rules.items()),
+            next_due_ms=next_due_ms(self.database),
         )
 
     def _next_reread(
