@@ -6,7 +6,8 @@ from twisted.internet.defer import Deferred
 from twisted.internet.selectreactor import SelectReactor
 from twisted.internet.task import Clock
 
-from gossipchat.chat.events import Persisted, Reveal, SayRequest
+from gossipchat.chat.bodies import Say
+from gossipchat.chat.events import Persisted, Reveal, SendRequest
 from gossipchat.effects import (
     Count,
     HandlingFailed,
@@ -30,6 +31,7 @@ from gossipchat.replication.events import (
 )
 from gossipchat.types import Address, NodeName
 from tests.unit.node.builders import logging_failures, outcome
+from tests.unit.store.builders import ANN_ID, LOBBY
 
 GOOD_FRAME: Any = "good frame"
 BAD_FRAME: Any = "bad frame"
@@ -203,7 +205,7 @@ def test_shutdown_waits_briefly_for_pending_messages_but_not_other_requests() ->
     harness.request(1)
     assert Deferred.fromCoroutine(harness.driver.settled()).called
 
-    harness.driver.request(SayRequest(2, "say", "#lobby", "amy", "hello"))
+    harness.driver.request(SendRequest(2, ANN_ID, LOBBY, Say(text="hello")))
     settled = outcome(Deferred.fromCoroutine(harness.driver.settled()))
     assert settled == []
 

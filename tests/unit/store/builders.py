@@ -13,23 +13,28 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from msgspec import msgpack
 from msgspec.structs import replace
 
+from gossipchat.chat import bodies
+from gossipchat.chat.bodies import SendableBody
+from gossipchat.chat.conversation import PublicRoom
+from gossipchat.chat.decoding import build_message
+from gossipchat.chat.entries import EntryKind, MessagePayload
 from gossipchat.chat.events import (
-    ChatMessage,
     Persist,
     Persisted,
     Reveal,
     Revealed,
     StoredBatch,
 )
-from gossipchat.chat.incoming import decode_message
-from gossipchat.chat.messages import MessageBody
+from gossipchat.chat.message import ChatMessage
+from gossipchat.identity.person import OWNER, AccountId, person_id
 from gossipchat.log.batch import Batch
 from gossipchat.log.entry import Entry
 from gossipchat.log.feed import Author
 from gossipchat.replication.events import FloorRaised
 from gossipchat.store.config import StoreConfig
 from gossipchat.store.database import fetch_value
-from gossipchat.store.reader import Reader
+from gossipchat.store.reader import Reader, Scope
+from gossipchat.store.rows import conversation_from_id
 from gossipchat.store.search import indexed_up_to, search
 from gossipchat.store.startup import StoredState
 from gossipchat.store.store import Store
@@ -40,7 +45,9 @@ T = TypeVar("T")
 
 ANN = Ed25519PrivateKey.from_private_bytes(b"a" * 32)
 BOB = Ed25519PrivateKey.from_private_bytes(b"b" * 32)
-LOBBY = RoomName("#lobby")
+LOBBY = PublicRoom(RoomName("#lobby"))
+ANN_ID = person_id(Author(ANN, 1).feed.author, OWNER)
+BOB_ID = person_id(Author(BOB, 1).feed.author, OWNER)
 
 WALL = 1_790_000_000_000
 """The current time in these tests, in milliseconds since the Unix epoch."""
@@ -60,32 +67,78 @@ def make_entry(
     text: str = "hello",
     *,
     room: str = "#lobby",
-    nick: str = "ann",
+    account: str = OWNER,
     kind: str = "say",
     wall_ms: int = WALL,
     hlc: int | None = None,
     token: str | None = None,
     target: EntryId | Reference | None = None,
+    body: SendableBody | None = None,
 ) -> Entry:
-    """Build a log entry for a chat message. The HLC defaults to the wall time."""
+    """
+    Build a log entry for a chat message. The HLC defaults to the wall time.
+
+    ``room`` can be the ID of any conversation, because these entries are never
+    encrypted. Unless ``body`` is given, it is built from the kind, text and target.
+    """
     if isinstance(target, EntryId):
         target = Reference(target)
-    target_id, target_hlc = target or (None, None)
-    body = MessageBody(
-        nick=nick, text=text, token=token, target=target_id, of=target_hlc, room=room
+    payload = MessagePayload(
+        account=AccountId(account),
+        body=body or make_body(kind, text, target),
+        room=room,
+        token=token,
     )
-    if hlc is None:
-        hlc = wall_ms << 16
-    return Entry(hlc, wall_ms, (), kind, msgpack.encode(body))
+    return Entry(
+        hlc=wall_ms << 16 if hlc is None else hlc,
+        wall_ms=wall_ms,
+        after=(),
+        kind=EntryKind.MESSAGE,
+        body=msgpack.encode(payload),
+    )
+
+
+def make_body(kind: str, text: str, target: Reference | None = None) -> SendableBody:
+    """Build a body. The text of a mode change has the form ``+m`` or ``+b:MASK``."""
+    target = target or Reference(make_author(epoch=0).feed.entry(1))
+    change = bodies.ModeChange(mode=text[1:2], is_set=text[:1] == "+", value=text[3:])
+    by_kind: dict[str, SendableBody] = {
+        "say": bodies.Say(text=text),
+        "emote": bodies.Emote(text=text),
+        "notice": bodies.Notice(text=text),
+        "topic": bodies.Topic(text=text),
+        "edit": bodies.Edit(target=target, text=text),
+        "react": bodies.Reaction(target=target, emoji=text),
+        "redact": bodies.Redaction(target=target),
+        "hide": bodies.Hide(target=target),
+        "mode": bodies.ModeChanges(changes=(change,)),
+    }
+    return by_kind[kind]
+
+
+def mode_text(message: ChatMessage) -> str:
+    """Return a mode change in the form that ``make_body`` takes."""
+    assert isinstance(message.body, bodies.ModeChanges)
+    (change,) = message.body.changes
+    sign = "+" if change.is_set else "-"
+    return f"{sign}{change.mode}:{change.value}".removesuffix(":")
 
 
 def stored_batch(batch: Batch) -> StoredBatch:
-    """Decode a batch's messages in the same way as the chat state machine."""
-    messages = tuple(
-        decode_message(batch.feed, seq, entry, cipher=None)
-        for seq, entry in enumerate(batch.entries(), start=batch.first)
-    )
-    return StoredBatch(batch=batch, messages=messages)
+    """Decode the messages that ``make_entry`` built, and skip other entries."""
+    messages = []
+    for seq, entry in enumerate(batch.entries(), start=batch.first):
+        if entry.kind == EntryKind.MESSAGE:
+            payload = msgpack.decode(entry.body, type=MessagePayload)
+            message = build_message(
+                batch.feed.entry(seq),
+                entry,
+                payload,
+                conversation=conversation_from_id(payload.room),
+                sender=person_id(batch.feed.author, payload.account),
+            )
+            messages.append(message)
+    return StoredBatch(batch=batch, messages=tuple(messages))
 
 
 def persist_request(*batches: Batch, is_local: bool = False) -> Persist:
@@ -200,16 +253,14 @@ class BlockingStore:
 
     def messages(self) -> list[ChatMessage]:
         """Return all messages in order of arrival."""
-        return self.reader.messages(room=None, since=0, limit=10**6)
+        return self.reader.messages(scope=None, since=0, limit=10**6)
 
     def texts(self) -> list[str]:
         return [message.text for message in self.messages()]
 
-    def search(
-        self, words: str, room: RoomName | None = None, limit: int = 50
-    ) -> list[str]:
-        """Return the original texts of the messages that a search finds."""
-        results = self.read(lambda reader: search(reader, words, room, limit))
+    def search(self, words: str, scope: Scope = None, limit: int = 50) -> list[str]:
+        """Return the texts of the messages that a search finds."""
+        results = self.read(lambda reader: search(reader, words, scope, limit))
         return [message.text for message in results]
 
     def wait_for_index(self) -> None:

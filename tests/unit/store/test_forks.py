@@ -135,7 +135,7 @@ def test_reference_is_resolved_by_sequence_number_and_hlc(
     messages = store.messages()
 
     (target,) = [message for message in messages if message.edited or message.reactions]
-    assert (target.hlc, target.edited, len(target.reactions)) == (hlc, "new", 1)
+    assert (target.hlc, target.text, len(target.reactions)) == (hlc, "new", 1)
     target_ids = [message.target.id for message in messages if message.target]
     assert target_ids == [target.id] * 2
 

@@ -8,55 +8,91 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from gossipchat.chat.events import ChatMessage
-from gossipchat.chat.messages import TEXT_KINDS
+from gossipchat.chat import bodies
+from gossipchat.chat.bodies import HISTORY_KINDS, MessageKind, SendableBody
+from gossipchat.chat.conversation import DirectConversation, PrivateRoom, PublicRoom
+from gossipchat.chat.message import ChatMessage
 from gossipchat.effects import Gap
 from gossipchat.errors import StoreError, UsageError
+from gossipchat.identity.person import AccountId, person_id
 from gossipchat.log.entry import Entry
 from gossipchat.store.reader import (
     MAX_LISTED_TOPIC_CHARACTERS,
     MAX_PAGE_BYTES,
     MAX_REACTIONS,
+    ConversationSummary,
+    Readable,
 )
 from gossipchat.store.search import INDEX_STEP, search
 from gossipchat.types import EntryId, Reference, RoomName
 from tests.unit.store.builders import (
     ANN,
+    ANN_ID,
     BOB,
+    BOB_ID,
     LOBBY,
     WALL,
     BlockingStore,
     make_author,
     make_entry,
     persist_request_with,
+    stored_batch,
 )
 
 Bound = EntryId | int | None
 
-GARDEN = RoomName("#garden")
+GARDEN = PublicRoom(RoomName("#garden"))
+DIRECT = DirectConversation.between(ANN_ID, BOB_ID)
 FIRST_ID = EntryId(*make_author().feed, 1)
 
 
+@pytest.mark.parametrize(
+    "body",
+    [
+        bodies.Say(text="plain"),
+        bodies.Say(text="**hi** @bob", mentions={"bob": BOB_ID}),
+        bodies.Emote(text="waves"),
+        bodies.Topic(text=""),
+        bodies.TagsOnly(),
+        bodies.Edit(target=Reference(FIRST_ID, 3), text="`new`"),
+        bodies.Reaction(target=Reference(FIRST_ID), emoji="+"),
+        bodies.Kick(person=BOB_ID, reason="spam"),
+        bodies.Archive(is_archived=True),
+    ],
+    ids=lambda body: body.kind,
+)
 def test_stored_message_round_trips_with_all_of_its_fields(
+    store: BlockingStore, body: SendableBody
+) -> None:
+    entry = make_entry(body=body, room=DIRECT.id, account="ab", token="t")
+    batch = make_author(epoch=2**64 - 1).compose([entry])
+    fields: dict[str, Any] = {"gap": True, "late": True, "tags": "+c"}
+
+    store.persist(persist_request_with(batch, **fields))
+
+    (sent,) = stored_batch(batch).messages
+    expected = replace(sent, **fields).with_arrival(1, WALL + 5)
+    assert store.messages() == [store.message(sent.id)] == [expected]
+
+
+def test_readable_scope_excludes_other_peoples_conversations(
     store: BlockingStore,
 ) -> None:
-    entry = make_entry(
-        "hi", room=GARDEN, nick="änn", kind="emote", token="t", target=FIRST_ID
-    )
-    batch = make_author(epoch=2**64 - 1).compose([entry])
-    fields: dict[str, Any] = {
-        "gap": True,
-        "peer": FIRST_ID.author,
-        "to": "b",
-        "tags": "+c",
-    }
-    store.persist(persist_request_with(batch, late=True, **fields))
-    id = EntryId(*batch.feed, 1)
-    message = ChatMessage(
-        1, id, GARDEN, "änn", "emote", "hi", WALL, WALL + 5, True, **fields
-    )
-    message = replace(message, hlc=WALL << 16, target=Reference(FIRST_ID))
-    assert store.messages() == [store.message(id)] == [message]
+    """The excluded messages do not use up the limit, and cannot serve as a bound."""
+    ours = PrivateRoom(RoomName("&ours"))
+    notes = DirectConversation.between(BOB_ID, BOB_ID)
+    for room in (LOBBY.id, ours.id, DIRECT.id, "&theirs", notes.id):
+        store.write(make_entry(room=room))
+    scope = Readable(person=ANN_ID, private_rooms=frozenset([ours]))
+    everything = store.messages()
+
+    assert store.reader.messages(scope, since=None, limit=3) == everything[:3]
+    listed = [summary.conversation for summary in store.reader.conversations(scope)]
+    assert listed == [LOBBY, ours, DIRECT]
+    found = [store.reader.message(message.id, scope) for message in everything]
+    assert found == [*everything[:3], None, None]
+    with pytest.raises(UsageError, match="not found"):
+        store.reader.history(LOBBY, None, everything[-1].id, 5, False, None)
 
 
 def test_history_is_bounded_by_message_ids_or_times(store: BlockingStore) -> None:
@@ -70,7 +106,9 @@ def test_history_is_bounded_by_message_ids_or_times(store: BlockingStore) -> Non
     def texts_between(
         after: Bound, before: Bound, limit: int = 9, oldest: bool = True
     ) -> str:
-        found = store.reader.history(LOBBY, after, before, limit, oldest, ["say"])
+        found = store.reader.history(
+            LOBBY, after, before, limit, oldest, [MessageKind.SAY]
+        )
         return " ".join(message.text for message in found)
 
     assert texts_between(messages[0].id, messages[4].id) == "10 20 30"
@@ -89,7 +127,8 @@ def all_messages(
         make_author(key, epoch) for key in (ANN, BOB) for epoch in (3, 2**63, 2**64 - 1)
     ]
     for _ in range(120):
-        room, kind = pick([LOBBY, LOBBY, GARDEN]), pick([*TEXT_KINDS, "react"])
+        room = pick([LOBBY, LOBBY, GARDEN]).id
+        kind = pick([*HISTORY_KINDS, "react"])
         times = [pick([2**63, pick(range(2**60)) << 4]) for _ in range(pick([1, 4]))]
         store.write(
             *(make_entry(f"{t}", room=room, kind=kind, hlc=t) for t in times),
@@ -105,8 +144,10 @@ def test_pages_by_arrival_number_are_slices_of_all_messages(
     A page starts after ``since``, or holds the latest messages if ``since`` is None.
     """
     assert [message.n for message in all_messages] == [*range(1, len(all_messages) + 1)]
-    for room in (None, LOBBY, GARDEN, RoomName("#nowhere")):
-        messages = [message for message in all_messages if room in (None, message.room)]
+    for room in (None, LOBBY, GARDEN, PublicRoom(RoomName("#nowhere"))):
+        messages = [
+            message for message in all_messages if room in (None, message.conversation)
+        ]
         for since, limit in [(0, 7), (50, 20), (10**9, 3), (30, 0), (3, -1)]:
             expected = [message for message in messages if message.n > since][
                 : max(limit, 0)
@@ -120,9 +161,10 @@ def test_history_pages_are_slices_of_the_display_order(
     store: BlockingStore, all_messages: list[ChatMessage]
 ) -> None:
     """Pages neither overlap nor skip messages, even if many have the same time."""
-    messages = [message for message in all_messages if message.room == LOBBY]
-    messages.sort(key=lambda message: (int(message.text), message.id))
-    for kinds in (None, TEXT_KINDS):
+    messages = [message for message in all_messages if message.conversation == LOBBY]
+    messages.sort(key=lambda message: (message.hlc, message.id))
+    assert messages == sorted(messages, key=lambda message: message.sort_key)
+    for kinds in (None, HISTORY_KINDS):
         expected = [
             message for message in messages if not kinds or message.kind in kinds
         ]
@@ -156,26 +198,34 @@ def test_failing_query_reports_its_error_to_the_caller(store: BlockingStore) -> 
         store.fetch_value("DELETE FROM entries")
 
 
-def test_entry_without_a_room_is_stored_but_not_listed(store: BlockingStore) -> None:
-    store.write(Entry(1, 1, (), "open", b"\x80"), "hi")
-    assert (store.texts(), store.message(FIRST_ID).kind) == (["hi"], "open")
-
-
-def test_rooms_lists_the_latest_topic_and_the_time_of_the_last_message(
+def test_entry_that_is_not_a_message_takes_an_arrival_number_but_has_no_row(
     store: BlockingStore,
 ) -> None:
-    for room, nick, kind, text, wall_ms in [
-        ("#lobby", "ann", "topic", "new", 9),
-        ("#lobby", "ghost", "react", "+", 20),
-        ("#lobby", "bob", "topic", "old", 1),
-        ("#garden", "bob", "topic", "once", 1),
-        ("#garden", "bob", "topic", "", 2),
-        ("#garden", "bob", "say", "hi", 4),
-        ("#attic", "ann", "react", "?", 3),
+    store.write(Entry(1, 1, (), "open", b"\x80"), "hi")
+
+    assert [(message.n, message.text) for message in store.messages()] == [(2, "hi")]
+    assert store.reader.message(FIRST_ID) is None
+
+
+def test_summary_has_the_latest_topic_and_the_last_message_with_text(
+    store: BlockingStore,
+) -> None:
+    for room, kind, text, wall_ms in [
+        (LOBBY, "topic", "new", 9),
+        (LOBBY, "react", "+", 20),
+        (LOBBY, "topic", "old", 1),
+        (GARDEN, "topic", "once", 1),
+        (GARDEN, "topic", "", 2),
+        (GARDEN, "say", "hi", 4),
+        (DIRECT, "react", "?", 3),
     ]:
-        store.write(make_entry(text, room=room, nick=nick, kind=kind, wall_ms=wall_ms))
-    rooms = [("#attic", "", None), (GARDEN, "", 4), (LOBBY, "new", 9)]
-    assert store.reader.rooms() == rooms
+        store.write(make_entry(text, room=room.id, kind=kind, wall_ms=wall_ms))
+
+    assert store.reader.conversations(scope=None) == [
+        ConversationSummary(conversation=LOBBY, topic="new", newest=3, last_ms=9),
+        ConversationSummary(conversation=GARDEN, newest=6, last_ms=4),
+        ConversationSummary(conversation=DIRECT),
+    ]
 
 
 def test_batch_of_maximum_length_is_found_by_its_last_entry(
@@ -187,12 +237,12 @@ def test_batch_of_maximum_length_is_found_by_its_last_entry(
 
 def test_token_finds_the_first_local_message_that_used_it(store: BlockingStore) -> None:
     """
-    The lookup covers all of this node's epochs, but ignores other authors' tokens.
+    The lookup covers all of this node's epochs, but ignores other people's tokens.
 
     It includes this node's batches that were restored from a peer.
     """
     store.restart(local_author=FIRST_ID.author)
-    bobs_batch = store.write(make_entry(token="t1"), by=make_author(BOB))
+    store.write(make_entry(token="t1"), by=make_author(BOB))
     store.write(make_entry(token="t1"))
     batch = store.write(
         make_entry(token="t1"),
@@ -200,12 +250,11 @@ def test_token_finds_the_first_local_message_that_used_it(store: BlockingStore) 
         by=make_author(ANN, 2),
         is_local=True,
     )
-    found = [
-        store.reader.find_by_token(FIRST_ID.author, token)
-        for token in ("t1", "t2", "t3")
-    ]
+    found = [store.reader.find_by_token(ANN_ID, token) for token in ("t1", "t2", "t3")]
     assert found == [FIRST_ID, EntryId(*batch.feed, 2), None]
-    assert store.reader.find_by_token(bobs_batch.feed.author, "t1") is None
+    assert store.reader.find_by_token(BOB_ID, "t1") is None
+    other_account = person_id(FIRST_ID.author, AccountId("ab"))
+    assert store.reader.find_by_token(other_account, "t1") is None
 
 
 def test_disk_usage_includes_the_wal(store: BlockingStore) -> None:
@@ -214,30 +263,12 @@ def test_disk_usage_includes_the_wal(store: BlockingStore) -> None:
     assert store.reader.bytes_on_disk() > before + 16 * 8000
 
 
-def test_unread_counts_exclude_own_messages_and_reactions(
-    store: BlockingStore,
-) -> None:
-    """Counting starts after the read marker and stops at the limit."""
-    ann, bob = make_author(ANN), make_author(BOB)
-    rooms = ["#lobby", "#garden", "#lobby", "#lobby"]
-    store.put(bob.compose([make_entry(room=room, nick="bob") for room in rooms]))
-    store.write(make_entry("+1", nick="bob", kind="react"), by=bob)
-    store.put(ann.compose([make_entry(), make_entry(nick="cron")]))
-    ann_user = (ann.feed.author, "ann")
-
-    def unread(limit: int) -> list[tuple[str, int, int]]:
-        return store.reader.unread_counts({"#lobby": 1}, ann_user, limit)
-
-    assert unread(100) == [("#garden", 1, 2), ("#lobby", 3, 7)]
-    assert unread(2) == [("#garden", 1, 2), ("#lobby", 2, 7)]
-
-
 # --- Edits, redactions and reactions
 
 
-def amendment(kind: str, text: str, delay_ms: int, nick: str = "ann") -> Entry:
+def amendment(kind: str, text: str, delay_ms: int, account: str = "") -> Entry:
     return make_entry(
-        text, kind=kind, nick=nick, hlc=(WALL + delay_ms) << 16, target=FIRST_ID
+        text, kind=kind, account=account, hlc=(WALL + delay_ms) << 16, target=FIRST_ID
     )
 
 
@@ -252,19 +283,28 @@ def test_latest_edit_wins_regardless_of_arrival_order(
     )
     batches = [store.ann.compose([entry]) for entry in entries]
     store.put(*(batches[at] for at in order))
-    assert (store.message(FIRST_ID).text, store.message(FIRST_ID).edited) == (
-        "one",
-        "three",
-    )
+    message = store.message(FIRST_ID)
+    assert (message.text, message.edited) == ("three", True)
 
 
-def test_amendments_from_another_nick_node_or_room_are_ignored(
+def test_edit_replaces_the_formatting_and_mentions_too(store: BlockingStore) -> None:
+    mention = bodies.Say(text="@bob **look**", mentions={"bob": BOB_ID})
+    store.write(make_entry(body=mention), amendment("edit", "never mind", 1))
+
+    message = store.message(FIRST_ID)
+
+    assert message.body == bodies.Say(text="never mind")
+    assert message.formatting is None
+
+
+def test_amendments_from_another_account_node_or_room_are_ignored(
     store: BlockingStore,
 ) -> None:
     store.write("mine")
     before = store.message(FIRST_ID)
     store.write(
-        amendment("edit", "x", 1, "zoe"),
+        amendment("edit", "x", 1, account="ab"),
+        amendment("redact", "", 1, account="ab"),
         make_entry(kind="edit", room="#ops", target=FIRST_ID),
     )
     store.write(
@@ -273,17 +313,20 @@ def test_amendments_from_another_nick_node_or_room_are_ignored(
     assert store.message(FIRST_ID) == before
 
 
-def test_third_node_cannot_react_to_a_direct_message(store: BlockingStore) -> None:
-    """The conversation's name is a nick, which any node could claim."""
-    store.persist(
-        persist_request_with(
-            store.ann.compose([make_entry()]), room="@ann", peer=FIRST_ID.author
-        )
+def test_outsider_cannot_react_to_a_direct_message(store: BlockingStore) -> None:
+    """The outsider can send a reaction only within a conversation of their own."""
+    outsider = person_id(make_author(BOB).feed.author, AccountId("ab"))
+    elsewhere = DirectConversation.between(ANN_ID, outsider)
+    store.write(make_entry(room=DIRECT.id))
+    store.write(
+        make_entry("yes", kind="react", room=DIRECT.id, target=FIRST_ID),
+        make_entry(
+            "no", kind="react", room=elsewhere.id, target=FIRST_ID, account="ab"
+        ),
+        by=make_author(BOB),
     )
-    for by, emoji in ((store.ann, "yes"), (make_author(BOB), "no")):
-        batch = by.compose([amendment("react", emoji, 1)])
-        store.persist(persist_request_with(batch, room="@ann", peer=by.feed.author))
-    assert store.message(FIRST_ID).reactions == (("yes", ("ann",)),)
+
+    assert store.message(FIRST_ID).reactions == (("yes", (BOB_ID,)),)
 
 
 @pytest.mark.parametrize("removal_kind", ["redact", "hide"])
@@ -296,7 +339,7 @@ def test_superseded_and_redacted_text_is_hidden_in_edit_entries_too(
     A later edit cannot undo a redaction.
     """
 
-    def displayed() -> list[tuple[str, str | None, bool]]:
+    def displayed() -> list[tuple[str, bool, bool]]:
         messages = store.reader.history(LOBBY, None, None, 9, False, None)
         assert messages[1:] == store.reader.messages(LOBBY, 1, 9)
         return [
@@ -307,27 +350,27 @@ def test_superseded_and_redacted_text_is_hidden_in_edit_entries_too(
 
     store.write("11", amendment("edit", "22", 1), amendment("edit", "no", 2))
     assert displayed() == [
-        ("11", "no", False),
-        ("22", "no", False),
-        ("no", None, False),
+        ("no", True, False),
+        ("no", True, False),
+        ("no", False, False),
     ]
     store.write(amendment(removal_kind, "", 3), amendment("edit", "33", 4))
-    store.write(amendment("edit", "it was 11", 5, "bob"), by=make_author(BOB))
-    assert displayed() == [("", None, True)] * 5
+    store.write(amendment("edit", "it was 11", 5), by=make_author(BOB))
+    assert displayed() == [("", False, True)] * 5
 
 
-def test_reactions_are_grouped_by_nick_and_can_be_withdrawn(
+def test_reactions_are_grouped_by_emoji_and_can_be_withdrawn(
     store: BlockingStore,
 ) -> None:
     store.write("hello", amendment("react", "+", 1))
     store.write(
-        amendment("react", "+", 2, "bob"),
-        amendment("react", "+", 3, "bob"),
+        amendment("react", "+", 2),
+        amendment("react", "+", 3),
         by=make_author(BOB),
     )
-    assert store.message(FIRST_ID).reactions == (("+", ("ann", "bob")),)
+    assert store.message(FIRST_ID).reactions == (("+", (ANN_ID, BOB_ID)),)
     store.write(make_entry("", kind="redact", target=FIRST_ID._replace(seq=2)))
-    assert store.message(FIRST_ID).reactions == (("+", ("bob",)),)
+    assert store.message(FIRST_ID).reactions == (("+", (BOB_ID,)),)
 
 
 def test_number_of_amendments_loaded_per_message_is_limited(
@@ -339,11 +382,11 @@ def test_number_of_amendments_loaded_per_message_is_limited(
     for start in range(0, MAX_REACTIONS + 200, 200):
         numbers = range(start, start + 200)
         emoji = [f"{n if n > MAX_REACTIONS else n % 7}" for n in numbers]
-        store.put(bob.compose([amendment("react", item, 1, "bob") for item in emoji]))
+        store.put(bob.compose([amendment("react", item, 1) for item in emoji]))
         store.put(ann.compose([amendment("edit", f"{n}", n) for n in numbers]))
     found = store.message(FIRST_ID)
     assert len(found.reactions) == 7, "later reactions must be ignored"
-    assert found.edited == f"{numbers[-1]}"
+    assert found.text == f"{numbers[-1]}"
 
 
 # --- Search
@@ -380,7 +423,7 @@ def test_search_returns_the_newest_matches_in_chronological_order(
         store.write(
             *(make_entry(f"a {n}", hlc=9999 - n) for n in range(start, start + 250))
         )
-    store.write(make_entry("a", room=GARDEN))
+    store.write(make_entry("a", room=GARDEN.id))
     for _ in range(2):
         assert store.search("a", LOBBY, 2) == ["a 1", "a 0"]
         assert store.search(f"a {2 * INDEX_STEP + 7}") == [f"a {2 * INDEX_STEP + 7}"]
@@ -393,7 +436,7 @@ def test_search_matches_the_current_text_of_edited_and_redacted_messages(
     redact = make_entry("", kind="redact", target=FIRST_ID._replace(seq=2))
     store.write("old apple", "old pear", amendment("edit", "new apple", 1), redact)
     for _ in range(2):
-        assert (store.search("old"), store.search("new")) == ([], ["old apple"])
+        assert (store.search("old"), store.search("new")) == ([], ["new apple"])
         store.wait_for_index()
 
 
@@ -432,6 +475,6 @@ def test_long_topic_is_truncated_in_the_list_of_rooms(store: BlockingStore) -> N
     batch = make_author().compose([make_entry("x" * 8000, kind="topic")])
     store.persist(persist_request_with(batch))
 
-    ((_, topic, _),) = store.reader.rooms()
+    (summary,) = store.reader.conversations(LOBBY)
 
-    assert topic == "x" * MAX_LISTED_TOPIC_CHARACTERS
+    assert summary.topic == "x" * MAX_LISTED_TOPIC_CHARACTERS

@@ -3,9 +3,7 @@
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from msgspec import msgpack
 
-from gossipchat.chat.messages import AuthorIntroduction
 from gossipchat.errors import StoreError
 from gossipchat.log.batch import Batch
 from gossipchat.log.entry import Entry
@@ -18,12 +16,12 @@ from gossipchat.store.retention import (
     fair_share,
 )
 from tests.unit.store.builders import (
-    ANN,
     BOB,
     WALL,
     BlockingStore,
     make_author,
     make_entry,
+    mode_text,
     open_store,
 )
 
@@ -99,8 +97,8 @@ def test_room_rules_and_the_local_feed_survive_deletion_of_all_messages(
 
     store.write(make_entry("+t", kind="mode"), is_local=True)
 
-    assert store.texts() == ["+t"]
-    assert [rule.text for rule in store.restart().rules] == ["+m", "+t"]
+    assert list(map(mode_text, store.messages())) == ["+t"]
+    assert [mode_text(rule) for rule in store.restart().rules] == ["+m", "+t"]
 
 
 @given(st.lists(st.integers(0, 10**6), min_size=1), st.integers(1, 10**7))
@@ -182,19 +180,11 @@ def test_local_messages_are_counted_but_exempt_from_the_quota(
     assert store.raw.local_bytes_today == len(batch.encoded)
 
 
-def test_newest_introduction_survives_deletion_of_its_batch(
-    store: BlockingStore,
-) -> None:
-    for wall_ms in (1, 3, 2):
-        body = msgpack.encode(AuthorIntroduction(name=f"ann {wall_ms}"))
-        entry = Entry(wall_ms << 16, wall_ms, (), "open", body)
-        store.write(entry, by=make_author(ANN, epoch=wall_ms))
+def test_batch_without_messages_expires_by_its_own_time(store: BlockingStore) -> None:
+    old = store.write(Entry(1 << 16, 1, (), "x-unknown", b""))
+    store.write(Entry(WALL << 16, WALL, (), "x-unknown", b""))
 
-    assert len(store.trim(max_age=DAY)) == 3
-
-    assert store.restart().introductions == [
-        (store.ann.feed.author, AuthorIntroduction(name="ann 3"), 3 << 16)
-    ]
+    assert store.trim(max_age=DAY) == [FloorRaised(feed=old.feed, floor=1, tip=old.tip)]
 
 
 def test_daily_totals_are_updated_on_commit_and_limited_in_number(

@@ -23,7 +23,9 @@ from gossipchat.types import Address, NodeName
 from simulator.disk import SimulatedDisk
 from tests.unit.store.builders import (
     ANN,
+    ANN_ID,
     BOB,
+    BOB_ID,
     WALL,
     BlockingStore,
     make_author,
@@ -43,7 +45,9 @@ def make_script(seed: int) -> list[Step]:
     authors = [make_author(ANN, 7), make_author(BOB, 9), make_author(BOB, 11)]
     steps: list[Step] = []
     for index in range(60):
-        rooms = rng.choices(("#lobby", "#other", "@bob"), k=rng.randint(1, 4))
+        rooms = rng.choices(
+            ("#lobby", "#other", f"@{ANN_ID}:{BOB_ID}"), k=rng.randint(1, 4)
+        )
         entries = [
             make_entry(str(index), room=room, wall_ms=WALL + index) for room in rooms
         ]
@@ -71,15 +75,14 @@ def apply_step(disk: SimulatedDisk, step: Step) -> object:
 def have_same_contents(disk: SimulatedDisk, store: BlockingStore) -> bool:
     """Compare the messages, and the state that a node loads at startup."""
     state = store.state
-    disk_messages = [message for message in disk.messages if message.room is not None]
     disk_segments = {feed.id: feed.segments for feed in disk.feeds().values()}
     store_segments = {feed.id: feed.segments for feed in state.feeds.values()}
     return (
-        store.messages() == disk_messages
+        store.messages() == disk.messages
         and store_segments == disk_segments
         and {member.name: member for member in state.members} == disk.members
         and state.counters == disk.counters
-        and state.rooms == disk.newest
+        and state.conversations == disk.newest
         and state.highest_hlc == disk.highest_hlc
         and state.next_due_ms == disk.next_due_ms
     )

@@ -15,8 +15,8 @@ from msgspec import msgpack
 from msgspec.structs import replace
 
 from gossipchat.chat.encryption import Envelope, RoomKey
+from gossipchat.chat.entries import AuthorIntroduction, EntryKind
 from gossipchat.chat.events import Persist, RememberRoom
-from gossipchat.chat.messages import ROOM_CHANGE, ROOM_KEY, AuthorIntroduction
 from gossipchat.chat.private_rooms import records_in
 from gossipchat.chat.room_members import RoomChange, encode_change
 from gossipchat.effects import Rename
@@ -35,6 +35,7 @@ from gossipchat.store.tables import read_room_records, read_rule_changes
 from gossipchat.types import Address, NodeName, RoomName
 from tests.unit.store.builders import (
     ANN,
+    ANN_ID,
     BOB,
     DUE,
     TIMEOUT,
@@ -42,6 +43,7 @@ from tests.unit.store.builders import (
     BlockingStore,
     make_author,
     make_entry,
+    mode_text,
     persist_request,
     wait_until,
 )
@@ -79,7 +81,7 @@ def raw_entry(kind: str, body: bytes) -> Entry:
 
 def change_entry(signer: Author, room: bytes, padding: bytes = b"") -> Entry:
     change = RoomChange(room, signer.feed.author, "remove", 1, bytes(32), rank=padding)
-    return raw_entry(ROOM_CHANGE, encode_change(signer, change))
+    return raw_entry(EntryKind.ROOM_CHANGE, encode_change(signer, change))
 
 
 def words(rng: Random, size: int) -> str:
@@ -98,7 +100,7 @@ def flood_of(build: Callable[[Author, Random], Entry], entries: int) -> Flood:
 def room_key(_: Author, rng: Random) -> Entry:
     envelope = Envelope(pen=bytes(32), keys={}, sum=bytes(32), box=bytes(20_000))
     key = RoomKey(room=rng.randbytes(48), by=bytes(32), envelope=envelope)
-    return raw_entry(ROOM_KEY, msgpack.encode(key))
+    return raw_entry(EntryKind.ROOM_KEY, msgpack.encode(key))
 
 
 def introduction(_: Author, rng: Random) -> Entry:
@@ -121,9 +123,16 @@ FLOODS: dict[str, Flood] = {
     "huge entries": flood_of(lambda *_: raw_entry("x-pad", bytes(31_000)), 2),
     "tiny entries": flood_of(lambda *_: raw_entry("x", b""), 150),
     "search words": flood_of(lambda _, rng: make_entry(words(rng, 8000)), 2),
-    "rooms and nicks": flood_of(
+    "rooms and senders": flood_of(
         lambda _, rng: make_entry(
-            room=f"#{rng.randbytes(14).hex()}", nick=rng.randbytes(16).hex()
+            room=f"#{rng.randbytes(14).hex()}", account=rng.randbytes(16).hex()
+        ),
+        36,
+    ),
+    "formatting": flood_of(lambda *_: make_entry("*a* `b` @here " * 20), 8),
+    "direct conversations": flood_of(
+        lambda _, rng: make_entry(
+            room=f"@{rng.randbytes(16).hex()}:{rng.randbytes(16).hex()}"
         ),
         36,
     ),
@@ -294,7 +303,7 @@ def test_author_who_has_been_known_the_longest_pays_for_their_own_flood(
 ) -> None:
     store.write("hello")
     bob = make_author(BOB)
-    store.write(*(make_entry("x" * 1000, nick="bob") for _ in range(60)), by=bob)
+    store.write(*(make_entry("x" * 1000) for _ in range(60)), by=bob)
     for number in range(20):
         store.write("hello", by=make_author(identity(number + 1)))
     floors = store.enforce(max_bytes=LIMIT)
@@ -322,7 +331,9 @@ def test_keys_of_past_restarts_are_reclaimed_before_changes_and_floors(
     store.enforce(max_bytes=LIMIT)
 
     for _ in range(400):
-        store.persist(request_for(new_feed(ANN, rng, [raw_entry(ROOM_KEY, key)])))
+        store.persist(
+            request_for(new_feed(ANN, rng, [raw_entry(EntryKind.ROOM_KEY, key)]))
+        )
 
     bodies = store.read(lambda r: [row.body for row in read_room_records(r.database)])
     assert 1 < bodies.count(key) < 400
@@ -333,7 +344,7 @@ def test_keys_of_past_restarts_are_reclaimed_before_changes_and_floors(
 def test_rows_of_authors_who_have_no_batches_left_are_reclaimed(
     store: BlockingStore,
 ) -> None:
-    flood_with(store, FLOODS["introductions"], identities=200, writes=200)
+    flood_with(store, FLOODS["changes in other rooms"], identities=300, writes=300)
     store.trim(max_age=0.001, author_bytes_per_day=1)
     assert store.fetch_value("SELECT count(*) FROM runs") == 0
     store.write("honest")
@@ -342,7 +353,7 @@ def test_rows_of_authors_who_have_no_batches_left_are_reclaimed(
     wait_until(lambda: directory_bytes(store) <= LIMIT)
 
     authors = store.fetch_value("SELECT count(DISTINCT author) FROM usage")
-    assert authors < 130
+    assert authors < 190
     assert store.fetch_value("SELECT count(*) FROM feeds") <= authors
     assert store.texts() == ["honest"]
 
@@ -474,11 +485,13 @@ def test_statements_outlive_their_authors_flood_and_everyone_elses(
         store.persist(request_for(store.ann.compose([flood])))
 
     bodies = store.read(lambda r: [row.body for row in read_room_records(r.database)])
-    rules = store.read(lambda r: [row.text for row in read_rule_changes(r.database)])
+    rules = store.read(
+        lambda r: [mode_text(row) for row in read_rule_changes(r.database)]
+    )
     assert removal.body in bodies
     assert foreign.body not in bodies
     assert "+b:eve!*@*" in rules
-    assert "+b:eve!*@*" not in store.texts()
+    assert store.fetch_value(f"SELECT n FROM entries WHERE sender = '{ANN_ID}'") is None
     for account in (UsageAccount.RULES, UsageAccount.CHANGES):
         assert max(protected_by(store, account)) <= BUDGET.statements_per_signer
     assert store.raw.counts["refused.statements"] > 0
@@ -497,7 +510,8 @@ def test_statements_are_refused_rather_than_evicted_at_the_total_limit(
     protected = sum(protected_by(store, UsageAccount.RULES))
     assert 0 <= protected - BUDGET.statements <= BUDGET.statements_per_signer
     assert (
-        store.read(lambda reader: next(read_rule_changes(reader.database))).text == "+m"
+        store.read(lambda reader: mode_text(next(read_rule_changes(reader.database))))
+        == "+m"
     )
     assert "honest" in store.texts()
 
@@ -512,7 +526,7 @@ def test_signer_keeps_the_same_rules_in_any_order_of_arrival(
         store.trim(max_bytes=LIMIT, max_age=DAY)
 
     rules = store.read(lambda reader: list(read_rule_changes(reader.database)))
-    assert [int(rule.text[3:]) for rule in rules] == list(range(13, 20))
+    assert [int(mode_text(rule)[3:]) for rule in rules] == list(range(13, 20))
 
 
 def test_protected_rules_survive_a_database_rebuild(store: BlockingStore) -> None:
@@ -522,7 +536,7 @@ def test_protected_rules_survive_a_database_rebuild(store: BlockingStore) -> Non
     state = store.restart("REPLACE INTO marks VALUES ('damaged', 1)")
 
     assert state.recovery_notice
-    assert [rule.text for rule in state.rules] == ["+m"]
+    assert [mode_text(rule) for rule in state.rules] == ["+m"]
 
 
 def test_republishing_a_removal_and_then_flooding_does_not_delete_it(

@@ -8,12 +8,12 @@ import pytest
 from msgspec.structs import replace
 
 from gossipchat.errors import StoreError
-from gossipchat.log.entry import MAX_SEQ
+from gossipchat.log.entry import MAX_SEQ, Entry
 from gossipchat.log.feed import Feed, Segment
 from gossipchat.membership.events import ForgetMember, PersistCounter, PersistMember
 from gossipchat.membership.remembered import MAX_MEMBERS, MEMBER_RETENTION_MS
 from gossipchat.store.database import SCHEMA_VERSION, check_sqlite_version
-from gossipchat.store.reader import MAX_ROOMS
+from gossipchat.store.reader import MAX_CONVERSATIONS
 from gossipchat.store.startup import ARRIVAL_NUMBER_JUMP
 from gossipchat.types import Address, NodeName, batched
 from tests.unit.store.builders import (
@@ -85,11 +85,11 @@ def test_latest_messages_of_each_room_are_restored_in_display_order(
     store.write(make_entry(hlc=9), make_entry(hlc=2**63), newest, by=ann)
     store.write(make_entry(hlc=2**63), make_entry(room="#old", hlc=0), by=bob)
 
-    rooms = store.restart().rooms
+    rooms = store.restart().conversations
 
-    assert list(rooms) == ["#old", LOBBY, "#new"]
-    assert rooms[LOBBY][0] == max((2**63, *ann.feed, 2), (2**63, *bob.feed, 1))
-    assert rooms[LOBBY][2:] == [(9, *ann.feed, 1)]
+    assert list(rooms) == ["#old", LOBBY.id, "#new"]
+    assert rooms[LOBBY.id][0] == max((2**63, *ann.feed, 2), (2**63, *bob.feed, 1))
+    assert rooms[LOBBY.id][2:] == [(9, *ann.feed, 1)]
 
 
 @pytest.mark.parametrize(
@@ -155,22 +155,21 @@ def test_listed_and_loaded_rooms_are_limited_in_number(
     store: BlockingStore,
 ) -> None:
     """The listing keeps the first rooms seen, while startup loads the most recent."""
-    names = [f"#{number:05}" for number in range(MAX_ROOMS + 256)]
+    names = [f"#{number:05}" for number in range(MAX_CONVERSATIONS + 256)]
     for chunk in batched(names, 256):
         store.write(*(make_entry(room=name) for name in chunk))
 
-    assert [name for name, _, _ in store.reader.rooms()] == names[:MAX_ROOMS]
-    assert list(store.restart().rooms) == names[256:]
+    listed = store.reader.conversations(scope=None)
+    assert [summary.conversation.id for summary in listed] == names[:MAX_CONVERSATIONS]
+    assert list(store.restart().conversations) == names[256:]
 
 
-def test_users_and_direct_message_peers_are_restored(store: BlockingStore) -> None:
-    store.persist(persist_request_with(store.ann.compose([make_entry()]), peer=BOB_KEY))
+def test_clock_resumes_after_a_local_entry_that_is_not_a_message(
+    store: BlockingStore,
+) -> None:
+    store.write(make_entry(hlc=5), Entry(9, 1, (), "person", b""), is_local=True)
 
-    state = store.restart(local_author=ANN_KEY)
-
-    assert state.users == [(ANN_KEY, "ann")]
-    assert state.direct_message_peers == [BOB_KEY]
-    assert not store.restart(local_author=BOB_KEY).direct_message_peers
+    assert store.restart(local_author=ANN_KEY).highest_hlc == 9
 
 
 def test_latest_members_and_counters_are_restored(store: BlockingStore) -> None:

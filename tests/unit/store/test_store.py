@@ -130,7 +130,7 @@ def test_facts_are_rejected_when_the_write_queue_is_full(store: BlockingStore) -
 
 
 @pytest.mark.parametrize(
-    "invalid_field", [{"wall_ms": 2**63}, {"text": "\udcff"}, {"nick": None}]
+    "invalid_field", [{"wall_ms": 2**63}, {"tags": "\udcff"}, {"sender": None}]
 )
 def test_invalid_request_does_not_fail_others_in_the_same_transaction(
     store: BlockingStore, invalid_field: dict[str, object]
@@ -251,18 +251,17 @@ def test_future_dated_message_is_revealed_once_with_a_new_arrival_number(
     """
     Until it is due, the message is replicated but affects neither rooms nor the clock.
     """
-    first_id = EntryId(*store.ann.feed, 1)
     future_id = EntryId(*store.ann.feed, 2)
     batch = store.ann.compose(
-        [make_entry("now", hlc=1), make_entry("later", room="#other", target=first_id)]
+        [make_entry("now", hlc=1), make_entry("later", room="#other")]
     )
     store.persist(persist_request_with(batch, due_ms=DUE))
 
     state = store.restart()
     assert state.next_due_ms == DUE
-    assert list(state.rooms) == [LOBBY]
+    assert list(state.conversations) == [LOBBY.id]
     assert state.highest_hlc == 1
-    assert len(store.reader.rooms()) == 1
+    assert len(store.reader.conversations(scope=None)) == 1
     assert store.reader.message(future_id) is None
     assert store.reader.batches(batch.feed, 1, 2, max_bytes=10**6) == [batch]
 
@@ -276,7 +275,3 @@ def test_future_dated_message_is_revealed_once_with_a_new_arrival_number(
         (1, "now"),
         (3, "later"),
     ]
-    earlier = store.reader.history(
-        None, after=None, before=future_id, limit=10, from_oldest=False, kinds=["say"]
-    )
-    assert earlier == messages[:1]

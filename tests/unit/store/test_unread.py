@@ -1,0 +1,161 @@
+"""Tests for counting unread messages and mentions."""
+
+from random import Random
+
+import pytest
+from msgspec.structs import replace
+
+from gossipchat.chat.bodies import Edit, Say, Written
+from gossipchat.chat.conversation import DirectConversation
+from gossipchat.identity.person import AccountId, person_id
+from gossipchat.log.entry import Entry
+from gossipchat.store.reader import Reader
+from gossipchat.store.unread import (
+    MAX_COUNT,
+    Unread,
+    UnreadQuery,
+    count_unread,
+    is_mention,
+)
+from gossipchat.types import Reference
+from tests.unit.store.builders import (
+    ANN_ID,
+    BOB,
+    BOB_ID,
+    LOBBY,
+    BlockingStore,
+    make_author,
+    make_entry,
+)
+
+BOT_ACCOUNT = AccountId("b0")
+BOT_ID = person_id(make_author().feed.author, BOT_ACCOUNT)
+QUERY = UnreadQuery(
+    person=BOB_ID, conversation=LOBBY, read_marker=0, muted_people=frozenset([BOT_ID])
+)
+MENTION = Say(text="@bob look", mentions={"bob": BOB_ID})
+
+
+def count(
+    store: BlockingStore, query: UnreadQuery = QUERY, previous: Unread | None = None
+) -> Unread:
+    def run(reader: Reader) -> Unread:
+        newest, _ = reader.last_arrival(query.conversation, None, None)
+        return count_unread(reader, query, newest, previous)
+
+    return store.read(run)
+
+
+def test_only_unread_messages_from_other_unmuted_people_count(
+    store: BlockingStore,
+) -> None:
+    store.write(
+        make_entry(body=MENTION),
+        make_entry("counts"),
+        make_entry("@here counts"),
+        make_entry("`@here` is only code"),
+        make_entry(body=MENTION, account=BOT_ACCOUNT),
+        make_entry(body=MENTION, room="#elsewhere"),
+        make_entry("+", kind="react"),
+        make_entry("@here", kind="topic"),
+    )
+    store.write("@here from myself", by=make_author(BOB))
+
+    unread = count(store, replace(QUERY, read_marker=1))
+
+    assert unread.messages == (4, 3, 2)
+    assert unread.mentions == (3,)
+
+
+def test_every_direct_message_is_a_mention(store: BlockingStore) -> None:
+    direct = DirectConversation.between(ANN_ID, BOB_ID)
+    store.write(make_entry(room=direct.id))
+
+    assert count(store, replace(QUERY, conversation=direct)).mentions == (1,)
+
+
+def test_mention_is_counted_under_any_number_of_later_messages(
+    store: BlockingStore,
+) -> None:
+    store.write(make_entry(body=MENTION), *["chatter"] * (2 * MAX_COUNT))
+
+    unread = count(store)
+
+    assert len(unread.messages) == MAX_COUNT
+    assert unread.mentions == (1,)
+
+
+def test_deletion_from_a_full_count_makes_room_for_an_older_message(
+    store: BlockingStore,
+) -> None:
+    store.write(*["hello"] * (MAX_COUNT + 1))
+    previous = count(store)
+    store.write(make_entry(kind="hide", target=store.ann.feed.entry(MAX_COUNT)))
+
+    unread = count(store, previous=previous)
+
+    assert len(unread.messages) == MAX_COUNT
+    assert unread.messages[-1] == 1
+
+
+def test_resumed_count_does_not_examine_muted_messages_again(
+    store: BlockingStore,
+) -> None:
+    """The work is measured in instructions of SQLite's virtual machine."""
+    store.write("unread")
+    for _ in range(10):
+        store.write(*[make_entry(account=BOT_ACCOUNT)] * 250)
+    previous = count(store)
+    store.write("also unread")
+    steps: list[None] = []
+    store.reader.database.set_progress_handler(lambda: steps.append(None), 100)
+
+    resumed = count(store, previous=previous)
+    resumed_steps = len(steps)
+
+    assert resumed == count(store)
+    assert 10 * resumed_steps < len(steps)
+
+
+def random_entry(rng: Random, store: BlockingStore) -> Entry:
+    """Build a message, or an amendment of one of the entries written so far."""
+    seq = store.ann.next_seq
+    target = Reference(store.ann.feed.entry(rng.randint(1, seq)))
+    account = rng.choice(["", "", "", BOT_ACCOUNT])
+    body = rng.choice(
+        [
+            Say(text="hello"),
+            MENTION,
+            Edit(target=target, text="no mention"),
+            Edit(target=target, text=MENTION.text, mentions=MENTION.mentions),
+            None,
+        ]
+    )
+    assert body is None or isinstance(body, Say | Edit)
+    return make_entry(kind="hide", body=body, target=target, account=account, hlc=seq)
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_resumed_counts_match_the_messages_in_any_order_of_arrival(
+    store: BlockingStore, seed: int
+) -> None:
+    """An edit or a removal can arrive before the message that it applies to."""
+    rng = Random(seed)
+    batches = [store.ann.compose([random_entry(rng, store)]) for _ in range(60)]
+    rng.shuffle(batches)
+    unread = None
+
+    for batch in batches:
+        store.put(batch)
+        unread = count(store, previous=unread)
+
+        expected = [
+            message
+            for message in reversed(store.messages())
+            if isinstance(message.body, Written)
+            and not message.redacted
+            and message.sender != BOT_ID
+        ]
+        mentions = [message for message in expected if is_mention(message, BOB_ID)]
+        assert unread.messages == tuple(message.n for message in expected)
+        assert unread.mentions == tuple(message.n for message in mentions)
