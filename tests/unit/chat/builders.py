@@ -1,30 +1,34 @@
 """Test data and a fake node for the chat tests."""
 
 import os
-from collections.abc import Iterable
-from types import SimpleNamespace
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, TypeVar
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from msgspec.msgpack import encode
 
 from gossipchat.chat import events
+from gossipchat.chat.bodies import Say, SendableBody
 from gossipchat.chat.config import ChatConfig
-from gossipchat.chat.events import ChatMessage, Effect, Event, Persist, SayRequest
+from gossipchat.chat.conversation import Conversation, PublicRoom
+from gossipchat.chat.entries import AuthorIntroduction, EntryKind, MessagePayload
+from gossipchat.chat.events import Effect, Event, Persist, SendRequest
 from gossipchat.chat.machine import Chat
-from gossipchat.chat.messages import AuthorIntroduction, MessageBody
+from gossipchat.chat.message import ChatMessage
 from gossipchat.effects import (
     BatchesArrived,
     Moment,
     Notify,
     Publish,
     RequestRejected,
+    Started,
     StartTimer,
     TimerFired,
 )
+from gossipchat.identity.person import OWNER, PersonId, person_id
 from gossipchat.log.batch import Batch
 from gossipchat.log.entry import Entry
-from gossipchat.log.feed import Author
+from gossipchat.log.feed import Author, Feed
 from gossipchat.types import Address, AuthorKey, EntryId, FeedId, NodeName, RoomName
 
 ANN = Ed25519PrivateKey.from_private_bytes(b"a" * 32)
@@ -32,12 +36,18 @@ BOB = Ed25519PrivateKey.from_private_bytes(b"b" * 32)
 CARL = Ed25519PrivateKey.from_private_bytes(b"c" * 32)
 WALL = 1_790_000_000_000
 LOBBY = RoomName("#lobby")
+LOBBY_ROOM = PublicRoom(LOBBY)
 ADDRESS = Address("127.0.0.1", 7946)
+
 Kind = TypeVar("Kind")
 
 
 def key_of(private_key: Ed25519PrivateKey) -> AuthorKey:
     return AuthorKey(private_key.public_key().public_bytes_raw())
+
+
+def owner_of(private_key: Ed25519PrivateKey) -> PersonId:
+    return person_id(key_of(private_key), OWNER)
 
 
 def at(seconds: float) -> Moment:
@@ -49,112 +59,191 @@ def of_type(kind: type[Kind], effects: Iterable[object]) -> list[Kind]:
 
 
 def say(
-    text: str, kind: str = "say", room: str = "lobby", **overrides: Any
-) -> SayRequest:
-    fields: Any = {"request_id": text, "nick": "ann", **overrides}
-    return SayRequest(kind=kind, room=room, text=text, **fields)
+    content: str | SendableBody, conversation: Conversation = LOBBY_ROOM, **fields: Any
+) -> SendRequest:
+    """Build a request from Ann. A plain text is also used as the request's ID."""
+    defaults: dict[str, Any] = {
+        "request_id": content if isinstance(content, str) else "request",
+        "sender": owner_of(ANN),
+    }
+    body = Say(text=content) if isinstance(content, str) else content
+    return SendRequest(conversation=conversation, body=body, **(defaults | fields))
 
 
-def login(account: str, *rooms: RoomName, **overrides: Any) -> events.SessionsChanged:
-    overrides = {
-        "nick": account,
-        "sessions": [events.Profile(account, rooms=rooms)],
-    } | overrides
-    return events.SessionsChanged(account, **overrides)
+def raw_entry(kind: str, body: bytes, wall_ms: int = WALL) -> Entry:
+    return Entry(hlc=wall_ms << 16, wall_ms=wall_ms, after=(), kind=kind, body=body)
+
+
+def lobby_entry(body: SendableBody) -> Entry:
+    return raw_entry(EntryKind.MESSAGE, encode(MessagePayload(body=body, room=LOBBY)))
 
 
 def next_batch(author: Author, text: str, *after: Batch, wall_ms: int = WALL) -> Batch:
     """Build an author's next batch, with one message that depends on ``after``."""
-    seen = tuple(EntryId(*batch.feed, batch.last) for batch in after)
-    hlc = (wall_ms << 16) + author.next_seq
-    body = encode(MessageBody("bob", text, room=LOBBY))
-    return author.compose([Entry(hlc, wall_ms, seen, "say", body)])
+    entry = Entry(
+        hlc=(wall_ms << 16) + author.next_seq,
+        wall_ms=wall_ms,
+        after=tuple(batch.feed.entry(batch.last) for batch in after),
+        kind=EntryKind.MESSAGE,
+        body=encode(MessagePayload(body=Say(text=text), room=LOBBY)),
+    )
+    return author.compose([entry])
+
+
+def entry_ids(batch: Batch) -> set[EntryId]:
+    return {batch.feed.entry(seq) for seq in range(batch.first, batch.last + 1)}
+
+
+class FakeLog:
+    """A ``LogView`` that knows only which entries and registers a test has added."""
+
+    def __init__(self) -> None:
+        self.held: set[EntryId] = set()
+        self.registers: dict[FeedId, Batch] = {}
+
+    def holds(self, entry: EntryId) -> bool:
+        return entry in self.held
+
+    def contiguous_end(self, feed: FeedId) -> int:
+        """Look no further than the feed's first entry."""
+        return int(feed.entry(1) in self.held)
+
+    def with_current_feed(self, batch: Batch) -> Batch:
+        return batch
+
+    def feeds_of(self, signed: FeedId) -> Sequence[Feed]:
+        return ()
+
+    def feeds_by(self, author: AuthorKey) -> Sequence[Feed]:
+        return ()
+
+    def registers_of(self, author: AuthorKey) -> Sequence[Batch]:
+        registers = self.registers.items()
+        return [batch for feed, batch in registers if feed.author == author]
 
 
 class FakeChatNode:
     """
     A chat state machine with a fake disk.
 
-    Writes complete immediately unless ``is_busy`` is set.
+    Writes complete immediately unless ``is_busy`` is set. The owner has no name until
+    ``start`` is called, so the first message is entry 2.
+
+    Args:
+        key: The node's identity.
+        stored: The fields of ``StoredChat``, and ``last`` for the introduction.
+        name: The node's name, which is also its owner's default handle.
+        **settings: The fields of ``ChatConfig``.
     """
 
     def __init__(
-        self, key: Any = ANN, stored: Any = (), name: str = "node", **settings: Any
+        self,
+        key: Ed25519PrivateKey = ANN,
+        stored: Mapping[str, Any] | None = None,
+        name: str = "node",
+        **settings: Any,
     ) -> None:
-        self.key, self.name = key_of(key), NodeName(name)
-        self.held, self.registers = set[EntryId](), dict[FeedId, Batch]()
-        self.effects, self.timers = list[Effect](), dict[Any, float]()
-        self.now, self.next_n, self.is_busy = 0.0, 1, False
-        log = SimpleNamespace(
-            holds=self.held.__contains__, with_current_feed=lambda batch: batch
-        )
-        log.contiguous_end = lambda feed: int((*feed, 1) in self.held)
-        log.feeds_of = lambda signed: ()
-        log.registers_of = lambda author: [
-            r for f, r in self.registers.items() if author in f
-        ]
-        config, stored_fields = (
-            ChatConfig(**{"speaker_linger": 0} | settings),
-            dict(stored),
-        )
-        introduction = AuthorIntroduction(name, stored_fields.pop("last", None))
-        stored_chat = events.StoredChat(**stored_fields)
+        self.key = key_of(key)
+        self.owner = owner_of(key)
+        self.name = NodeName(name)
+        log = FakeLog()
+        self.held = log.held
+        self.registers = log.registers
+        self.effects: list[Effect] = []
+        self.timers: dict[Any, float] = {}
+        self.now = 0.0
+        self.next_n = 1
+        self.is_busy = False
+
+        stored_fields = dict(stored or {})
         self.chat = Chat(
-            Author(key, 7), introduction, config, stored_chat, os.urandom, log=log
+            author=Author(key, 7),
+            introduction=AuthorIntroduction(name, last=stored_fields.pop("last", None)),
+            config=ChatConfig(**{"speaker_linger": 0} | settings),
+            stored=events.StoredChat(**stored_fields),
+            random_bytes=os.urandom,
+            log=log,
         )
 
+    def start(self) -> "FakeChatNode":
+        """Start the node, which publishes its introduction and its owner's name."""
+        self.feed(Started())
+        return self
+
     def feed(self, *inputs: Event, after: float = 0) -> list[Effect]:
-        """
-        Advance time by ``after`` seconds, handle the events and return all effects.
-        """
-        start, until = len(self.effects), self.now + after
+        """Advance by ``after`` seconds, handle the events and return all effects."""
+        start = len(self.effects)
+        until = self.now + after
         while after and self.timers and min(self.timers.values()) <= until:
             self.fire_next_timer()
         self.now = until
         for event in inputs:
-            self.effects += (new := self.chat.handle(event, at(self.now)))
-            self.timers |= {
-                timer.key: until + timer.delay for timer in of_type(StartTimer, new)
-            }
-            for write in [] if self.is_busy else of_type(Persist, new):
-                self.finish_write(write)
+            effects = self.chat.handle(event, at(self.now))
+            self.effects += effects
+            for timer in of_type(StartTimer, effects):
+                self.timers[timer.key] = until + timer.delay
+            if not self.is_busy:
+                for write in of_type(Persist, effects):
+                    self.finish_write(write)
         return self.effects[start:]
 
     def finish_write(self, write: Persist) -> list[Effect]:
-        self.is_busy, first_n = False, self.next_n
-        self.next_n += sum(len(stored.messages) for stored in write.batches)
+        self.is_busy = False
+        first_n = self.next_n
+        self.next_n += sum(stored.batch.count for stored in write.batches)
         return self.feed(events.Persisted(write.number, first_n))
 
     def fail_write(self, write: Persist) -> list[Effect]:
         self.is_busy = False
         effects = self.feed(events.PersistFailed(write.number, "full"))
-        self.held -= {
-            message.id for stored in write.batches for message in stored.messages
-        }
+        for stored in write.batches:
+            self.held -= entry_ids(stored.batch)
         return effects
 
-    def begin_write(self, source: SayRequest | Batch) -> Persist:
-        """
-        Trigger a disk write, assert that it is the only effect and leave it pending.
-        """
+    def begin_write(self, source: events.WriteRequest | Batch) -> Persist:
+        """Cause a write, check that it is the only effect and leave it pending."""
         self.is_busy = True
-        (write,) = (
-            self.receive(source) if isinstance(source, Batch) else self.feed(source)
-        )
+        if isinstance(source, Batch):
+            (write,) = self.receive(source)
+        else:
+            (write,) = self.feed(source)
         assert isinstance(write, Persist)
         return write
 
     def receive(self, *batches: Batch) -> list[Effect]:
         for batch in batches:
-            self.held |= {
-                EntryId(*batch.feed, n) for n in range(batch.first, batch.last + 1)
-            }
+            self.held |= entry_ids(batch)
         return self.feed(BatchesArrived(batches))
+
+    def catch_up(self, *others: "FakeChatNode") -> None:
+        """Receive and decode every new batch that the other nodes have published."""
+        for other in others:
+            for batch in other.published:
+                if batch.feed.entry(batch.first) not in self.held:
+                    self.receive(batch)
+        self.finish_turns()
+
+    def finish_turns(self) -> None:
+        """Do all the work that has been left for later reactor turns."""
+        while self.timers and min(self.timers.values()) <= self.now:
+            self.fire_next_timer()
 
     def fire_next_timer(self) -> list[Effect]:
         """Advance to the next timer and fire it."""
-        self.now = self.timers.pop(key := min(self.timers, key=self.timers.__getitem__))
+        key = min(self.timers, key=self.timers.__getitem__)
+        self.now = self.timers.pop(key)
         return self.feed(TimerFired(key))
+
+    def rejection(
+        self,
+        content: str | SendableBody,
+        conversation: Conversation = LOBBY_ROOM,
+        **fields: Any,
+    ) -> str:
+        """Send a message and return why it was rejected, or an empty string."""
+        request = say(content, conversation, **{"sender": self.owner} | fields)
+        rejections = of_type(RequestRejected, self.feed(request))
+        return "".join(rejection.reason for rejection in rejections)
 
     def notifications(self, kind: type[Kind]) -> list[Kind]:
         return of_type(kind, (notify.event for notify in of_type(Notify, self.effects)))
@@ -163,19 +252,14 @@ class FakeChatNode:
     def published(self) -> list[Batch]:
         return [publish.batch for publish in of_type(Publish, self.effects)]
 
-    def rejection(self, text: str, kind: str = "say", **overrides: Any) -> str:
-        """Send a message and return why it was rejected, or an empty string."""
-        rejections = of_type(RequestRejected, self.feed(say(text, kind, **overrides)))
-        return "".join(rejection.reason for rejection in rejections)
-
     @property
     def messages(self) -> list[ChatMessage]:
-        """
-        The messages that were shown, except the ``open`` entries that start epochs.
-        """
-        shown = (
-            delivered
-            for deliver in of_type(events.Deliver, self.effects)
-            for delivered in deliver.messages
-        )
-        return [message for message in shown if message.kind != "open"]
+        """The messages that have been shown."""
+        deliveries = of_type(events.Deliver, self.effects)
+        return [message for delivery in deliveries for message in delivery.messages]
+
+    @property
+    def broadcasts(self) -> list[events.Broadcast]:
+        """The broadcasts that have been delivered."""
+        deliveries = of_type(events.DeliverBroadcasts, self.effects)
+        return [each for delivery in deliveries for each in delivery.broadcasts]

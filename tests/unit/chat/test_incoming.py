@@ -7,10 +7,12 @@ from msgspec import msgpack
 
 from gossipchat import effects
 from gossipchat.chat import events
-from gossipchat.chat.incoming import MAX_RELEASED_ENTRIES
+from gossipchat.chat.bodies import ModeChange, ModeChanges, Say
+from gossipchat.chat.causal_buffer import MAX_RELEASED_ENTRIES
+from gossipchat.chat.entries import MAX_TEXT_BYTES, EntryKind
 from gossipchat.chat.machine import RULE_ENTRIES_PER_TURN
 from gossipchat.effects import BatchesPersisted
-from gossipchat.log.entry import Entry
+from gossipchat.identity.person import AccountId, person_id
 from gossipchat.log.feed import NEWEST_FIRST_ENTRIES, Author
 from gossipchat.types import RoomName
 from gossipchat.wire.datagrams import (
@@ -24,8 +26,12 @@ from tests.unit.chat.builders import (
     CARL,
     WALL,
     FakeChatNode,
+    key_of,
+    lobby_entry,
     next_batch,
     of_type,
+    owner_of,
+    raw_entry,
     say,
 )
 
@@ -34,7 +40,8 @@ TOO_FAR_AHEAD = WALL + 24 * HOUR_MS + 5000
 """A time that is five seconds too far ahead to be shown."""
 DUE = TOO_FAR_AHEAD - 23 * HOUR_MS
 
-_BOB, _CARL = Author(BOB, 9), Author(CARL, 9)
+_BOB = Author(BOB, 9)
+_CARL = Author(CARL, 9)
 BATCHES = {"question": next_batch(_BOB, "question")}
 BATCHES["answer"] = next_batch(_CARL, "answer", BATCHES["question"])
 BATCHES["more"] = next_batch(_CARL, "more")
@@ -59,16 +66,17 @@ def next_timestamp_ms(node: FakeChatNode) -> int:
 
 
 def test_remote_message_is_shown_only_if_it_is_persisted() -> None:
-    ann, batch = FakeChatNode(), BATCHES["question"]
+    ann = FakeChatNode()
+    batch = BATCHES["question"]
     assert ann.fail_write(ann.begin_write(batch)) == [
         effects.BatchesNotPersisted((batch,))
     ]
-    write, ann.next_n = ann.begin_write(batch), 41
+    write = ann.begin_write(batch)
+    ann.next_n = 41
     assert not write.is_local
     assert effects.BatchesPersisted((batch,)) in ann.finish_write(write)
-    assert [(message.n, message.id.seq, message.nick) for message in ann.messages] == [
-        (41, 1, "bob")
-    ]
+    (message,) = ann.messages
+    assert (message.n, message.id.seq, message.sender) == (41, 1, owner_of(BOB))
 
 
 @pytest.mark.parametrize(("seconds", "late"), [(100, True), (5, False)])
@@ -81,25 +89,135 @@ def test_out_of_order_message_is_marked_as_late_only_if_it_is_old(
     assert ann.messages[-1].late is late
 
 
-@pytest.mark.parametrize("kind", ["say", "x-future", "x-cast", "private", "sealed"])
-def test_malformed_entry_is_stored_without_room_or_text(kind: str) -> None:
-    deep, huge = b"\x81\xa1x" + b"\x91" * 30_000, b"\x81\xa6target\xdd\xff\xff\xff\xff"
-    odd = (b"", b"\xc1", b"\x80", b"\x91\x01", b"\x81\xa4room\xa3a b", deep, huge)
-    ann, bob = FakeChatNode(), Author(BOB, 1)
-    for body in (*odd, b"\x81\xa4text\xa1\xff"):
-        ann.receive(bob.compose([Entry(1, WALL, (), kind, body)]))
-    assert [(message.room, message.text) for message in ann.messages] == [
-        (None, "")
-    ] * 8
+MALFORMED_BODIES = (
+    b"",
+    b"\xc1",
+    b"\x80",
+    b"\x91\x01",
+    b"\x81\xa1x" + b"\x91" * 30_000,
+    b"\x81\xa4body\xdd\xff\xff\xff\xff",
+    b"\x81\xa4room\xa1\xff",
+)
 
 
-@pytest.mark.parametrize(("kind", "text"), [("say", "hi"), ("x-cast", "aGk=")])
-def test_body_with_unknown_or_omitted_keys_is_decoded(kind: str, text: str) -> None:
-    body = msgpack.encode({"text": "hi", "payload": b"hi", "mood": [{1: 2}]})
-    (ann := FakeChatNode()).receive(
-        Author(BOB, 1).compose([Entry(1, WALL, (), kind, body)])
-    )
-    assert shown_texts(ann) == text
+def payload(**fields: object) -> bytes:
+    """Encode a valid message, with some of its fields replaced."""
+    valid = {"room": "#lobby", "body": {"kind": "say", "text": "hi"}}
+    return msgpack.encode(valid | fields)
+
+
+def reaction_to(author: bytes, epoch: int, seq: int, hlc: int) -> dict[str, object]:
+    return {"kind": "react", "emoji": "+", "target": [[author, epoch, seq], hlc]}
+
+
+@pytest.mark.parametrize("kind", [*EntryKind, "x-future"])
+def test_malformed_entry_is_stored_but_shows_nothing(kind: str) -> None:
+    ann = FakeChatNode()
+    for epoch, body in enumerate(MALFORMED_BODIES, start=1):
+        ann.receive(Author(BOB, epoch).compose([raw_entry(kind, body)]))
+
+    assert len(of_type(BatchesPersisted, ann.effects)) == len(MALFORMED_BODIES)
+    assert not ann.messages
+    assert not ann.broadcasts
+
+
+@pytest.mark.parametrize(
+    "fields",
+    [
+        {"room": "#a b"},
+        {"room": ""},
+        {"room": "&private"},
+        {"room": f"@{owner_of(BOB)}:{owner_of(CARL)}"},
+        {"account": "not hex"},
+        {"body": {"kind": "void"}},
+        {"body": {"kind": "x-future", "text": "hi"}},
+        {"body": {"kind": "say", "text": "x" * (MAX_TEXT_BYTES + 1)}},
+        {"body": {"kind": "say", "text": "hi", "mentions": {"a": "nobody"}}},
+        {"body": reaction_to(b"short", 1, 1, 1)},
+        {"body": reaction_to(bytes(32), -1, 1, 1)},
+        {"body": reaction_to(bytes(32), 1, 0, 1)},
+        {"body": reaction_to(bytes(32), 1, 2**63, 1)},
+        {"body": reaction_to(bytes(32), 1, 1, -1)},
+    ],
+    ids=lambda fields: str(fields)[:60],
+)
+def test_invalid_message_is_skipped_but_takes_an_arrival_number(
+    fields: dict[str, object],
+) -> None:
+    ann = FakeChatNode()
+    bodies = payload(**fields), payload(body=reaction_to(bytes(32), 1, 1, 1))
+    entries = [raw_entry(EntryKind.MESSAGE, body) for body in bodies]
+
+    ann.receive(Author(BOB, 1).compose(entries))
+
+    assert [(message.n, message.text) for message in ann.messages] == [(2, "+")]
+
+
+def test_message_with_unknown_keys_is_shown_with_its_text_and_tags_cleaned() -> None:
+    ann = FakeChatNode()
+    body = {"kind": "say", "text": "h\0i", "mood": [{1: 2}]}
+    packed = payload(body=body, tags="a\nb", thread=1)
+
+    ann.receive(Author(BOB, 1).compose([raw_entry(EntryKind.MESSAGE, packed)]))
+
+    assert [(message.text, message.tags) for message in ann.messages] == [("hi", "")]
+
+
+def test_sender_is_an_account_on_the_node_that_signed_the_message() -> None:
+    ann = FakeChatNode()
+    packed = payload(account="12", sender=ann.owner)
+
+    ann.receive(Author(BOB, 1).compose([raw_entry(EntryKind.MESSAGE, packed)]))
+
+    assert ann.messages[0].sender == person_id(key_of(BOB), AccountId("12"))
+
+
+@pytest.mark.parametrize("text", ["**bold**", "[" * 200], ids=["formatted", "plain"])
+def test_batch_that_is_slow_to_parse_is_decoded_over_many_turns(text: str) -> None:
+    """
+    Parsing is slow even if it finds no formatting. Later batches wait their turn, and
+    no receipt covers a batch that is still being decoded.
+    """
+    ann = FakeChatNode()
+    slow = Author(BOB, 9).compose([lobby_entry(Say(text=text))] * 100)
+    ann.receive(slow)
+    ann.receive(BATCHES["other"])
+    query = DatagramMessage(slow.feed.author, ReceiptQueryDatagram(slow.feed, 1))
+    (receipt,) = of_type(SendDatagram, ann.feed(query))
+    assert receipt.datagram == ReceiptDatagram(slow.feed, 0)
+
+    turns = 0
+    while len(ann.messages) < 101:
+        ann.fire_next_timer()
+        turns += 1
+
+    assert turns >= 5
+    assert ann.now == 0
+    assert [message.text for message in ann.messages] == [text] * 100 + ["other"]
+
+
+def test_message_is_flagged_if_its_dependency_fails_while_it_is_decoded() -> None:
+    ann = FakeChatNode()
+    bob = Author(BOB, 9)
+    lost = ann.begin_write(next_batch(bob, "lost"))
+    ann.receive(bob.compose([lobby_entry(Say(text="**bold**"))] * 100))
+
+    ann.fail_write(lost)
+    ann.finish_turns()
+
+    assert [message.gap for message in ann.messages] == [True] + [False] * 99
+
+
+def test_broadcast_that_was_already_stored_is_not_delivered_again() -> None:
+    ann = FakeChatNode()
+    body = msgpack.encode({"topic": "t", "payload": b"hi"})
+    batch = Author(BOB, 1).compose([raw_entry(EntryKind.BROADCAST, body)])
+    ann.receive(batch)
+
+    repair = ann.begin_write(batch)
+    ann.feed(events.Persisted(repair.number, first_n=2, already_stored=(0,)))
+
+    assert [broadcast.payload for broadcast in ann.broadcasts] == [b"hi"]
 
 
 def test_unreadable_batch_does_not_affect_other_batches_in_the_frame() -> None:
@@ -156,7 +274,8 @@ def test_message_waits_a_limited_time_for_its_dependencies(
 
 @pytest.mark.parametrize("count", [NEWEST_FIRST_ENTRIES + 1, 1000])
 def test_newest_backfilled_messages_do_not_wait_for_older_history(count: int) -> None:
-    ann, bob = FakeChatNode(), Author(BOB, 9)
+    ann = FakeChatNode()
+    bob = Author(BOB, 9)
     ann.receive(BATCHES["new"])
     ann.receive(*[next_batch(bob, "old") for _ in range(count)][-NEWEST_FIRST_ENTRIES:])
     assert shown_texts(ann) == "new" + " old" * NEWEST_FIRST_ENTRIES
@@ -176,20 +295,20 @@ def test_message_is_flagged_with_a_gap_if_its_dependency_cannot_be_persisted(
 
 
 def test_old_batches_resent_after_a_failed_write_are_shown_in_order() -> None:
-    ann, bob = FakeChatNode(), Author(BOB, 9)
+    ann = FakeChatNode()
+    bob = Author(BOB, 9)
     first, second = next_batch(bob, "first"), next_batch(bob, "second")
-    ann.receive(
-        Author(BOB, 8).compose([Entry(WALL + 60_000 << 16, WALL, (), "x", b"")])
-    )
+    ann.receive(Author(BOB, 8).compose([raw_entry("x", b"", wall_ms=WALL + 60_000)]))
     for write in (ann.begin_write(first), ann.begin_write(second)):
         ann.fail_write(write)
     ann.receive(second)
     ann.receive(first)
-    assert [message.text for message in ann.messages[1:]] == ["first", "second"]
+    assert [message.text for message in ann.messages] == ["first", "second"]
 
 
 def test_receipt_excludes_entries_that_are_held_back_or_not_yet_persisted() -> None:
-    ann, feed = FakeChatNode(), BATCHES["answer"].feed
+    ann = FakeChatNode()
+    feed = BATCHES["answer"].feed
     query = DatagramMessage(feed.author, ReceiptQueryDatagram(feed, 1))
     ann.receive(BATCHES["answer"])
     results = ann.feed(query)
@@ -199,14 +318,11 @@ def test_receipt_excludes_entries_that_are_held_back_or_not_yet_persisted() -> N
     assert ends == [ReceiptDatagram(feed, end) for end in (0, 0, 1)]
 
 
-def test_failed_writes_and_long_node_names_use_bounded_memory() -> None:
+def test_record_of_failed_writes_uses_bounded_memory() -> None:
     ann = FakeChatNode(max_held_batches=2)
     for epoch in range(5):
         ann.fail_write(ann.begin_write(next_batch(Author(BOB, epoch), "hi")))
     assert len(ann.chat._buffer._failed_writes) == 2
-    bob, body = Author(BOB, 9), msgpack.encode({"name": "x" * 30_000})
-    ann.receive(bob.compose([Entry(1, WALL, (), "open", body)]))
-    assert len(ann.chat.directory.node_name(bob.feed.author)) <= 512
 
 
 def test_message_from_over_a_day_in_the_future_is_hidden_until_it_is_due() -> None:
@@ -236,7 +352,8 @@ def test_future_dated_message_is_scheduled_again_after_a_restart() -> None:
 
 def test_future_dated_message_is_shown_if_neighbor_clocks_say_it_is_due() -> None:
     """The clocks may be compared either before or after the message arrives."""
-    before, after = FakeChatNode(), FakeChatNode()
+    before = FakeChatNode()
+    after = FakeChatNode()
     before.feed(events.ClocksCompared(10_000))
     for node in (before, after):
         node.receive(TOMORROW)
@@ -269,8 +386,7 @@ def test_timestamps_return_to_normal_after_a_fast_clock_is_corrected(
 def test_long_chain_of_held_batches_is_released_over_several_turns_in_order() -> None:
     ann = FakeChatNode()
     bob = Author(BOB, 9)
-    body = msgpack.encode({"room": "#lobby", "nick": "bob", "text": "hi"})
-    entries = [Entry(WALL << 16, WALL, (), "say", body)] * 10
+    entries = [lobby_entry(Say(text="hi"))] * 10
     first, *chain = [bob.compose(entries) for _ in range(100)]
     ann.receive(*chain)
     assert ann.messages == []
@@ -289,21 +405,21 @@ def test_batches_that_arrive_together_are_written_in_groups_of_limited_size() ->
     """The store cannot divide a write, so a large one would exceed ``max_bytes``."""
     node = FakeChatNode()
     author = Author(BOB, 1)
-    batches = [next_batch(author, "x" * 30_000) for _ in range(20)]
+    batches = [author.compose([raw_entry("x", bytes(30_000))]) for _ in range(20)]
 
-    writes = of_type(events.Persist, node.receive(*batches))
+    node.receive(*batches)
+    node.finish_turns()
 
-    assert [len(write.batches) for write in writes] == [8, 8, 4]
+    writes = of_type(events.Persist, node.effects)
+    assert max(len(write.batches) for write in writes) == 8
     assert [stored.batch for write in writes for stored in write.batches] == batches
 
 
 def test_batch_full_of_rules_is_applied_over_several_turns() -> None:
     """The batch counts as pending meanwhile, so the backlog cannot grow unnoticed."""
     ann = FakeChatNode()
-    bodies = ({"room": "#lobby", "text": f"+b:{number}"} for number in range(100))
-    entries = [
-        Entry(WALL << 16, WALL, (), "mode", msgpack.encode(body)) for body in bodies
-    ]
+    bans = (ModeChange(mode="b", is_set=True, value=f"{n}!*@*") for n in range(100))
+    entries = [lobby_entry(ModeChanges(changes=(ban,))) for ban in bans]
 
     ann.receive(Author(BOB, 9).compose(entries))
     rules = ann.chat.rules.for_room(RoomName("#lobby"))

@@ -9,19 +9,40 @@ from msgspec.structs import replace
 
 from gossipchat import effects
 from gossipchat.chat import events
+from gossipchat.chat.bodies import (
+    Edit,
+    Emote,
+    Hide,
+    Kick,
+    ModeChange,
+    ModeChanges,
+    Notice,
+    Reaction,
+    Say,
+    SendableBody,
+    TagsOnly,
+    Topic,
+    text_of,
+)
+from gossipchat.chat.conversation import DirectConversation, PublicRoom
+from gossipchat.chat.entries import MAX_TEXT_BYTES, EntryKind
 from gossipchat.chat.events import OrderKey, Persist
-from gossipchat.chat.messages import REFERRING_KINDS, ROOM_KINDS
-from gossipchat.chat.outgoing import MAX_SLOWDOWN, SINGLE_MESSAGE_COST, TokenBucket
+from gossipchat.chat.outgoing import MAX_WAITING_BYTES, SINGLE_MESSAGE_COST
+from gossipchat.chat.spans import Bold, Mention, Text
+from gossipchat.chat.token_bucket import MAX_SLOWDOWN, TokenBucket
 from gossipchat.effects import RequestCompleted, RequestRejected
+from gossipchat.identity.person import AccountId, PersonKind
 from gossipchat.log.feed import Author
-from gossipchat.types import EntryId, Reference
+from gossipchat.types import EntryId, Reference, RoomName
 from tests.unit.chat.builders import (
     ANN,
     BOB,
+    CARL,
     FakeChatNode,
     key_of,
     next_batch,
     of_type,
+    owner_of,
     say,
 )
 
@@ -33,6 +54,7 @@ def completed_seqs(node: FakeChatNode) -> dict[object, int]:
     return {
         effect.request_id: effect.result.seq
         for effect in of_type(RequestCompleted, node.effects)
+        if isinstance(effect.result, EntryId)
     }
 
 
@@ -40,8 +62,9 @@ def test_message_is_published_and_acknowledged_only_after_it_is_persisted() -> N
     """An epoch starts with an ``open`` entry, so the first message is number 2."""
     ann = FakeChatNode()
     write = ann.begin_write(say("hello"))
-    batch, (publish, response, _) = write.batches[0].batch, ann.finish_write(write)
-    assert write.is_local and publish == effects.Publish(batch)
+    publish, response, _ = ann.finish_write(write)
+    assert write.is_local
+    assert publish == effects.Publish(write.batches[0].batch)
     assert response == RequestCompleted("hello", EntryId(key_of(ANN), 7, 2))
     assert [(message.n, message.text) for message in ann.messages] == [(2, "hello")]
 
@@ -77,7 +100,7 @@ def test_messages_are_signed_immediately_until_the_burst_is_used_up() -> None:
     assert ann.now == pytest.approx(0.1 * (1 - 3 * (1 - SINGLE_MESSAGE_COST)))
 
 
-@pytest.mark.parametrize("size", [1, 8000])
+@pytest.mark.parametrize("size", [1, 8000, MAX_TEXT_BYTES])
 def test_large_burst_is_split_into_batches_within_the_size_limits(size: int) -> None:
     ann = FakeChatNode(signing_burst=1000, say_rate=0)
     first = ann.begin_write(say("x", request_id=0))
@@ -92,91 +115,137 @@ def test_large_burst_is_split_into_batches_within_the_size_limits(size: int) -> 
     ("say_request", "reason"),
     [
         (say(""), "empty"),
-        (say("x" * 8193), "8193 bytes"),
+        (say("x" * 30_001), "30001 bytes"),
+        (say("🦆" * 7501), "30004 bytes"),
         (say("\0"), "NUL"),
         (say("\udc80"), "Unicode"),
-        (say("hi", room="a b"), "cannot contain spaces"),
-        (say("hi", nick="a b"), "nick"),
-        (say("hi", nick="x" * 33), "1 to 32"),
-        (say("hi", "open"), "invalid message kind"),
+        (say("hi", PublicRoom(RoomName("#a b"))), "cannot contain spaces"),
+        (say("hi", PublicRoom(RoomName("#LOBBY"))), "canonical"),
+        (say("hi", sender=owner_of(BOB)), "account"),
         *((say("hi", token=token), "token") for token in ("", "x" * 65, "\udc80")),
         (say("hi", tags="x" * 4095), "at most"),
         (say("hi", tags="a\nb"), "line breaks"),
-        (say("hi", "edit"), "needs a target"),
-        (say("hi", target=TARGET), "cannot have a target"),
-        (say("", "edit", target=TARGET), "empty"),
+        (say(Edit(target=TARGET, text="")), "empty"),
+        (say(Topic(text="x" * 30_001)), "the topic is too long"),
         *(
-            (say(message, "react", target=TARGET), "invalid reaction")
-            for message in ("", "a b", "x" * 33)
+            (say(Reaction(target=TARGET, emoji=emoji)), "invalid reaction")
+            for emoji in ("", "a b", "x" * 33)
         ),
-        (say("hi", room="@zoe"), "no user or node named @zoe"),
-        (say("hi", room="@bob@nowhere"), "no user or node named @bob@nowhere"),
-        (say("hi", room="@"), "invalid recipient"),
-        (say("hi", room="@a\u200b"), "invisible"),
-        (say("hi", "topic", "@node"), "cannot set a topic"),
     ],
 )
 def test_invalid_request_is_rejected_with_a_reason(
     say_request: events.Event, reason: str
 ) -> None:
     (rejection,) = FakeChatNode().feed(say_request)
-    assert isinstance(rejection, RequestRejected) and reason in rejection.reason
+    assert isinstance(rejection, RequestRejected)
+    assert reason in rejection.reason
 
 
-def test_invitation_with_an_oversized_account_is_rejected() -> None:
-    ann, who = (
-        FakeChatNode(max_text_bytes=16384),
-        f"x={key_of(BOB).hex()}/" + "%" * 16000,
-    )
-    ann.feed(say("", "found", "&club"))
-    assert "invalid recipient" in ann.rejection(who, "invite", room="&club")
+def test_reason_is_limited_to_400_bytes() -> None:
+    ann = FakeChatNode().start()
+    claim = ModeChange(mode="o", is_set=True, person=ann.owner)
+    assert not ann.rejection(ModeChanges(changes=(claim,)))
+    for body in (Hide(target=TARGET), Kick(person=ann.owner)):
+        assert "reason is too long" in ann.rejection(replace(body, reason="x" * 401))
+
+
+def test_queue_of_long_messages_is_limited_by_size() -> None:
+    ann = FakeChatNode(say_rate=0)
+    text = "x" * MAX_TEXT_BYTES
+    write = ann.begin_write(say("first"))
+    ann.feed(*[say(text)] * (MAX_WAITING_BYTES // MAX_TEXT_BYTES + 1))
+    assert "already waiting" in ann.rejection(text)
+
+    ann.fail_write(write)
+    assert not ann.rejection(text)
 
 
 @pytest.mark.parametrize(
-    "say_request",
+    "request_",
     [
-        say("x" * 8192, tags="x" * 4094, token="🦆" * 64, nick="🦆" * 32),
-        say("better", "edit", target=TARGET),
-        say("", "redact", target=TARGET),
-        say("\N{OK HAND SIGN}", "react", target=TARGET),
-        say("AAEC", "x-cast", "a topic"),
-        *(say(text, "topic") for text in ("", " ", "\n")),
+        say("x" * MAX_TEXT_BYTES, tags="x" * 4094, token="🦆" * 64),
+        say("```python\nprint(1)\n```\nsee https://example.com"),
+        say(Edit(target=TARGET, text="*better*")),
+        say(Reaction(target=TARGET, emoji="\N{OK HAND SIGN}")),
+        *(say(Topic(text=text)) for text in ("", " ", "\n")),
     ],
 )
 def test_receiver_sees_the_same_message_as_the_sender(
-    say_request: events.SayRequest,
+    request_: events.SendRequest,
 ) -> None:
-    ann, bob = FakeChatNode(), FakeChatNode(BOB)
-    bob.receive(
-        *(effect.batch for effect in of_type(effects.Publish, ann.feed(say_request)))
-    )
+    ann = FakeChatNode()
+    bob = FakeChatNode(BOB)
+    ann.feed(request_)
+    bob.catch_up(ann)
+
     (message,) = bob.messages
     assert [message] == ann.messages
-    assert (message.text, message.target) == (
-        say_request.text.strip(),
-        say_request.target,
-    )
+    assert message.text == text_of(request_.body).strip()
 
 
 WORDS = st.text(st.characters(exclude_categories=["C", "Z"]), min_size=1, max_size=6)
 ANYTHING = WORDS | st.text(st.characters(), max_size=3)
+BODIES = st.one_of(
+    *(st.builds(kind, text=ANYTHING) for kind in (Say, Emote, Notice, Topic)),
+    st.builds(Edit, target=st.just(TARGET), text=ANYTHING),
+    st.builds(Reaction, target=st.just(TARGET), emoji=ANYTHING),
+    st.just(TagsOnly()),
+)
 
 
-@given(st.sampled_from(ROOM_KINDS), st.none() | WORDS, ANYTHING, WORDS, ANYTHING)
+@given(BODIES, st.none() | WORDS, ANYTHING)
 def test_any_accepted_message_decodes_identically_on_another_node(
-    kind: str, room: str | None, text: str, nick: str, extra: str
+    body: SendableBody, room: str | None, extra: str
 ) -> None:
-    ann, bob = FakeChatNode(), FakeChatNode(BOB)
-    overrides = {"nick": nick, "token": extra, "tags": extra, "peer": key_of(BOB)}
-    target = TARGET if kind in REFERRING_KINDS else None
-    request = say(
-        text, kind, f"#{room}" if room else "@bob", target=target, **overrides
-    )
-    bob.receive(
-        *(effect.batch for effect in of_type(effects.Publish, ann.feed(request)))
-    )
-    for sent, read in zip(ann.messages, bob.messages, strict=True):
-        assert sent == (read if room else replace(read, room=sent.room, peer=sent.peer))
+    ann = FakeChatNode(name="ann").start()
+    bob = FakeChatNode(BOB, name="bob").start()
+    ann.catch_up(bob)
+    direct = DirectConversation.between(ann.owner, bob.owner)
+    conversation = PublicRoom(RoomName(f"#{room}")) if room else direct
+
+    ann.feed(say(body, conversation, token=extra, tags=extra))
+    bob.catch_up(ann)
+
+    assert [replace(message, n=0) for message in ann.messages] == [
+        replace(message, n=0) for message in bob.messages
+    ]
+
+
+def test_mention_is_resolved_on_the_senders_node_and_cannot_be_supplied() -> None:
+    """Carl has never heard of Bob, but still learns whom the message mentions."""
+    ann = FakeChatNode(name="ann").start()
+    bob = FakeChatNode(BOB, name="bob").start()
+    carl = FakeChatNode(CARL)
+    ann.catch_up(bob)
+
+    ann.feed(say(Say(text="**hi** @bob", mentions={"bob": carl.owner})))
+    carl.catch_up(ann)
+
+    (message,) = carl.messages
+    mention = Mention(person=bob.owner, text="@bob")
+    assert message.spans == (Bold((Text("hi"),)), Text(" "), mention)
+
+
+def test_broadcast_is_delivered_once_everywhere_and_is_not_a_chat_message() -> None:
+    """The rate limit for people does not apply, because programs pace themselves."""
+    ann = FakeChatNode(signing_burst=100)
+    bob = FakeChatNode(BOB)
+    for number in range(30):
+        payload = bytes([number, 255])
+        ann.feed(events.BroadcastRequest(request_id=number, topic="t", payload=payload))
+    bob.catch_up(ann)
+
+    assert [each.payload[0] for each in bob.broadcasts] == list(range(30))
+    assert bob.broadcasts == ann.broadcasts
+    assert [each.id.seq for each in bob.broadcasts] == [*completed_seqs(ann).values()]
+    assert ann.messages == bob.messages == []
+
+
+def test_oversized_broadcast_is_rejected() -> None:
+    payload = bytes(MAX_TEXT_BYTES)
+    request = events.BroadcastRequest(request_id=1, topic="t", payload=payload)
+    (rejection,) = of_type(RequestRejected, FakeChatNode().feed(request))
+    assert "30001 bytes" in rejection.reason
 
 
 def test_only_the_first_reply_references_a_remote_message() -> None:
@@ -197,39 +266,41 @@ def test_first_message_after_restart_references_the_head_of_each_recent_feed() -
     """
     positions = (9, 2), (8, 1), (9, 1)
     last = [OrderKey(9 - age, key_of(BOB), *at) for age, at in enumerate(positions)]
-    ann = FakeChatNode(stored={"rooms": {"#lobby": last}})
+    ann = FakeChatNode(stored={"conversations": {"#lobby": last}})
     (published,) = of_type(effects.Publish, ann.feed(say("yes")))
     assert published.batch.entries()[-1].after == (last[1].id, last[0].id)
 
 
-def test_user_can_send_a_burst_of_twenty_and_then_five_per_second() -> None:
-    ann = FakeChatNode()
+def test_person_can_send_a_burst_of_twenty_and_then_five_per_second() -> None:
+    """Invalid messages are not counted, and each person has a limit of their own."""
+    ann = FakeChatNode().start()
+    zoe = ann.chat.people.create(AccountId("1"), PersonKind.BOT, "zoe")
+    assert "empty" in ann.rejection("")
     assert not any(ann.rejection("hi") for _ in range(20))
-    (rejection,) = of_type(RequestRejected, ann.feed(say("hi", nick="ANN")))
+    (rejection,) = of_type(RequestRejected, ann.feed(say("hi")))
     assert rejection.retry_after == pytest.approx(0.2)
-    assert not ann.rejection("hi", nick="zoe")
+    assert not ann.rejection("hi", sender=zoe.id)
     ann.now = 0.2
     assert not ann.rejection("hi")
     assert "too fast" in ann.rejection("hi")
 
 
-def test_node_introduces_itself_only_if_it_has_no_earlier_entries() -> None:
-    (write,) = of_type(Persist, FakeChatNode().feed(effects.Started()))
-    assert [message.kind for message in write.batches[0].messages] == ["open"]
-    assert (
-        FakeChatNode(stored={"last": (1, 2, bytes(32))}).feed(effects.Started()) == []
-    )
+def test_new_node_publishes_its_introduction_together_with_its_owners_name() -> None:
+    (batch,) = FakeChatNode().start().published
+    kinds = [entry.kind for entry in batch.entries()]
+    assert kinds == [EntryKind.INTRODUCTION, EntryKind.PERSON]
 
 
 @pytest.mark.parametrize(("authors", "rate"), [(1, 10), (16, 35), (24, 45)])
 def test_total_signing_rate_grows_with_square_root_of_author_count(
     authors: int, rate: int
 ) -> None:
-    buckets, signed = [TokenBucket(20, INTERVAL) for _ in range(authors)], 0
+    buckets = [TokenBucket(20, INTERVAL) for _ in range(authors)]
+    signed = 0
     for now in (tick / 100 for tick in range(6000)):
-        for bucket in (
-            bucket for bucket in buckets if bucket.time_until_token(now) == 0
-        ):
+        for bucket in buckets:
+            if bucket.time_until_token(now):
+                continue
             bucket.spend(now)
             signed += now >= 30
             for other in set(buckets) - {bucket}:
@@ -239,7 +310,9 @@ def test_total_signing_rate_grows_with_square_root_of_author_count(
 
 def test_sender_at_exactly_the_signing_rate_soon_stops_being_delayed() -> None:
     """Send 10 messages per second with 30 ms of jitter, starting with no tokens."""
-    bucket, rng, waited = TokenBucket(20, INTERVAL), Random(1), []
+    bucket = TokenBucket(20, INTERVAL)
+    rng = Random(1)
+    waited = []
     bucket.spend(0.0, 20)
     for now in (n * INTERVAL + rng.uniform(-0.03, 0.03) for n in range(300)):
         waited.append(bucket.time_until_token(now))
