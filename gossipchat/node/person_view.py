@@ -395,7 +395,7 @@ class PersonView:
         if parsed.conversation is not None:
             conversation = self.conversation(parsed.conversation)
         scope = self._access.scope(conversation)
-        sender = self._people.resolve(parsed.sender).id if parsed.sender else None
+        sender = self._node.people.resolve(parsed.sender).id if parsed.sender else None
         limit = min(limit, MAX_PAGE_SIZE)
         page = await self._read(
             lambda reader: search(reader, parsed.terms, scope, limit, sender)

@@ -26,6 +26,7 @@ from gossipchat.chat.events import (
     StoredBatch,
 )
 from gossipchat.chat.message import ChatMessage
+from gossipchat.chat.search_query import parse_query
 from gossipchat.identity.person import OWNER, AccountId, person_id
 from gossipchat.log.batch import Batch
 from gossipchat.log.entry import Entry
@@ -260,7 +261,8 @@ class BlockingStore:
 
     def search(self, words: str, scope: Scope = None, limit: int = 50) -> list[str]:
         """Return the texts of the messages that a search finds."""
-        results = self.read(lambda reader: search(reader, words, scope, limit))
+        terms = parse_query(words).terms
+        results = self.read(lambda reader: search(reader, terms, scope, limit))
         return [message.text for message in results]
 
     def wait_for_index(self) -> None:

@@ -12,6 +12,7 @@ from gossipchat.chat import bodies
 from gossipchat.chat.bodies import HISTORY_KINDS, MessageKind, SendableBody
 from gossipchat.chat.conversation import DirectConversation, PrivateRoom, PublicRoom
 from gossipchat.chat.message import ChatMessage
+from gossipchat.chat.search_query import parse_query
 from gossipchat.effects import Gap
 from gossipchat.errors import StoreError, UsageError
 from gossipchat.identity.person import AccountId, person_id
@@ -392,15 +393,16 @@ def test_number_of_amendments_loaded_per_message_is_limited(
 # --- Search
 
 SEARCH_CASES = [  # The text, queries that match it, and queries that do not.
-    ("the CAFÉ is open, re-use it", "cafe|CAFE open|re-use", "caf|cafe shut"),
+    ("the CAFÉ is open, re-use it", "cafe|caf|CAFE open|re-use", "afe|cafe shut"),
     ("今天下午三点开会讨论发布计划", "开会|发布计划|今天 计划", "天今|会开"),
     ("明日の会議は中止です", "会議|中止です", "议会|議会"),
     ("ประชุมพรุ่งนี้บ่ายสองโมง", "พรุ่งนี้|ประชุม", "พรงน"),
     ("회의는 내일입니다", "회의|내일", "의회"),
     ("हिन्दी में बात", "हिन्दी|बात", "हनद"),
     ("اَلسَّلَامُ عَلَيْكُم", "السلام|عليكم", "سلا"),
-    ("v2的版本", "v2|版本|v2的", "v"),
-    ("x a b text near and", 'x "|a AND|NEAR(|text:|x *|^a|a*b', "x OR y|tex*"),
+    ("v2的版本", "v2|版本|v2的", "v3"),
+    ("x a b text near and", 'x "|a AND|NEAR(|text:|x *|^a|a*b|tex*', "x OR y|ext"),
+    ("\x02de\x0304ploy\x0f **fin**ished", "deploy|finished", "04ploy|ished"),
 ]
 
 
@@ -460,7 +462,9 @@ def test_messages_beyond_the_size_limit_of_a_page_are_elided(
     pages = [
         store.reader.messages(LOBBY, since=None, limit=1000),
         store.reader.history(LOBBY, None, None, 1000, from_oldest=False, kinds=None),
-        store.read(lambda reader: search(reader, "word", LOBBY, 1000)),
+        store.read(
+            lambda reader: search(reader, parse_query("word").terms, LOBBY, 1000)
+        ),
     ]
 
     for page in pages:
