@@ -163,10 +163,6 @@ class StoreCorruptError(StoreError):
     """The database is corrupt."""
 
 
-class StoreOutdatedError(StoreCorruptError):
-    """The database is intact, but it has the schema of an older release."""
-
-
 class _ShortRepr(reprlib.Repr):
     # By default, reprlib builds the full repr of a bytes object before truncating it.
     repr_bytes = reprlib.Repr.repr_str

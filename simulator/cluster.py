@@ -973,6 +973,10 @@ class SimulatedNode(Process):
             reason = self.disk.write_error or "a batch conflicts with another branch"
             result = self.disk.commit(effect)
             self.handle(result or chat.PersistFailed(effect.number, reason))
+            if self.disk.erased_batches:
+                originals = tuple(self.disk.erased_batches)
+                self.disk.erased_batches.clear()
+                self.handle(replication.BatchesErased(originals))
 
         self._queue_write(commit)
 

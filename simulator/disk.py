@@ -7,7 +7,7 @@ crashes. ``WriteBackDisk`` also models the loss of unsynced writes in a power fa
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from copy import copy
 from random import Random
 
@@ -15,6 +15,7 @@ from msgspec.structs import replace
 
 from gossipchat.chat.bodies import RuleChange
 from gossipchat.chat.conversation import ConversationId
+from gossipchat.chat.deletions import erase_batch, erased_arrivals, without_content
 from gossipchat.chat.events import (
     RECENT_MESSAGES_PER_ROOM,
     OrderKey,
@@ -31,6 +32,7 @@ from gossipchat.effects import Rename
 from gossipchat.identity.person import PersonId
 from gossipchat.identity.statements import PersistPeople, PersonRecord
 from gossipchat.log.batch import Batch
+from gossipchat.log.entry import content_hash, lock_of
 from gossipchat.log.feed import Feed, Segment
 from gossipchat.membership.events import ForgetMember, PersistCounter, PersistMember
 from gossipchat.replication.events import CorruptionFound, FloorRaised
@@ -64,6 +66,8 @@ class SimulatedDisk:
         counters: The persisted membership counters, such as the incarnation.
         people: The persisted records of people.
         corrupt_batches: Stored batches that cannot be read until they are rewritten.
+        erased_batches: The former encodings of the batches that have been erased. The
+            node takes them after each commit.
     """
 
     def __init__(self) -> None:
@@ -78,6 +82,8 @@ class SimulatedDisk:
         self.counters: dict[str, int] = {}
         self.people: dict[PersonId, PersonRecord] = {}
         self.corrupt_batches: set[Batch] = set()
+        self.erased_batches: list[bytes] = []
+        self._deletion_keys: dict[AuthorKey, dict[bytes, bytes]] = {}
         self._next_arrival_number = 1
         self._deferred_renames: list[Rename] = []
         self._feeds: dict[FeedId, Feed] = {}
@@ -109,10 +115,11 @@ class SimulatedDisk:
             self._apply_rename(self._deferred_renames.pop(0))
         if any(map(self._conflicts_with_stored_batch, request.batches)):
             return None
+        batches = self._apply_deletions(request.batches)
 
         first_arrival_number = self._next_arrival_number
         already_stored: list[int] = []
-        for position, stored in enumerate(request.batches):
+        for position, stored in enumerate(batches):
             batch = stored.batch
             if batch in self.corrupt_batches and self.holds(_first_id(batch)):
                 self.corrupt_batches.remove(batch)
@@ -130,6 +137,7 @@ class SimulatedDisk:
             number=request.number,
             first_n=first_arrival_number,
             already_stored=tuple(already_stored),
+            erased=erased_arrivals(batches, first_arrival_number),
         )
 
     def rename(self, request: Rename) -> None:
@@ -177,7 +185,55 @@ class SimulatedDisk:
     def _conflicts_with_stored_batch(self, stored: StoredBatch) -> bool:
         batch = stored.batch
         existing = self._batches.get(batch.feed, {}).get(batch.first)
-        return self.holds(_first_id(batch)) and existing != batch
+        if not self.holds(_first_id(batch)):
+            return False
+        # Compare hashes, because only one of the copies may be erased.
+        return existing is None or Segment.of(existing) != Segment.of(batch)
+
+    def _apply_deletions(self, arriving: Sequence[StoredBatch]) -> list[StoredBatch]:
+        """Erase what new batches delete, and return them as they are to be stored."""
+        for stored in arriving:
+            for entry in stored.batch.whole.entries():
+                if entry.published_key is not None:
+                    self._add_deletion(stored.batch.feed.author, entry.published_key)
+        result = []
+        for stored in arriving:
+            keys = self._deletion_keys.get(stored.batch.feed.author)
+            erased = erase_batch(stored, keys) if keys else stored
+            if erased is not stored:
+                self.erased_batches.append(stored.batch.encoded)
+            result.append(erased)
+        return result
+
+    def _add_deletion(self, author: AuthorKey, key: bytes) -> None:
+        keys = self._deletion_keys.setdefault(author, {})
+        if lock_of(key) in keys:
+            return
+        keys[lock_of(key)] = key
+        for feed, batches in self._batches.items():
+            if feed.author == author:
+                for batch in list(batches.values()):
+                    self._replace_batch(batch, batch.erase(keys))
+
+    def _replace_batch(self, original: Batch, erased: Batch) -> None:
+        if erased is original:
+            return
+        self._batches[erased.feed][erased.first] = erased
+        self.erased_batches.append(original.encoded)
+        if original in self.corrupt_batches:
+            self.corrupt_batches.remove(original)
+            self.corrupt_batches.add(erased)
+        erased_ids = {
+            erased.feed.entry(seq)
+            for seq, entry in enumerate(erased.entries(), erased.first)
+            if entry.is_erased
+        }
+        self.messages = [
+            without_content(message) if message.id in erased_ids else message
+            for message in self.messages
+        ]
+        for entry_id in erased_ids:
+            self.future_messages.pop(entry_id, None)
 
     def _insert(self, stored: StoredBatch, arrived_ms: int) -> None:
         batch = stored.batch
@@ -277,9 +333,13 @@ class SimulatedDisk:
         ]
 
     def entries(self) -> list[tuple[int, EntryId, bytes]]:
-        """Return the HLC, ID and content of each readable entry, in the total order."""
+        """Return the HLC, ID and content hash of each readable entry, in order."""
         return sorted(
-            (batch.entries()[seq - batch.first].hlc, EntryId(*batch.feed, seq), content)
+            (
+                batch.entries()[seq - batch.first].hlc,
+                batch.feed.entry(seq),
+                content_hash(content),
+            )
             for batch in self.batches()
             for seq, content in enumerate(batch.contents, batch.first)
         )
@@ -415,6 +475,7 @@ class WriteBackDisk(SimulatedDisk):
             replay(recovered)
         recovered._skip_to_arrival_number(self._next_arrival_number)
         recovered._sync()
+        recovered.erased_batches.clear()
         recovered.is_full = self.is_full
         recovered.is_failing = self.is_failing
         recovered.latency = self.latency

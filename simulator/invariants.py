@@ -13,12 +13,13 @@ from enum import IntEnum
 from math import inf
 from typing import NamedTuple
 
+from gossipchat.chat.bodies import Redaction
 from gossipchat.chat.events import Receipt, ReceiptChanged
 from gossipchat.chat.message import ChatMessage
 from gossipchat.effects import LinkLost
 from gossipchat.membership.events import MemberChanged, Status
 from gossipchat.replication.events import ForkSeen
-from gossipchat.types import AuthorKey, EntryId
+from gossipchat.types import AuthorKey, EntryId, Reference
 from simulator.cluster import SimulatedCluster, SimulatedNode
 
 FORGED_PREFIX = "forged: "
@@ -52,7 +53,8 @@ class Guarantee(IntEnum):
     HONEST_STATUS = 6
     """Users are told accurately who is unreachable and how far a message got."""
     SECURITY = 7
-    """No member can impersonate another member or crash a node."""
+    """No member can impersonate another member or crash a node, and a deleted message
+    is on no disk."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -92,6 +94,8 @@ class InvariantChecker:
         violations: The violations found so far.
         lost_entries: Acknowledged entries whose every copy the scenario has destroyed.
         replies: The replies whose order is checked at the end.
+        secrets: Texts that were sent only once, each with the message that has it or
+            that was edited to have it.
         links_may_drop_until: For each hostname, the time until which its links may end
             without a ``Close`` frame because of a crash or partition.
         delivered: For each hostname, the messages delivered since the node got its
@@ -104,6 +108,7 @@ class InvariantChecker:
         self.violations: list[Violation] = []
         self.lost_entries: set[EntryId] = set()
         self.replies: list[CausalReply] = []
+        self.secrets: dict[str, Reference] = {}
         self.links_may_drop_until: dict[str, float] = {}
         self.delivered: dict[str, dict[EntryId, ChatMessage]] = defaultdict(dict)
         self.loaded_at_startup: dict[str, set[EntryId]] = defaultdict(set)
@@ -387,6 +392,7 @@ def check_final_state(
         (Guarantee.CONSISTENT_DELIVERY, _diverged_logs(cluster)),
         (Guarantee.CONSISTENT_DELIVERY, _reused_ids(cluster)),
         (Guarantee.CONSISTENT_DELIVERY, _misordered_replies(cluster, checker)),
+        (Guarantee.SECURITY, _unerased_secrets(cluster, checker)),
     ]
     return checker.violations + [
         Violation(guarantee, description, cluster.scheduler.now)
@@ -461,6 +467,24 @@ def _diverged_logs(cluster: SimulatedCluster) -> Iterator[str]:
     for node in others:
         if node.disk.entries() != expected:
             yield f"{node.hostname} and {first.hostname} have different entries"
+
+
+def _unerased_secrets(
+    cluster: SimulatedCluster, checker: InvariantChecker
+) -> Iterator[str]:
+    """Check that a secret is erased on every node that has its deletion."""
+    for node in cluster.running_nodes:
+        deleted = {
+            message.body.target
+            for message in node.disk.messages
+            if isinstance(message.body, Redaction)
+        }
+        contents = [batch.encoded for batch in node.disk.batches()]
+        contents += [message.text.encode() for message in node.disk.messages]
+        for secret, reference in checker.secrets.items():
+            is_stored = any(secret.encode() in content for content in contents)
+            if is_stored and reference in deleted:
+                yield f"{node.hostname} still has the deleted text {secret!r}"
 
 
 def _reused_ids(cluster: SimulatedCluster) -> Iterator[str]:

@@ -26,12 +26,13 @@ from typing import Any
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from msgspec import msgpack
 
-from gossipchat.chat.bodies import Say
+from gossipchat.chat.bodies import Edit, Redaction, Say
 from gossipchat.chat.entries import EntryKind, MessagePayload
+from gossipchat.chat.message import ChatMessage
 from gossipchat.log.batch import sign_batch
 from gossipchat.log.entry import GENESIS, Entry
 from gossipchat.replication.events import LinkOpened
-from gossipchat.types import AuthorKey, FeedId
+from gossipchat.types import AuthorKey, FeedId, Reference
 from gossipchat.wire.frames import Batches
 from simulator.cluster import EPOCH_MS, SimulatedCluster, SimulatedNode
 from simulator.disk import COMMIT_LATENCY, SimulatedDisk, WriteBackDisk
@@ -53,6 +54,9 @@ Action = Callable[["FaultScenario"], None]
 LOSSY_NETWORK = NetworkConditions(
     latency=0.002, jitter=0.01, loss=0.02, duplication=0.02
 )
+
+UNIQUE_PREFIX = "secret "
+"""The start of each text that occurs only once in a scenario."""
 
 MAX_CLOCK_SKEW_MS = 2 * 3600 * 1000
 """Maximum error of a skewed wall clock, in either direction."""
@@ -362,6 +366,50 @@ def reply(scenario: FaultScenario) -> None:
     scenario.cluster.say(node.hostname, f"answer {request_id}", request_id)
 
 
+def edit(scenario: FaultScenario) -> None:
+    """Replace the text of one of a node's messages, which may be deleted already."""
+    node = scenario.random_node()
+    message = _choose_own_message(scenario, node)
+    if message is None:
+        return
+    request_id = next(scenario.request_ids)
+    target = Reference(id=message.id, hlc=message.hlc)
+    text = f"{UNIQUE_PREFIX}{request_id}."
+    scenario.checker.secrets[text] = target
+    node.send(message.conversation, Edit(target=target, text=text), request_id)
+
+
+def delete(scenario: FaultScenario) -> None:
+    """Delete one of a node's messages."""
+    node = scenario.random_node()
+    message = _choose_own_message(scenario, node)
+    if message is None:
+        return
+    target = Reference(id=message.id, hlc=message.hlc)
+    if message.text.startswith(UNIQUE_PREFIX):
+        scenario.checker.secrets[message.text] = target
+    request_id = next(scenario.request_ids)
+    node.send(message.conversation, Redaction(target=target), request_id)
+
+
+def say_secret(scenario: FaultScenario) -> None:
+    """Send a message whose text can be searched for once it has been deleted."""
+    request_id = next(scenario.request_ids)
+    text = f"{UNIQUE_PREFIX}{request_id}."
+    scenario.cluster.say(scenario.random_node().hostname, text, request_id)
+
+
+def _choose_own_message(
+    scenario: FaultScenario, node: SimulatedNode
+) -> ChatMessage | None:
+    candidates = [
+        message
+        for message in node.disk.messages
+        if message.id.author == node.key and isinstance(message.body, Say)
+    ]
+    return scenario.rng.choice(candidates) if candidates else None
+
+
 def forge(scenario: FaultScenario) -> None:
     """Let an attacker with the cluster key send a message in another node's name."""
     victim = scenario.random_node()
@@ -585,6 +633,14 @@ THIRD_SCRIPT: dict[Action, int] = {
     FaultScenario.destroy_clone: 1,
 }
 
+FOURTH_SCRIPT: dict[Action, int] = {
+    **THIRD_SCRIPT,
+    say: 4,
+    say_secret: 8,
+    edit: 3,
+    delete: 6,
+}
+
 PAUSE_SCRIPT: dict[Action, int] = {
     say: 6,
     pause_around_the_limit: 6,
@@ -594,5 +650,5 @@ PAUSE_SCRIPT: dict[Action, int] = {
 }
 """A script without partitions, which would excuse most verdicts on paused members."""
 
-SCRIPT = THIRD_SCRIPT
+SCRIPT = FOURTH_SCRIPT
 """The default script, which includes every kind of fault."""

@@ -167,7 +167,7 @@ class Archive(_Body, frozen=True, kw_only=True, tag="archive"):
 
 
 class Void(_Body, frozen=True, kw_only=True, tag="void"):
-    """Stands in for a private room message that its author had no right to send."""
+    """Stands in for a message that its author had no right to send."""
 
     kind = MessageKind.VOID
 

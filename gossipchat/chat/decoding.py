@@ -13,10 +13,12 @@ from gossipchat.chat.bodies import (
     Hide,
     RuleChange,
     Topic,
+    Void,
     Written,
     text_of,
 )
 from gossipchat.chat.conversation import Conversation
+from gossipchat.chat.deletions import is_allowed_in
 from gossipchat.chat.entries import MAX_TEXT_BYTES, MessagePayload, try_decode
 from gossipchat.chat.markup import parse_markup
 from gossipchat.chat.message import ChatMessage
@@ -59,7 +61,7 @@ def build_message(
     sender: PersonId,
 ) -> ChatMessage:
     """Build a message from a remote entry, cleaning and parsing its text."""
-    body = clean_body(payload.body)
+    body = clean_body(payload.body) if is_allowed_in(entry, payload.body) else Void()
     return ChatMessage(
         id=id,
         hlc=entry.hlc,

@@ -13,6 +13,7 @@ from msgspec.structs import replace
 from gossipchat.chat.bodies import Edit, Redaction, Written
 from gossipchat.chat.conversation import DirectConversation, PrivateRoom, PublicRoom
 from gossipchat.chat.decoding import RoomOnlyBody, formatting_of
+from gossipchat.chat.deletions import check_target
 from gossipchat.chat.encryption import NodeCipher
 from gossipchat.chat.entries import (
     BroadcastPayload,
@@ -121,6 +122,7 @@ class Drafter:
     def _validate(self, request: SendRequest) -> SendRequest:
         """Return the request with its text normalized and its mentions filled in."""
         validate_token_and_tags(request.token, request.tags)
+        check_target(request.body)
         body = validate_body(request.body, self._max_text_bytes)
         if isinstance(body, Written | Edit):
             body = replace(body, mentions=find_mentions(body.text, self._find_person))

@@ -238,6 +238,9 @@ class Persisted(Struct, frozen=True):
     already_stored: tuple[int, ...] = ()
     """The indexes of the batches that were already on disk, and so were already
     shown."""
+    erased: frozenset[int] = frozenset()
+    """The arrival numbers of the messages that had been deleted before they arrived.
+    Their content was not written, and must not be shown."""
 
 
 class PersistFailed(Struct, frozen=True):

@@ -152,6 +152,8 @@ class BatchDecoder:
         if ahead_ms <= MAX_CLOCK_ADVANCE_MS:
             self._state.clock.witness(entry.hlc)
 
+        if entry.is_erased:
+            return
         if entry.kind == EntryKind.BROADCAST:
             if broadcast := _decode_broadcast(id, entry):
                 current.broadcasts.append(broadcast)

@@ -23,6 +23,7 @@ from gossipchat.chat.bodies import Kick, RuleChange, Void
 from gossipchat.chat.causal_buffer import CausalBuffer, IncomingBatch, dependencies_of
 from gossipchat.chat.config import ChatConfig
 from gossipchat.chat.conversation import PrivateRoom, PublicRoom
+from gossipchat.chat.deletions import hide_erased
 from gossipchat.chat.encryption import NodeCipher
 from gossipchat.chat.entries import AuthorIntroduction, EntryDraft, EntryKind
 from gossipchat.chat.events import Deliver, Effect, Persist, StoredBatch
@@ -478,6 +479,8 @@ class Chat:
         for index, stored in enumerate(map(self._with_current_feed, write.batches)):
             self._index(stored)
             messages = incoming.messages_of(stored, next_n, write.arrived_ms)
+            if done.erased:
+                messages = hide_erased(messages, done.erased)
             next_n += stored.batch.count
             rule_changes += filter(_changes_rules, messages)
             if index in done.already_stored:

@@ -18,6 +18,7 @@ from msgspec import Struct, field, msgpack
 from msgspec.structs import replace
 
 from gossipchat.chat.conversation import ConversationId, PrivateRoom
+from gossipchat.chat.deletions import Locksmith
 from gossipchat.chat.drafts import (
     Drafter,
     KeylessJoin,
@@ -126,6 +127,9 @@ class LocalFeed:
         self._author = state.author
         self._config = state.config
         self._drafter = Drafter(state, rooms.cipher)
+        self._locksmith = Locksmith(
+            author=state.author, log=state.log, random_bytes=rooms.cipher.random_bytes
+        )
         self.signing_limiter = TokenBucket(
             burst=state.config.signing_burst, interval=state.config.signing_interval
         )
@@ -321,11 +325,11 @@ class LocalFeed:
     # --- Signing ----------------------------------------------------------------------
 
     def _timestamped(self, ready: Sequence[ReadyEntry]) -> Iterator[Entry]:
-        """Yield the log entries, with their timestamps and causal references."""
+        """Yield the log entries, with their timestamps, causal references and locks."""
         state = self._state
         feed = self._author.feed
         referenced: set[ConversationId] = set()
-        for item in ready:
+        for seq, item in enumerate(ready, start=self._author.next_seq):
             after: tuple[EntryId, ...] = ()
             if isinstance(item.content, SendRequest):
                 conversation = item.content.conversation.id
@@ -333,13 +337,17 @@ class LocalFeed:
                 if conversation not in referenced:
                     referenced.add(conversation)
                     after = state.heads.dependencies_for(feed, conversation)
-            yield Entry(
+            entry = Entry(
                 hlc=state.tick(),
                 wall_ms=state.wall_ms,
                 after=after,
                 kind=item.draft.kind.value,
                 body=item.draft.body,
             )
+            if isinstance(item.content, SendRequest):
+                body = item.content.body
+                entry = self._locksmith.complete(entry, feed.entry(seq), body)
+            yield entry
 
 
 def _stored_batch(batch: Batch, ready: Sequence[ReadyEntry]) -> StoredBatch:

@@ -38,6 +38,9 @@ class LogView(Protocol):
     def with_current_feed(self, batch: Batch) -> Batch:
         """Return a batch that is not yet persisted, labeled with its current feed."""
 
+    def signed_feed(self, feed: FeedId) -> FeedId:
+        """Return the ID that a feed's entries were signed for."""
+
     def feeds_of(self, signed: FeedId) -> Sequence[Feed]:
         """Return the feed that was signed with this ID, and its branches."""
 

@@ -926,6 +926,7 @@ class RunningMember:
         )
         self._add_job(maintenance.check, stored.last_n)
         store_config = self.settings.config_for("store")
+        self.store.on_erased = self.driver.feed_from_thread
         self.store.enforce(store_config, on_floor=self._floor_raised)
         self._add_job(maintenance.trim, store_config)
         self._add_job(maintenance.limit_log, self.settings.data / "node.log")

@@ -256,6 +256,11 @@ class PersonView:
         message = await self._require_message(target)
         if not message.redacted:
             return await self._send(message.conversation, build(message), token, tags)
+        if message.is_hidden and message.sender == self.id:
+            # Hiding erases nothing, so the sender must still be able to.
+            body = build(message)
+            if isinstance(body, Redaction):
+                return await self._send(message.conversation, body, token, tags)
         # This may be a retry of the request that deleted the message.
         if token and (earlier := await self._messages.find_by_token(self.id, token)):
             return earlier

@@ -187,6 +187,11 @@ class Replication:
         cached = self._inventory.cache.batches.get(batch.encoded)
         return batch.with_feed(cached.feed) if cached else batch
 
+    def signed_feed(self, feed: FeedId) -> FeedId:
+        """Return the ID that a feed's entries were signed for, as in a branch."""
+        stored = self._inventory.feeds.get(feed)
+        return feed if stored is None else stored.signed
+
     def feeds_of(self, signed: FeedId) -> list[Feed]:
         """Return a feed and any branches of it. The caller must not modify them."""
         feed = self._inventory.feeds.get(signed)

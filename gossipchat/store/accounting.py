@@ -88,6 +88,12 @@ CHARGES = {
         cost=f"{2 * ROW_BYTES}",
         columns="author",
     ),
+    "deletions": Charge(
+        author="{row}.author",
+        account=f"'{UsageAccount.STATE}'",
+        cost=f"{3 * ROW_BYTES // 2}",
+        columns="author",
+    ),
     "room_records": Charge(
         author="{row}.payer",
         account=(
@@ -109,6 +115,8 @@ CHARGES = {
 CHARGED_THROUGH = {
     "entries": "runs",
     "future": "runs",
+    "edits": "runs",
+    "erasure_queue": "runs",
     "conversations": "runs",
     "words": "runs",
     "usage": "feeds",
@@ -161,7 +169,13 @@ class DiskBudget(NamedTuple):
 
 def batch_cost(stored: StoredBatch) -> int:
     """Estimate the space that a batch and all rows derived from it take up."""
-    return ROW_BYTES + len(stored.batch.encoded) + messages_cost(stored.messages)
+    batch = stored.batch
+    # An edit has a row in another table, and an erased entry may get a placeholder.
+    extra_rows = sum(
+        entry.target is not None or entry.is_erased for entry in batch.entries()
+    )
+    rows_cost = ROW_BYTES * (1 + 2 * extra_rows)
+    return rows_cost + len(batch.encoded) + messages_cost(stored.messages)
 
 
 def messages_cost(messages: Iterable[ChatMessage]) -> int:

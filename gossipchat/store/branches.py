@@ -115,6 +115,11 @@ def split_batch(database: sqlite3.Connection, feed_row: int, at: Root) -> None:
         " SELECT ?, feed, ?, ?, ?, hlc, cost, ? FROM runs WHERE n = ?",
         (n, at.first, row.last, row.tip, tail, row.n),
     )
+    # Both halves contain any body that is waiting to be erased.
+    database.execute(
+        "INSERT INTO erasure_queue (n) SELECT ? FROM erasure_queue WHERE n = ?",
+        (n, row.n),
+    )
 
 
 def _find_batch(

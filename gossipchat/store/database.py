@@ -15,19 +15,17 @@ from gossipchat.errors import (
     DecodeError,
     StoreCorruptError,
     StoreError,
-    StoreOutdatedError,
 )
-from gossipchat.log.batch import PREV_OFFSET
+from gossipchat.log.batch import EXCERPT_MARKER, PREV_OFFSET
 from gossipchat.store.accounting import INDEX_BYTES_PER_TEXT_BYTE, accounting_schema
 from gossipchat.types import EntryId, Reference
 
 APPLICATION_ID = 0x67636874
 """The value of ``PRAGMA application_id``, which is "gcht" in ASCII."""
 
-SCHEMA_VERSION = 20
+SCHEMA_VERSION = 21
 """The value of ``PRAGMA user_version``. Increment it whenever the schema changes. There
-are no migrations: a database with an older version is rebuilt from its batches (see
-``repair``)."""
+are no migrations: a node refuses to open a database with another version."""
 
 MIN_SQLITE_VERSION = (3, 37)
 """The first version of SQLite that supports STRICT tables."""
@@ -56,8 +54,17 @@ _SHARD_TABLES = "".join(
     for shard in SHARDS
 )
 
+_MARK_SHARD_STALE = f"""
+    UPDATE shards SET stale_bytes = stale_bytes
+        + {INDEX_BYTES_PER_TEXT_BYTE} * length(CAST(old.text AS BLOB))
+    WHERE id = {SHARD_OF.format(n="old.n")} AND old.n <= indexed_up_to;
+"""
+
 PREV_HASH = f"substr(encoded, {PREV_OFFSET + 1}, 32)"
 """An SQL expression on the ``runs`` table for the hash of the entry before a batch."""
+
+IS_EXCERPT = f"substr(encoded, 1, 1) = x'{EXCERPT_MARKER:02x}'"
+"""An SQL condition on ``runs`` for the rows that hold an excerpt."""
 
 IS_RULE_CHANGE = "kind IN ('mode', 'invite', 'kick', 'archive')"
 """An SQL condition on ``entries`` for the messages that change a room's rules."""
@@ -96,6 +103,28 @@ SCHEMA = f"""
             root_prev = substr(old.encoded, {PREV_OFFSET + 1}, 32)
         WHERE id = old.feed AND signed != epoch
             AND (root_first IS NULL OR root_first > old.first);
+    END;
+
+    -- The deletion keys that this node has seen, which outlive their batches.
+    CREATE TABLE deletions (
+        author BLOB NOT NULL,
+        lock TEXT NOT NULL,  -- in hex, so that a query can take many as a JSON array
+        key BLOB NOT NULL,
+        UNIQUE (author, lock)
+    ) STRICT;
+    CREATE INDEX deletions_by_age ON deletions (author);  -- includes the rowid
+
+    -- The arrival number of every edit that still has its body, readable or not.
+    CREATE TABLE edits (n INTEGER PRIMARY KEY, author BLOB, lock TEXT) STRICT;
+    CREATE INDEX edits_by_lock ON edits (author, lock);
+    CREATE INDEX excerpts ON runs (feed) WHERE {IS_EXCERPT};
+
+    -- The rows of runs that may still contain a deleted body.
+    CREATE TABLE erasure_queue (position INTEGER PRIMARY KEY, n INTEGER NOT NULL UNIQUE)
+        STRICT;
+    CREATE TRIGGER run_deleted AFTER DELETE ON runs BEGIN
+        DELETE FROM edits WHERE n BETWEEN old.n AND old.n + old.last - old.first;
+        DELETE FROM erasure_queue WHERE n = old.n;
     END;
 
     CREATE TABLE conversations (
@@ -149,11 +178,10 @@ SCHEMA = f"""
     {_SHARD_TABLES}
     CREATE VIEW searched (n, text) AS
         SELECT n, coalesce(search_text, text) FROM entries WHERE entries.text != '';
-    CREATE TRIGGER entry_deleted AFTER DELETE ON entries WHEN old.text != '' BEGIN
-        UPDATE shards SET stale_bytes = stale_bytes
-            + {INDEX_BYTES_PER_TEXT_BYTE} * length(CAST(old.text AS BLOB))
-        WHERE id = {SHARD_OF.format(n="old.n")} AND old.n <= indexed_up_to;
-    END;
+    CREATE TRIGGER entry_deleted AFTER DELETE ON entries
+        WHEN old.text != '' BEGIN {_MARK_SHARD_STALE} END;
+    CREATE TRIGGER entry_erased AFTER UPDATE OF erased ON entries
+        WHEN old.text != '' BEGIN {_MARK_SHARD_STALE} END;
 
     -- Messages that are dated too far in the future to be shown yet, as MessagePack.
     CREATE TABLE future (feed INTEGER, seq INTEGER, due INTEGER, line BLOB) STRICT;
@@ -321,9 +349,8 @@ def prepare(database: sqlite3.Connection, path: Path) -> None:
     Check the schema version, enable WAL mode, and create the tables if there are none.
 
     Raises:
-        StoreOutdatedError: The database has an older schema.
-        StoreError: The database has a newer schema or belongs to another application,
-            or the SQLite library or the file system is not supported.
+        StoreError: The database has another schema version or belongs to another
+            application, or the SQLite library or the file system is not supported.
         sqlite3.Error: The database cannot be read or written.
     """
     check_sqlite_version(sqlite3.sqlite_version_info)
@@ -352,7 +379,12 @@ def prepare(database: sqlite3.Connection, path: Path) -> None:
 
 def _check_schema_version(version: int, path: Path) -> None:
     if version < SCHEMA_VERSION:
-        raise StoreOutdatedError(f"{path} was written by an older gossipchat release")
+        raise StoreError(
+            f"{path} was written by an older gossipchat release (schema version"
+            f" {version}; this release uses {SCHEMA_VERSION}) and has been left"
+            " unchanged: read it with that release, or choose another directory with"
+            " --data DIR"
+        )
     if version > SCHEMA_VERSION:
         raise StoreError(
             f"{path} was written by a newer gossipchat release (schema version"

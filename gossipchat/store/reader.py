@@ -642,7 +642,10 @@ def _amend(
 
     its_amendments = in_display_order(amendments[message.id])
     if isinstance(message.body, Deletable) and _has_removal(its_amendments):
-        return replace(_without_content(message), redacted=True)
+        is_deleted = any(isinstance(each.body, Redaction) for each in its_amendments)
+        return replace(
+            _without_content(message), redacted=True, is_hidden=not is_deleted
+        )
     edit = _latest_edit(message, its_amendments)
     if edit is not None and isinstance(message.body, Written):
         message = _with_text_of(message, edit)

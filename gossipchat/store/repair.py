@@ -6,7 +6,7 @@ There are two kinds of corruption:
 - **The file is inconsistent.** ``check_file`` detects this at startup. ``move_aside``
   then renames the file, which is never deleted, and creates a new database. While the
   node runs, ``salvage`` reads the intact batches from the old file, and replication
-  fetches the rest. A database with an older schema is upgraded in the same way.
+  fetches the rest.
 - **A byte inside a batch has changed.** SQLite does not notice this, but neighbors
   would, and they would close every link on which the batch was sent. After each
   startup, ``verify_batches`` therefore checks all signatures, and a corrupt batch is
@@ -43,6 +43,7 @@ from gossipchat.store.database import (
     set_mark,
     to_unsigned,
 )
+from gossipchat.store.erasure import Deletion, read_deletions, write_deletion
 from gossipchat.store.reader import Reader
 from gossipchat.types import AuthorKey, FeedId
 
@@ -177,18 +178,17 @@ def _describe_corruption(reader: Reader, row: _BatchRow) -> CorruptionFound:
 # --- Replacing the database -----------------------------------------------------------
 
 
-def move_aside(path: Path, wall_ms: int, *, is_outdated: bool = False) -> Path:
+def move_aside(path: Path, wall_ms: int) -> Path:
     """
-    Rename a corrupt or outdated database, and create a new one in its place.
+    Rename a corrupt database, and create a new one in its place.
 
     The new database starts with whatever can be read of the members, counters,
-    private rooms and old rules, and it continues the arrival numbers. Its ``salvage``
-    mark names the old file until the batches have been salvaged too.
+    deletions, private rooms and old rules, and it continues the arrival numbers. Its
+    ``salvage`` mark names the old file until the batches have been salvaged too.
 
     Args:
         path: The database file.
         wall_ms: The current time in milliseconds since the Unix epoch.
-        is_outdated: Whether the database has an older schema rather than being corrupt.
 
     Returns:
         The new path of the old file.
@@ -197,13 +197,14 @@ def move_aside(path: Path, wall_ms: int, *, is_outdated: bool = False) -> Path:
         OSError: A file cannot be created or renamed.
         sqlite3.Error: The new database cannot be written.
     """
-    old_path = _unused_path(path, "old" if is_outdated else "damaged", wall_ms)
+    old_path = _unused_path(path, wall_ms)
     # The last arrival number may be unreadable. No node has used as many numbers as
     # there have been seconds since 1970.
     last_n = wall_ms // 1000
     with closing(sqlite3.connect(path)) as old:
         facts = _recover_facts(old)
         rules = _recover_old_rules(old)
+        deletions = _recover_deletions(old)
         with suppress(Exception):
             last_n = max(last_n, fetch_value(old, "SELECT max(n) FROM entries") or 0)
 
@@ -223,6 +224,8 @@ def move_aside(path: Path, wall_ms: int, *, is_outdated: bool = False) -> Path:
                 new.execute(
                     f"INSERT INTO old_rules VALUES ({', '.join('?' * 8)})", rule
                 )
+        for deletion in deletions:
+            write_deletion(new, deletion)
         set_mark(new, "n", last_n)
         set_mark(new, "salvage", old_path.name)
 
@@ -231,23 +234,21 @@ def move_aside(path: Path, wall_ms: int, *, is_outdated: bool = False) -> Path:
     return old_path
 
 
-def recovery_notice(old_path: Path, *, is_outdated: bool, is_disk_failing: bool) -> str:
+def recovery_notice(old_path: Path, *, is_disk_failing: bool) -> str:
     """Build the message that tells the user why the database was replaced."""
-    problem = (
-        "was written by an older gossipchat release" if is_outdated else "is corrupt"
-    )
     notice = (
-        f"the database {problem} and has been moved to {old_path}; messages will be"
-        " restored from that file and from other members"
+        f"the database is corrupt and has been moved to {old_path}; messages will be"
+        " restored from that file and from other members; delete the file afterward,"
+        " because deleting a message does not erase it from there"
     )
-    if is_disk_failing and not is_outdated:
+    if is_disk_failing:
         notice += "; the disk reported read errors, so check the system log (dmesg)"
     return notice
 
 
-def _unused_path(path: Path, label: str, wall_ms: int) -> Path:
+def _unused_path(path: Path, wall_ms: int) -> Path:
     now = datetime.fromtimestamp(wall_ms / 1000, UTC)
-    base = f"{path}.{label}-{now:%Y%m%d-%H%M%S}"
+    base = f"{path}.damaged-{now:%Y%m%d-%H%M%S}"
     candidate = Path(base)
     suffixes = count(2)
     while candidate.exists():
@@ -275,6 +276,14 @@ def _recover_facts(old: sqlite3.Connection) -> list[tables.Fact | RoomRecord]:
     with suppress(Exception):
         facts.extend(_recover_room_records(old))
     return facts
+
+
+def _recover_deletions(old: sqlite3.Connection) -> list[Deletion]:
+    """Read the deletions, so that no body returns from a node that has missed one."""
+    deletions: list[Deletion] = []
+    with suppress(Exception):
+        deletions.extend(read_deletions(old))
+    return deletions
 
 
 def _recover_old_rules(old: sqlite3.Connection) -> list[tables.Row]:

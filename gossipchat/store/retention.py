@@ -92,6 +92,14 @@ _DELETE_OBSOLETE_KEYS = f"""
 """A statement that deletes the keys of feeds that have no batches left. It keeps an
 author's last key in each room, which shows that the author has joined."""
 
+_DELETE_OLDEST_DELETIONS = f"""
+    DELETE FROM deletions WHERE rowid IN (
+        SELECT rowid FROM deletions WHERE author = :author ORDER BY rowid LIMIT :limit
+    ) RETURNING {row_cost("deletions")}
+"""
+"""A statement that forgets an author's oldest deletions. The erased entries keep their
+keys, so this matters only if one of the bodies arrives again."""
+
 # The branches of a forked feed refer to each other, so they are deleted together.
 _DELETE_EMPTY_FEEDS = f"""
     DELETE FROM feeds WHERE author = :author AND signed IN (
@@ -441,6 +449,7 @@ class Retention:
         if is_enough():
             return
         delete(_DELETE_OBSOLETE_KEYS)
+        delete(_DELETE_OLDEST_DELETIONS)
         # The next local batch has to chain to the floor of its feed.
         if author != self._local_author:
             delete(_DELETE_EMPTY_FEEDS)

@@ -210,10 +210,21 @@ def clear_stalest_shard(database: sqlite3.Connection) -> bool:
     )
     if shard is None:
         return False
+    clear_shard(database, shard)
+    return True
+
+
+def stale_shards(database: sqlite3.Connection) -> list[int]:
+    """Return the shards that contain deleted words."""
+    rows = database.execute("SELECT id FROM shards WHERE stale_bytes")
+    return [shard for (shard,) in rows]
+
+
+def clear_shard(database: sqlite3.Connection, shard: int) -> None:
+    """Empty a shard, which is then built again. Call this inside a transaction."""
     index = f"words_{shard}"
     database.execute(f"INSERT INTO {index} ({index}) VALUES ('delete-all')")
     database.execute("REPLACE INTO shards (id) VALUES (?)", (shard,))
-    return True
 
 
 def split_words(text: str) -> str:

@@ -36,11 +36,10 @@ from gossipchat.errors import (
     GossipChatError,
     StoreCorruptError,
     StoreError,
-    StoreOutdatedError,
     UsageError,
 )
 from gossipchat.membership.events import PersistMember
-from gossipchat.replication.events import FloorRaised
+from gossipchat.replication.events import BatchesErased, FloorRaised
 from gossipchat.store import database, repair, search, startup
 from gossipchat.store.accounting import DiskBudget
 from gossipchat.store.branches import move_cost
@@ -156,6 +155,7 @@ class Store:
             entries, ``refused.statements`` counts the access statements that could not
             be protected, and ``refused.writes`` counts rejected writes. The writer
             replaces the whole object, so any thread can read it.
+        on_erased: Called on the writer thread when deleted bodies have been erased.
     """
 
     def __init__(
@@ -165,6 +165,7 @@ class Store:
         self.local_bytes_today = 0
         self.failure = ""
         self.counts: Counter[str] = Counter()
+        self.on_erased: Callable[[BatchesErased], None] = _ignore
         self._on_crash = on_crash
         self._config = StoreConfig()
         self._on_floor: Callable[[FloorRaised], None] = _ignore
@@ -183,8 +184,10 @@ class Store:
         # The times of the first and the latest deletion that is not fully erased yet.
         self._first_unerased_at = inf
         self._last_unerased_at = inf
+        # When the current round of erasing began, and what it still has to do.
+        self._round_started_at: float | None = None
+        self._shards_to_clear: list[int] = []
         self._scrub_offset = 0
-        self._scrub_started_at = 0.0
         self._is_wal_pinned = False
         self._bytes_until_checkpoint = _jittered(CHECKPOINT_BYTES)
         self._syncs_every_commit: bool | None = None
@@ -214,8 +217,8 @@ class Store:
         """
         Create or check the database, load its state and start the threads.
 
-        This blocks, and can be called only once. A corrupt or outdated database is
-        moved aside and replaced with a new one.
+        This blocks, and can be called only once. A corrupt database is moved aside
+        and replaced with a new one.
 
         Args:
             wall_ms: The current time in milliseconds since the Unix epoch. The default
@@ -271,14 +274,10 @@ class Store:
         # pages in random order, which is several times slower from a cold disk.
         with ExitStack() as open_files:
             is_readable = repair.is_readable(self.path, open_files)
-        try:
+        with suppress(StoreCorruptError):
             return self._open_database(wall_ms, local_author)
-        except StoreCorruptError as exc:
-            is_outdated = isinstance(exc, StoreOutdatedError)
-        old_path = repair.move_aside(self.path, wall_ms, is_outdated=is_outdated)
-        notice = repair.recovery_notice(
-            old_path, is_outdated=is_outdated, is_disk_failing=not is_readable
-        )
+        old_path = repair.move_aside(self.path, wall_ms)
+        notice = repair.recovery_notice(old_path, is_disk_failing=not is_readable)
         state = self._open_database(wall_ms, local_author)
         return replace(state, recovery_notice=notice)
 
@@ -528,7 +527,7 @@ class Store:
                 elif not self.failure and self._index_backlog >= min_backlog:
                     index_threshold = _jittered(INDEX_STEP)
                     self._update_search_index()
-                elif not self.failure and self._is_erasure_due():
+                elif not self.failure:
                     self._erase()
                 self._checkpoint_if_due()
             except sqlite3.Error as exc:
@@ -547,7 +546,7 @@ class Store:
         if self.failure:
             return PROBE_INTERVAL
         has_backlog = self._index_backlog >= INDEX_STEP or self._is_erasure_due()
-        if has_backlog or self._size_limit.has_work:
+        if has_backlog or self._tables.eraser.has_backlog or self._size_limit.has_work:
             return IDLE_INDEX_DELAY if self._is_wal_pinned else BACKLOG_DELAY
         if self._index_backlog or self._first_unerased_at < inf:
             return IDLE_INDEX_DELAY
@@ -594,6 +593,7 @@ class Store:
         self._measure()
         for job, result in zip(jobs, results, strict=False):
             job.done(result)
+        self._report_erasures()
         return len(results)
 
     def _commit(self, jobs: Sequence[_Job]) -> list[Any]:
@@ -758,29 +758,51 @@ class Store:
         self._last_unerased_at = time.monotonic()
         self._first_unerased_at = min(self._first_unerased_at, self._last_unerased_at)
 
+    def _report_erasures(self) -> None:
+        eraser = self._tables.eraser
+        if eraser.has_left_traces:
+            eraser.has_left_traces = False
+            self._schedule_erasure()
+        if eraser.originals:
+            self.on_erased(BatchesErased(originals=tuple(eraser.originals)))
+            eraser.originals = []
+
     def _is_erasure_due(self) -> bool:
+        if self._round_started_at is not None:
+            return True
         quiet_at = self._last_unerased_at + ERASE_DELAY
         deadline = self._first_unerased_at + MAX_ERASE_DELAY
         return time.monotonic() >= min(quiet_at, deadline)
 
     def _erase(self) -> None:
+        """Do one step of each kind of erasing that is due."""
+        if self._tables.eraser.has_backlog:
+            self._write([_Job(work=self._tables.erase_queued, done=_ignore)])
+        if self._is_erasure_due():
+            self._remove_traces()
+
+    def _remove_traces(self) -> None:
         """
         Do one step of removing deleted text from the search index, WAL and database.
 
         SQLite has already overwritten the rows, but only in the pages in the WAL. The
         database file keeps the old pages until the next checkpoint.
         """
-        if self._indexed_up_to is not None and search.stale_bytes(self._connection):
-            clear = partial(search.clear_stalest_shard, self._connection)
+        if self._round_started_at is None:
+            # Later deletions wait for the next round. Otherwise a member who keeps
+            # deleting messages could keep this round from ever finishing.
+            self._round_started_at = time.monotonic()
+            self._shards_to_clear = search.stale_shards(self._connection)
+        if self._shards_to_clear and self._indexed_up_to is not None:
+            shard = self._shards_to_clear.pop()
+            clear = partial(search.clear_shard, self._connection, shard)
             self._write([_Job(work=clear, done=_ignore)])
             self._rewind_index()
         elif self._try_to_truncate_wal():
-            self._scrub()
+            self._scrub(self._round_started_at)
 
-    def _scrub(self) -> None:
+    def _scrub(self, round_started_at: float) -> None:
         """Do one step of the last stage of erasing, a pass over the whole file."""
-        if not self._scrub_offset:
-            self._scrub_started_at = time.monotonic()
         try:
             offset = scrub(
                 self._connection, self.path, self._file.fileno(), self._scrub_offset
@@ -791,8 +813,13 @@ class Store:
         self._scrub_offset = offset or 0
         if offset is not None:
             return
-        if self._last_unerased_at >= self._scrub_started_at:
-            # Something was deleted during this pass, so another one is needed.
+        self._round_started_at = None
+        has_stale_words = self._indexed_up_to is not None and search.stale_bytes(
+            self._connection
+        )
+        if self._last_unerased_at >= round_started_at or has_stale_words:
+            # Something was deleted during this round, or a step failed, so another
+            # round is needed.
             self._first_unerased_at = self._last_unerased_at
             return
         self._first_unerased_at = inf

@@ -1,9 +1,9 @@
 """
 Write batches, messages and small facts to the database tables.
 
-Each batch is stored exactly as it was signed, in the ``runs`` table. Each chat
-message in it also gets a row in ``entries``, which history queries and search use. All
-functions that write must be called inside a transaction.
+Each batch is stored in the ``runs`` table, without any bodies that have been deleted
+(see ``erasure``). Each chat message in it also gets a row in ``entries``, which history
+queries and search use. All functions that write must be called inside a transaction.
 """
 
 from __future__ import annotations
@@ -23,6 +23,7 @@ from msgspec.structs import replace
 
 from gossipchat.chat import events
 from gossipchat.chat.conversation import Conversation, PrivateRoom
+from gossipchat.chat.deletions import erased_arrivals
 from gossipchat.chat.entries import EntryKind, try_decode
 from gossipchat.chat.events import (
     Persist,
@@ -67,6 +68,7 @@ from gossipchat.store.database import (
     to_signed,
     to_unsigned,
 )
+from gossipchat.store.erasure import Eraser, edit_rows
 from gossipchat.store.people import write_people
 from gossipchat.store.reader import OLDEST_FIRST
 from gossipchat.store.retention import Retention
@@ -158,6 +160,7 @@ class LogTables:
         self.next_n = next_n
         self.written_bytes = 0
         self.retention = Retention(database, local_author)
+        self.eraser = Eraser(database)
         self._local_author = local_author
         self._committed_next_n = next_n
         self._committed_written_bytes = 0
@@ -177,6 +180,7 @@ class LogTables:
         self.next_n = self._committed_next_n
         self.written_bytes = self._committed_written_bytes
         self.retention.roll_back()
+        self.eraser.roll_back()
         self.clear_caches()
 
     def clear_caches(self) -> None:
@@ -202,8 +206,9 @@ class LogTables:
         # Rows are inserted at the end, so duplicates within the request need tracking.
         added: dict[FeedId, Ranges] = defaultdict(Ranges)
         already_stored: list[int] = []
+        batches = self.eraser.before_write(request.batches)
 
-        for position, stored in enumerate(request.batches):
+        for position, stored in enumerate(batches):
             batch = stored.batch
             feed = self._feed_row(batch.feed, batch.signed.epoch)
             is_repeated = added[batch.feed].within(batch.first, batch.last)
@@ -220,11 +225,19 @@ class LogTables:
 
         for table, rows in rows_by_table.items():
             self._insert(table, rows)
+        self.written_bytes += self.eraser.after_write(batches)
         if request.needs_reread:
             set_mark(self.database, "unsettled", 1)
         return events.Persisted(
-            number=request.number, first_n=first_n, already_stored=tuple(already_stored)
+            number=request.number,
+            first_n=first_n,
+            already_stored=tuple(already_stored),
+            erased=erased_arrivals(batches, first_n),
         )
+
+    def erase_queued(self) -> None:
+        """Do one step of erasing the batches that did not fit into a ``put``."""
+        self.written_bytes += self.eraser.step()
 
     def _overwrite_if_stored(self, feed: _FeedRow, batch: Batch) -> bool:
         """
@@ -295,6 +308,8 @@ class LogTables:
             batch.encoded,
         )
         yield "runs", batch_row
+        for edit_row in edit_rows(batch, self.next_n):
+            yield "edits", edit_row
         for message in stored.messages:
             if message.due_ms is None:
                 n = self.next_n + message.id.seq - batch.first
@@ -518,6 +533,7 @@ class LogTables:
         self.next_n += 1
         row = self._entry_row(n, feed_row, message, wall_ms, is_local=False)
         self._insert("entries", [row])
+        self.eraser.handle_late_message(message)
         self.written_bytes += WAL_BYTES_PER_ROW + messages_cost([message])
         return message.with_arrival(n, wall_ms)
 

@@ -242,6 +242,9 @@ class _LogThatHoldsEverything:
     def with_current_feed(self, batch: Batch) -> Batch:
         return self._log.with_current_feed(batch)
 
+    def signed_feed(self, feed: FeedId) -> FeedId:
+        return self._log.signed_feed(feed)
+
     def feeds_of(self, signed: FeedId) -> Sequence[Feed]:
         return self._log.feeds_of(signed)
 

@@ -1,11 +1,13 @@
 """Test the invariant checks by confirming that they detect deliberate bugs."""
 
+from collections.abc import Mapping
+
 import pytest
 
 from gossipchat.membership.config import MembershipConfig
 from simulator.invariants import DETECTION_DEADLINE, Guarantee, InvariantChecker
-from simulator.nat_scenarios import NatScenario
-from simulator.scenarios import FaultScenario
+from simulator.nat_scenarios import NAT_SCRIPT, NatScenario
+from simulator.scenarios import THIRD_SCRIPT, Action, FaultScenario
 from tests.simulation.builders import start_cluster
 from tests.simulation.scenarios.mutants import (
     MUTANTS,
@@ -22,19 +24,21 @@ STALE_MUTANT_ERRORS = ("AttributeError", "TypeError", "NameError")
 
 @pytest.mark.parametrize("name", MUTANTS)
 def test_mutant_violates_a_guarantee_in_some_scenario(name: str) -> None:
-    assert_caught(MUTANTS[name], FaultScenario)
+    assert_caught(MUTANTS[name], FaultScenario, default_script=THIRD_SCRIPT)
 
 
 @pytest.mark.parametrize("name", ROUTING_MUTANTS)
 def test_routing_mutant_violates_a_guarantee_in_some_scenario(name: str) -> None:
-    assert_caught(ROUTING_MUTANTS[name], NatScenario)
+    assert_caught(ROUTING_MUTANTS[name], NatScenario, default_script=NAT_SCRIPT)
 
 
-def assert_caught(mutant: Mutant, create: type[FaultScenario]) -> None:
+def assert_caught(
+    mutant: Mutant, create: type[FaultScenario], default_script: Mapping[Action, int]
+) -> None:
     for seed in (mutant.known_seed, *range(MAX_SEEDS)):
         scenario = create(
             seed,
-            script=mutant.script,
+            script=mutant.script or default_script,
             components=mutant.components,
             membership_config=mutant.config,
         )

@@ -1,0 +1,370 @@
+"""
+Erase deleted messages from the database's rows.
+
+The store remembers every deletion key that it has seen, in the ``deletions`` table. It
+applies those keys to a batch in two situations:
+
+- **The batch arrives after the deletion.** It is erased before it is written, so the
+  body never reaches the disk.
+- **The batch is already stored.** It is put into ``erasure_queue``, and then rewritten
+  together with its rows in ``entries``. An ordinary deletion is finished within the
+  transaction that stores it. A deletion can affect any number of batches, though, so
+  the writer works through the rest in the background.
+
+None of this requires decrypting anything. Afterward, the writer removes the copies that
+SQLite leaves in the search index, the write-ahead log and unused space (``scrub``).
+
+All functions that write must be called inside a transaction.
+"""
+
+from __future__ import annotations
+
+import json
+import sqlite3
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import suppress
+from typing import NamedTuple
+
+from msgspec import msgpack
+
+from gossipchat.chat.bodies import MessageKind, Redaction
+from gossipchat.chat.deletions import empty_body, erase_batch, placeholder_for
+from gossipchat.chat.events import StoredBatch
+from gossipchat.chat.message import ChatMessage
+from gossipchat.errors import DecodeError
+from gossipchat.log.batch import MAX_BATCH_ENTRIES, Batch
+from gossipchat.log.entry import DELETION_KEY_BYTES, Entry, lock_of
+from gossipchat.store.accounting import ROW_BYTES
+from gossipchat.store.database import (
+    IS_EXCERPT,
+    fetch_value,
+    pack_reference,
+    set_mark,
+    to_signed,
+    to_unsigned,
+)
+from gossipchat.store.rows import SELECT_MESSAGES, body_from_columns, message_from_row
+from gossipchat.types import AuthorKey, EntryId, FeedId, Reference
+
+MAX_STEP_BYTES = 32 * 1024
+"""Total size of the batches after which a step takes on no more."""
+
+COPIES_OF_TEXT = 4
+"""Estimated number of times that a text is stored, in its batch and in its row."""
+
+MAX_BATCHES_PER_STEP = 32
+
+_ENQUEUE = "INSERT OR IGNORE INTO erasure_queue (n)"
+
+_ENQUEUE_MESSAGE = f"""
+    {_ENQUEUE} SELECT n FROM feeds CROSS JOIN runs ON feed = feeds.id
+    WHERE author = :author AND signed = coalesce(
+        (SELECT signed FROM feeds WHERE author = :author AND epoch = :epoch), :epoch
+    ) AND first BETWEEN :seq - {MAX_BATCH_ENTRIES - 1} AND :seq AND last >= :seq
+"""
+"""A statement that queues the batches that have a position in any branch of a feed."""
+
+_ENQUEUE_EDITS = f"""
+    {_ENQUEUE} SELECT (SELECT max(n) FROM runs WHERE runs.n <= edits.n)
+    FROM edits WHERE author = ? AND lock = ?
+"""
+
+_ENQUEUE_EXCERPTS = f"""
+    {_ENQUEUE} SELECT n
+    FROM feeds CROSS JOIN runs INDEXED BY excerpts ON feed = feeds.id
+    WHERE author = ? AND {IS_EXCERPT}
+"""
+"""A statement that queues all of an author's excerpts. They also contain the entries
+outside their range, and are too rare to be worth an index of those."""
+
+
+class Deletion(NamedTuple):
+    """A deletion key, and the author whose entries it applies to."""
+
+    author: AuthorKey
+    key: bytes
+
+
+class _Run(NamedTuple):
+    """A stored batch, with the arrival number of its first entry."""
+
+    n: int
+    feed_row: int
+    batch: Batch
+
+
+class Eraser:
+    """
+    Record deletions, and erase the batches and rows that they apply to.
+
+    Args:
+        database: The writer's connection.
+
+    Attributes:
+        has_backlog: Whether ``step`` may have work to do.
+        originals: The former encodings of the batches that were erased. The caller
+            takes them after each transaction.
+        has_left_traces: Whether stored text was overwritten. The caller resets this.
+    """
+
+    def __init__(self, database: sqlite3.Connection) -> None:
+        self._database = database
+        self.has_backlog = self._is_anything_queued()
+        self.originals: list[bytes] = []
+        self.has_left_traces = False
+
+    def roll_back(self) -> None:
+        """Forget what was erased in a transaction that has been rolled back."""
+        self.has_backlog = True
+        self.originals = []
+        self.has_left_traces = False
+
+    # --- Arriving batches -------------------------------------------------------------
+
+    def before_write(self, batches: Sequence[StoredBatch]) -> list[StoredBatch]:
+        """Record the deletions in new batches, and return the batches to be written."""
+        authors = set()
+        for stored in batches:
+            author = stored.batch.feed.author
+            for _, key in _published_keys(stored.batch):
+                if write_deletion(self._database, Deletion(author=author, key=key)):
+                    authors.add(author)
+        for author in sorted(authors):
+            self._database.execute(_ENQUEUE_EXCERPTS, (author,))
+        return [self._erase_arrival(stored) for stored in batches]
+
+    def after_write(self, batches: Iterable[StoredBatch]) -> int:
+        """
+        Queue the batches that new deletions apply to, and erase the first few.
+
+        Args:
+            batches: The result of ``before_write``, which has been written since.
+
+        Returns:
+            The estimated number of bytes written.
+        """
+        count = 0
+        for stored in batches:
+            for target, key in _published_keys(stored.batch):
+                count += 1
+                self._enqueue_message(target)
+                self._database.execute(
+                    _ENQUEUE_EDITS, (target.author, lock_of(key).hex())
+                )
+        # Newest first, so that a flood of deletions does not delay an ordinary one.
+        return count * ROW_BYTES + self.step(newest_first=True) if count else 0
+
+    def handle_late_message(self, message: ChatMessage) -> None:
+        """Look for a missing placeholder if a redaction is readable only now."""
+        if isinstance(message.body, Redaction):
+            self._enqueue_message(message.body.target.id)
+            self.has_backlog = True
+
+    def _erase_arrival(self, stored: StoredBatch) -> StoredBatch:
+        erased = erase_batch(stored, self._keys_for(stored.batch))
+        if erased is not stored:
+            self.originals.append(stored.batch.encoded)
+        return erased
+
+    def _keys_for(self, batch: Batch) -> dict[bytes, bytes]:
+        """Return the known keys for the bodies in a batch, by their locks."""
+        locks = [
+            entry.lock.hex()
+            for entry in batch.whole.entries()
+            if entry.lock is not None and not entry.is_erased
+        ]
+        if not locks:
+            return {}
+        rows = self._database.execute(
+            "SELECT key FROM deletions"
+            " WHERE author = ? AND lock IN (SELECT value FROM json_each(?))",
+            (batch.feed.author, json.dumps(locks)),
+        )
+        return {lock_of(key): key for (key,) in rows}
+
+    def _enqueue_message(self, target: EntryId) -> None:
+        self._database.execute(
+            _ENQUEUE_MESSAGE,
+            {
+                "author": target.author,
+                "epoch": to_signed(target.epoch),
+                "seq": target.seq,
+            },
+        )
+
+    # --- Stored batches ---------------------------------------------------------------
+
+    def step(self, *, newest_first: bool = False) -> int:
+        """Erase a few queued batches, and return the estimated bytes written."""
+        order = "DESC" if newest_first else "ASC"
+        queued = self._database.execute(
+            f"SELECT n FROM erasure_queue ORDER BY position {order} LIMIT ?",
+            (MAX_BATCHES_PER_STEP,),
+        ).fetchall()
+        read_bytes = 0
+        written_bytes = 0
+        for (n,) in queued:
+            if read_bytes >= MAX_STEP_BYTES:
+                break
+            self._database.execute("DELETE FROM erasure_queue WHERE n = ?", (n,))
+            # A corrupt batch is erased when it has been fetched again.
+            with suppress(DecodeError):
+                run = self._read_run(n)
+                read_bytes += len(run.batch.encoded)
+                written_bytes += self._erase_run(run)
+        self.has_backlog = self._is_anything_queued()
+        return written_bytes
+
+    def _is_anything_queued(self) -> bool:
+        return bool(fetch_value(self._database, "SELECT 1 FROM erasure_queue LIMIT 1"))
+
+    def _read_run(self, n: int) -> _Run:
+        feed_row, author, epoch, encoded = self._database.execute(
+            "SELECT feed, author, epoch, encoded FROM runs JOIN feeds ON id = feed"
+            " WHERE n = ?",
+            (n,),
+        ).fetchone()
+        batch = Batch.parse(encoded).with_feed(FeedId(author, to_unsigned(epoch)))
+        return _Run(n=n, feed_row=feed_row, batch=batch)
+
+    def _erase_run(self, run: _Run) -> int:
+        """Apply all known deletions to a stored batch, and return the bytes written."""
+        batch = run.batch.erase(self._keys_for(run.batch))
+        written_bytes = 0
+        if batch is not run.batch:
+            self._database.execute(
+                "UPDATE runs SET encoded = ? WHERE n = ?", (batch.encoded, run.n)
+            )
+            self.originals.append(run.batch.encoded)
+            self._record_traces()
+            written_bytes += COPIES_OF_TEXT * len(run.batch.encoded)
+        for seq, entry in enumerate(batch.entries(), start=batch.first):
+            if entry.is_erased:
+                written_bytes += self._erase_rows(run, seq, entry)
+        return written_bytes
+
+    def _erase_rows(self, run: _Run, seq: int, entry: Entry) -> int:
+        """Make the rows for an entry match its erased state."""
+        execute = self._database.execute
+        execute("DELETE FROM edits WHERE n = ?", (run.n + seq - run.batch.first,))
+        at_position = "WHERE feed = ? AND seq = ?"
+        position = (run.feed_row, seq)
+        execute(f"DELETE FROM future {at_position}", position)
+        row = execute(
+            f"SELECT n, erased, body FROM entries {at_position}", position
+        ).fetchone()
+        if row is None:
+            self._insert_placeholder(run, seq, entry)
+            return ROW_BYTES
+        n, is_erased, encoded_body = row
+        if is_erased:
+            return 0
+        body = empty_body(body_from_columns("", encoded_body))
+        execute(
+            "UPDATE entries SET erased = 1, tags = '', text = '', search_text = NULL,"
+            " spans = NULL, mentions = NULL, body = ? WHERE n = ?",
+            (msgpack.encode(body), n),
+        )
+        self._record_traces()
+        return ROW_BYTES
+
+    def _insert_placeholder(self, run: _Run, seq: int, entry: Entry) -> None:
+        """
+        Add a row for a message whose body this node never had.
+
+        The conversation and the sender were part of the body, so they are taken from
+        the redaction. A node that cannot read the redaction gets no row.
+        """
+        redaction = self._find_redaction(run.batch, seq, entry)
+        if redaction is None or not isinstance(redaction.body, Redaction):
+            return
+        body = placeholder_for(redaction.body)
+        if body is None:
+            return
+        self._database.execute(
+            """
+            INSERT OR IGNORE INTO entries (n, feed, seq, hlc, wall, arrived, late, gap,
+                erased, conversation, sender, kind, tags, body, text)
+            SELECT :n, :feed, :seq, :hlc, :wall, arrived, 0, 0,
+                1, conversation, sender, :kind, '', :body, ''
+            FROM entries WHERE n = :redaction
+            """,
+            {
+                "n": run.n + seq - run.batch.first,
+                "feed": run.feed_row,
+                "seq": seq,
+                "hlc": to_signed(entry.hlc),
+                "wall": entry.wall_ms,
+                "kind": body.kind.value,
+                "body": msgpack.encode(body),
+                "redaction": redaction.n,
+            },
+        )
+
+    def _find_redaction(
+        self, batch: Batch, seq: int, entry: Entry
+    ) -> ChatMessage | None:
+        current, signed = (
+            pack_reference(Reference(id=EntryId(*feed, seq), hlc=entry.hlc))
+            for feed in (batch.feed, batch.signed)
+        )
+        # The condition on hlc keeps a placeholder from being dated in the far future.
+        row = self._database.execute(
+            f"{SELECT_MESSAGES} WHERE target IN (?, ?) AND +kind = ? AND +author = ?"
+            " AND +hlc > ? LIMIT 1",
+            (
+                current,
+                signed,
+                MessageKind.REDACT.value,
+                batch.feed.author,
+                to_signed(entry.hlc),
+            ),
+        ).fetchone()
+        return None if row is None else message_from_row(row)
+
+    def _record_traces(self) -> None:
+        if not self.has_left_traces:
+            self.has_left_traces = True
+            set_mark(self._database, "unerased", 1)
+
+
+def edit_rows(batch: Batch, first_n: int) -> Iterator[tuple[int, AuthorKey, str]]:
+    """Yield a row of the ``edits`` table for each edit in a batch that has its body."""
+    for n, entry in enumerate(batch.entries(), start=first_n):
+        if entry.target is not None and entry.lock is not None and not entry.is_erased:
+            yield n, batch.feed.author, entry.lock.hex()
+
+
+def write_deletion(database: sqlite3.Connection, deletion: Deletion) -> bool:
+    """Remember a deletion, and return whether it is new."""
+    inserted = database.execute(
+        "INSERT OR IGNORE INTO deletions VALUES (?, ?, ?)",
+        (deletion.author, lock_of(deletion.key).hex(), deletion.key),
+    )
+    return inserted.rowcount > 0
+
+
+def read_deletions(database: sqlite3.Connection) -> Iterator[Deletion]:
+    """Yield the deletions, oldest first. Rows of the wrong shape are skipped."""
+    rows = database.execute(
+        "SELECT author, key FROM deletions WHERE typeof(author) = 'blob'"
+        " AND typeof(key) = 'blob' AND length(key) = ? ORDER BY rowid",
+        (DELETION_KEY_BYTES,),
+    )
+    return map(Deletion._make, rows)
+
+
+def _published_keys(batch: Batch) -> Iterator[tuple[EntryId, bytes]]:
+    """
+    Yield each deletion key in a batch, with the ID of the message that it deletes.
+
+    An erased entry counts too, because the entry that deleted it may have expired.
+    """
+    whole = batch.whole
+    for seq, entry in enumerate(whole.entries(), start=whole.first):
+        key = entry.published_key
+        if key is None:
+            continue
+        target = entry.target or EntryId(*whole.signed, seq)
+        if target.author == whole.signed.author:
+            yield target, key
