@@ -29,6 +29,7 @@ from bench.harness import options
 from bench.harness.results import markdown_table, save_results
 from bench.harness.systems import GOSSIPCHAT
 from bench.harness.workload import MESSAGE_BYTES, NO_RATE_LIMIT
+from gossipchat.api import schema
 from gossipchat.client.connection import Client, connect
 
 NODE_NAMES = ("alice", "bob", "carol")
@@ -130,7 +131,9 @@ def measure(
         cpu_used = sum(node.cpu_seconds() for node in nodes) - cpu_before
 
         traffic = sender.query(TOTAL_BATCH_BYTES_QUERY)
-        sender.client.request("say", room=rooms[0], text="x" * MESSAGE_BYTES)
+        sender.client.request(
+            schema.SayRequest(room=rooms[0], text="x" * MESSAGE_BYTES)
+        )
         _wait_until(lambda: receiver.query(IS_INDEXED_QUERY) > 0)
         disk = receiver.query("PRAGMA page_count") * receiver.query("PRAGMA page_size")
         restarts = [_time_restart(receiver) for _ in range(3)]
@@ -175,10 +178,10 @@ def _create_rooms(client: Client, count: int, *, private: bool) -> list[str]:
     prefix = "&" if private else "#"
     rooms = [f"{prefix}room{number}" for number in range(count)]
     for room in rooms:
-        client.request("room", room=room, private=private)
+        client.request(schema.CreateRoomRequest(room=room, private=private))
         if private:
             for nick in NODE_NAMES[1:]:
-                client.request("invite_to", room=room, user=nick)
+                client.request(schema.InviteToRequest(room=room, user=nick))
     return rooms
 
 
@@ -189,7 +192,7 @@ def _send_messages(client: Client, rooms: Sequence[str], count: int) -> None:
     in_flight = 0
     for number in range(count):
         text = " ".join(rng.choices(vocabulary, k=24))[:MESSAGE_BYTES]
-        client.send("say", room=rooms[number % len(rooms)], text=text)
+        client.send(schema.SayRequest(room=rooms[number % len(rooms)], text=text))
         in_flight += 1
         while in_flight > MAX_IN_FLIGHT:
             in_flight -= _count_responses(client)

@@ -2,7 +2,7 @@
 Serve one client of the API: read its requests and write the responses.
 
 This module handles framing and flow control. The requests themselves are implemented in
-``requests``. A connection uses a bounded amount of memory, however much the client
+``handlers``. A connection uses a bounded amount of memory, however much the client
 sends and however slowly it reads.
 """
 
@@ -12,6 +12,7 @@ import json
 from collections.abc import Callable
 from typing import Any
 
+import msgspec
 from twisted.internet.defer import Deferred, maybeDeferred
 from twisted.internet.interfaces import (
     IHalfCloseableProtocol,
@@ -25,13 +26,15 @@ from twisted.python.failure import Failure
 from zope.interface import implementer
 
 from gossipchat import __version__
-from gossipchat.api.fields import MAX_NUMBER, is_integer
+from gossipchat.api import schema
+from gossipchat.api.caller import Caller
+from gossipchat.api.dispatch import dispatch
 from gossipchat.api.pacing import Pacer
 from gossipchat.api.protocol import API_VERSION, ERROR_KINDS, JsonObject
-from gossipchat.api.requests import ClientRequests
 from gossipchat.api.streams import ItemStream, MessageTotals
-from gossipchat.errors import RateLimitError
-from gossipchat.node.api import ChatNode, RefusedError, UsageError
+from gossipchat.errors import RateLimitError, RefusedError, UsageError
+from gossipchat.identity.person import PersonId
+from gossipchat.node.api import ChatNode
 
 log = Logger()
 
@@ -55,8 +58,9 @@ class ApiConnection(LineReceiver):
         wall_ms: Returns the wall-clock time in milliseconds since the Unix epoch.
         pacer: Spreads pipelined requests and long streams over turns of the reactor.
         totals: Limits the messages that the frontend's streams hold.
-        allowed_requests: The names of the requests that the client may send, or None
-            to allow all of them.
+        person: The person who has signed in, or None for the local socket, which acts
+            as the node's owner and can also administer the node.
+        session: The ID of the session that the person signed in with.
     """
 
     transport: Any  # No single Twisted interface has all the methods that are used.
@@ -69,15 +73,22 @@ class ApiConnection(LineReceiver):
         wall_ms: Callable[[], int],
         pacer: Pacer,
         totals: MessageTotals,
-        allowed_requests: frozenset[str] | None = None,
+        *,
+        person: PersonId | None,
+        session: str | None = None,
     ) -> None:
         self.closed: Deferred[None] = Deferred()
         """Fires when the connection has closed."""
         self._node = node
         self._pacer = pacer
         self._wall_ms = wall_ms
-        self._requests = ClientRequests(
-            node, wall_ms, totals, self._stop_stream, allowed_requests
+        self._caller = Caller(
+            node=node,
+            wall_ms=wall_ms,
+            totals=totals,
+            stop_stream=self._stop_stream,
+            signed_in=person,
+            session=session,
         )
         self._pending_requests: set[int] = set()
         self._streams: dict[int, ItemStream] = {}
@@ -95,18 +106,22 @@ class ApiConnection(LineReceiver):
     def connectionMade(self) -> None:
         """Send the greeting, which identifies the node and the API version."""
         self.transport.registerProducer(_FlowControl(self.set_client_reading), True)
-        self._send(
-            {
-                "gossipchat": __version__,
-                "v": API_VERSION,
-                "name": self._node.name,
-                "id": self._node.key.hex(),
-                "nick": self._node.nick,
-            }
+        person = self._caller.person if self._node.has_chat else None
+        greeting = schema.Greeting(
+            gossipchat=__version__,
+            v=API_VERSION,
+            name=self._node.name,
+            id=self._node.key.hex(),
+            person=None if person is None else person.id,
+            nick=None if person is None else person.nick,
+            is_owner=self._caller.access >= schema.Access.OWNER,
         )
+        self._send(msgspec.to_builtins(greeting))
 
     def lineReceived(self, line: bytes) -> None:
         """Parse a request and start it, or respond with an error if it is invalid."""
+        if self._disconnected:
+            return  # The session was revoked, and these requests were still buffered.
         request_id = None
         try:
             request = _parse_request(line)
@@ -141,10 +156,12 @@ class ApiConnection(LineReceiver):
         self.transport.abortConnection()
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
-        """Stop all streams and log out the connection's user."""
+        """Stop all streams and log out the connection's user. This is idempotent."""
+        if self._disconnected:
+            return
         self._disconnected = True
         self._stop_all_streams()
-        self._requests.do_logout()
+        self._caller.log_out()
         self.closed.callback(None)
 
     def close(self) -> None:
@@ -180,17 +197,17 @@ class ApiConnection(LineReceiver):
             raise RefusedError("an earlier request in this chain failed")
 
         self._pending_requests.add(request_id)
-        result: Deferred[Any] = maybeDeferred(self._requests.dispatch, name, request)
+        result: Deferred[Any] = maybeDeferred(dispatch, self._caller, name, request)
         result.addCallback(self._request_succeeded, request_id)
         result.addErrback(self._request_failed, request_id, chain)
         result.addBoth(lambda _: self._finish_request(request_id))
         self._apply_backpressure()
 
     def _request_succeeded(
-        self, result: JsonObject | ItemStream, request_id: int
+        self, result: schema.Result | ItemStream, request_id: int
     ) -> None:
         if not isinstance(result, ItemStream):
-            self._send({"id": request_id, "ok": result})
+            self._send({"id": request_id, "ok": msgspec.to_builtins(result)})
         elif len(self._streams) >= MAX_STREAMS:
             raise RefusedError(
                 f"this connection already has {MAX_STREAMS} open streams; stop one or"
@@ -247,7 +264,7 @@ class ApiConnection(LineReceiver):
                 if stream.finished and not self._output_paused:
                     self._end_stream(request_id, stream.failure)
                 return
-            self._send({"id": request_id, "item": item})
+            self._send({"id": request_id, "item": msgspec.to_builtins(item)})
         self._pacer.wait().addCallback(lambda _: self._continue_stream(request_id))
 
     def _continue_stream(self, request_id: int) -> None:
@@ -347,7 +364,7 @@ class _FlowControl:
         self._set_client_reading(False)
 
 
-def _take_item(stream: ItemStream) -> JsonObject | None:
+def _take_item(stream: ItemStream) -> schema.Result | None:
     """Take a stream's next item, and mark the stream as failed if that raises."""
     try:
         return stream.take()
@@ -370,19 +387,24 @@ def _parse_request(line: bytes) -> JsonObject:
 
 def _request_id(request: JsonObject) -> int:
     request_id: Any = request.get("id")
-    if not is_integer(request_id) or not 0 <= request_id <= MAX_NUMBER:
-        raise UsageError(f"id must be an integer from 0 to {MAX_NUMBER}")
+    if not _is_integer(request_id) or not 0 <= request_id <= schema.MAX_NUMBER:
+        raise UsageError(f"id must be an integer from 0 to {schema.MAX_NUMBER}")
     return int(request_id)
 
 
 def _parse_envelope(request: JsonObject) -> tuple[str, int | None]:
     """Check a request's API version, and return its ``do`` and ``chain`` fields."""
-    if not is_integer(request.get("v")) or request["v"] != API_VERSION:
+    if not _is_integer(request.get("v")) or request["v"] != API_VERSION:
         raise UsageError(f"unsupported API version; this node needs v = {API_VERSION}")
     name = request.get("do")
     if not isinstance(name, str):
         raise UsageError('do must be the name of a request, such as "status"')
     chain = request.get("chain")
-    if chain is not None and not is_integer(chain):
+    if chain is not None and not _is_integer(chain):
         raise UsageError("chain must be an integer")
     return name, chain
+
+
+def _is_integer(value: object) -> bool:
+    """Return whether a decoded JSON value is an integer. Booleans do not count."""
+    return isinstance(value, int) and not isinstance(value, bool)

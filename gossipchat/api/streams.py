@@ -11,16 +11,16 @@ from abc import ABC, abstractmethod
 from collections import deque
 from collections.abc import Callable, Hashable, Iterable, Iterator
 from dataclasses import dataclass
-from functools import partial
-from typing import Any, Generic, TypeVar
+from typing import Any, Generic, Protocol, TypeVar
 
 from twisted.internet.defer import Deferred, maybeDeferred
 from twisted.python.failure import Failure
 
-from gossipchat.api.objects import iso_time, tail_object
-from gossipchat.api.protocol import JsonObject
+from gossipchat.api.schema import Result
+from gossipchat.chat.bodies import Edit
+from gossipchat.chat.conversation import Conversation
 from gossipchat.memory import MemoryUsage
-from gossipchat.node.api import ChatMessage, ChatNode, Unsubscribe
+from gossipchat.node.api import ChatMessage, Unsubscribe
 from gossipchat.types import BoundedDict
 
 Item = TypeVar("Item")
@@ -49,6 +49,22 @@ MAX_QUEUED_CHANGES = 16_384
 """Default limit on the changes that a ``Listing`` queues for a slow client."""
 
 
+RenderMessage = Callable[[ChatMessage], Result | Deferred[Any]]
+"""Converts a message to a stream item, or to a Deferred that fires with one."""
+
+
+class MessageSource(Protocol):
+    """The messages that one reader may see. ``PersonView`` implements this."""
+
+    def messages(
+        self, conversation: Conversation | None, since: int | None, limit: int, /
+    ) -> Deferred[list[ChatMessage]]:
+        """Return the first messages after an arrival number, or the latest ones."""
+
+    def watch_messages(self, watcher: Callable[[ChatMessage], None], /) -> Unsubscribe:
+        """Call a watcher with each new message."""
+
+
 @dataclass
 class MessageTotals:
     """The size of the messages in all the ``MessageQueue``s of one frontend."""
@@ -69,20 +85,20 @@ class MessageQueue:
     message from the store again when its turn comes. The owner must call ``close``.
 
     Args:
-        node: The node whose store has the messages.
+        source: Where the messages can be read again.
         totals: Shared with the frontend's other queues.
         messages: The initial contents.
     """
 
     def __init__(
         self,
-        node: ChatNode,
+        source: MessageSource,
         totals: MessageTotals,
         messages: Iterable[ChatMessage] = (),
     ) -> None:
         self._totals = totals
         self._is_closed = False
-        self._node = node
+        self._source = source
         self._items: deque[ChatMessage | int] = deque()
         self._size = 0
         self.extend(messages)
@@ -134,12 +150,12 @@ class MessageQueue:
         self._totals.size += size
 
     async def _read(self, n: int) -> ChatMessage | None:
-        messages = await self._node.messages(None, since=n - 1, limit=1)
+        messages = await self._source.messages(None, n - 1, 1)
         return messages[0] if messages and messages[0].n == n else None
 
 
 class ItemStream(ABC):
-    """A sequence of JSON objects that a connection takes one at a time."""
+    """A sequence of results that a connection takes one at a time."""
 
     finished = False
     """True if no more items will arrive. Queued items can still be taken."""
@@ -155,7 +171,7 @@ class ItemStream(ABC):
         self._start()
 
     @abstractmethod
-    def take(self) -> JsonObject | None:
+    def take(self) -> Result | None:
         """Return the next item, or None if no item is available right now."""
 
     def stop(self) -> None:
@@ -181,54 +197,59 @@ class Listing(ItemStream, Generic[Item]):
 
     Args:
         fetch: Returns the initial items.
-        render: Converts an item to JSON.
+        render: Converts an item to a result.
         watch: Subscribes a callback to changes. Without it, the stream ends after the
             initial items.
-        render_change: Converts a changed item to JSON. The default is ``render``.
-        wall_ms: If given, each change gets a ``time`` field from this clock.
+        render_change: Converts a changed item, given the time of the change. The
+            default is ``render``.
+        wall_ms: The clock for the times of changes.
         key: Identifies an item. Only the latest change for each key stays in the
             queue. By default, every change is distinct.
         max_queued: The size of the queue. The oldest change is dropped when it is full.
+        fetch_supersedes_changes: Whether the initial items already reflect the changes
+            that are reported while they are being fetched.
     """
 
     def __init__(
         self,
         fetch: Callable[[], Iterable[Item] | Deferred[list[Item]]],
-        render: Callable[[Item], JsonObject],
+        render: Callable[[Item], Result],
         *,
         watch: Callable[[Callable[[Item], None]], Unsubscribe] | None = None,
-        render_change: Callable[[Item], JsonObject] | None = None,
-        wall_ms: Callable[[], int] | None = None,
+        render_change: Callable[[Item, int], Result] | None = None,
+        wall_ms: Callable[[], int] = lambda: 0,
         key: Callable[[Item], Hashable] = lambda _: object(),
         max_queued: int = MAX_QUEUED_CHANGES,
+        fetch_supersedes_changes: bool = False,
     ) -> None:
         self.follows = watch is not None
         self._fetch = fetch
         self._render = render
         self._watch = watch
-        self._render_change = render_change or render
+        self._render_change = render_change
+        self._ignores_changes = fetch_supersedes_changes
         self._wall_ms = wall_ms
         self._key = key
         self._initial_items: Iterator[Item] = iter(())
-        self._changes = BoundedDict[Hashable, tuple[Item, int | None]](max_queued)
+        self._changes = BoundedDict[Hashable, tuple[Item, int]](max_queued)
 
     def queue_change(self, item: Item) -> None:
         """Queue an item that is new or has changed."""
-        if self.finished:
+        if self.finished or self._ignores_changes:
             return
-        changed_ms = None if self._wall_ms is None else self._wall_ms()
-        self._changes.put(self._key(item), (item, changed_ms))
+        self._changes.put(self._key(item), (item, self._wall_ms()))
         self._wake()
 
-    def take(self) -> JsonObject | None:
+    def take(self) -> Result | None:
         """Return the next initial item, or else the oldest queued change."""
         for item in self._initial_items:
             return self._render(item)
         if not self._changes:
             return None
         _, (item, changed_ms) = self._changes.pop_oldest()
-        change = self._render_change(item)
-        return change if changed_ms is None else change | {"time": iso_time(changed_ms)}
+        if self._render_change is None:
+            return self._render(item)
+        return self._render_change(item, changed_ms)
 
     def _start(self) -> None:
         if self._watch is not None:
@@ -238,6 +259,7 @@ class Listing(ItemStream, Generic[Item]):
 
     def _handle_fetched(self, items: Iterable[Item]) -> None:
         self._initial_items = iter(items)
+        self._ignores_changes = False
         self.finished = not self.follows
         self._wake()
 
@@ -247,21 +269,26 @@ class _MessageStream(ItemStream):
 
     def __init__(
         self,
-        node: ChatNode,
+        source: MessageSource,
         totals: MessageTotals,
-        render: Callable[[ChatMessage], JsonObject],
+        render: RenderMessage | None,
     ) -> None:
         self._render = render
-        self._queue = MessageQueue(node, totals)
+        self._is_rendering = False
+        self._rendered: Result | None = None
+        self._queue = MessageQueue(source, totals)
         self._is_complete = False
         """True if no more messages will be added to the queue."""
         self._is_reloading = False
         self._reloaded: ChatMessage | None = None
 
-    def take(self) -> JsonObject | None:
-        """Return the next message as JSON, or None if none is available right now."""
-        message = self.take_message()
-        return None if message is None else self._render(message)
+    def take(self) -> Result | None:
+        """Return the next message, rendered, or None if none is available right now."""
+        if self._rendered is None and not self._is_rendering:
+            self._render_next()
+        rendered = self._rendered
+        self._rendered = None
+        return rendered
 
     def take_message(self) -> ChatMessage | None:
         """Return the next message, or None if none is available right now."""
@@ -287,6 +314,24 @@ class _MessageStream(ItemStream):
     def _refill(self) -> None:
         """Start reading more messages from the store, if the stream needs them."""
 
+    def _render_next(self) -> None:
+        if self._render is None:
+            raise TypeError("a stream without a renderer supports only take_message")
+        message = self.take_message()
+        if message is None:
+            return
+        rendered = self._render(message)
+        if isinstance(rendered, Result):
+            self._rendered = rendered
+        else:
+            self._is_rendering = True
+            rendered.addCallback(self._handle_rendered).addErrback(self._fail)
+
+    def _handle_rendered(self, rendered: Result) -> None:
+        self._is_rendering = False
+        self._rendered = rendered
+        self._wake()
+
     def _handle_reloaded(self, message: ChatMessage | None) -> None:
         self._is_reloading = False
         self._reloaded = message
@@ -298,20 +343,20 @@ class MessagePage(_MessageStream):
     Stream a page of stored messages.
 
     Args:
-        node: The node to read from.
+        source: The messages that the client may read.
         totals: Shared with the frontend's other streams.
         fetch: Reads the page.
-        render: Converts a message to JSON.
+        render: Converts a message to a result.
     """
 
     def __init__(
         self,
-        node: ChatNode,
+        source: MessageSource,
         totals: MessageTotals,
         fetch: Callable[[], Deferred[list[ChatMessage]]],
-        render: Callable[[ChatMessage], JsonObject],
+        render: RenderMessage,
     ) -> None:
-        super().__init__(node, totals, render)
+        super().__init__(source, totals, render)
         self._fetch = fetch
 
     def _start(self) -> None:
@@ -334,30 +379,29 @@ class Tail(_MessageStream):
     them from the store when it gets to them.
 
     Args:
-        node: The node to read from.
+        source: The messages that the client may read.
         totals: Shared with the frontend's other streams.
-        room: The conversation to read, or None for all of them.
+        conversation: The conversation to read, or None for all of them.
         since: Start after the message with this arrival number.
         last: If ``since`` is None, start with this many of the latest messages.
         follow: Continue with new messages until the stream is stopped.
-        may_read: Returns whether the client is allowed to read a room.
+        render: Converts a message to a result. ``take_message`` does not need it.
     """
 
     def __init__(
         self,
-        node: ChatNode,
+        source: MessageSource,
         totals: MessageTotals,
-        room: str | None,
+        conversation: Conversation | None,
         since: int | None,
         last: int,
         follow: bool,
-        may_read: Callable[[str | None], bool] = lambda room: True,
+        render: RenderMessage | None = None,
     ) -> None:
-        super().__init__(node, totals, partial(tail_object, node))
+        super().__init__(source, totals, render)
         self.follows = follow
-        self._node = node
-        self._room = room
-        self._may_read = may_read
+        self._source = source
+        self._conversation = conversation
         self._initial_count = last if since is None else 0
         self._cursor = since or 0
         """The arrival number up to which messages have been queued or skipped."""
@@ -382,18 +426,18 @@ class Tail(_MessageStream):
 
     def _start(self) -> None:
         if self.follows:
-            self._unsubscribe = self._node.watch(ChatMessage, self._handle_message)
+            self._unsubscribe = self._source.watch_messages(self._handle_message)
         self._is_complete = not (self.follows or self._is_behind)
         self._wake()
 
     def _handle_message(self, message: ChatMessage) -> None:
-        if message.n <= self._cursor or not self._may_read(message.room):
+        if message.n <= self._cursor:
             return
-        if self._room is not None and not self._node.belongs(message, self._room):
+        if self._conversation not in (None, message.conversation):
             return
         # A late message or an edit may already have been redacted. Only the store
         # knows, so these are always read back from there.
-        may_be_redacted = message.late or message.kind == "edit"
+        may_be_redacted = message.late or isinstance(message.body, Edit)
         queue_is_full = len(self._queue) >= MAX_QUEUED_MESSAGES or self._queue.is_full
         if self._is_behind or may_be_redacted or queue_is_full:
             if not self._is_behind:
@@ -413,7 +457,7 @@ class Tail(_MessageStream):
         since = None if reads_latest else self._cursor
         limit = self._initial_count if reads_latest else PAGE_SIZE
         self._initial_count = 0
-        page = maybeDeferred(self._node.messages, self._room, since, limit)
+        page = maybeDeferred(self._source.messages, self._conversation, since, limit)
         page.addCallback(self._handle_page, is_latest=reads_latest)
         page.addErrback(self._fail)
 
@@ -421,13 +465,26 @@ class Tail(_MessageStream):
         self._is_reading = False
         if messages:
             self._cursor = messages[-1].n
-        self._queue.extend(
-            message for message in messages if self._may_read(message.room)
-        )
+        self._queue.extend(messages)
         reached_end = is_latest or len(messages) < PAGE_SIZE
         self._is_behind = self._missed_message or not reached_end
         self._is_complete = not (self.follows or self._is_behind)
         self._wake()
+
+
+def no_items() -> list[Any]:
+    """Return no initial items, for a ``Listing`` that streams only changes."""
+    return []
+
+
+def call_all(*subscriptions: Unsubscribe) -> Unsubscribe:
+    """Return a function that ends all of the given subscriptions."""
+
+    def unsubscribe_all() -> None:
+        for unsubscribe in subscriptions:
+            unsubscribe()
+
+    return unsubscribe_all
 
 
 def _size_of(message: ChatMessage) -> int:

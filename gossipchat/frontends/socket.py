@@ -132,7 +132,9 @@ class SocketFrontend(Service):
         existing_count = len(self._connections)
         if existing_count >= MAX_CONNECTIONS + MAX_OVERFLOW_CONNECTIONS:
             return _RejectedConnection()
-        connection = ApiConnection(self._node, self._wall_ms, self._pacer, self._totals)
+        connection = ApiConnection(
+            self._node, self._wall_ms, self._pacer, self._totals, person=None
+        )
         self._connections.add(connection)
         connection.closed.addCallback(lambda _: self._connections.discard(connection))
         if existing_count >= MAX_CONNECTIONS:

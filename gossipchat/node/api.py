@@ -17,6 +17,8 @@ from gossipchat.chat.events import PrivateRoomChanged as PrivateRoomChanged
 from gossipchat.chat.events import Receipt as Receipt
 from gossipchat.chat.events import ReceiptChanged as ReceiptChanged
 from gossipchat.chat.message import ChatMessage as ChatMessage
+from gossipchat.chat.modes import describe_rule_change as describe_rule_change
+from gossipchat.chat.modes import mode_argument as mode_argument
 from gossipchat.chat.presence_types import Presence as Presence
 from gossipchat.chat.room_view import PrivateRoomView as PrivateRoomView
 from gossipchat.chat.room_view import RoomMember as RoomMember
@@ -42,6 +44,7 @@ from gossipchat.node.conversations import ConversationState as ConversationState
 from gossipchat.node.data_dir import read_json as read_json
 from gossipchat.node.data_dir import replace_file as replace_file
 from gossipchat.node.data_dir import write_json as write_json
+from gossipchat.node.log_events import LogLine as LogLine
 from gossipchat.node.member import UserEvent as UserEvent
 from gossipchat.node.people import OnlineSession as OnlineSession
 from gossipchat.node.people import PeopleService as PeopleService

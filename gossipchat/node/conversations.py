@@ -69,6 +69,8 @@ class ConversationState(Struct, frozen=True, kw_only=True):
     """Whether clients show the conversation among the person's own. That is so if the
     person has opened it, has been added to it, or has an unread mention in it. Closing
     it hides it until the next mention or direct message. An archived room is hidden."""
+    is_open: bool = False
+    """Whether the person has opened the conversation, and has not closed it since."""
     is_muted: bool = False
     is_archived: bool = False
     is_gone: bool = False
@@ -227,6 +229,7 @@ class ConversationList:
             name=self._access.name_of(conversation),
             topic=topic,
             is_joined=not is_archived and self._is_joined(bookmark, unread),
+            is_open=bookmark.is_open,
             is_muted=is_muted,
             is_archived=is_archived,
             unread=len(unread.messages),

@@ -42,7 +42,7 @@ from gossipchat.chat.search_query import parse_query
 from gossipchat.errors import RefusedError, UsageError
 from gossipchat.identity.person import Person, PersonId
 from gossipchat.node.access import Access
-from gossipchat.node.async_utils import Unsubscribe, deferred
+from gossipchat.node.async_utils import Unsubscribe, Watchers, deferred
 from gossipchat.node.conversations import ConversationList, ConversationState
 from gossipchat.node.messages import MessageService
 from gossipchat.node.people import PeopleService
@@ -104,6 +104,7 @@ class PersonView:
         self._preferences = preferences
         self._rooms = node.room_service
         self._messages = node.message_service
+        self._mute_watchers: Watchers[PersonId] = Watchers()
         self.conversation_list = ConversationList(
             access, preferences, self._rooms, self._messages.read
         )
@@ -679,8 +680,7 @@ class PersonView:
             self._access.require(target)
         elif target == self.id:
             raise RefusedError("you cannot mute yourself")
-        self._preferences.set_muted(target, is_muted=True)
-        await self._notify_watchers(None)
+        await self._set_muted(target, is_muted=True)
 
     @deferred
     async def unmute(self, target: MuteTarget) -> None:
@@ -691,8 +691,18 @@ class PersonView:
             else:
                 name = self._node.people.get(target).nick
             raise RefusedError(f"{name} is not muted")
-        self._preferences.set_muted(target, is_muted=False)
+        await self._set_muted(target, is_muted=False)
+
+    async def _set_muted(self, target: MuteTarget, *, is_muted: bool) -> None:
+        self._preferences.set_muted(target, is_muted=is_muted)
+        if not isinstance(target, Conversation):
+            self._mute_watchers.notify(target)
         await self._notify_watchers(None)
+
+    def watch_muted_people(self, watcher: Callable[[PersonId], None]) -> Unsubscribe:
+        """Call a watcher with each person who is muted or unmuted."""
+        self._access.require_active()
+        return self._mute_watchers.add(watcher)
 
     def muted(self) -> list[MuteTarget]:
         """Return the muted conversations, followed by the muted people."""

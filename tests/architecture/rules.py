@@ -75,6 +75,8 @@ RESTRICTED_IMPORTS = {
     "demo": ("gossipchat.client", *API_TYPES, *SHARED_BY_SERVERS),
     "cli": (
         *API_TYPES,
+        # `gossipchat say` refuses text that looks like /msg.
+        "gossipchat.api.slash.lookalikes",
         "gossipchat.client",
         "gossipchat.tui",
         "gossipchat.demo",

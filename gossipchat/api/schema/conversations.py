@@ -38,6 +38,8 @@ class ConversationInfo(Result, frozen=True, kw_only=True):
     is_listed: bool = True
     """False if the conversation has left the list, so that clients remove it."""
     is_joined: bool = True
+    """Whether the conversation is one of the person's own. The list also has the other
+    rooms that the person can read, which a client can offer separately."""
     is_muted: bool = False
     is_archived: bool = False
     unread: int = 0
@@ -153,6 +155,8 @@ class JoinRequest(
     room: ConversationRef
     key: str | None = None
     """The key of a public room with mode ``+k``."""
+    accept: bool = True
+    """Whether to accept an invitation. If not, the room is only opened for reading."""
 
 
 class PartRequest(SingleRequest[Done], frozen=True, kw_only=True, tag="part"):

@@ -79,6 +79,7 @@ class SessionInfo(Result, frozen=True, kw_only=True):
     """A description of the client, such as the browser's name."""
     created: IsoTime
     last_used: IsoTime
+    is_connected: bool = False
     is_current: bool = False
     """Whether this is the session of the connection that asked."""
 

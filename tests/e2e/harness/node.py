@@ -8,7 +8,7 @@ from collections.abc import Iterable, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from gossipchat.client.connection import Client, connect
+from tests.e2e.harness.api import JsonClient
 from tests.e2e.harness.in_process import run_in_process
 from tests.e2e.harness.output import CommandResult, Follower, Row
 from tests.e2e.harness.waiting import COMMAND_TIMEOUT, DEFAULT_TIMEOUT, wait_until
@@ -17,6 +17,9 @@ if TYPE_CHECKING:
     from tests.e2e.harness import Lab
 
 UP_LINE = re.compile(r"^gossipchat up: (\S+) (\S+) api=(\S+)(.*)$", re.MULTILINE)
+
+LOCAL_MESSAGE_FIELDS = ("n", "arrived", "late", "gap", "is_own", "is_mention")
+"""The fields of a message that differ from node to node."""
 
 TWISTD_FOREGROUND = ("twistd", "-n", "--pidfile=", "gossipchat")
 
@@ -165,12 +168,22 @@ class NodeProcess(MemberProcess):
         return bool(up)
 
     def leave(self) -> None:
-        assert self.run_cli("leave").returncode == 0
+        self.request("leave")
         assert self.wait_for_exit() == 0
 
-    def connect(self) -> Client:
+    def connect(self) -> JsonClient:
         """Connect to the node's API socket, which is cheaper than running commands."""
-        return connect(self.data_dir)
+        return JsonClient(self.data_dir)
+
+    def request(self, do: str, **fields: object) -> Row:
+        """Send one API request on a new connection, and return its result."""
+        with self.connect() as client:
+            return client.request(do, **fields)
+
+    def stream(self, do: str, **fields: object) -> list[Row]:
+        """Send one API request on a new connection, and return all of its items."""
+        with self.connect() as client:
+            return list(client.stream(do, **fields))
 
     def run_cli(self, *words: str) -> CommandResult:
         """Run ``gossipchat WORDS`` against this node in a subprocess."""
@@ -192,7 +205,7 @@ class NodeProcess(MemberProcess):
 
     def say(self, text: str, room: str = "lobby") -> str:
         """Send a message and return its ID."""
-        return str(self.run_json("say", room, text)[0]["id"])
+        return str(self.request("say", room=room, text=text)["id"])
 
     def say_many(self, lines: Iterable[str], *words: str) -> list[Row]:
         """Pipe lines to ``gossipchat say WORDS -``, which sends each as a message."""
@@ -212,15 +225,15 @@ class NodeProcess(MemberProcess):
         """Return the full lobby history, blanking the fields that differ by node."""
         rows = page = self.history()
         while len(page) == 1000:
-            page = self.run_json(
-                "history", "lobby", "--limit=1000", "--before", rows[0]["id"]
+            page = self.stream(
+                "history", room="lobby", limit=1000, before=rows[0]["id"]
             )
             rows = page + rows
-        return [row | dict.fromkeys(("n", "arrived", "late")) for row in rows]
+        return [row | dict.fromkeys(LOCAL_MESSAGE_FIELDS) for row in rows]
 
     def history(self, room: str = "lobby") -> list[Row]:
         """Return up to 1,000 of a room's latest messages, in history order."""
-        return self.run_json("history", room, "--limit", "1000")
+        return self.stream("history", room=room, limit=1000)
 
     def texts(self, room: str = "lobby") -> list[str]:
         return [row["text"] for row in self.history(room)]
@@ -228,15 +241,15 @@ class NodeProcess(MemberProcess):
     def ids(self, room: str = "lobby") -> list[str]:
         return [row["id"] for row in self.history(room)]
 
-    def messages_by_arrival(self, *room: str) -> list[Row]:
+    def messages_by_arrival(self, room: str | None = None) -> list[Row]:
         """Return messages in the order in which they arrived at this node."""
-        return self.run_json("tail", *room, "--since", "0")
+        return self.stream("tail", room=room, since=0)
 
     def members(self) -> dict[str, str]:
-        return {row["name"]: row["status"] for row in self.run_json("members")}
+        return {row["name"]: row["status"] for row in self.stream("members")}
 
     def status(self) -> Row:
-        return self.run_json("status")[0]
+        return self.request("status")
 
     def entries(self) -> int:
         return int(self.status()["entries"])
@@ -249,9 +262,7 @@ class NodeProcess(MemberProcess):
 
     def member(self, name: str) -> Row:
         """Return this node's record of a member, or an empty dict if it is unknown."""
-        return next(
-            (row for row in self.run_json("members") if row["name"] == name), {}
-        )
+        return next((row for row in self.stream("members") if row["name"] == name), {})
 
     def follow_members(self) -> Follower:
         """
@@ -260,7 +271,7 @@ class NodeProcess(MemberProcess):
         This waits until the current members have been listed, so that no later change
         is missed.
         """
-        member_count = len(self.run_json("members"))
+        member_count = len(self.stream("members"))
         follower = self.follow("members")
         wait_until(
             lambda: len(follower.rows) >= member_count,

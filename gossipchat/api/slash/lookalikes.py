@@ -2,7 +2,8 @@
 Recognize text that was probably meant as a slash command.
 
 A command that is posted by mistake publishes its arguments, and the arguments of
-``/msg`` are private. The web UI applies the same rules in ``speaker.js``.
+``/msg`` are private. The command line uses this module too, so it must not import
+Twisted.
 """
 
 from __future__ import annotations
@@ -17,6 +18,9 @@ DIRECT_MESSAGE_COMMANDS = frozenset(
     ("/msg", "/mgs", "/smg", "/query", "/privmsg", "/whisper", "/m", "/q", "/dm", "/w")
 )
 """The commands that send a direct message in common chat programs, and their typos."""
+
+COMMAND_HINT = re.compile(r"[/\\\uff0f]|msg", re.IGNORECASE)
+"""Something that every line which resembles a command contains. It is a quick test."""
 
 _COMMAND = re.compile(r"/\w[\w-]*(?=\s|$)")
 """A slash and a word. This does not match a path such as ``/usr/bin``."""

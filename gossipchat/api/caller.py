@@ -1,0 +1,233 @@
+"""The person that a connection acts as, and the state that its requests share."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Any
+
+from gossipchat.api import schema
+from gossipchat.api.streams import MessageTotals
+from gossipchat.chat.conversation import (
+    Conversation,
+    DirectConversation,
+    PublicRoom,
+    Room,
+)
+from gossipchat.errors import RefusedError, UsageError
+from gossipchat.identity.person import Person, PersonId
+from gossipchat.node.api import (
+    ChatNode,
+    ConversationState,
+    OnlineSession,
+    PersonView,
+    RoomState,
+)
+
+NAME_PREFIXES = ("#", "&", "@")
+"""The first characters of a public room's, a private room's and a person's name."""
+
+
+class Caller:
+    """
+    The client at the other end of one connection.
+
+    Args:
+        node: The node that carries out the requests.
+        wall_ms: Returns the wall-clock time in milliseconds since the Unix epoch.
+        totals: Limits the messages that the frontend's streams hold.
+        stop_stream: Stops the stream with the given request ID, and returns whether it
+            existed.
+        signed_in: The person who has signed in, or None on the local socket.
+        session: The ID of the session that the person signed in with.
+
+    Attributes:
+        doubted_conversation: The conversation that the user may believe to have left,
+            because a command to switch has failed there.
+        pending_switches: The number of commands to switch that have not finished.
+    """
+
+    def __init__(
+        self,
+        *,
+        node: ChatNode,
+        wall_ms: Callable[[], int],
+        totals: MessageTotals,
+        stop_stream: Callable[[int], bool],
+        signed_in: PersonId | None,
+        session: str | None,
+    ) -> None:
+        self.node = node
+        self.wall_ms = wall_ms
+        self.totals = totals
+        self.stop_stream = stop_stream
+        self.session = session
+        self.doubted_conversation: Conversation | None = None
+        self.pending_switches = 0
+        self._signed_in = signed_in
+        self._login: _Login | None = None
+
+    # --- Identity and rights ----------------------------------------------------------
+
+    @property
+    def access(self) -> schema.Access:
+        """The rights of the connection."""
+        if self._signed_in is None:
+            return schema.Access.LOCAL
+        if self._signed_in == self.node.people.owner:
+            return schema.Access.OWNER
+        return schema.Access.SIGNED_IN
+
+    def require(self, access: schema.Access, action: str) -> None:
+        """Raise ``RefusedError`` unless the connection has the rights for an action."""
+        if self.access >= access:
+            return
+        if access is schema.Access.OWNER:
+            raise RefusedError(f"only the owner of this node can {action}")
+        raise RefusedError(f"only the command line on the node's host can {action}")
+
+    @property
+    def person(self) -> Person:
+        """The person that the connection acts as."""
+        return self.node.people.get(self._person_id)
+
+    @property
+    def view(self) -> PersonView:
+        """What the connection's person can read and do."""
+        return self.node.view(self._person_id)
+
+    def view_as(self, bot: str | None) -> PersonView:
+        """Return the view of the bot with this handle, or by default our own."""
+        return self.view if bot is None else self.node.view(self._find_bot(bot))
+
+    @property
+    def _person_id(self) -> PersonId:
+        if self._login is not None:
+            return self._login.view.id
+        return self._signed_in or self.node.people.owner
+
+    def _find_bot(self, handle: str) -> PersonId:
+        self.require(schema.Access.LOCAL, "act under another nick")
+        return self.node.people.bot(handle).id
+
+    # --- Presence ---------------------------------------------------------------------
+
+    @property
+    def online(self) -> OnlineSession | None:
+        """The connection's presence, or None if it has not logged in."""
+        return None if self._login is None else self._login.session
+
+    async def log_in(self, bot: str | None) -> None:
+        """Put the connection's person online, or a bot that it then acts as."""
+        view = self.view_as(bot)
+        if self._login is not None:
+            if self._login.view.id != view.id:
+                raise RefusedError(
+                    "someone else is logged in on this connection; log out first"
+                )
+            return
+        self._login = _Login(view, self.node.people.go_online(view.id))
+        await self._login.join_open_rooms()
+
+    def log_out(self, reason: str | None = None) -> None:
+        """Undo ``log_in``. This is idempotent."""
+        login = self._login
+        self._login = None
+        if login is not None:
+            login.end(reason)
+
+    # --- Names ------------------------------------------------------------------------
+
+    def resolve_person(self, text: str) -> Person:
+        """Return the person with a nick or an ID, which may follow an ``@``."""
+        return self.node.people.resolve(text.removeprefix("@"))
+
+    def conversation(self, text: str) -> Conversation:
+        """Resolve a conversation on behalf of the connection's person."""
+        return resolve_conversation(self.view, text)
+
+    def room(self, text: str) -> Room:
+        """Resolve a room on behalf of the connection's person."""
+        return resolve_room(self.view, text)
+
+
+Handlers = dict[type[schema.Request], Callable[[Caller, Any], Any]]
+"""The handler for each type of request."""
+
+
+def resolve_conversation(view: PersonView, text: str) -> Conversation:
+    """
+    Resolve a conversation's ID or name, and check that the person may read it.
+
+    Raises:
+        UsageError: The name is invalid or ambiguous, or access is refused.
+    """
+    conversation = view.conversation(text)
+    # An invitation does not count. Otherwise anyone could break a person's scripts by
+    # inviting them to a room called &lobby.
+    refuse_ambiguous_room(view, text, counts_invitations=False)
+    return conversation
+
+
+def resolve_room(view: PersonView, text: str) -> Room:
+    """Resolve a room as ``resolve_conversation`` does, but refuse a person."""
+    conversation = resolve_conversation(view, text)
+    if isinstance(conversation, DirectConversation):
+        raise UsageError(f"{view.name_of(conversation)} is a person, not a room")
+    return conversation
+
+
+def refuse_ambiguous_room(
+    view: PersonView, text: str, *, counts_invitations: bool
+) -> None:
+    """
+    Refuse a bare name such as ``family`` if the person is in ``&family``.
+
+    A bare name means the public room, so a private message could leak by accident.
+    """
+    if text.startswith(NAME_PREFIXES):
+        return
+    bare_name = view.conversation(text).id.removeprefix("#")
+    for room in reversed(view.private_rooms()):
+        name = room.name.removeprefix("&")
+        if bare_name not in (name, name.partition("~")[0]):
+            continue
+        details = view.private_room(room)
+        if counts_invitations or (details and details.state is RoomState.JOINED):
+            raise UsageError(
+                f"ambiguous room name; use '{view.name_of(room)}' for your private room"
+                f" or '#{bare_name}' for the public room"
+            )
+
+
+class _Login:
+    """Keep a connection's presence in the public rooms that its person has opened."""
+
+    def __init__(self, view: PersonView, session: OnlineSession) -> None:
+        self.view = view
+        self.session = session
+        self._open_rooms: set[PublicRoom] = set()
+        self._unsubscribe = view.watch_conversations(self._handle_state)
+
+    async def join_open_rooms(self) -> None:
+        for state in await self.view.conversations():
+            self._handle_state(state)
+
+    def end(self, reason: str | None) -> None:
+        self._unsubscribe()
+        self.session.end(reason)
+
+    def _handle_state(self, state: ConversationState) -> None:
+        room = state.conversation
+        if not isinstance(room, PublicRoom):
+            return
+        # Only a change counts, so that the next message does not undo a kick.
+        is_open = state.is_open and not state.is_archived
+        if is_open and room not in self._open_rooms:
+            self._open_rooms.add(room)
+            with suppress(UsageError):  # The room's modes may keep the person out.
+                self.session.join(room)
+        elif not is_open and room in self._open_rooms:
+            self._open_rooms.remove(room)
+            if room.name in self.session.rooms:
+                self.session.part(room)

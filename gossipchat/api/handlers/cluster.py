@@ -1,0 +1,313 @@
+"""Handle the requests about the node, the cluster and the connection."""
+
+from base64 import b64decode
+from collections.abc import Iterator
+from functools import partial
+
+import msgspec
+from msgspec.structs import replace
+from twisted.internet.defer import Deferred
+
+from gossipchat import __version__
+from gossipchat.api import schema
+from gossipchat.api.caller import Caller, Handlers
+from gossipchat.api.protocol import API_VERSION
+from gossipchat.api.streams import ItemStream, Listing, no_items
+from gossipchat.api.times import iso_time
+from gossipchat.errors import UsageError
+from gossipchat.node.api import (
+    ChatNode,
+    LogLine,
+    Member,
+    NodeStatus,
+    QueryReply,
+    Status,
+    UserEvent,
+)
+from gossipchat.types import NodeName, log_level
+
+KEY_SIZES = (16, 24, 32)
+"""Valid sizes of a cluster key in bytes, for AES-128, AES-192 and AES-256."""
+
+# Limits on the items that a stream queues for a client that is not reading.
+MAX_QUEUED_EVENTS = 1024
+MAX_QUEUED_REPLIES = 16_384  # An ack and a response from each of 8,192 members.
+
+
+def _version(caller: Caller, request: schema.VersionRequest) -> schema.VersionInfo:
+    return schema.VersionInfo(gossipchat=__version__, v=API_VERSION)
+
+
+def _stop(caller: Caller, request: schema.StopRequest) -> schema.StreamStopped:
+    return schema.StreamStopped(stopped=caller.stop_stream(request.stream))
+
+
+async def _status(caller: Caller, request: schema.StatusRequest) -> schema.StatusInfo:
+    return _status_info(caller.node, await caller.node.status())
+
+
+def _watch_status(caller: Caller, request: schema.WatchStatusRequest) -> ItemStream:
+    # All updates share one key, so a slow reader receives only the latest status.
+    return Listing(
+        no_items,
+        partial(_status_info, caller.node),
+        watch=caller.node.watch_status,
+        key=lambda _: None,
+    )
+
+
+def _members(caller: Caller, request: schema.MembersRequest) -> ItemStream:
+    node = caller.node
+
+    def fetch() -> Iterator[Member]:
+        # Look each member up lazily, so that a slow reader gets its current state.
+        members = map(node.member_named, node.names())
+        return (member for member in members if member is not None)
+
+    def render_change(member: Member, changed_ms: int) -> schema.MemberInfo:
+        return replace(_member_info(node, member), time=iso_time(changed_ms))
+
+    return Listing(
+        fetch,
+        partial(_member_info, node),
+        watch=node.watch_members if request.follow else None,
+        render_change=render_change,
+        wall_ms=caller.wall_ms,
+        key=lambda member: member.name,
+    )
+
+
+def _info(caller: Caller, request: schema.InfoRequest) -> schema.NodeInfo:
+    return msgspec.convert(caller.node.info(), schema.NodeInfo)
+
+
+def _monitor(caller: Caller, request: schema.MonitorRequest) -> ItemStream:
+    log = caller.node.log
+    min_level = log_level(request.level)
+    return Listing(
+        partial(log.recent, min_level),
+        _log_record,
+        watch=partial(log.watch, min_level) if request.follow else None,
+        max_queued=MAX_QUEUED_EVENTS,
+    )
+
+
+def _invite(caller: Caller, request: schema.InviteRequest) -> schema.InviteCode:
+    invites = caller.node.invites
+    if request.open and not invites.is_open:
+        invites.open()
+        return schema.InviteCode(code=None, restarting=True)
+    return schema.InviteCode(code=invites.create(caller.node.name), restarting=False)
+
+
+def _accept(caller: Caller, request: schema.AcceptRequest) -> schema.InviteAccepted:
+    caller.node.invites.accept(request.code)
+    return schema.InviteAccepted(restarting=True)
+
+
+async def _leave(caller: Caller, request: schema.LeaveRequest) -> schema.Done:
+    await caller.node.leave()
+    return schema.Done()
+
+
+async def _join_cluster(
+    caller: Caller, request: schema.JoinClusterRequest
+) -> schema.SeedsJoined:
+    if not request.seeds:
+        raise UsageError("seeds must contain at least one HOST:PORT")
+    return schema.SeedsJoined(joined=await caller.node.join_any(request.seeds))
+
+
+async def _forget(caller: Caller, request: schema.ForgetRequest) -> schema.Done:
+    await caller.node.forget(NodeName(request.name))
+    return schema.Done()
+
+
+async def _event(caller: Caller, request: schema.EventRequest) -> schema.EventInfo:
+    return _event_info(await caller.node.event(request.name, request.payload))
+
+
+def _events(caller: Caller, request: schema.EventsRequest) -> ItemStream:
+    if not request.follow:
+        return Listing(caller.node.recent_events, _event_info)
+    return Listing(
+        no_items,
+        _event_info,
+        watch=caller.node.watch_events,
+        max_queued=MAX_QUEUED_EVENTS,
+    )
+
+
+def _query(caller: Caller, request: schema.QueryRequest) -> ItemStream:
+    def run_query() -> Deferred[list[QueryReply]]:
+        # Replies are queued as changes. The empty result ends the stream.
+        finished = caller.node.query(
+            request.name,
+            request.payload,
+            request.timeout,
+            replies.queue_change,
+            tuple(map(NodeName, request.nodes)),
+            request.tags,
+        )
+        return finished.addCallback(lambda _: [])
+
+    replies = Listing(run_query, _query_reply_info, max_queued=MAX_QUEUED_REPLIES)
+    return replies
+
+
+async def _keys(caller: Caller, request: schema.KeysRequest) -> schema.KeysInfo:
+    is_list = request.operation is schema.KeyOperation.LIST
+    if is_list and request.key is not None:
+        raise UsageError("the list operation does not take a key")
+    if not is_list and request.key is None:
+        raise UsageError(f"the {request.operation} operation requires a key")
+    key = None if request.key is None else _parse_key(request.key)
+    result = await caller.node.keys(request.operation.value, key)
+    return schema.KeysInfo(
+        primary=result.primary,
+        keys=dict(result.keys),
+        members=result.members,
+        responded=result.answered,
+        errors={str(name): problem for name, problem in result.problems.items()},
+    )
+
+
+async def _tags(caller: Caller, request: schema.TagsRequest) -> schema.TagsInfo:
+    if not request.set and not request.remove:
+        raise UsageError("specify at least one tag to set or remove")
+    return schema.TagsInfo(tags=await caller.node.set_tags(request.set, request.remove))
+
+
+async def _reachability(
+    caller: Caller, request: schema.ReachabilityRequest
+) -> schema.ReachabilityInfo:
+    result = await caller.node.reachability()
+    return schema.ReachabilityInfo(
+        acked=tuple(result.acked), unresponsive=tuple(result.unresponsive)
+    )
+
+
+async def _rtt(caller: Caller, request: schema.RttRequest) -> schema.RoundTripTime:
+    destination = None if request.b is None else NodeName(request.b)
+    seconds = await caller.node.rtt(NodeName(request.a), destination)
+    return schema.RoundTripTime(
+        source=request.a,
+        to=destination or caller.node.name,
+        ms=round(seconds * 1000, 3),
+    )
+
+
+HANDLERS: Handlers = {
+    schema.VersionRequest: _version,
+    schema.StopRequest: _stop,
+    schema.StatusRequest: _status,
+    schema.WatchStatusRequest: _watch_status,
+    schema.MembersRequest: _members,
+    schema.InfoRequest: _info,
+    schema.MonitorRequest: _monitor,
+    schema.InviteRequest: _invite,
+    schema.AcceptRequest: _accept,
+    schema.LeaveRequest: _leave,
+    schema.JoinClusterRequest: _join_cluster,
+    schema.ForgetRequest: _forget,
+    schema.EventRequest: _event,
+    schema.EventsRequest: _events,
+    schema.QueryRequest: _query,
+    schema.KeysRequest: _keys,
+    schema.TagsRequest: _tags,
+    schema.ReachabilityRequest: _reachability,
+    schema.RttRequest: _rtt,
+}
+
+
+def _parse_key(text: str) -> bytes:
+    try:
+        key = b64decode(text.strip(), validate=True)
+    except ValueError:
+        key = b""
+    if len(key) not in KEY_SIZES:
+        raise UsageError(
+            "key must be 16, 24 or 32 bytes in base64, as printed by"
+            " `gossipchat keygen`"
+        )
+    return key
+
+
+def _member_info(node: ChatNode, member: Member) -> schema.MemberInfo:
+    cause = None
+    if member.status is Status.DEAD:
+        cause = "crashed" if member.crash_confirmed else "unresponsive"
+    route = node.route_to(member)
+    return schema.MemberInfo(
+        name=member.name,
+        id=None if member.key is None else member.key.hex(),
+        address=str(member.address),
+        relayed=member.address.is_relayed,
+        route=route.kind.value,
+        via=tuple(route.via),
+        status=member.status.value,
+        incarnation=member.incarnation,
+        rtt_ms=None if member.rtt is None else round(member.rtt * 1000, 3),
+        tags=dict(member.tags),
+        since=iso_time(node.changed_ms(member)),
+        cause=cause,
+    )
+
+
+def _status_info(node: ChatNode, status: NodeStatus) -> schema.StatusInfo:
+    memory = {
+        usage.name: schema.MemoryStatus(
+            bytes=usage.used,
+            limit=usage.limit,
+            overflows=usage.overflows,
+            largest=None if usage.largest is None else str(usage.largest),
+        )
+        for usage in status.memory
+    }
+    warnings = tuple(
+        schema.WarningInfo(member=warning.member, text=warning.text)
+        for warning in status.warnings
+    )
+    return schema.StatusInfo(
+        name=node.name,
+        refused_name=status.refused_name,
+        id=node.key.hex(),
+        members={state.value: status.members.get(state, 0) for state in Status},
+        healthy=status.healthy,
+        unreachable=status.unreachable,
+        reachable=status.is_reachable,
+        relayed=status.is_relayed,
+        relays=status.relays,
+        relay_clients=status.relay_clients,
+        proxy=status.proxy,
+        silent_seeds=status.silent_seeds,
+        links=len(status.linked),
+        linked=status.linked,
+        entries=status.entries,
+        behind={key.hex(): missing for key, missing in status.behind.items()},
+        store=schema.StoreStatus(ok=status.store_ok, bytes=status.store_bytes),
+        memory=memory,
+        warnings=warnings,
+        frontends=dict(node.frontends),
+        uptime_s=round(status.uptime_s, 3),
+        counts=status.counts,
+    )
+
+
+def _log_record(line: LogLine) -> schema.LogRecord:
+    return schema.LogRecord(time=line.time, level=line.level, message=line.message)
+
+
+def _event_info(event: UserEvent) -> schema.EventInfo:
+    return schema.EventInfo(
+        name=event.name,
+        payload=event.payload,
+        ltime=event.ltime,
+        time=iso_time(event.received_ms),
+    )
+
+
+def _query_reply_info(reply: QueryReply) -> schema.QueryReplyInfo:
+    return schema.QueryReplyInfo(
+        sender=reply.sender, payload=reply.payload, ack=reply.ack
+    )

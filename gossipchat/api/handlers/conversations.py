@@ -1,0 +1,399 @@
+"""Handle the requests about rooms and a person's list of conversations."""
+
+from collections.abc import Iterable
+from functools import partial
+
+from twisted.internet.defer import Deferred
+
+from gossipchat.api import schema
+from gossipchat.api.caller import Caller, Handlers, refuse_ambiguous_room, resolve_room
+from gossipchat.api.rendering import sent
+from gossipchat.api.streams import ItemStream, Listing
+from gossipchat.api.times import iso_time
+from gossipchat.chat.bodies import (
+    Archive,
+    Invitation,
+    Kick,
+    ModeChange,
+    ModeChanges,
+    RuleChange,
+    Topic,
+)
+from gossipchat.chat.conversation import (
+    Conversation,
+    DirectConversation,
+    PrivateRoom,
+    PublicRoom,
+    Room,
+    parse_room,
+)
+from gossipchat.errors import RefusedError, UsageError
+from gossipchat.identity.person import PersonId
+from gossipchat.node.api import (
+    ConversationState,
+    MuteTarget,
+    RoomMember,
+    RoomState,
+    mode_argument,
+)
+from gossipchat.types import new_private_room_name
+
+_KINDS = {
+    PublicRoom: schema.ConversationKind.PUBLIC,
+    PrivateRoom: schema.ConversationKind.PRIVATE,
+    DirectConversation: schema.ConversationKind.DIRECT,
+}
+
+
+# --- The list of conversations --------------------------------------------------------
+
+
+def _conversations(caller: Caller, request: schema.ConversationsRequest) -> ItemStream:
+    view = caller.view
+    return Listing(
+        view.conversations,
+        partial(_conversation_info, view.id),
+        watch=view.watch_conversations if request.follow else None,
+        key=lambda state: state.conversation,
+        fetch_supersedes_changes=True,
+    )
+
+
+async def listed_conversations(caller: Caller) -> list[schema.ConversationInfo]:
+    """Return the caller's conversations, in the order of their sort keys."""
+    view = caller.view
+    return [_conversation_info(view.id, state) for state in await view.conversations()]
+
+
+async def join(caller: Caller, request: schema.JoinRequest) -> schema.ConversationInfo:
+    """Open a conversation, and enter it if it is a room."""
+    view = caller.view
+    conversation = caller.conversation(request.room)
+    if isinstance(conversation, PrivateRoom):
+        details = view.private_room(conversation)
+        if request.accept and details and details.state is RoomState.INVITED:
+            await view.join_private_room(conversation)
+    elif isinstance(conversation, PublicRoom):
+        is_archived = view.rules(conversation).is_archived
+        if caller.online is not None and not is_archived:
+            caller.online.join(conversation, request.key)
+    await view.open(conversation)
+    for state in await view.conversation_list.refresh([conversation]):
+        if state.conversation == conversation:
+            return _conversation_info(view.id, state)
+    raise RefusedError(f"cannot open {view.name_of(conversation)}; your list is full")
+
+
+async def part(caller: Caller, request: schema.PartRequest) -> schema.Done:
+    """Close a conversation, and leave it if it is a public room."""
+    conversation = caller.conversation(request.room)
+    if isinstance(conversation, PublicRoom) and caller.online is not None:
+        caller.online.part(conversation, request.text)
+    await caller.view.close(conversation)
+    return schema.Done()
+
+
+async def _read(caller: Caller, request: schema.ReadRequest) -> schema.Done:
+    await caller.view.mark_read(caller.conversation(request.room), request.n)
+    return schema.Done()
+
+
+async def mute(caller: Caller, request: schema.MuteRequest) -> schema.MuteList:
+    """Mute a room or a person, if one is given, and list everything that is muted."""
+    if request.room is not None:
+        await caller.view.mute(_mute_target(caller, request.room))
+    return _mute_list(caller)
+
+
+async def unmute(caller: Caller, request: schema.UnmuteRequest) -> schema.MuteList:
+    """Unmute a room or a person, and list everything that remains muted."""
+    # A person can no longer resolve a private room that they have lost access to.
+    for target in caller.view.muted():
+        if isinstance(target, Conversation) and target.id == request.room:
+            await caller.view.unmute(target)
+            return _mute_list(caller)
+    await caller.view.unmute(_mute_target(caller, request.room))
+    return _mute_list(caller)
+
+
+def _mute_target(caller: Caller, text: str) -> MuteTarget:
+    conversation = caller.conversation(text)
+    if isinstance(conversation, DirectConversation):
+        return conversation.other(caller.person.id)
+    return conversation
+
+
+def _mute_list(caller: Caller) -> schema.MuteList:
+    view = caller.view
+    names = [
+        view.name_of(target)
+        if isinstance(target, Conversation)
+        else f"@{caller.node.people.get(target).nick}"
+        for target in view.muted()
+    ]
+    return schema.MuteList(muted=tuple(sorted(names)))
+
+
+def _conversation_info(
+    reader: PersonId, state: ConversationState
+) -> schema.ConversationInfo:
+    conversation = state.conversation
+    other = None
+    if isinstance(conversation, DirectConversation):
+        other = conversation.other(reader)
+    return schema.ConversationInfo(
+        id=conversation.id,
+        name=state.name,
+        kind=_KINDS[type(conversation)],
+        person=other,
+        topic=state.topic,
+        is_listed=not state.is_gone,
+        is_joined=state.is_joined,
+        is_muted=state.is_muted,
+        is_archived=state.is_archived,
+        unread=state.unread,
+        mentions=state.mentions,
+        read=state.read_marker,
+        newest=state.newest,
+        last=None if state.last_ms is None else iso_time(state.last_ms),
+        sort_key=state.sort_key,
+    )
+
+
+# --- Listing and creating rooms -------------------------------------------------------
+
+
+async def list_rooms(caller: Caller, *, archived: bool) -> list[schema.RoomInfo]:
+    """Return the rooms that the caller can read, optionally with the archived ones."""
+    view = caller.view
+    return [
+        schema.RoomInfo(
+            room=view.name_of(summary.room),
+            kind=_KINDS[type(summary.room)],
+            users=summary.people,
+            topic=summary.topic,
+            last=None if summary.last_ms is None else iso_time(summary.last_ms),
+            is_archived=summary.is_archived,
+        )
+        for summary in await view.rooms()
+        if archived or not summary.is_archived
+    ]
+
+
+def _rooms(caller: Caller, request: schema.RoomsRequest) -> ItemStream:
+    def fetch() -> Deferred[list[schema.RoomInfo]]:
+        return Deferred.fromCoroutine(list_rooms(caller, archived=request.archived))
+
+    return Listing[schema.RoomInfo](fetch, lambda info: info)
+
+
+async def room(caller: Caller, request: schema.RoomRequest) -> schema.RoomDetails:
+    """Describe a room."""
+    return await _room_details(caller, caller.room(request.room))
+
+
+async def create_room(
+    caller: Caller, request: schema.CreateRoomRequest
+) -> schema.RoomDetails:
+    """Create a room and open it. An existing public room is only opened."""
+    view = caller.view
+    created: Room
+    if request.private:
+        created = await _create_private_room(caller, request.room)
+    else:
+        created = await _create_public_room(caller, request.room)
+    if request.topic is not None:
+        await view.send(created, Topic(text=request.topic))
+    await view.open(created)
+    return await _room_details(caller, created)
+
+
+async def _create_public_room(caller: Caller, name: str) -> PublicRoom:
+    view = caller.view
+    created = parse_room(name)
+    if not isinstance(created, PublicRoom):
+        raise UsageError(f"{name} is not the name of a public room")
+    refuse_ambiguous_room(view, name, counts_invitations=False)
+    if not await view.history(created, limit=1, all_kinds=True):
+        promotion = ModeChange(mode="o", is_set=True, person=view.id)
+        await view.send(created, ModeChanges(changes=(promotion,)))
+    return created
+
+
+async def _create_private_room(caller: Caller, text: str) -> PrivateRoom:
+    view = caller.view
+    name = new_private_room_name(text)
+    for existing in view.private_rooms():
+        details = view.private_room(existing)
+        is_joined = details is not None and details.state is RoomState.JOINED
+        if is_joined and view.name_of(existing) == name:
+            raise RefusedError(
+                f"you already have a room named {name}; choose a different name"
+            )
+    return await view.create_private_room(name)
+
+
+async def recreate_room(
+    caller: Caller, request: schema.RecreateRoomRequest
+) -> schema.RoomDetails:
+    """Move some members of a private room to a new one."""
+    old_room = _private_room(caller, request.room)
+    members = [caller.resolve_person(member).id for member in request.members]
+    new_room = await caller.view.recreate_private_room(old_room, members)
+    return await _room_details(caller, new_room)
+
+
+async def leave_room(
+    caller: Caller, request: schema.LeaveRoomRequest
+) -> schema.RoomDetails:
+    """Leave a private room, or decline an invitation to it."""
+    left = _private_room(caller, request.room)
+    await caller.view.leave_private_room(left)
+    if caller.view.can_read(left):
+        return await _room_details(caller, left)
+    private = schema.PrivateRoomInfo(room=left.name, state=schema.MembershipState.LEFT)
+    return schema.RoomDetails(room=left.name, topic="", private=private)
+
+
+def _private_rooms(caller: Caller, request: schema.PrivateRoomsRequest) -> ItemStream:
+    view = caller.view
+    return Listing(
+        view.private_rooms,
+        partial(private_room_info, caller),
+        watch=view.watch_private_rooms if request.follow else None,
+        key=lambda changed: changed,
+    )
+
+
+def private_room_info(caller: Caller, private: PrivateRoom) -> schema.PrivateRoomInfo:
+    """Describe a private room that the caller is in, or has just been removed from."""
+    details = caller.view.private_room(private)
+    if details is None:
+        removed = schema.MembershipState.REMOVED
+        return schema.PrivateRoomInfo(room=private.name, state=removed)
+    describe = partial(_member_info, caller)
+    return schema.PrivateRoomInfo(
+        room=private.name,
+        state=schema.MembershipState(details.state.value),
+        invited_by=describe(details.invited_by),
+        members=tuple(map(describe, details.members)),
+        voided_invites=tuple(map(describe, details.not_invited)),
+        voided_removals=tuple(map(describe, details.not_removed)),
+    )
+
+
+def _private_room(caller: Caller, text: str) -> PrivateRoom:
+    private = caller.view.conversation(text)
+    if not isinstance(private, PrivateRoom):
+        raise UsageError(
+            f"{caller.view.name_of(private)} is not a private room; private room names"
+            " start with &"
+        )
+    return private
+
+
+async def _room_details(caller: Caller, described: Room) -> schema.RoomDetails:
+    view = caller.view
+    topic = await view.topic(described)
+    private = None
+    if isinstance(described, PrivateRoom):
+        private = private_room_info(caller, described)
+    return schema.RoomDetails(
+        room=described.name,
+        topic=topic,
+        is_archived=view.rules(described).is_archived,
+        private=private,
+    )
+
+
+def _member_info(caller: Caller, member: RoomMember) -> schema.RoomMemberInfo:
+    if member.is_founder:
+        rank = schema.Rank.FOUNDER
+    elif member.is_operator:
+        rank = schema.Rank.OPERATOR
+    else:
+        rank = schema.Rank.MEMBER
+    return schema.RoomMemberInfo(
+        id=member.person,
+        nick=caller.node.people.get(member.person).nick,
+        rank=rank,
+        joined=member.has_joined,
+    )
+
+
+# --- Rules ----------------------------------------------------------------------------
+
+
+async def mode(caller: Caller, request: schema.ModeRequest) -> schema.RoomModes:
+    """Apply any changes to a room's modes, and return the modes."""
+    view = caller.view_as(request.nick)
+    target = resolve_room(view, request.room)
+    if request.text is not None:
+        await view.send(target, view.parse_modes(target, request.text), request.token)
+
+    rules = view.rules(target)
+    people = caller.node.people
+
+    def nicks(ids: Iterable[PersonId]) -> tuple[str, ...]:
+        return tuple(sorted(people.get(person).nick for person in ids))
+
+    def masks(letter: str) -> tuple[str, ...]:
+        return tuple(mode_argument(item, people) for item in rules.masks(letter))
+
+    return schema.RoomModes(
+        room=target.name,
+        modes=f"+{rules.flags}",
+        key=rules.value("k") or "",
+        limit=rules.value("l") or "",
+        operators=nicks(rules.operators),
+        voices=nicks(rules.voiced),
+        banned=masks("b"),
+        excepted=masks("e"),
+        invited=masks("I"),
+    )
+
+
+async def kick(caller: Caller, request: schema.KickRequest) -> schema.Sent:
+    """Remove a person from a room."""
+    body = Kick(person=caller.resolve_person(request.user).id, reason=request.text)
+    return await _change_rules(caller, request, request.room, body)
+
+
+async def invite_to(caller: Caller, request: schema.InviteToRequest) -> schema.Sent:
+    """Invite a person to a room."""
+    person = caller.resolve_person(request.user)
+    body = Invitation(person=person.id, shares_history=request.history)
+    return await _change_rules(caller, request, request.room, body)
+
+
+async def archive(caller: Caller, request: schema.ArchiveRequest) -> schema.Sent:
+    """Archive or restore a room."""
+    body = Archive(is_archived=request.archived)
+    return await _change_rules(caller, request, request.room, body)
+
+
+async def _change_rules(
+    caller: Caller, request: schema.WriteRequest, room_name: str, body: RuleChange
+) -> schema.Sent:
+    view = caller.view_as(request.nick)
+    return sent(await view.send(resolve_room(view, room_name), body, request.token))
+
+
+HANDLERS: Handlers = {
+    schema.ConversationsRequest: _conversations,
+    schema.JoinRequest: join,
+    schema.PartRequest: part,
+    schema.ReadRequest: _read,
+    schema.MuteRequest: mute,
+    schema.UnmuteRequest: unmute,
+    schema.RoomsRequest: _rooms,
+    schema.RoomRequest: room,
+    schema.CreateRoomRequest: create_room,
+    schema.RecreateRoomRequest: recreate_room,
+    schema.LeaveRoomRequest: leave_room,
+    schema.PrivateRoomsRequest: _private_rooms,
+    schema.ModeRequest: mode,
+    schema.KickRequest: kick,
+    schema.InviteToRequest: invite_to,
+    schema.ArchiveRequest: archive,
+}

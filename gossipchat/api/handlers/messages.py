@@ -1,0 +1,231 @@
+"""Handle the requests that send and read messages."""
+
+from collections import deque
+from collections.abc import Callable
+
+from twisted.internet.defer import Deferred
+
+from gossipchat.api import schema
+from gossipchat.api.caller import (
+    Caller,
+    Handlers,
+    refuse_ambiguous_room,
+    resolve_conversation,
+)
+from gossipchat.api.rendering import MessageRenderer, sent
+from gossipchat.api.streams import (
+    ItemStream,
+    Listing,
+    MessagePage,
+    Tail,
+    call_all,
+    no_items,
+)
+from gossipchat.chat.bodies import HISTORY_KINDS, Emote, Notice, Say, Topic, Written
+from gossipchat.chat.conversation import Conversation
+from gossipchat.errors import UsageError
+from gossipchat.node.api import (
+    ChatMessage,
+    PersonView,
+    Receipt,
+    ReceiptChanged,
+    Unsubscribe,
+)
+from gossipchat.types import BoundedDict, EntryId
+
+DEFAULT_TAIL_LENGTH = 20
+
+MAX_TRACKED_RECEIPTS = 256
+"""Maximum number of a person's latest messages for which a stream reports receipts."""
+
+
+async def say(caller: Caller, request: schema.SayRequest) -> schema.Sent:
+    """Send a message."""
+    return await _send(caller, request, Say(text=request.text))
+
+
+async def me(caller: Caller, request: schema.MeRequest) -> schema.Sent:
+    """Send an action."""
+    return await _send(caller, request, Emote(text=request.text))
+
+
+async def _notice(caller: Caller, request: schema.NoticeRequest) -> schema.Sent:
+    return await _send(caller, request, Notice(text=request.text))
+
+
+async def topic(caller: Caller, request: schema.TopicRequest) -> schema.Sent:
+    """Set or remove a room's topic."""
+    return await _send(caller, request, Topic(text=request.text))
+
+
+async def _send(
+    caller: Caller, request: schema.TextRequest, body: Written | Topic
+) -> schema.Sent:
+    # The caller's private rooms make a bare name ambiguous even if a bot is sending.
+    view = caller.view_as(request.nick)
+    if request.nick is not None:
+        refuse_ambiguous_room(caller.view, request.room, counts_invitations=False)
+    conversation = resolve_conversation(view, request.room)
+    return sent(await view.send(conversation, body, request.token))
+
+
+async def edit(caller: Caller, request: schema.EditRequest) -> schema.Sent:
+    """Replace the text of a message."""
+    target = EntryId.parse(request.target)
+    view = caller.view_as(request.nick)
+    return sent(await view.edit(target, request.text, request.token))
+
+
+async def react(caller: Caller, request: schema.ReactRequest) -> schema.Sent:
+    """React to a message."""
+    target = EntryId.parse(request.target)
+    view = caller.view_as(request.nick)
+    return sent(await view.react(target, request.text, request.token))
+
+
+async def _unreact(caller: Caller, request: schema.UnreactRequest) -> schema.Sent:
+    target = EntryId.parse(request.target)
+    view = caller.view_as(request.nick)
+    return sent(await view.unreact(target, request.text, request.token))
+
+
+async def redact(caller: Caller, request: schema.RedactRequest) -> schema.Sent:
+    """Delete or hide a message."""
+    target = EntryId.parse(request.target)
+    return sent(await caller.view_as(request.nick).delete(target, request.token))
+
+
+def _tail(caller: Caller, request: schema.TailRequest) -> ItemStream:
+    view = caller.view
+    last = request.last
+    if last is None:
+        last = 0 if request.follow else DEFAULT_TAIL_LENGTH
+    return Tail(
+        view,
+        caller.totals,
+        _optional_conversation(caller, request.room),
+        since=request.since,
+        last=last,
+        follow=request.follow,
+        render=MessageRenderer(view, caller.node.people).render_with_update,
+    )
+
+
+def _history(caller: Caller, request: schema.HistoryRequest) -> ItemStream:
+    before = None if request.before is None else EntryId.parse(request.before)
+    after = None if request.after is None else EntryId.parse(request.after)
+    if (before is not None) + (after is not None) + request.oldest > 1:
+        raise UsageError("specify only one of before, after and oldest")
+    view = caller.view
+    conversation = caller.conversation(request.room)
+
+    def fetch() -> Deferred[list[ChatMessage]]:
+        if not request.oldest:
+            return view.history(conversation, before, request.limit, request.all, after)
+        return view.span(
+            conversation,
+            after=None,
+            before=None,
+            limit=request.limit,
+            oldest=True,
+            kinds=None if request.all else HISTORY_KINDS,
+        )
+
+    renderer = MessageRenderer(view, caller.node.people)
+    return MessagePage(view, caller.totals, fetch, renderer.render)
+
+
+def _search(caller: Caller, request: schema.SearchRequest) -> ItemStream:
+    view = caller.view
+    conversation = _optional_conversation(caller, request.room)
+    return MessagePage(
+        view,
+        caller.totals,
+        lambda: view.search(request.words, conversation, request.limit),
+        MessageRenderer(view, caller.node.people).render,
+    )
+
+
+async def _receipt(
+    caller: Caller, request: schema.ReceiptRequest
+) -> schema.ReceiptInfo:
+    target = EntryId.parse(request.target)
+    return _receipt_info(target, await caller.view.receipt(target))
+
+
+def _receipts(caller: Caller, request: schema.ReceiptsRequest) -> ItemStream:
+    return Listing(
+        no_items,
+        lambda change: _receipt_info(change.id, change.receipt),
+        watch=_OwnReceipts(caller.view).watch,
+        key=lambda change: change.id,
+        max_queued=MAX_TRACKED_RECEIPTS,
+    )
+
+
+HANDLERS: Handlers = {
+    schema.SayRequest: say,
+    schema.MeRequest: me,
+    schema.NoticeRequest: _notice,
+    schema.TopicRequest: topic,
+    schema.EditRequest: edit,
+    schema.ReactRequest: react,
+    schema.UnreactRequest: _unreact,
+    schema.RedactRequest: redact,
+    schema.TailRequest: _tail,
+    schema.HistoryRequest: _history,
+    schema.SearchRequest: _search,
+    schema.ReceiptRequest: _receipt,
+    schema.ReceiptsRequest: _receipts,
+}
+
+
+class _OwnReceipts:
+    """
+    Turn the receipts for this node's batches into receipts for one person's messages.
+
+    The node reports on the last entry of each batch, which can be someone else's direct
+    message. A receipt covers all earlier entries, so it is passed on under the ID of
+    the person's last message in the batch, and dropped if there is none.
+    """
+
+    def __init__(self, view: PersonView) -> None:
+        self._view = view
+        self._unreported: deque[EntryId] = deque(maxlen=MAX_TRACKED_RECEIPTS)
+        self._own_by_batch = BoundedDict[EntryId, EntryId](MAX_TRACKED_RECEIPTS)
+
+    def watch(self, watcher: Callable[[ReceiptChanged], None]) -> Unsubscribe:
+        def handle_receipt(change: ReceiptChanged) -> None:
+            own = self._own_message(change.id)
+            if own is not None:
+                watcher(ReceiptChanged(id=own, receipt=change.receipt))
+
+        return call_all(
+            self._view.watch_messages(self._handle_message),
+            self._view.watch_receipts(handle_receipt),
+        )
+
+    def _handle_message(self, message: ChatMessage) -> None:
+        if message.sender == self._view.id:
+            self._unreported.append(message.id)
+
+    def _own_message(self, batch_end: EntryId) -> EntryId | None:
+        while self._unreported and self._unreported[0] <= batch_end:
+            own = self._unreported.popleft()
+            if own.feed == batch_end.feed:
+                self._own_by_batch.put(batch_end, own)
+        return self._own_by_batch.get(batch_end)
+
+
+def _receipt_info(target: EntryId, receipt: Receipt) -> schema.ReceiptInfo:
+    return schema.ReceiptInfo(
+        id=str(target),
+        have=receipt.have,
+        of=receipt.of,
+        members=receipt.members,
+        room=receipt.room,
+    )
+
+
+def _optional_conversation(caller: Caller, text: str | None) -> Conversation | None:
+    return None if text is None else caller.conversation(text)

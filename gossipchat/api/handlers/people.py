@@ -1,0 +1,263 @@
+"""Handle the requests about people, accounts and sessions."""
+
+from collections.abc import Callable
+
+from msgspec.structs import replace
+
+from gossipchat.api import schema
+from gossipchat.api.caller import Caller, Handlers
+from gossipchat.api.irc_settings import describe_irc_settings
+from gossipchat.api.streams import ItemStream, Listing, call_all
+from gossipchat.api.times import iso_time
+from gossipchat.chat.conversation import DirectConversation
+from gossipchat.errors import RefusedError, UsageError
+from gossipchat.identity.person import Person, PersonChanged, PersonId
+from gossipchat.node.api import Presence, Unsubscribe
+
+_PersonUpdate = tuple[PersonId, str | None]
+"""A person who has changed, and the reason that they gave for leaving, if any."""
+
+
+def person_info(caller: Caller, person: Person) -> schema.PersonInfo:
+    """Describe a person to the caller."""
+    people = caller.node.people
+    reader = caller.person.id
+    devices = tuple(
+        schema.DeviceInfo(id=key.hex(), name=people.node_name(key))
+        for key in person.devices
+    )
+    info = schema.PersonInfo(
+        id=person.id,
+        nick=person.nick,
+        handle=person.handle,
+        name=person.name,
+        kind=person.kind,
+        conversation=DirectConversation.between(reader, person.id).id,
+        devices=devices,
+        is_self=person.id == reader,
+        is_muted=caller.view.is_person_muted(person.id),
+        is_removed=person.is_removed,
+        has_changed_key=person.has_changed_key,
+    )
+    presence = people.presence(person.id)
+    if presence is None:
+        return info
+    return replace(
+        info,
+        online=True,
+        reachable=presence.reachable,
+        node=presence.node,
+        rooms=presence.rooms,
+        away=presence.away,
+        since=iso_time(presence.since_ms),
+    )
+
+
+def _people(caller: Caller, request: schema.PeopleRequest) -> ItemStream:
+    everyone = [person.id for person in caller.node.people.all()]
+    return _list_people(caller, everyone, follow=request.follow, only_online=False)
+
+
+def _users(caller: Caller, request: schema.UsersRequest) -> ItemStream:
+    online = [presence.person for presence in caller.node.people.online()]
+    return _list_people(caller, online, follow=request.follow, only_online=True)
+
+
+def _list_people(
+    caller: Caller, initial: list[PersonId], *, follow: bool, only_online: bool
+) -> ItemStream:
+    people = caller.node.people
+
+    def render(update: _PersonUpdate) -> schema.PersonInfo:
+        person, reason = update
+        return replace(person_info(caller, people.get(person)), reason=reason)
+
+    def watch(queue: Callable[[_PersonUpdate], None]) -> Unsubscribe:
+        def handle_person(person: PersonId) -> None:
+            if not only_online or people.presence(person) is not None:
+                queue((person, None))
+
+        return call_all(
+            people.watch(Presence, lambda new: queue((new.person, new.reason))),
+            people.watch(PersonChanged, lambda new: handle_person(new.person.id)),
+            caller.view.watch_muted_people(handle_person),
+        )
+
+    updates: list[_PersonUpdate] = [(person, None) for person in initial]
+    return Listing(
+        lambda: updates,
+        render,
+        watch=watch if follow else None,
+        key=lambda update: update[0],
+    )
+
+
+async def _login(caller: Caller, request: schema.LoginRequest) -> schema.PersonInfo:
+    await caller.log_in(request.nick)
+    return person_info(caller, caller.person)
+
+
+def _logout(caller: Caller, request: schema.LogoutRequest) -> schema.Done:
+    caller.log_out(request.text)
+    return schema.Done()
+
+
+def nick(caller: Caller, request: schema.NickRequest) -> schema.PersonInfo:
+    """Change the caller's handle or display name."""
+    if request.nick is None and request.name is None:
+        raise UsageError("specify a nick, a name or both")
+    person = caller.node.people.rename(caller.person.id, request.nick, request.name)
+    return person_info(caller, person)
+
+
+def away(caller: Caller, request: schema.AwayRequest) -> schema.Done:
+    """Set or clear the away message of the caller's connection."""
+    if caller.online is None:
+        raise RefusedError("no user is logged in on this connection; log in first")
+    caller.online.away(request.text)
+    return schema.Done()
+
+
+def verify(caller: Caller, request: schema.VerifyRequest) -> schema.Verification:
+    """Return a person's fingerprint, after accepting their key if requested."""
+    people = caller.node.people
+    person = people.resolve_for_verification(request.user.removeprefix("@"))
+    if request.accept:
+        # The decision applies to everyone on this node.
+        caller.require(schema.Access.OWNER, "accept a changed key")
+        person = people.accept_key(person.id)
+    return schema.Verification(
+        person=person_info(caller, person),
+        fingerprint=people.fingerprint(person.id),
+        own_fingerprint=people.fingerprint(caller.person.id),
+    )
+
+
+# --- Accounts and sessions ------------------------------------------------------------
+
+
+def _accounts(caller: Caller, request: schema.AccountsRequest) -> ItemStream:
+    return Listing(
+        caller.node.accounts.all, lambda person: _account_info(caller, person)
+    )
+
+
+async def _add_account(
+    caller: Caller, request: schema.AddAccountRequest
+) -> schema.AccountInfo:
+    accounts = caller.node.accounts
+    person = await accounts.add(request.account, request.password, request.name)
+    return _account_info(caller, person)
+
+
+async def _remove_account(
+    caller: Caller, request: schema.RemoveAccountRequest
+) -> schema.Done:
+    await caller.node.accounts.remove(_account(caller, request.account))
+    return schema.Done()
+
+
+async def _set_password(
+    caller: Caller, request: schema.SetPasswordRequest
+) -> schema.Done:
+    person = _account(caller, request.account)
+    await caller.node.accounts.set_password(person, request.password)
+    return schema.Done()
+
+
+def list_sessions(
+    caller: Caller, request: schema.SessionsRequest
+) -> list[schema.SessionInfo]:
+    """Return the sessions of the caller or of the requested account."""
+    person = caller.node.people.get(_account(caller, request.account))
+    return [
+        schema.SessionInfo(
+            id=session.id,
+            person=person.id,
+            nick=person.nick,
+            kind=session.kind.value,
+            label=session.label,
+            created=iso_time(session.created_ms),
+            last_used=iso_time(session.last_used_ms),
+            is_connected=session.is_connected,
+            is_current=session.id == caller.session,
+        )
+        for session in caller.node.accounts.sessions(person.id)
+    ]
+
+
+def _sessions(caller: Caller, request: schema.SessionsRequest) -> ItemStream:
+    return Listing(lambda: list_sessions(caller, request), lambda session: session)
+
+
+async def revoke_session(
+    caller: Caller, request: schema.RevokeSessionRequest
+) -> schema.Done:
+    """Sign out a session. Only the owner can sign out other people."""
+    is_owner = caller.access >= schema.Access.OWNER
+    only_of = None if is_owner else caller.person.id
+    await caller.node.accounts.revoke(request.session, only_of)
+    return schema.Done()
+
+
+def _link(caller: Caller, request: schema.LinkRequest) -> schema.SignInLink:
+    person = _account(caller, request.account)
+    url = caller.node.web_url
+    if url is None:
+        raise RefusedError(
+            "the web UI is disabled; restart the node without --web none"
+        )
+    secret = caller.node.accounts.create_sign_in_link(person)
+    return schema.SignInLink(url=f"{url}#{secret}")
+
+
+async def irc_settings(
+    caller: Caller, request: schema.IrcSettingsRequest
+) -> schema.IrcSettingsInfo:
+    """Return the caller's IRC settings, with a new password if requested."""
+    # This raises if IRC is off, so that no useless password is created.
+    settings = describe_irc_settings(caller.node, caller.person)
+    if not request.new_password:
+        return settings
+    accounts = caller.node.accounts
+    password = await accounts.create_irc_password(caller.person.id, request.label)
+    return describe_irc_settings(caller.node, caller.person, password)
+
+
+HANDLERS: Handlers = {
+    schema.PeopleRequest: _people,
+    schema.UsersRequest: _users,
+    schema.LoginRequest: _login,
+    schema.LogoutRequest: _logout,
+    schema.NickRequest: nick,
+    schema.AwayRequest: away,
+    schema.VerifyRequest: verify,
+    schema.AccountsRequest: _accounts,
+    schema.AddAccountRequest: _add_account,
+    schema.RemoveAccountRequest: _remove_account,
+    schema.SetPasswordRequest: _set_password,
+    schema.SessionsRequest: _sessions,
+    schema.RevokeSessionRequest: revoke_session,
+    schema.LinkRequest: _link,
+    schema.IrcSettingsRequest: irc_settings,
+}
+
+
+def _account(caller: Caller, name: str | None) -> PersonId:
+    """Return the person whose credentials a request concerns, by default the caller."""
+    if name is None:
+        return caller.person.id
+    # A local handle is unambiguous here, even if someone on another node claims it.
+    person = caller.node.people.find_local(name) or caller.resolve_person(name)
+    if person.id != caller.person.id:
+        caller.require(schema.Access.OWNER, "manage another person's account")
+    return person.id
+
+
+def _account_info(caller: Caller, person: Person) -> schema.AccountInfo:
+    return schema.AccountInfo(
+        id=person.id,
+        nick=person.nick,
+        name=person.name,
+        has_password=caller.node.accounts.has_password(person.id),
+    )

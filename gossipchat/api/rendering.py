@@ -1,0 +1,119 @@
+"""Convert a chat message to the form in which one person's clients receive it."""
+
+from msgspec.structs import replace
+from twisted.internet.defer import Deferred
+
+from gossipchat.api import schema
+from gossipchat.api.times import iso_time
+from gossipchat.chat.bodies import RuleChange, Topic, Void
+from gossipchat.chat.spans import with_current_nicks
+from gossipchat.identity.person import PersonId
+from gossipchat.node.api import (
+    ChatMessage,
+    PeopleService,
+    PersonView,
+    describe_rule_change,
+)
+from gossipchat.types import EntryId
+
+MAX_TARGET_DEPTH = 2
+"""The longest chain of targets: from a deletion to a reaction to its message."""
+
+
+def sent(entry_id: EntryId) -> schema.Sent:
+    """Return a message's ID, both as a single string and as its three parts."""
+    return schema.Sent(
+        id=str(entry_id),
+        author=entry_id.author.hex(),
+        epoch=str(entry_id.epoch),
+        seq=entry_id.seq,
+    )
+
+
+class MessageRenderer:
+    """Render messages for one reader, with the names that are current at the time."""
+
+    def __init__(self, view: PersonView, people: PeopleService) -> None:
+        self._view = view
+        self._people = people
+
+    def render(self, message: ChatMessage) -> schema.Message:
+        """Render one message. This runs for every message and client."""
+        view = self._view
+        sender = self._people.get(message.sender)
+        spans = message.spans
+        if message.formatting is not None:
+            spans = with_current_nicks(spans, self._nick_of)
+        target = message.target
+        return schema.Message(
+            id=str(message.id),
+            n=message.n,
+            conversation=message.conversation.id,
+            room=view.name_of(message.conversation),
+            sender=sender.id,
+            nick=sender.nick,
+            name=sender.name,
+            kind=message.kind,
+            text=message.text,
+            spans=spans,
+            summary=self._summarize(message, sender.nick),
+            time=iso_time(message.wall_ms),
+            arrived=iso_time(message.arrived_ms),
+            sort_key=message.sort_key,
+            is_own=sender.id == view.id,
+            is_mention=view.is_mention(message),
+            is_muted=view.is_muted(message),
+            edited=message.edited,
+            redacted=message.redacted or isinstance(message.body, Void),
+            reactions=self._reactions(message),
+            target=None if target is None else str(target.id),
+            late=message.late,
+            gap=message.gap,
+            fork=message.fork,
+        )
+
+    def render_with_update(
+        self, message: ChatMessage
+    ) -> schema.Message | Deferred[schema.Message]:
+        """Render a message, along with the current state of any that it has changed."""
+        if message.target is None:
+            return self.render(message)
+        return Deferred.fromCoroutine(self._render_amendment(message))
+
+    async def _render_amendment(self, amendment: ChatMessage) -> schema.Message:
+        affected = await self._find_affected(amendment)
+        updated = None if affected is None else self.render(affected)
+        return replace(self.render(amendment), updated=updated)
+
+    async def _find_affected(self, amendment: ChatMessage) -> ChatMessage | None:
+        target = amendment.target
+        for _ in range(MAX_TARGET_DEPTH):
+            message = None if target is None else await self._view.message(target.id)
+            if message is None or message.target is None:
+                return message
+            target = message.target
+        return None
+
+    def _nick_of(self, person: PersonId) -> str:
+        return self._people.get(person).nick
+
+    def _reactions(self, message: ChatMessage) -> tuple[schema.ReactionInfo, ...]:
+        return tuple(
+            schema.ReactionInfo(
+                emoji=emoji,
+                people=people,
+                nicks=tuple(map(self._nick_of, people)),
+                is_own=self._view.id in people,
+            )
+            for emoji, people in message.reactions
+        )
+
+    def _summarize(self, message: ChatMessage, nick: str) -> str:
+        body = message.body
+        if isinstance(body, Topic):
+            if not body.text:
+                return f"{nick} removed the topic"
+            return f"{nick} changed the topic to: {body.text}"
+        if isinstance(body, RuleChange):
+            return f"{nick} {describe_rule_change(body, self._people)}"
+        return ""

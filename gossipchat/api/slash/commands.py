@@ -1,0 +1,442 @@
+"""
+The functions behind the slash commands.
+
+A command calls the handlers of ordinary requests, so it cannot see or do anything that
+its user could not request directly.
+"""
+
+from msgspec import Struct
+
+from gossipchat.api import schema
+from gossipchat.api.caller import NAME_PREFIXES, Caller, refuse_ambiguous_room
+from gossipchat.api.handlers import conversations, messages, people
+from gossipchat.api.schema import InputResult
+from gossipchat.api.slash import descriptions
+from gossipchat.chat.bodies import MessageKind
+from gossipchat.chat.conversation import DirectConversation, PrivateRoom, PublicRoom
+from gossipchat.errors import RefusedError, UsageError, short_repr
+from gossipchat.identity.person import PersonId
+
+EMPTY_ARGUMENT = '""'
+"""What the user types to pass an empty string to a command, as in a shell."""
+
+RECENT_MESSAGE_COUNT = 200
+"""Number of messages in which a command looks for someone's last message."""
+
+
+class CommandCall(Struct, frozen=True, kw_only=True):
+    """One use of a slash command."""
+
+    caller: Caller
+    room: str
+    """The conversation in which the command was typed."""
+    arguments: str
+    token: str | None
+    """The idempotency token for any message that the command sends."""
+
+    @property
+    def text(self) -> str:
+        """The arguments, with ``""`` standing for an empty string."""
+        return "" if self.arguments == EMPTY_ARGUMENT else self.arguments
+
+    def split(self) -> tuple[str, str]:
+        """Return the first argument and the remaining text."""
+        return _split_first_word(self.arguments)
+
+
+# --- Switching conversations ----------------------------------------------------------
+
+
+async def join(call: CommandCall) -> InputResult:
+    """Join a room, with its key if one follows the name, and switch to it."""
+    room, key = call.split()
+    refuse_ambiguous_room(call.caller.view, room, counts_invitations=True)
+    return await _enter(call.caller, schema.JoinRequest(room=room, key=key or None))
+
+
+async def go(call: CommandCall) -> InputResult:
+    """Switch to a conversation by number, by name or by the start of its name."""
+    if not call.arguments:
+        return InputResult(action=schema.ClientAction.CHOOSE)
+    if " " in call.arguments:
+        raise UsageError("usage: /go [NAME|NUMBER]")
+    room = await _find_conversation(call.caller, call.arguments)
+    return await _switch_to(call.caller, room)
+
+
+async def part(call: CommandCall) -> InputResult:
+    """Remove a conversation from the list."""
+    room = await _named_or_current(call)
+    await conversations.part(call.caller, schema.PartRequest(room=room))
+    return InputResult()
+
+
+async def private(call: CommandCall) -> InputResult:
+    """Create a private room and switch to it."""
+    request = schema.CreateRoomRequest(room=call.arguments, private=True)
+    created = await conversations.create_room(call.caller, request)
+    result = await _switch_to(call.caller, created.room)
+    lines = (*result.lines, "Add people with /invite NICK.")
+    return InputResult(switch_to=result.switch_to, lines=lines)
+
+
+async def recreate(call: CommandCall) -> InputResult:
+    """Replace the current private room with a new one, and switch to that."""
+    members = tuple(call.arguments.split())
+    request = schema.RecreateRoomRequest(room=call.room, members=members)
+    created = await conversations.recreate_room(call.caller, request)
+    return await _switch_to(call.caller, created.room)
+
+
+async def leave_private(call: CommandCall) -> InputResult:
+    """Give up membership of a private room, or decline an invitation to it."""
+    request = schema.LeaveRoomRequest(room=call.arguments)
+    room = await conversations.leave_room(call.caller, request)
+    return _show(f"You left {room.room}.")
+
+
+async def _switch_to(caller: Caller, room: str) -> InputResult:
+    return await _enter(caller, schema.JoinRequest(room=room, accept=False))
+
+
+async def _enter(caller: Caller, request: schema.JoinRequest) -> InputResult:
+    joined = await conversations.join(caller, request)
+    conversation = caller.conversation(joined.id)
+    lines: list[str] = []
+    if isinstance(conversation, PrivateRoom):
+        members = conversations.private_room_info(caller, conversation)
+        lines = descriptions.describe_private_room(members)
+    return InputResult(switch_to=joined, lines=tuple(lines))
+
+
+async def _named_or_current(call: CommandCall) -> str:
+    if not call.arguments:
+        return call.room
+    return await _find_conversation(call.caller, call.arguments)
+
+
+async def _find_conversation(caller: Caller, text: str) -> str:
+    """
+    Return the conversation that a name, its start or a position in the list means.
+
+    Raises:
+        RefusedError: The text matches no conversation, or several.
+    """
+    if text.startswith(NAME_PREFIXES):
+        return text
+    listed = await conversations.listed_conversations(caller)
+    joined = [item.id for item in listed if item.is_joined]
+    positions = {str(number): room for number, room in enumerate(joined, start=1)}
+    if text in positions:
+        return positions[text]
+
+    names = [item.name for item in listed]
+    if person := caller.node.people.find(text):
+        names.append(f"@{person.nick}")
+    wanted = text.casefold()
+    exact = {name for name in names if name[1:].casefold() == wanted}
+    matches = exact or {
+        name for name in names if name[1:].casefold().startswith(wanted)
+    }
+    if len(matches) > 1:
+        raise RefusedError(f"{text} could mean {' or '.join(sorted(matches))}")
+    if not matches:
+        raise RefusedError(
+            f"none of your conversations matches {short_repr(text)}; for another room,"
+            " type its name with # or &"
+        )
+    return matches.pop()
+
+
+# --- Messages -------------------------------------------------------------------------
+
+
+async def say(call: CommandCall) -> InputResult:
+    """Send text as it is."""
+    request = schema.SayRequest(room=call.room, text=call.arguments, token=call.token)
+    return InputResult(sent=await messages.say(call.caller, request))
+
+
+async def me(call: CommandCall) -> InputResult:
+    """Send an action, which is displayed as ``* anna waves``."""
+    request = schema.MeRequest(room=call.room, text=call.arguments, token=call.token)
+    return InputResult(sent=await messages.me(call.caller, request))
+
+
+def is_msg_a_switch(arguments: str) -> bool:
+    """Return whether the user of ``/msg`` expects their next message to follow it."""
+    nick, text = _split_first_word(arguments)
+    return not text or nick.startswith(("#", "&"))
+
+
+async def msg(call: CommandCall) -> InputResult:
+    """Send a direct message, or without any text, switch to the conversation."""
+    recipient, text = _split_recipient(call)
+    if not text:
+        return await _switch_to(call.caller, recipient.conversation)
+    sent = await _send_direct_message(call, recipient, text)
+    if recipient.reachable:
+        line = f"Sent to {recipient.nick}."
+    else:
+        line = f"{recipient.nick} is offline and will get your message later."
+    return InputResult(sent=sent, lines=(line,))
+
+
+async def query(call: CommandCall) -> InputResult:
+    """Switch to a direct conversation, and send any text that follows the nick."""
+    recipient, text = _split_recipient(call)
+    sent = await _send_direct_message(call, recipient, text) if text else None
+    result = await _switch_to(call.caller, recipient.conversation)
+    return InputResult(sent=sent, switch_to=result.switch_to)
+
+
+async def edit(call: CommandCall) -> InputResult:
+    """Replace the text of the user's last message."""
+    target = await _last_message(call, call.caller.person.id, verb="edit")
+    request = schema.EditRequest(target=target, text=call.arguments, token=call.token)
+    return InputResult(sent=await messages.edit(call.caller, request))
+
+
+async def delete(call: CommandCall) -> InputResult:
+    """Delete the user's last message."""
+    if call.arguments:
+        raise UsageError("/delete takes no arguments; it deletes your last message")
+    target = await _last_message(call, call.caller.person.id, verb="delete")
+    request = schema.RedactRequest(target=target, token=call.token)
+    return InputResult(sent=await messages.redact(call.caller, request))
+
+
+async def react(call: CommandCall) -> InputResult:
+    """React to the last message, or to the last message from a given person."""
+    emoji, nick = call.split()
+    sender = call.caller.resolve_person(nick).id if nick else None
+    target = await _last_message(call, sender, verb="react to")
+    request = schema.ReactRequest(target=target, text=emoji, token=call.token)
+    return InputResult(sent=await messages.react(call.caller, request))
+
+
+def _split_recipient(call: CommandCall) -> tuple[schema.PersonInfo, str]:
+    nick, text = call.split()
+    if nick.startswith(("#", "&")):
+        raise UsageError(f"{nick} is a room, not a person; use /join {nick}")
+    return people.person_info(call.caller, call.caller.resolve_person(nick)), text
+
+
+async def _send_direct_message(
+    call: CommandCall, recipient: schema.PersonInfo, text: str
+) -> schema.Sent:
+    request = schema.SayRequest(
+        room=recipient.conversation, text=text, token=call.token
+    )
+    return await messages.say(call.caller, request)
+
+
+async def _last_message(
+    call: CommandCall, sender: PersonId | None, *, verb: str
+) -> schema.MessageId:
+    """Return the newest message in the conversation, optionally of one sender."""
+    view = call.caller.view
+    recent = await view.span(
+        call.caller.conversation(call.room),
+        after=None,
+        before=None,
+        limit=RECENT_MESSAGE_COUNT,
+        oldest=False,
+        kinds=(MessageKind.SAY, MessageKind.EMOTE, MessageKind.NOTICE),
+    )
+    for message in reversed(recent):
+        if sender is None:
+            is_wanted = not view.is_muted(message)
+        else:
+            is_wanted = message.sender == sender
+        if is_wanted and not message.redacted:
+            return str(message.id)
+    raise RefusedError(f"there is no recent message to {verb}")
+
+
+# --- Rooms ----------------------------------------------------------------------------
+
+
+async def topic(call: CommandCall) -> InputResult:
+    """Set or clear the room's topic, or show it if there is no argument."""
+    if call.arguments:
+        request = schema.TopicRequest(room=call.room, text=call.text, token=call.token)
+        return InputResult(sent=await messages.topic(call.caller, request))
+    room = await conversations.room(call.caller, schema.RoomRequest(room=call.room))
+    return _show(f"Topic: {room.topic}" if room.topic else f"{room.room} has no topic.")
+
+
+async def rooms(call: CommandCall) -> InputResult:
+    """List the rooms, with the number of people in each and its topic."""
+    if call.arguments not in ("", "archived"):
+        raise UsageError("usage: /rooms [archived]")
+    wants_archived = bool(call.arguments)
+    found = await conversations.list_rooms(call.caller, archived=wants_archived)
+    selected = [room for room in found if room.is_archived == wants_archived]
+    return _show(*descriptions.describe_rooms(selected))
+
+
+async def mode(call: CommandCall) -> InputResult:
+    """Show the room's modes, after applying any changes."""
+    request = schema.ModeRequest(
+        room=call.room, text=call.arguments or None, token=call.token
+    )
+    modes = await conversations.mode(call.caller, request)
+    return _show(*descriptions.describe_modes(modes))
+
+
+async def invite(call: CommandCall) -> InputResult:
+    """Invite a person to the room, optionally sharing its history."""
+    user, option = call.split()
+    if option not in ("", "history"):
+        raise UsageError("usage: /invite NICK [history]")
+    request = schema.InviteToRequest(
+        room=call.room, user=user, history=bool(option), token=call.token
+    )
+    return InputResult(sent=await conversations.invite_to(call.caller, request))
+
+
+async def kick(call: CommandCall) -> InputResult:
+    """Remove a person from the room."""
+    user, reason = call.split()
+    request = schema.KickRequest(
+        room=call.room, user=user, text=reason, token=call.token
+    )
+    return InputResult(sent=await conversations.kick(call.caller, request))
+
+
+async def archive(call: CommandCall) -> InputResult:
+    """Archive a room."""
+    room = call.caller.room(call.arguments or call.room)
+    request = schema.ArchiveRequest(room=room.id, token=call.token)
+    sent = await conversations.archive(call.caller, request)
+    line = f"Archived {room.name}. To restore it, type /unarchive {room.name}"
+    return InputResult(sent=sent, lines=(line,))
+
+
+async def unarchive(call: CommandCall) -> InputResult:
+    """Restore an archived room."""
+    room = call.caller.room(call.arguments or call.room)
+    request = schema.ArchiveRequest(room=room.id, archived=False, token=call.token)
+    sent = await conversations.archive(call.caller, request)
+    return InputResult(sent=sent, lines=(f"Restored {room.name}.",))
+
+
+async def mute(call: CommandCall) -> InputResult:
+    """Mute a room or a person."""
+    request = schema.MuteRequest(room=await _named_or_current(call))
+    return _show_muted(await conversations.mute(call.caller, request))
+
+
+async def unmute(call: CommandCall) -> InputResult:
+    """Unmute a room or a person."""
+    request = schema.UnmuteRequest(room=await _named_or_current(call))
+    return _show_muted(await conversations.unmute(call.caller, request))
+
+
+async def ignore(call: CommandCall) -> InputResult:
+    """Mute a person, or only list what is muted, as irssi's command does."""
+    room = call.arguments or None
+    if room is not None and not room.startswith(NAME_PREFIXES):
+        room = f"@{room}"
+    return _show_muted(
+        await conversations.mute(call.caller, schema.MuteRequest(room=room))
+    )
+
+
+def _show_muted(result: schema.MuteList) -> InputResult:
+    if not result.muted:
+        return _show("No rooms or people are muted.")
+    return _show(f"Muted: {', '.join(result.muted)}")
+
+
+# --- People ---------------------------------------------------------------------------
+
+
+async def nick(call: CommandCall) -> InputResult:
+    """Change the user's handle."""
+    person = people.nick(call.caller, schema.NickRequest(nick=call.arguments))
+    return _show(f"You are now known as {person.nick}.")
+
+
+async def name(call: CommandCall) -> InputResult:
+    """Change or clear the user's display name."""
+    person = people.nick(call.caller, schema.NickRequest(name=call.text))
+    if not person.name:
+        return _show("You no longer have a display name.")
+    return _show(f"Your display name is now {person.name}.")
+
+
+async def away(call: CommandCall) -> InputResult:
+    """Mark the user as away, or as back if no reason is given."""
+    people.away(call.caller, schema.AwayRequest(text=call.arguments or None))
+    return _show("You are now away." if call.arguments else "You are no longer away.")
+
+
+async def who(call: CommandCall) -> InputResult:
+    """Describe a person, or list the people in a room."""
+    caller = call.caller
+    target = call.arguments or call.room
+    if call.arguments and not target.startswith(NAME_PREFIXES):
+        target = f"@{target}"
+    match caller.conversation(target):
+        case PublicRoom() as room:
+            present = caller.node.people.in_room(room.name)
+            nicks = [caller.node.people.get(item.person).nick for item in present]
+            return _show(descriptions.describe_presence(room.name, nicks))
+        case PrivateRoom() as room:
+            members = conversations.private_room_info(caller, room)
+            return _show(*descriptions.describe_private_room(members))
+        case DirectConversation() as direct:
+            person = caller.node.people.get(direct.other(caller.person.id))
+            info = people.person_info(caller, person)
+            return _show(*descriptions.describe_person(info))
+
+
+async def verify(call: CommandCall) -> InputResult:
+    """Show the safety numbers to compare, and optionally accept a changed key."""
+    user, option = call.split()
+    if option not in ("", "accept", "--accept"):
+        raise UsageError("usage: /verify NICK [accept]")
+    request = schema.VerifyRequest(user=user, accept=bool(option))
+    verification = people.verify(call.caller, request)
+    if option:
+        return _show(f"You accepted the key of {verification.person.nick}.")
+    return _show(*descriptions.describe_verification(verification))
+
+
+async def irc(call: CommandCall) -> InputResult:
+    """Show the settings for an IRC client, optionally with a new password."""
+    if call.arguments not in ("", "password"):
+        raise UsageError("usage: /irc [password]")
+    request = schema.IrcSettingsRequest(new_password=bool(call.arguments))
+    settings = await people.irc_settings(call.caller, request)
+    lines = settings.text.splitlines()
+    if not settings.password:
+        lines.append("To create a password for your IRC client, type /irc password")
+    return _show(*lines)
+
+
+async def sessions(call: CommandCall) -> InputResult:
+    """List the user's sessions, or sign one of them out."""
+    match call.arguments.split():
+        case []:
+            listed = people.list_sessions(call.caller, schema.SessionsRequest())
+            return _show(*descriptions.describe_sessions(listed))
+        case ["revoke", session]:
+            request = schema.RevokeSessionRequest(session=session)
+            await people.revoke_session(call.caller, request)
+            return _show(f"Signed out session {session}.")
+        case _:
+            raise UsageError("usage: /sessions [revoke ID]")
+
+
+def _show(*lines: str) -> InputResult:
+    return InputResult(lines=lines)
+
+
+def _split_first_word(text: str) -> tuple[str, str]:
+    """Split off a word. If the rest starts on a new line, it keeps its indentation."""
+    word = "".join(text.split(maxsplit=1)[:1])
+    rest = text.lstrip().removeprefix(word)
+    return word, rest.lstrip(" \t").lstrip("\r\n")

@@ -1,0 +1,127 @@
+"""The text that slash commands show."""
+
+from collections.abc import Sequence
+
+from gossipchat.api import schema
+
+MAX_LISTED = 200
+"""Maximum number of rooms or people that a command lists."""
+
+
+def describe_private_room(room: schema.PrivateRoomInfo) -> list[str]:
+    """Describe who can read a private room, and what the user should do next."""
+    if not room.members:
+        has_left = room.state is schema.MembershipState.LEFT
+        action = "left" if has_left else "were removed from"
+        return [f"You {action} {room.room} and can't read new messages there."]
+
+    lines = [f"Only these members, and whoever runs their nodes, can read {room.room}:"]
+    lines += [f"  {_describe_member(member)}" for member in room.members]
+    if room.state is schema.MembershipState.INVITED and room.invited_by is not None:
+        lines.append(
+            f"{room.invited_by.nick} invited you. Accept with /join {room.room} or"
+            f" decline with /leave-private {room.room}"
+        )
+    for action, command, members in (
+        ("invited", "/invite", room.voided_invites),
+        ("removed", "/kick", room.voided_removals),
+    ):
+        lines += [
+            f"{member.nick} was {action} by someone who no longer had permission. To"
+            f" redo this: {command} {member.nick}"
+            for member in members
+        ]
+    return lines
+
+
+def describe_rooms(rooms: Sequence[schema.RoomInfo]) -> list[str]:
+    """Describe each room in one line."""
+    lines = []
+    for room in rooms[:MAX_LISTED]:
+        is_private = room.kind is schema.ConversationKind.PRIVATE
+        people = f"{room.users} {'with access' if is_private else 'online'}"
+        topic = f": {room.topic}" if room.topic else ""
+        lines.append(f"{room.room} ({people}){topic}")
+    if len(rooms) > MAX_LISTED:
+        lines.append(f"… and {len(rooms) - MAX_LISTED} more")
+    return lines or ["There are no such rooms."]
+
+
+def describe_modes(modes: schema.RoomModes) -> list[str]:
+    """Describe a room's flags, followed by one line for each value or list."""
+    details = {
+        "key": modes.key,
+        "limit": modes.limit,
+        "operators": ", ".join(modes.operators),
+        "voices": ", ".join(modes.voices),
+        "banned": ", ".join(modes.banned),
+        "excepted": ", ".join(modes.excepted),
+        "invited": ", ".join(modes.invited),
+    }
+    lines = [f"  {label}: {text}" for label, text in details.items() if text]
+    return [f"{modes.room} {modes.modes}", *lines]
+
+
+def describe_presence(room: str, nicks: Sequence[str]) -> str:
+    """List the people who are online in a public room."""
+    if not nicks:
+        return f"Nobody is online in {room}."
+    listed = ", ".join(sorted(nicks, key=str.casefold)[:MAX_LISTED])
+    rest = f" and {len(nicks) - MAX_LISTED} more" if len(nicks) > MAX_LISTED else ""
+    return f"Online in {room}: {listed}{rest}"
+
+
+def describe_person(person: schema.PersonInfo) -> list[str]:
+    """Describe a person and their presence."""
+    label = f"{person.nick} ({person.name})" if person.name else person.nick
+    if not person.online:
+        lines = [f"{label} is offline."]
+    elif not person.reachable:
+        lines = [f"{label} is on {person.node}, which is unreachable."]
+    else:
+        lines = [f"{label} is online on {person.node}."]
+    if person.kind in (schema.PersonKind.BOT, schema.PersonKind.GUEST):
+        lines.append(f"  This is a {person.kind}.")
+    if person.away is not None:
+        lines.append(f"  Away: {person.away}")
+    if person.rooms:
+        lines.append(f"  Rooms: {' '.join(person.rooms)}")
+    if person.has_changed_key:
+        lines.append(f"  Their key has changed. Check it with /verify {person.nick}")
+    return lines
+
+
+def describe_verification(verification: schema.Verification) -> list[str]:
+    """Show two safety numbers, and explain what to do with them."""
+    person = verification.person
+    lines = [
+        f"Safety number of {person.nick}: {verification.fingerprint}",
+        f"Your safety number: {verification.own_fingerprint}",
+        f"Compare them with {person.handle} in person or on a call.",
+    ]
+    if person.has_changed_key:
+        lines.append(
+            f"This key is new. If the numbers match, type /verify {person.nick} accept"
+        )
+    return lines
+
+
+def describe_sessions(sessions: Sequence[schema.SessionInfo]) -> list[str]:
+    """Describe each session in one line."""
+    if not sessions:
+        return ["No browsers or IRC clients are signed in."]
+    lines = []
+    for session in sessions:
+        date = session.last_used.partition("T")[0]
+        use = "this session" if session.is_current else f"last used {date}"
+        lines.append(f"{session.id}  {session.label} ({use})")
+    return [*lines, "To sign one out, type /sessions revoke ID"]
+
+
+def _describe_member(member: schema.RoomMemberInfo) -> str:
+    details = [member.nick]
+    if member.rank is not schema.Rank.MEMBER:
+        details.append(member.rank)
+    if not member.joined:
+        details.append("invited")
+    return ", ".join(details)

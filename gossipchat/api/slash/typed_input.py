@@ -1,0 +1,226 @@
+"""
+Interpret what a person types: send text as a message, and run slash commands.
+
+Private text must never become public by accident. There are three ways in which it
+could, and input is refused in each case:
+
+1. The text is a mistyped or misplaced command, such as ``.msg bert secret``.
+2. An attempt to switch conversations has failed, and the user has not noticed.
+3. A switch is still in progress, for example because a room is being created.
+"""
+
+import re
+from contextlib import suppress
+
+from gossipchat.api import schema
+from gossipchat.api.caller import Caller, Handlers
+from gossipchat.api.handlers import messages
+from gossipchat.api.slash import lookalikes
+from gossipchat.api.slash.commands import CommandCall
+from gossipchat.api.slash.table import COMMANDS, COMMANDS_BY_NAME, SlashCommand
+from gossipchat.api.streams import ItemStream, Listing
+from gossipchat.errors import (
+    AmbiguousHandleError,
+    RefusedError,
+    UnknownPersonError,
+    UsageError,
+    short_repr,
+)
+from gossipchat.types import EntryId, NodeName, is_blank
+
+MAX_INPUT_CHARACTERS = 32_000
+"""Maximum length of the input. It leaves room for a command before the longest text."""
+
+MAX_CHECKED_LINES = 1000
+"""Maximum number of lines with a slash that are checked, which takes a few ms."""
+
+VI_QUIT_COMMANDS = (":q", ":quit")
+
+VERBATIM_HINT = "to send the text as it is, start it with /say"
+
+_COMMAND = re.compile(r"(/\w\S*)[^\S\n]*\n*(.*)", re.DOTALL)
+"""A command and its arguments. Other text that starts with a slash, such as a comment
+in pasted code, is a message."""
+
+_ESCAPED_COMMAND = re.compile(r"//\w")
+
+
+def _commands(caller: Caller, request: schema.CommandsRequest) -> ItemStream:
+    return Listing(lambda: COMMANDS, SlashCommand.describe)
+
+
+async def _input(caller: Caller, request: schema.InputRequest) -> schema.InputResult:
+    if len(request.text) > MAX_INPUT_CHARACTERS:
+        raise UsageError("the text is too long for one message; send it in parts")
+    text = request.text.rstrip()
+    if is_blank(text):
+        return schema.InputResult()
+    if request.editing is not None:
+        return await _save_edit(caller, request.editing, text, request.token)
+
+    visible = lookalikes.strip_invisible(text)
+    if visible in VI_QUIT_COMMANDS or visible.lower() == "/quit":
+        return schema.InputResult(action=schema.ClientAction.QUIT)
+    if caller.pending_switches:
+        raise RefusedError("you are still switching conversations; try again")
+    if command := _COMMAND.fullmatch(visible):
+        return await _run_command(
+            caller, request, name=command[1], arguments=command[2]
+        )
+    return await _send_text(caller, request, text)
+
+
+HANDLERS: Handlers = {schema.CommandsRequest: _commands, schema.InputRequest: _input}
+
+
+async def _send_text(
+    caller: Caller, request: schema.InputRequest, text: str
+) -> schema.InputResult:
+    visible = lookalikes.strip_invisible(text)
+    if _is_stray_command(caller, visible.partition("\n")[0]):
+        # The line may be a mistyped /join, so the next one is in doubt as well.
+        _doubt_conversation(caller, request.room)
+    _refuse_stray_commands(caller, text.split("\n"))
+    _confirm_conversation(caller, request.room)
+    if _ESCAPED_COMMAND.match(visible):
+        text = visible.removeprefix("/")
+    say = schema.SayRequest(room=request.room, text=text, token=request.token)
+    return schema.InputResult(sent=await messages.say(caller, say))
+
+
+async def _save_edit(
+    caller: Caller, target: schema.MessageId, text: str, token: str | None
+) -> schema.InputResult:
+    original = await caller.view.message(EntryId.parse(target))
+    # A message that already looked like a command must remain editable.
+    old_lines = set() if original is None else set(original.text.split("\n"))
+    new_lines = set(text.split("\n"))
+    added = _find_stray_commands(caller, list(new_lines - old_lines))
+    removed = _find_stray_commands(caller, list(old_lines - new_lines))
+    if len(added) > len(removed):
+        raise RefusedError("this looks like a command, but you are editing a message")
+    edit = schema.EditRequest(target=target, text=text, token=token)
+    return schema.InputResult(sent=await messages.edit(caller, edit))
+
+
+async def _run_command(
+    caller: Caller, request: schema.InputRequest, *, name: str, arguments: str
+) -> schema.InputResult:
+    command = COMMANDS_BY_NAME.get(name.lower())
+    if command is None:
+        raise _unknown_command(caller, request.room, name=name, arguments=arguments)
+    call = CommandCall(
+        caller=caller, room=request.room, arguments=arguments, token=request.token
+    )
+    may_switch = bool(arguments) and command.may_switch(arguments)
+    if may_switch:
+        # This is undone below if the command succeeds.
+        _doubt_conversation(caller, request.room)
+    _check_arguments(caller, command, arguments)
+    if command.publishes and arguments:
+        _confirm_conversation(caller, request.room)
+
+    caller.pending_switches += may_switch
+    try:
+        result = await command.run(call)
+    finally:
+        caller.pending_switches -= may_switch
+    if may_switch:
+        caller.doubted_conversation = None
+    return result
+
+
+def _unknown_command(
+    caller: Caller, room: str, *, name: str, arguments: str
+) -> UsageError:
+    is_path = "/" in name.removeprefix("/")
+    if arguments and not is_path:
+        _doubt_conversation(caller, room)  # It may be a mistyped /join.
+    hint = VERBATIM_HINT if is_path else "type /help for a list"
+    return UsageError(f"unknown command {short_repr(name)}; {hint}")
+
+
+def _check_arguments(caller: Caller, command: SlashCommand, arguments: str) -> None:
+    if command.requires_arguments and not arguments:
+        raise UsageError(f"usage: {command.name} {command.usage}")
+    if command.is_verbatim:
+        return
+    first_line, *other_lines = arguments.split("\n")
+    if other_lines and not command.is_multiline:
+        raise UsageError(
+            f"{command.name} does not accept several lines; {VERBATIM_HINT}"
+        )
+    if _has_embedded_direct_message(caller, f"{command.name} {first_line}"):
+        raise RefusedError(f"this contains a second command; {VERBATIM_HINT}")
+    _refuse_stray_commands(caller, ["", *other_lines])
+
+
+# --- Text in the wrong conversation ---------------------------------------------------
+
+
+def _doubt_conversation(caller: Caller, room: str) -> None:
+    """Remember that the user may believe that they have left a conversation."""
+    with suppress(UsageError):  # Nothing can be sent to an unknown conversation.
+        caller.doubted_conversation = caller.conversation(room)
+
+
+def _confirm_conversation(caller: Caller, room: str) -> None:
+    """Refuse the first message after a failed attempt to leave its conversation."""
+    doubted = caller.doubted_conversation
+    caller.doubted_conversation = None
+    if doubted is not None and doubted == caller.conversation(room):
+        raise RefusedError(
+            f"a command failed, and you are still in {caller.view.name_of(doubted)};"
+            " send the message again to post it here"
+        )
+
+
+# --- Text that was meant as a command -------------------------------------------------
+
+
+def _refuse_stray_commands(caller: Caller, lines: list[str]) -> None:
+    if numbers := _find_stray_commands(caller, lines):
+        subject = f"line {numbers[0]}" if len(lines) > 1 else "this"
+        raise RefusedError(f"{subject} looks like a command; {VERBATIM_HINT}")
+
+
+def _find_stray_commands(caller: Caller, lines: list[str]) -> list[int]:
+    """Return the numbers, from 1, of the lines that were probably meant as commands."""
+    candidates = [
+        (number, line)
+        for number, line in enumerate(lines, start=1)
+        if lookalikes.COMMAND_HINT.search(line)
+    ]
+    if len(candidates) > MAX_CHECKED_LINES:
+        raise RefusedError(
+            f"the text has too many lines to check for commands; {VERBATIM_HINT}"
+        )
+    return [number for number, line in candidates if _is_stray_command(caller, line)]
+
+
+def _is_stray_command(caller: Caller, line: str) -> bool:
+    match lookalikes.strip_invisible(line).casefold().split(maxsplit=2):
+        case ["msg", nick, _] if _is_person(caller, nick.removeprefix("@")):
+            return True  # The slash is missing.
+    if lookalikes.looks_like_command(line, COMMANDS_BY_NAME):
+        return True
+    if lookalikes.starts_with_command(line, lookalikes.DIRECT_MESSAGE_COMMANDS):
+        return True
+    return _has_embedded_direct_message(caller, line)
+
+
+def _has_embedded_direct_message(caller: Caller, line: str) -> bool:
+    return lookalikes.has_embedded_direct_message(
+        line, lambda name: _is_person(caller, name)
+    )
+
+
+def _is_person(caller: Caller, name: str) -> bool:
+    """Return whether a name might mean a person. People also type a node's name."""
+    try:
+        caller.node.people.resolve(name)
+    except AmbiguousHandleError:
+        return True
+    except UnknownPersonError:
+        return caller.node.member_named(NodeName(name)) is not None
+    return True
