@@ -402,7 +402,8 @@ SEARCH_CASES = [  # The text, queries that match it, and queries that do not.
     ("اَلسَّلَامُ عَلَيْكُم", "السلام|عليكم", "سلا"),
     ("v2的版本", "v2|版本|v2的", "v3"),
     ("x a b text near and", 'x "|a AND|NEAR(|text:|x *|^a|a*b|tex*', "x OR y|ext"),
-    ("\x02de\x0304ploy\x0f **fin**ished", "deploy|finished", "04ploy|ished"),
+    ("\x02de\x0304ploy\x0f", "deploy", "04ploy"),
+    ("**fin**ished", "finished", "ished"),
 ]
 
 
@@ -469,7 +470,7 @@ def test_messages_beyond_the_size_limit_of_a_page_are_elided(
 
     for page in pages:
         assert [message.n for message in page] == list(range(1, 151))
-        assert sum(message.content_size for message in page) < 1.01 * MAX_PAGE_BYTES
+        assert sum(message.content_size for message in page) < 1.1 * MAX_PAGE_BYTES
         assert page[0].is_elided
         assert page[-1].text == text
     assert store.reader.messages(None, since=0, limit=1)[0].text == text

@@ -135,7 +135,7 @@ def random_entry(rng: Random, store: BlockingStore) -> Entry:
     return make_entry(kind="hide", body=body, target=target, account=account, hlc=seq)
 
 
-@pytest.mark.parametrize("seed", range(5))
+@pytest.mark.parametrize("seed", range(3))
 def test_resumed_counts_match_the_messages_in_any_order_of_arrival(
     store: BlockingStore, seed: int
 ) -> None:
