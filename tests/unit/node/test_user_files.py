@@ -1,117 +1,125 @@
-"""Tests for read marks, muted conversations and accounts."""
+"""Tests for the files that hold each person's bookmarks and mutes."""
 
-from functools import partial
 from pathlib import Path
 
 import pytest
 from twisted.internet.task import Clock
 
-from gossipchat.errors import RefusedError, StoreError, UsageError
+from gossipchat.chat.conversation import DirectConversation, PublicRoom
+from gossipchat.errors import RefusedError, StoreError
+from gossipchat.identity.person import PersonId
 from gossipchat.node.user_files import (
-    MAX_ROOMS,
+    MAX_BOOKMARKS,
+    MAX_MUTED,
     SAVE_DELAY,
-    Accounts,
-    MutedConversations,
-    ReadMark,
-    ReadMarks,
+    Bookmark,
+    PreferenceFiles,
+    Preferences,
 )
-from tests.fakes import FakeNode
+from gossipchat.types import RoomName
+
+ANNA = PersonId("a" * 32)
+BERT = PersonId("b" * 32)
+LOBBY = PublicRoom(RoomName("#lobby"))
+DIRECT = DirectConversation.between(ANNA, BERT)
 
 
-def test_highest_read_mark_is_saved_after_a_delay_or_on_flush(
-    tmp_path: Path,
-) -> None:
-    """
-    A saved mark beyond the newest message belongs to an old database and is reset.
-    """
+def load(data_dir: Path, clock: Clock | None = None, last_n: int = 100) -> Preferences:
+    return PreferenceFiles(clock or Clock(), data_dir, last_n).of(ANNA, is_guest=False)
+
+
+def test_bookmarks_are_saved_after_a_delay_or_on_flush(tmp_path: Path) -> None:
     clock = Clock()
-    marks = ReadMarks(clock, tmp_path, newest=0)
+    preferences = load(tmp_path, clock)
+    bookmark = Bookmark(is_open=True, read_marker=49, read_until_ms=7)
 
-    assert [marks.mark_read("anna", "lobby", n) for n in (1, 49, 2)] == [1, 49, 49]
-    assert list(tmp_path.iterdir()) == []
+    preferences.set_bookmark(LOBBY, bookmark)
+    assert load(tmp_path).bookmarks == {}
     clock.advance(SAVE_DELAY)
-    assert ReadMarks(clock, tmp_path, newest=60).of("anna") == {"#lobby": 49}
+    assert load(tmp_path).bookmarks == {LOBBY: bookmark}
 
-    marks.mark_read("anna", "@Bob", 5)
-    marks.flush()
-    assert ReadMarks(clock, tmp_path, newest=10).of("anna") == {"#lobby": 0, "@bob": 5}
+    preferences.set_bookmark(DIRECT, bookmark)
+    preferences.flush()
+    assert load(tmp_path).bookmark(DIRECT) == bookmark
     assert clock.getDelayedCalls() == []
 
 
-def test_oldest_read_mark_is_evicted_when_the_limit_is_exceeded(tmp_path: Path) -> None:
-    """Watchers are still notified of every read mark, including the evicted one."""
-    marks = ReadMarks(Clock(), tmp_path, newest=0)
-    notified: list[ReadMark] = []
-    marks.watch(notified.append)
-    rooms = [f"#r{number}" for number in range(MAX_ROOMS + 1)]
+def test_markers_from_a_replaced_database_are_reset_for_good(tmp_path: Path) -> None:
+    """The reset must be saved, or the marker would return once the database grows."""
+    preferences = load(tmp_path)
+    preferences.set_bookmark(LOBBY, Bookmark(read_marker=49, closed_at=49))
+    preferences.flush()
+    clock = Clock()
 
-    for room in rooms:
-        marks.mark_read("anna", room, 1)
+    PreferenceFiles(clock, tmp_path, last_n=10)
+    clock.advance(0)
 
-    assert list(marks.of("anna")) == rooms[1:]
-    assert notified == [ReadMark(account="anna", room=room, n=1) for room in rooms]
-
-
-def test_invalid_read_mark_and_mute_files_are_treated_as_empty(tmp_path: Path) -> None:
-    contents = ["", "null", "[1]", '["a,b"]', '{"a":1}', '{"a":{"#b":""}}', "[" * 9999]
-    for content in contents:
-        (tmp_path / "read.json").write_text(content)
-        (tmp_path / "muted.json").write_text(content)
-
-        assert not ReadMarks(Clock(), tmp_path, newest=0).of("a")
-        assert not MutedConversations(tmp_path).names
+    assert load(tmp_path, last_n=100).bookmark(LOBBY) == Bookmark(closed_at=0)
 
 
-def test_muting_a_user_persists_and_matches_the_displayed_nick(tmp_path: Path) -> None:
-    MutedConversations(tmp_path).add("@Bob")
-    muted = MutedConversations(tmp_path)
-    message = FakeNode().receive_message("lobby", "bob", "hello")
-
-    assert muted.muted_by(message, display_nick="bob") == "@bob"
-    assert muted.muted_by(message, display_nick="bob~b0b0") is None
-
-    muted.remove("@bob")
-    assert MutedConversations(tmp_path).names == set()
-
-
-def test_account_verifies_its_password_without_storing_the_plaintext(
+def test_oldest_bookmark_that_is_not_open_is_evicted_at_the_limit(
     tmp_path: Path,
 ) -> None:
-    data_dir = tmp_path / "node"
-    Accounts(data_dir).add("Anna", "sesame")
-    accounts = Accounts(data_dir)
+    preferences = load(tmp_path)
+    preferences.set_bookmark(LOBBY, Bookmark(is_open=True))
+    rooms = [PublicRoom(RoomName(f"#r{number}")) for number in range(MAX_BOOKMARKS)]
 
-    account = accounts.check("anna", "sesame")
-    assert account is not None
-    assert account.name == "Anna"
-    assert accounts.check("anna", "wrong") is None
-    assert "sesame" not in (data_dir / "accounts.json").read_text()
+    for room in rooms:
+        preferences.set_bookmark(room, Bookmark(read_marker=1))
 
-    accounts.remove("anna")
-    assert accounts.check("anna", "sesame") is None
+    assert list(preferences.bookmarks) == [LOBBY, *rooms[1:]]
 
 
-def test_failed_mute_or_account_operation_changes_nothing(tmp_path: Path) -> None:
-    muted = MutedConversations(tmp_path / "missing")
-    accounts = Accounts(tmp_path / "node")
-    accounts.add("anna", "sesame")
-    corrupt_file = tmp_path / "accounts.json"
-    corrupt_file.write_text("{")
-    failures = [
-        (partial(muted.add, "@bob@node"), UsageError, "use @NICK"),
-        (partial(muted.remove, "lobby"), RefusedError, "#lobby is not muted"),
-        (partial(muted.add, "lobby"), StoreError, "cannot write"),
-        (partial(accounts.add, "ANNA", "other"), RefusedError, "already exists"),
-        (partial(accounts.add, "a b", "sesame"), UsageError, "space"),
-        (partial(accounts.add, "bert", ""), UsageError, "password must be"),
-        (partial(accounts.remove, "bert"), RefusedError, "no account"),
-        (partial(Accounts(tmp_path).add, "bert", "x"), StoreError, "accounts.json"),
-    ]
+@pytest.mark.parametrize(
+    "content", ["", "null", "[1]", '{"bookmarks": 1}', "[" * 9999], ids=range(5)
+)
+def test_invalid_file_is_treated_as_empty(tmp_path: Path, content: str) -> None:
+    load(tmp_path).set_muted(BERT, is_muted=True)
+    (tmp_path / "conversations" / f"{ANNA}.json").write_text(content)
 
-    for operation, error_type, message in failures:
-        with pytest.raises(error_type, match=message):
-            operation()
+    assert not load(tmp_path).muted_people
 
-    assert muted.names == set()
-    assert accounts.names == ["anna"]
-    assert corrupt_file.read_text() == "{"
+
+def test_mutes_are_saved_immediately(tmp_path: Path) -> None:
+    load(tmp_path).set_muted(BERT, is_muted=True)
+    load(tmp_path).set_muted(LOBBY, is_muted=True)
+    assert load(tmp_path).muted_people == {BERT}
+
+    load(tmp_path).set_muted(BERT, is_muted=False)
+
+    assert load(tmp_path).muted_people == set()
+    assert load(tmp_path).muted_conversations == {LOBBY}
+
+
+def test_mute_that_cannot_be_saved_changes_nothing(tmp_path: Path) -> None:
+    preferences = load(tmp_path)
+    (tmp_path / "conversations").rmdir()
+
+    with pytest.raises(StoreError, match="cannot write"):
+        preferences.set_muted(BERT, is_muted=True)
+
+    assert not preferences.muted_people
+
+
+def test_number_of_mutes_is_limited() -> None:
+    preferences = Preferences(Clock(), path=None, last_n=0)
+    for number in range(MAX_MUTED):
+        preferences.set_muted(PersonId(f"{number:032x}"), is_muted=True)
+
+    with pytest.raises(RefusedError, match="cannot mute more"):
+        preferences.set_muted(LOBBY, is_muted=True)
+
+
+def test_guests_and_removed_people_leave_no_file(tmp_path: Path) -> None:
+    clock = Clock()
+    files = PreferenceFiles(clock, tmp_path, last_n=9)
+    for person, is_guest in ((ANNA, False), (BERT, True)):
+        preferences = files.of(person, is_guest=is_guest)
+        preferences.set_muted(LOBBY, is_muted=True)
+        preferences.set_bookmark(LOBBY, Bookmark(read_marker=1))
+
+    files.delete(ANNA)
+    clock.advance(SAVE_DELAY)
+    files.flush()
+
+    assert list((tmp_path / "conversations").iterdir()) == []
