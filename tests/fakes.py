@@ -1,5 +1,5 @@
 """
-An in-memory node for testing frontends and clients without a cluster.
+A node for testing frontends and clients without a cluster.
 
     node = FakeNode()
     frontend = MyFrontend(node)
@@ -10,123 +10,166 @@ An in-memory node for testing frontends and clients without a cluster.
 from __future__ import annotations
 
 import atexit
+import os
+import shutil
+import weakref
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
-from functools import partial
+from functools import lru_cache, partial
+from hashlib import sha256
 from pathlib import Path
 from tempfile import TemporaryDirectory, mkdtemp
+from typing import Any, cast
 
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+from msgspec import msgpack
 from msgspec.structs import replace
 from twisted.internet.defer import Deferred, execute, fail, succeed
-from twisted.internet.task import Clock
+from twisted.python.failure import Failure
 
-from gossipchat.chat.events import ChatMessage, Receipt, ReceiptChanged, User
-from gossipchat.chat.messages import validate_nick
-from gossipchat.chat.rules import RoomRules
-from gossipchat.errors import GossipChatError, RefusedError, UsageError
+from gossipchat.chat.bodies import Emote, Notice, Say, SendableBody, Topic
+from gossipchat.chat.config import ChatConfig
+from gossipchat.chat.conversation import Conversation, parse_room
+from gossipchat.chat.entries import AuthorIntroduction, EntryKind, MessagePayload
+from gossipchat.chat.events import LATE_MS, SendRequest
+from gossipchat.chat.machine import Chat
+from gossipchat.chat.message import ChatMessage
+from gossipchat.chat.presence_types import SessionsChanged, SessionState
+from gossipchat.effects import MemberIdentified, Publish, Started
+from gossipchat.errors import GossipChatError, RefusedError
+from gossipchat.identity.person import PersonId, PersonKind
+from gossipchat.log.batch import Batch
+from gossipchat.log.entry import Entry
+from gossipchat.log.feed import Author
 from gossipchat.membership.events import Member, QueryResult, Status
-from gossipchat.memory import MemoryUsage
 from gossipchat.node.api import (
     ChatNode,
-    DirectConversation,
     KeysResult,
     NodeStatus,
-    PrivateRoom,
+    PersonView,
     QueryReply,
     Reachability,
-    Room,
-    RoomMember,
-    Unread,
     Unsubscribe,
     UserEvent,
-    UserId,
-    UserSession,
 )
-from gossipchat.node.async_utils import Watchers
-from gossipchat.node.chat_node import WATCHABLE_TYPES
+from gossipchat.node.driver import Driver
 from gossipchat.node.invites import InviteManager
 from gossipchat.node.log_events import LogOutput
 from gossipchat.node.settings import NO_DATA_DIR, NodeSettings
-from gossipchat.node.user_files import Accounts, MutedConversations, ReadMarks
+from gossipchat.node.status import ClockWarnings
 from gossipchat.routing.events import Route, RouteKind
 from gossipchat.tap import build_settings
-from gossipchat.types import (
-    Address,
-    AuthorKey,
-    EntryId,
-    NodeName,
-    conversation_name,
-    room_name,
-)
+from gossipchat.types import Address, AuthorKey, EntryId, NodeName, room_name
+from gossipchat.wire.datagrams import DatagramMessage, SendDatagram
 from gossipchat.wire.keyring import KeyRing, format_key
+from tests.inline_chat import (
+    ChatOnlyPeer,
+    CompleteLog,
+    InlineReactor,
+    InlineStore,
+    InlineTransport,
+)
 
 MAX_STORED = 10_000
-"""Number of messages and of events that a fake node retains."""
+"""Number of messages and of events that a fake node records for inspection."""
 
 MAX_EVENT_BYTES = 512
 EPOCH = 7
 RTT_SECONDS = 0.0125
-TEXT_KINDS = {"say", "emote", "notice", "topic", "private"}
 
-_TEMP_DIR = TemporaryDirectory()
+CHAT_CONFIG = ChatConfig(
+    say_rate=0, signing_interval=0, causal_wait=0, speaker_linger=0
+)
+"""Settings with which every message is sent and shown immediately."""
+
+BODY_TYPES: dict[str, type[Say | Emote | Notice | Topic]] = {
+    "say": Say,
+    "emote": Emote,
+    "notice": Notice,
+    "topic": Topic,
+}
+
+# Every message is synced to disk, which is much faster on a file system in memory.
+_TEMP_DIR = TemporaryDirectory(
+    dir="/dev/shm" if os.access("/dev/shm", os.W_OK) else None
+)
 atexit.register(_TEMP_DIR.cleanup)
 
 
+def identity_of(name: str) -> Ed25519PrivateKey:
+    """Derive a node's private key from its name."""
+    return Ed25519PrivateKey.from_private_bytes(sha256(name.encode()).digest())
+
+
+@lru_cache(maxsize=4096)
 def key_of(name: str) -> AuthorKey:
-    """Derive a fake identity key from the name of a remote node."""
-    return AuthorKey(name.encode()[:32].ljust(32, b"\0"))
+    """Derive a node's public key from its name."""
+    return AuthorKey(identity_of(name).public_key().public_bytes_raw())
+
+
+class FakeDriver(Driver):
+    """A driver that can be made to fail the next message."""
+
+    next_error: GossipChatError | None = None
+
+    def request(
+        self, request: Any, on_reply: Callable[[QueryReply], None] | None = None
+    ) -> Deferred[Any]:
+        error = self.next_error
+        if error is None or not isinstance(request, SendRequest):
+            return super().request(request, on_reply)
+        self.next_error = None
+        return fail(error)
 
 
 class FakeNode(ChatNode):
     """
-    A ``ChatNode`` that keeps its state in memory and responds synchronously.
+    A ``ChatNode`` without threads or a network, which responds synchronously.
 
-    It has no network, no room modes and no private rooms. Its clock is ``wall_ms``,
-    which changes only when a test sets it.
+    Chat, people, accounts and the store are real. Members, user events, queries and
+    keys are simulated. The wall time is ``wall_ms``, which changes only when a test
+    sets it. Timers, such as the one that updates conversation lists, run when a test
+    advances ``clock``.
+
+    Args:
+        name: The node's name, from which its key is derived.
+        nick: The handle of its owner.
+        reactor: A reactor to use instead of a clock that is advanced by hand.
+        config: The chat settings.
     """
 
     name = NodeName("")
+    driver: FakeDriver
 
-    def __init__(self, name: str = "alice", nick: str = "alice") -> None:
-        self.name = NodeName(name)
-        self.nick = nick
-        self.account = nick
-        self.key = AuthorKey(bytes(31) + b"\x01")
-        self.wall_ms = 1_700_000_000_000
-        self.has_chat = True
-        self.frontends: dict[str, str] = {"irc": "none", "web": "none"}
-        self.memory_sources: list[Callable[[], MemoryUsage]] = []
-        self.web_token = "secret-web-token"
-        self.log = LogOutput(None)
-
+    def __init__(
+        self,
+        name: str = "alice",
+        nick: str = "alice",
+        reactor: Any = None,
+        config: ChatConfig = CHAT_CONFIG,
+    ) -> None:
+        self.clock: Any = reactor or InlineReactor()
         data_dir = Path(mkdtemp(dir=_TEMP_DIR.name))
-        self.muted = MutedConversations(data_dir)
-        self.accounts = Accounts(data_dir)
-        self.read_marks = ReadMarks(Clock(), data_dir, 0)
-
-        self._seqs: dict[AuthorKey, int] = {}
-        self._next_n = 1
-        self._tokens: dict[str, EntryId] = {}
-        self._users: dict[tuple[str, str], User] = {}
+        super().__init__(NodeSettings(data_dir), self.clock, _ignore, _reraise)
+        self.name = NodeName(name)
+        self.key = key_of(name)
+        self.wall_ms = 1_700_000_000_000
+        self.log = LogOutput(None)
         self._members: dict[str, Member] = {name: self.member(name)}
-        self._watching = {kind: Watchers() for kind in WATCHABLE_TYPES}
-        self._event_watchers: Watchers[UserEvent] = Watchers()
-        self._member_watchers: Watchers[Member] = Watchers()
+        self._cluster: dict[str, FakeNode] = {name: self}
+        """This node and those that ``remote`` has connected to it. They share this."""
+        self._published: list[Batch] = []
+        self._remotes: dict[str, RemotePerson] = {}
 
         # Attributes that tests use to control the node.
-        self.next_error: GossipChatError | None = None
-        """If set, the next call to ``say`` fails with this error."""
         self.replies: list[QueryReply] = []
         """The replies that every query receives."""
         self.member_listings = 0
-        self.ambiguous_nicks: set[tuple[AuthorKey, str]] = set()
-        """The authors and nicks that are displayed as ``nick~abcd``."""
-        self.receipt_watchers = self._watching[ReceiptChanged]
-        """Notify these watchers to simulate a delivery receipt."""
         self.invites = self.make_invitations(NodeSettings(NO_DATA_DIR))
 
         # Attributes that tests inspect.
         self.stored_messages: deque[ChatMessage] = deque(maxlen=MAX_STORED)
+        """The messages as they were when they arrived, without later edits."""
         self.received_events: deque[UserEvent] = deque(maxlen=MAX_STORED)
         self.query_filters: deque[tuple[tuple[str, ...], dict[str, str]]] = deque(
             maxlen=99
@@ -136,6 +179,73 @@ class FakeNode(ChatNode):
         self.restarts = 0
         """The number of times that a real node would have restarted."""
         self.has_left = False
+
+        self._start_chat(nick, config)
+
+    def _start_chat(self, nick: str, config: ChatConfig) -> None:
+        self.store = InlineStore(self.settings.data / "messages.db")
+        weakref.finalize(self, _discard, self.store, self.settings.data)
+        stored = self.store.open(self.wall_ms, self.key)
+        author = Author(identity_of(self.name), EPOCH)
+        introduction = AuthorIntroduction(self.name)
+        self._log = CompleteLog()
+        chat = Chat(author, introduction, config, stored, os.urandom, log=self._log)
+        chat.people.name_owner(nick)
+        peer = ChatOnlyPeer(chat, self._log, lambda: self.wall_ms, self._transmit)
+        self.peer = cast(Any, peer)
+        self.transport = cast(Any, InlineTransport(self.clock))
+        self.driver = FakeDriver(
+            peer=self.peer,
+            transport=self.transport,
+            store=self.store,
+            keys=cast(Any, None),
+            on_event=self._handle_event,
+            on_crash=_reraise,
+        )
+        self._clock_warnings = ClockWarnings(
+            local_name=self.name,
+            name_of=peer.name_of,
+            feed=self.driver.feed,
+            on_warning=_ignore,
+        )
+        self._open_chat(stored)
+        self.driver.feed(Started())
+
+    def _handle_event(self, event: object) -> None:
+        if isinstance(event, ChatMessage):
+            self.stored_messages.append(event)
+        super()._handle_event(event)
+
+    def _transmit(self, effect: Publish | SendDatagram) -> None:
+        if isinstance(effect, Publish):
+            self._published.append(effect.batch)
+        for node in list(self._cluster.values()):
+            if isinstance(effect, SendDatagram):
+                if node.key == effect.to:
+                    node.driver.feed(DatagramMessage(self.key, effect.datagram))
+            elif node is not self:
+                node.receive_batch(effect.batch)
+
+    def _connect(self, newcomer: FakeNode) -> None:
+        """Introduce a node to the others, and exchange everything published so far."""
+        others = list(self._cluster.values())
+        self._cluster[newcomer.name] = newcomer
+        newcomer._cluster = self._cluster
+        for other in others:
+            for receiver, sender in ((other, newcomer), (newcomer, other)):
+                receiver._identify(self.member(sender.name))
+                for batch in list(sender._published):
+                    receiver.receive_batch(batch)
+
+    def _identify(self, member: Member) -> None:
+        identified = MemberIdentified(
+            name=member.name,
+            key=key_of(member.name),
+            address=member.address,
+            reachable=member.status in (Status.ALIVE, Status.SUSPECT),
+            left=member.status is Status.LEFT,
+        )
+        self.driver.feed(identified)
 
     # --- Helpers for tests ------------------------------------------------------------
 
@@ -158,19 +268,86 @@ class FakeNode(ChatNode):
         groups = [*self._watching.values(), self._member_watchers, self._event_watchers]
         return sum(map(len, groups))
 
+    @property
+    def owner(self) -> PersonView:
+        """The view of the person who runs the node."""
+        return self.view(self.people.owner)
+
+    @property
+    def next_error(self) -> GossipChatError | None:
+        """If set, the next message that is sent fails with this error."""
+        return self.driver.next_error
+
+    @next_error.setter
+    def next_error(self, error: GossipChatError | None) -> None:
+        self.driver.next_error = error
+
+    def remote(self, nick: str, node: str | None = None) -> RemotePerson:
+        """
+        Return a person on another node, creating the person and the node on first use.
+
+        The first person on a node is its owner, and later ones have accounts there. By
+        default the node is named after the person. It is not added to ``members``.
+        """
+        if node is None and nick in self._remotes:
+            return self._remotes[nick]
+        node_name = node or nick
+        if node_name == self.name:
+            raise ValueError(f"{node_name} is the name of the local node")
+        if node_name not in self._cluster:
+            self._connect(FakeNode(node_name, nick))
+        home = self._cluster[node_name]
+        person = home.peer.chat.people.find_local(nick)
+        if person is None:
+            person = home.people.create(PersonKind.ACCOUNT, nick)
+        remote = RemotePerson(person.id, home, observer=self)
+        self._remotes.setdefault(nick, remote)
+        return remote
+
+    def add_user(
+        self, nick: str, node: str, *rooms: str, away: str | None = None
+    ) -> RemotePerson:
+        """Put a person on another node online, in exactly the given rooms."""
+        person = self.remote(nick, node)
+        person.set_presence(*rooms, away=away)
+        return person
+
     def receive_message(
-        self, room: str, nick: str, text: str, kind: str = "say", late: bool = False
+        self, room: str, nick: str, text: str, kind: str = "say"
     ) -> ChatMessage:
-        """Simulate a message from a remote user, whose node is named after the nick."""
-        return self._store(key_of(nick), room, nick, text, kind, late=late)
+        """Receive a message from another node. To ``@`` and any nick, it is direct."""
+        sender = self.remote(nick)
+        conversation: Conversation
+        if room.startswith("@"):
+            local = self.peer.chat.people.find_local(room[1:]) or self.owner.person
+            conversation = self.view(local.id).direct(sender.id)
+        else:
+            conversation = parse_room(room)
+        return sender.send(conversation, BODY_TYPES[kind](text=text))
 
     def receive_late_message(
         self, room: str, nick: str, text: str, after: ChatMessage
     ) -> ChatMessage:
-        """Simulate a delayed message that sorts immediately after an older one."""
-        return self._store(
-            key_of(nick), room, nick, text, "say", late=True, hlc=after.hlc
+        """Receive a delayed message that sorts just after an older one."""
+        home = self.remote(nick).node
+        payload = MessagePayload(body=Say(text=text), room=room_name(room))
+        entry = Entry(
+            hlc=after.hlc,
+            wall_ms=self.wall_ms - 2 * LATE_MS,
+            after=(),
+            kind=EntryKind.MESSAGE,
+            body=msgpack.encode(payload),
         )
+        # Equal timestamps are ordered by author and then by epoch.
+        if home.key < after.id.author:
+            entry = replace(entry, hlc=after.hlc + 1)
+        epoch = EPOCH + 1 + len(self._log.feeds_by(home.key))
+        self.receive_batch(Author(identity_of(home.name), epoch).compose([entry]))
+        return self.stored_messages[-1]
+
+    def receive_batch(self, batch: Batch) -> None:
+        """Receive a batch that another node has signed."""
+        self.driver.feed(self._log.add(batch))
 
     def receive_event(self, name: str, payload: bytes = b"") -> UserEvent:
         """Simulate a user event from another member."""
@@ -188,30 +365,8 @@ class FakeNode(ChatNode):
         """Add or replace a member, and notify the watchers."""
         self._members[member.name] = member
         self._member_watchers.notify(member)
-
-    def add_user(
-        self, nick: str, node: str, *rooms: str, away: str | None = None
-    ) -> User:
-        """Add or replace a user who is logged in on a remote node."""
-        room_names = tuple(room_name(room) for room in rooms)
-        user = User(
-            account=nick,
-            nick=nick,
-            rooms=room_names,
-            away=away,
-            author=key_of(node),
-            node=NodeName(node),
-        )
-        return self.update_user(user)
-
-    def update_user(self, user: User) -> User:
-        """Store a user, or remove one who is offline, and notify the watchers."""
-        if user.here:
-            self._users[user.node, user.account] = user
-        else:
-            self._users.pop((user.node, user.account), None)
-        self._watching[User].notify(user)
-        return user
+        if member.name in self._cluster and member.name != self.name:
+            self._identify(member)
 
     def make_invitations(
         self, settings: NodeSettings, keyring: KeyRing | None = None
@@ -228,264 +383,6 @@ class FakeNode(ChatNode):
             members=self.members,
             restart=restart,
         )
-
-    # --- Sending messages -------------------------------------------------------------
-
-    def say(
-        self,
-        room: str,
-        text: str,
-        kind: str,
-        nick: str | None,
-        token: str | None,
-        tags: str = "",
-    ) -> Deferred[EntryId]:
-        return execute(self._store_local_message, room, text, kind, nick, token)
-
-    def refer(
-        self,
-        target: EntryId,
-        kind: str,
-        text: str,
-        nick: str | None,
-        token: str | None,
-        tags: str = "",
-    ) -> Deferred[EntryId]:
-        """Edit, redact or react to a message, without checking who wrote it."""
-        ids = [message.id for message in self.stored_messages]
-        if target not in ids:
-            return fail(RefusedError(f"unknown message {target}"))
-        index = ids.index(target)
-        message = self.stored_messages[index]
-        if kind == "edit":
-            self.stored_messages[index] = replace(message, edited=text)
-        elif kind == "redact":
-            self.stored_messages[index] = replace(message, text="", redacted=True)
-        return self.say(str(message.room), text or " ", kind, nick, token)
-
-    def receipt(self, target: EntryId) -> Deferred[Receipt]:
-        """Report that this node has the message and is the only member."""
-        return succeed(Receipt(have=(NodeName(self.name),), of=1, members=1))
-
-    def _store_local_message(
-        self, room: str, text: str, kind: str, nick: str | None, token: str | None
-    ) -> EntryId:
-        error = self.next_error
-        self.next_error = None
-        if error is not None:
-            raise error
-        if token in self._tokens:
-            return self._tokens[token]
-        if not text and kind != "topic":
-            raise UsageError("the message is empty")
-        if room.startswith("@") and kind == "say":
-            kind = "private"
-        message = self._store(self.key, room, nick or self.nick, text, kind, late=False)
-        if token is not None:
-            self._tokens[token] = message.id
-        return message.id
-
-    def _store(
-        self,
-        author: AuthorKey,
-        room: str,
-        nick: str,
-        text: str,
-        kind: str,
-        *,
-        late: bool,
-        hlc: int | None = None,
-    ) -> ChatMessage:
-        seq = self._seqs.get(author, 0) + 1
-        message = ChatMessage(
-            n=self._next_n,
-            id=EntryId(author, EPOCH, seq),
-            room=conversation_name(room),
-            nick=nick,
-            kind=kind,
-            text=text,
-            wall_ms=self.wall_ms,
-            arrived_ms=self.wall_ms,
-            late=late,
-            hlc=self._next_n if hlc is None else hlc,
-            peer=author if room[0] == "@" and author != self.key else None,
-        )
-        self._seqs[author] = seq
-        self._next_n += 1
-        self.stored_messages.append(message)
-        self._watching[ChatMessage].notify(message)
-        return message
-
-    # --- Reading messages -------------------------------------------------------------
-
-    def message(self, target: EntryId) -> Deferred[ChatMessage | None]:
-        matches = (message for message in self.stored_messages if message.id == target)
-        return succeed(next(matches, None))
-
-    def messages(
-        self, room: str | None, since: int | None, limit: int
-    ) -> Deferred[list[ChatMessage]]:
-        messages = self._messages_in(room)
-        if since is None:
-            return succeed(messages[-limit:])
-        return succeed([message for message in messages if message.n > since][:limit])
-
-    def history(
-        self,
-        room: str,
-        before: EntryId | None,
-        limit: int,
-        all_kinds: bool,
-        after: EntryId | None = None,
-    ) -> Deferred[list[ChatMessage]]:
-        """Return a page of messages. Unlike a real node, this uses arrival order."""
-        messages = [
-            message
-            for message in self._messages_in(room)
-            if all_kinds or message.kind in TEXT_KINDS
-        ]
-        ids = [message.id for message in messages]
-        if after in ids:
-            return succeed(messages[ids.index(after) + 1 :][:limit])
-        end = ids.index(before) if before in ids else len(ids)
-        return succeed(messages[:end][-limit:])
-
-    def span(
-        self,
-        conversation: str | DirectConversation,
-        after: EntryId | int | None,
-        before: EntryId | int | None,
-        limit: int,
-        oldest: bool,
-        kinds: Sequence[str],
-    ) -> Deferred[list[ChatMessage]]:
-        """Return the oldest or latest messages, ignoring ``after`` and ``before``."""
-        messages = [
-            message
-            for message in self.stored_messages
-            if message.room == conversation and message.kind in kinds
-        ]
-        return succeed(messages[:limit] if oldest else messages[-limit:])
-
-    def search(
-        self, words: str, room: str | None, limit: int
-    ) -> Deferred[list[ChatMessage]]:
-        """Search for the words as case-sensitive substrings."""
-        matches = [
-            message
-            for message in self._messages_in(room)
-            if message.kind in TEXT_KINDS
-            and all(word in (message.edited or message.text) for word in words.split())
-        ]
-        return succeed(matches[-limit:])
-
-    def belongs(self, message: ChatMessage, room: str) -> bool:
-        return message.room == conversation_name(room)
-
-    def direct_conversations(
-        self, nick: str
-    ) -> Deferred[list[tuple[DirectConversation, int]]]:
-        return succeed([])
-
-    def unread(self, account: str, nick: str) -> Deferred[list[Unread]]:
-        marks = self.read_marks.of(account)
-        newest_by_room = {
-            message.room: message.n
-            for message in self.stored_messages
-            if message.room is not None
-        }
-        result = []
-        for room, newest in sorted(newest_by_room.items()):
-            mark = marks.get(room, 0)
-            count = sum(
-                message.n > mark
-                and (message.id.author, message.nick) != (self.key, nick)
-                for message in self._messages_in(room)
-            )
-            result.append(Unread(room=room, mark=mark, count=count, newest=newest))
-        return succeed(result)
-
-    def _messages_in(self, room: str | None) -> list[ChatMessage]:
-        name = None if room is None else conversation_name(room)
-        return [
-            message for message in self.stored_messages if name in (None, message.room)
-        ]
-
-    # --- Rooms ------------------------------------------------------------------------
-
-    def rooms(self) -> Deferred[list[Room]]:
-        """List the rooms that have messages, counting each sender as a user."""
-        names = {message.room for message in self.stored_messages if message.room}
-        rooms = []
-        for name in sorted(names):
-            messages = self._messages_in(name)
-            topics = [message.text for message in messages if message.kind == "topic"]
-            room = Room(
-                name=name,
-                users=len({message.nick for message in messages}),
-                topic=topics[-1] if topics else "",
-                last_ms=messages[-1].wall_ms,
-            )
-            rooms.append(room)
-        return succeed(rooms)
-
-    def topic(self, room: str) -> Deferred[str]:
-        def find_topic(rooms: list[Room]) -> str:
-            return next((known.topic for known in rooms if known.name == room), "")
-
-        return self.rooms().addCallback(find_topic)
-
-    def rules(self, room: str) -> RoomRules:
-        return RoomRules()
-
-    def invitations(self, user: UserId) -> list[str]:
-        return []
-
-    def create_private_room(self, name: str, nick: str | None) -> Deferred[str]:
-        return fail(RefusedError("the fake node does not support private rooms"))
-
-    def private_rooms(self, account: str | None) -> list[str]:
-        return []
-
-    def private_room(self, name: str, account: str) -> PrivateRoom | None:
-        return None
-
-    def room_member(self, name: str, account: str, who: str) -> RoomMember:
-        raise RefusedError(f"you are not a member of {name}")
-
-    def may_read(self, name: str | None, account: str) -> bool:
-        return not (name or "").startswith("&")
-
-    # --- Users ------------------------------------------------------------------------
-
-    def login(
-        self, nick: str | None, account: str | None, real: str = "", bot: bool = False
-    ) -> FakeSession:
-        """Log a user in. Unlike on a real node, a user's sessions are not merged."""
-        nick = nick or self.nick
-        user = User(
-            account=account or nick,
-            nick=nick,
-            real=real,
-            bot=bot,
-            author=self.key,
-            node=self.name,
-        )
-        return FakeSession(self, user)
-
-    def rename(self, nick: str) -> None:
-        """Change the node's nick, without renaming any sessions."""
-        self.nick = validate_nick(nick)
-
-    def users(self) -> list[User]:
-        return [self._users[key] for key in sorted(self._users)]
-
-    def display_nick(self, author: AuthorKey, nick: str) -> str:
-        is_ambiguous = (author, nick) in self.ambiguous_nicks
-        return f"{nick}~{author.hex()[:4]}" if is_ambiguous else nick
-
-    def exact_conversation(self, author: AuthorKey, nick: str) -> None:
-        return None
 
     # --- Members ----------------------------------------------------------------------
 
@@ -600,7 +497,7 @@ class FakeNode(ChatNode):
             members={status: len(self._names_with(status)) for status in Status},
             unreachable=self._names_with(Status.DEAD),
             linked=tuple(name for name in alive if name != self.name),
-            entries=self._next_n - 1,
+            entries=self.stored_messages[-1].n if self.stored_messages else 0,
             behind={},
             store_ok=True,
             store_bytes=4096,
@@ -632,47 +529,71 @@ class FakeNode(ChatNode):
         return succeed(None)
 
 
-class FakeSession(UserSession):
-    """A login session that applies each change directly to a ``FakeNode``."""
+class RemotePerson:
+    """
+    A person on another node. Everything that they do reaches the first node at once.
 
-    nick = ""
-    _node: FakeNode
+    Attributes:
+        id: The person's ID.
+        node: The node that the person uses.
+    """
 
-    def __init__(self, node: FakeNode, user: User) -> None:
-        self._node = node
-        self._user = user
-        self.nick = user.nick
-        self.account = user.account
-        self._apply(since_ms=node.wall_ms)
+    def __init__(self, id: PersonId, node: FakeNode, observer: FakeNode) -> None:
+        self.id = id
+        self.node = node
+        self._observer = observer
 
-    def rename(self, nick: str) -> None:
-        self.nick = nick
-        self._apply(nick=nick)
+    @property
+    def view(self) -> PersonView:
+        """The person's view, for editing, deleting and using private rooms."""
+        self.node.wall_ms = self._observer.wall_ms
+        return self.node.view(self.id)
 
-    def describe(
-        self, real: str | None, bot: bool | None, modes: str | None = None
+    def send(
+        self, conversation: Conversation, body: SendableBody, tags: str = ""
+    ) -> ChatMessage:
+        """Send any body, and return the message as the first node has received it."""
+        self.node.wall_ms = self._observer.wall_ms
+        request = SendRequest(object(), self.id, conversation, body, tags=tags)
+        results: list[EntryId | Failure] = []
+        self.node.driver.request(request).addBoth(results.append)
+        (result,) = results
+        if isinstance(result, Failure):
+            result.raiseException()
+        received = reversed(self._observer.stored_messages)
+        # The first node does not get a message that it cannot decrypt.
+        sent = self.node.stored_messages[-1]
+        return next((message for message in received if message.id == result), sent)
+
+    def rename(self, handle: str) -> None:
+        self.node.people.rename(self.id, handle=handle)
+
+    def set_presence(
+        self, *rooms: str, away: str | None = None, reason: str | None = None
     ) -> None:
-        """Update the profile. User modes are ignored."""
-        self._apply(
-            real=self._user.real if real is None else real,
-            bot=self._user.bot if bot is None else bot,
-        )
+        """Be online in exactly the given rooms."""
+        session = SessionState(rooms=tuple(map(room_name, rooms)), away=away)
+        self._set_sessions([session], reason)
 
-    def join(self, room: str, key: str | None = None) -> None:
-        if not room.startswith("&"):
-            self._apply(rooms=tuple(sorted({*self._user.rooms, room_name(room)})))
+    def go_offline(self, reason: str | None = None) -> None:
+        self._set_sessions([], reason)
 
-    def part(self, room: str, reason: str | None = None) -> None:
-        remaining = set(self._user.rooms) - {room_name(room)}
-        self._apply(reason, rooms=tuple(sorted(remaining)))
+    def _set_sessions(self, sessions: list[SessionState], reason: str | None) -> None:
+        self.node.wall_ms = self._observer.wall_ms
+        changed = SessionsChanged(person=self.id, sessions=sessions, reason=reason)
+        self.node.driver.feed(changed)
+        self.node.clock.advance(1)  # Presence is published at a limited rate.
 
-    def away(self, reason: str | None) -> None:
-        self._apply(away=reason)
 
-    def end(self, reason: str | None = None) -> None:
-        if self._user.here:
-            self._apply(reason, here=False)
+def _ignore(event: object) -> None:
+    pass
 
-    def _apply(self, reason: str | None = None, **changes: object) -> None:
-        self._user = replace(self._user, reason=reason, **changes)
-        self._node.update_user(self._user)
+
+def _reraise() -> None:
+    """Let the test see the exception with which the node has crashed."""
+    Failure().raiseException()
+
+
+def _discard(store: InlineStore, data_dir: Path) -> None:
+    store.close()
+    shutil.rmtree(data_dir, ignore_errors=True)

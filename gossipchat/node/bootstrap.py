@@ -7,7 +7,7 @@ import socket
 from random import Random
 
 from gossipchat import __version__
-from gossipchat.chat.messages import AuthorIntroduction
+from gossipchat.chat.entries import AuthorIntroduction
 from gossipchat.identity.handles import validate_handle
 from gossipchat.identity.people import People
 from gossipchat.log.feed import Author

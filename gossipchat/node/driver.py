@@ -206,7 +206,7 @@ class Driver:
         sends = {
             request_id
             for request_id, pending in self._pending.items()
-            if type(pending.request) is chat.SayRequest
+            if isinstance(pending.request, chat.WriteRequest)
         }
         while not sends.isdisjoint(self._pending):
             if self._reactor.seconds() >= deadline:

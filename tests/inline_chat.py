@@ -1,0 +1,151 @@
+"""
+Stand-ins that let the real chat state machine and store run without threads or sockets.
+
+``tests.fakes.FakeNode`` is assembled from these.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from queue import SimpleQueue
+from typing import Any
+
+from twisted.internet.defer import Deferred, execute
+from twisted.internet.task import Clock
+
+from gossipchat.chat.events import Effect, Event
+from gossipchat.chat.machine import Chat
+from gossipchat.effects import BatchesArrived, Moment, Publish, RegisterChanged
+from gossipchat.errors import UsageError
+from gossipchat.log.batch import Batch
+from gossipchat.log.feed import REGISTERS, Feed, Segment
+from gossipchat.store.store import Store
+from gossipchat.types import AuthorKey, EntryId, FeedId
+from gossipchat.wire.datagrams import SendDatagram
+
+
+class InlineReactor(Clock):
+    """A clock that tests advance by hand, in a program with only one thread."""
+
+    def callFromThread(self, function: Callable[..., object], *args: object) -> None:
+        function(*args)
+
+
+class InlineStore(Store):
+    """The real store, running each job in the calling thread."""
+
+    def _start_thread(self, name: str, loop: Callable[[], None]) -> None:
+        pass
+
+    def _queue(self, queue: SimpleQueue[Any], job: Any) -> None:
+        if queue is self._write_queue:
+            self._write([job])
+            return
+        try:
+            result = job.work()
+        except UsageError as exc:
+            result = exc
+        job.done(result)
+
+
+class InlineTransport:
+    """The parts of a transport that chat needs: timers and a worker thread."""
+
+    links = None
+
+    def __init__(self, reactor: Any) -> None:
+        self.reactor = reactor
+
+    def call_later(
+        self, delay: float, function: Callable[..., object], *args: object
+    ) -> None:
+        if delay:
+            self.reactor.callLater(delay, function, *args)
+        else:
+            function(*args)
+
+    def in_thread(self, function: Callable[..., Any], *args: object) -> Deferred[Any]:
+        return execute(function, *args)
+
+    def drain_udp(self) -> None:
+        pass
+
+
+class CompleteLog:
+    """The view of replication on a node that never lacks any entries."""
+
+    last_linked = float("-inf")
+    entries = 0
+
+    def __init__(self) -> None:
+        self._feeds: dict[FeedId, Feed] = {}
+        self._registers: dict[FeedId, Batch] = {}
+
+    def add(self, batch: Batch) -> Event:
+        """Record a batch, and return the event that reports it to chat."""
+        if batch.feed.epoch in REGISTERS:
+            self._registers[batch.feed] = batch
+            return RegisterChanged(batch.feed, batch)
+        segment = Segment.of(batch)
+        if batch.feed not in self._feeds:
+            self._feeds[batch.feed] = Feed(batch.feed, root=segment.root)
+        self._feeds[batch.feed].add(segment)
+        return BatchesArrived((batch,))
+
+    def gaps(self) -> list[object]:
+        return []
+
+    def holds(self, entry: EntryId) -> bool:
+        return any(feed.holds(entry.seq) for feed in self.feeds_of(entry.feed))
+
+    def contiguous_end(self, feed: FeedId) -> int:
+        return self._feeds[feed].segments[0].last if feed in self._feeds else 0
+
+    def with_current_feed(self, batch: Batch) -> Batch:
+        return batch
+
+    def feeds_of(self, signed: FeedId) -> Sequence[Feed]:
+        return [self._feeds[signed]] if signed in self._feeds else []
+
+    def feeds_by(self, author: AuthorKey) -> Sequence[Feed]:
+        return [feed for feed in self._feeds.values() if feed.id.author == author]
+
+    def registers_of(self, author: AuthorKey) -> Sequence[Batch]:
+        registers = self._registers.items()
+        return [batch for feed, batch in registers if feed.author == author]
+
+
+class ChatOnlyPeer:
+    """
+    A peer without membership or replication.
+
+    Args:
+        chat: The chat state machine.
+        log: The log that ``chat`` reads.
+        wall_ms: Returns the wall time.
+        transmit: Called with each batch and datagram for other nodes.
+    """
+
+    def __init__(
+        self,
+        chat: Chat,
+        log: CompleteLog,
+        wall_ms: Callable[[], int],
+        transmit: Callable[[Publish | SendDatagram], None],
+    ) -> None:
+        self.chat = chat
+        self.replication = log
+        self._wall_ms = wall_ms
+        self._transmit = transmit
+
+    def handle(self, event: Event, moment: Moment) -> list[Effect]:
+        effects = self.chat.handle(event, Moment(moment.now, self._wall_ms()))
+        for effect in effects:
+            if isinstance(effect, Publish):
+                self.replication.add(effect.batch)
+            if isinstance(effect, Publish | SendDatagram):
+                self._transmit(effect)
+        return effects
+
+    def name_of(self, key: AuthorKey) -> None:
+        return None
