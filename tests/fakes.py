@@ -10,6 +10,7 @@ A node for testing frontends and clients without a cluster.
 from __future__ import annotations
 
 import atexit
+import gc
 import os
 import shutil
 import weakref
@@ -17,6 +18,7 @@ from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from functools import lru_cache, partial
 from hashlib import sha256
+from itertools import count
 from pathlib import Path
 from tempfile import TemporaryDirectory, mkdtemp
 from typing import Any, cast
@@ -58,6 +60,7 @@ from gossipchat.node.log_events import LogOutput
 from gossipchat.node.settings import NO_DATA_DIR, NodeSettings
 from gossipchat.node.status import ClockWarnings
 from gossipchat.routing.events import Route, RouteKind
+from gossipchat.store.config import StoreConfig
 from gossipchat.tap import build_settings
 from gossipchat.types import Address, AuthorKey, EntryId, NodeName, room_name
 from gossipchat.wire.datagrams import DatagramMessage, SendDatagram
@@ -76,6 +79,11 @@ MAX_STORED = 10_000
 MAX_EVENT_BYTES = 512
 EPOCH = 7
 RTT_SECONDS = 0.0125
+
+NODES_PER_COLLECTION = 50
+"""Discarded nodes keep their files open until they are garbage collected."""
+
+_node_numbers = count(1)
 
 CHAT_CONFIG = ChatConfig(
     say_rate=0, signing_interval=0, causal_wait=0, speaker_linger=0
@@ -183,6 +191,8 @@ class FakeNode(ChatNode):
         self._start_chat(nick, config)
 
     def _start_chat(self, nick: str, config: ChatConfig) -> None:
+        if next(_node_numbers) % NODES_PER_COLLECTION == 0:
+            gc.collect()
         self.store = InlineStore(self.settings.data / "messages.db")
         weakref.finalize(self, _discard, self.store, self.settings.data)
         stored = self.store.open(self.wall_ms, self.key)
@@ -209,6 +219,9 @@ class FakeNode(ChatNode):
             on_warning=_ignore,
         )
         self._open_chat(stored)
+        # The finalizer holds the store, which therefore must not refer to the node.
+        self.store.on_erased = _ignore
+        self.store.enforce(StoreConfig(), on_floor=_ignore)
         self.driver.feed(Started())
 
     def _handle_event(self, event: object) -> None:
@@ -521,8 +534,10 @@ class FakeNode(ChatNode):
 
     def join_any(self, seeds: Sequence[str]) -> Deferred[int]:
         """Pretend that every seed responds, except for those on port 1."""
-        count = sum(not seed.endswith(":1") for seed in seeds)
-        return succeed(count) if count else fail(RefusedError("no seed responded"))
+        responding = sum(not seed.endswith(":1") for seed in seeds)
+        if not responding:
+            return fail(RefusedError("no seed responded"))
+        return succeed(responding)
 
     def leave(self) -> Deferred[None]:
         self.has_left = True

@@ -104,6 +104,9 @@ class CompleteLog:
     def with_current_feed(self, batch: Batch) -> Batch:
         return batch
 
+    def signed_feed(self, feed: FeedId) -> FeedId:
+        return feed
+
     def feeds_of(self, signed: FeedId) -> Sequence[Feed]:
         return [self._feeds[signed]] if signed in self._feeds else []
 
