@@ -1,24 +1,20 @@
 """Check that the reference pages cover every command, option and API request."""
 
-import inspect
 import re
 from pathlib import Path
 
+import msgspec
 import pytest
 
-from gossipchat.api.requests import ClientRequests
+from gossipchat.api import schema
+from gossipchat.api.slash.table import COMMANDS
 from gossipchat.cli.group import ALIASES, gossipchat
 from gossipchat.errors import UsageError
 from gossipchat.frontends.irc.config import parse_irc_settings
 from gossipchat.node.settings import NodeSettings
 from gossipchat.tap import Options
-from gossipchat.tui.commands import COMMANDS
 
 DOCS_DIR = Path(__file__).parents[2] / "docs"
-
-REQUEST_NAMES = [
-    name.removeprefix("do_") for name in dir(ClientRequests) if name.startswith("do_")
-]
 
 
 def read_page(path: str) -> str:
@@ -74,21 +70,21 @@ def test_example_irc_config_is_accepted_unless_a_value_has_the_wrong_type(
         parse_irc_settings({**config, "operators": "anna"})
 
 
-@pytest.mark.parametrize("slash_command", sorted(COMMANDS))
+@pytest.mark.parametrize("slash_command", [command.name for command in COMMANDS])
 def test_slash_command_of_the_terminal_ui_is_documented(slash_command: str) -> None:
     assert slash_command in read_page("reference/terminal.md")
 
 
-@pytest.mark.parametrize("name", REQUEST_NAMES)
+@pytest.mark.parametrize("name", schema.REQUESTS)
 def test_api_request_has_a_table_row_that_lists_its_fields(name: str) -> None:
     """In the table row for each API request, optional fields must be in brackets."""
-    (row,) = re.findall(
-        rf"^\| [^|]*`{name}`.*$", read_page("reference/api.md"), re.MULTILINE
-    )
+    _, _, requests = read_page("reference/api.md").partition("\n## Requests\n")
+    tables = re.findall(r"^\| `do` \|.*?\n\n", requests, re.MULTILINE | re.DOTALL)
+    (row,) = re.findall(rf"^\| [^|]*`{name}`.*$", "".join(tables), re.MULTILINE)
 
-    handler = getattr(ClientRequests, f"do_{name}")
-    _self, *fields = inspect.signature(handler).parameters.values()
-    for field in fields:
-        is_required = field.default is field.empty
-        expected = f"`{field.name}`" if is_required else f"[`{field.name}`]"
+    spec = schema.REQUESTS[name]
+    assert ("*owner*" in row) == (spec.access is schema.Access.OWNER)
+    assert ("*local*" in row) == (spec.access is schema.Access.LOCAL)
+    for field in msgspec.structs.fields(spec.request_type):
+        expected = f"`{field.name}`" if field.required else f"[`{field.name}`]"
         assert expected in row

@@ -10,15 +10,13 @@ from pathlib import Path
 from queue import SimpleQueue
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
-from msgspec.msgpack import encode
 
-from gossipchat.chat.events import ChatMessage, Persist, Persisted, StoredBatch
-from gossipchat.chat.messages import MessageBody
+from gossipchat.chat.events import Persist, Persisted, StoredBatch
 from gossipchat.errors import StoreError
-from gossipchat.log.entry import Entry
 from gossipchat.log.feed import Author
 from gossipchat.store.store import Store
-from gossipchat.types import EntryId, RoomName
+from gossipchat.types import RoomName
+from tests.unit.store import builders
 
 AUTHORS = 20
 ROOMS = ("#lobby", "#ops", "#garden", "#music", "#kitchen")
@@ -80,31 +78,13 @@ def stored_batch(
     author: Author, numbers: range, room: RoomName, began_ms: int
 ) -> StoredBatch:
     """Build a signed batch, ready to be stored, with one message for each number."""
-    nick = f"user-{author.feed.author.hex()[:4]}"
-    first_seq = author.next_seq
-    texts = [TEXT.format(number) for number in numbers]
-    times_ms = [began_ms + number * SECOND_MS for number in numbers]
-    entries = []
-    for text, wall_ms in zip(texts, times_ms, strict=True):
-        body = encode(MessageBody(nick, text, room=room))
-        entries.append(Entry(wall_ms << 16, wall_ms, (), "say", body))
-    batch = author.compose(entries)
-
-    messages = tuple(
-        ChatMessage(
-            0,
-            EntryId(*batch.feed, seq),
-            room,
-            nick,
-            "say",
-            text,
-            wall_ms,
-            0,
-            False,
-            hlc=wall_ms << 16,
+    entries = [
+        builders.make_entry(
+            TEXT.format(number),
+            room=room,
+            wall_ms=began_ms + number * SECOND_MS,
+            hlc=(began_ms + number * SECOND_MS) << 16,
         )
-        for seq, (text, wall_ms) in enumerate(
-            zip(texts, times_ms, strict=True), first_seq
-        )
-    )
-    return StoredBatch(batch, messages)
+        for number in numbers
+    ]
+    return builders.stored_batch(author.compose(entries))
