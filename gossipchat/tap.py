@@ -52,7 +52,7 @@ MAX_SOCKET_PATH_BYTES = 107
 REPEATABLE_OPTIONS = {"seed": "seeds", "event-handler": "event_handlers"}
 """The options that can be given several times, and their ``NodeSettings`` fields."""
 
-FLAGS = ("open", "no-chat", "replay")
+FLAGS = ("open", "no-chat", "replay", "irc-guests")
 
 ALL_TABLES = ("tag", *TABLES)
 """The names in the configuration file whose values must be tables."""
@@ -75,6 +75,7 @@ HELP_SECTIONS = {
     "Identity and storage": ("name NAME", "nick NICK", "data DIR"),
     "Connecting clients": (
         "irc ENDPOINT",
+        "irc-guests",
         "web ENDPOINT",
         "web-url URL",
         "socket-group GROUP",
@@ -174,6 +175,8 @@ class Options(usage.Options):
          " store or forward chat messages."],
         ["replay", None, "Also run event handlers for recent user events that were sent"
          " before this node joined, or while it was down."],
+        ["irc-guests", None, "Let IRC clients connect without an account, as guests."
+         " Guests can read and write in public rooms."],
     ]  # fmt: skip
 
     optParameters = [  # noqa: RUF012
@@ -383,6 +386,8 @@ def build_settings(
     """
     config_file, irc_config = _split_irc_table(config_file)
     options = {**config_file, **command_line}
+    if "irc-guests" in options:
+        irc_config["guests"] = _parse_option("irc-guests", options.pop("irc-guests"))
     if "data" in options:
         data_dir = _parse_option("data", options["data"])
     else:

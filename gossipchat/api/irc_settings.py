@@ -1,33 +1,139 @@
-"""Describe what a person enters in an IRC client to connect to this node."""
+"""Describe what a person has to enter in an IRC client to connect to this node."""
 
-from gossipchat.api import schema
+from __future__ import annotations
+
+import ipaddress
+import re
+import socket
+from base64 import b64decode
+from hashlib import sha256
+from pathlib import Path
+
+from msgspec.structs import replace
+
+from gossipchat.api.schema import IrcSettingsInfo
 from gossipchat.errors import RefusedError
 from gossipchat.identity.person import Person
-from gossipchat.node.api import ChatNode
+from gossipchat.node.api import ChatNode, is_loopback
+
+CERTIFICATE_FILE = "irc.pem"
+"""The file in the data directory that holds the IRC server's key and certificate."""
+
+_FIRST_CERTIFICATE = re.compile(rb"-----BEGIN CERTIFICATE-----([^-]+)-----END")
 
 
 def describe_irc_settings(
     node: ChatNode, person: Person, password: str = ""
-) -> schema.IrcSettingsInfo:
+) -> IrcSettingsInfo:
     """
-    Return a person's settings, including a generated password if one is given.
+    Return the settings with which a person's IRC client connects to a node.
+
+    Args:
+        node: The local node.
+        person: The person who will sign in.
+        password: A newly generated IRC password to include, if there is one.
 
     Raises:
-        RefusedError: The node does not serve IRC.
+        RefusedError: The node does not serve IRC clients.
     """
     address = node.frontends["irc"]
     if address == "none":
-        raise RefusedError("IRC is disabled; restart the node without --irc none")
-    host, _, port = address.rpartition(":")
-    lines = [f"Server: {address}", f"User name (SASL PLAIN): {person.handle}"]
-    if password:
-        lines.append(f"Password: {password}")
-    return schema.IrcSettingsInfo(
-        host=host,
+        raise RefusedError(
+            "this node does not serve IRC clients; restart it with --irc tcp:6667"
+        )
+    bound_host, _, port = address.rpartition(":")
+    bound_host = bound_host.strip("[]")
+    is_local_only = is_loopback(bound_host)
+    # An ``ssl:`` endpoint accepts nothing but TLS, and has a certificate of its own.
+    has_ssl_endpoint = (node.settings.irc or "").startswith("ssl:")
+    fingerprint = ""
+    if not is_local_only and not has_ssl_endpoint:
+        fingerprint = _read_fingerprint(node.settings.data / CERTIFICATE_FILE)
+
+    settings = IrcSettingsInfo(
+        host=_reachable_host(node, bound_host),
         port=int(port),
-        tls=False,
-        nick=person.nick,
+        tls=has_ssl_endpoint or not is_local_only,
+        fingerprint=fingerprint,
+        nick=person.handle,
         username=person.handle,
         password=password,
-        text="\n".join(lines),
+        server_password=f"{person.handle}:{password}" if password else "",
+        is_local_only=is_local_only,
     )
+    return replace(settings, text="\n".join(_describe(settings)))
+
+
+def _reachable_host(node: ChatNode, bound_host: str) -> str:
+    """Replace a wildcard address with one that another device can connect to."""
+    if not ipaddress.ip_address(bound_host).is_unspecified:
+        return bound_host
+    advertised = str(node.address.host)
+    return socket.gethostname() if is_loopback(advertised) else advertised
+
+
+def _read_fingerprint(path: Path) -> str:
+    """Return the SHA-256 hash of a PEM file's first certificate, if it can be read."""
+    try:
+        match = _FIRST_CERTIFICATE.search(path.read_bytes())
+        return sha256(b64decode(match[1])).hexdigest() if match else ""
+    except (OSError, ValueError):
+        return ""
+
+
+def _describe(settings: IrcSettingsInfo) -> list[str]:
+    password = settings.password or "PASSWORD"
+    fields = {
+        "Server": settings.host,
+        "Port": str(settings.port),
+        "TLS": "on" if settings.tls else "off",
+        "Certificate SHA-256": settings.fingerprint,
+        "Nick": settings.nick,
+        "Login method": "SASL PLAIN",
+        "Username": settings.username,
+        "Password": settings.password or "your account's or a generated IRC password",
+    }
+    lines = [f"{label}: {value}" for label, value in fields.items() if value]
+    lines.append(
+        f"Without SASL, use the server password {settings.username}:{password}"
+    )
+    if settings.is_local_only:
+        lines.append(
+            "Only clients on the node's computer can connect. For other devices, start"
+            f" the node with --irc tcp:{settings.port}:interface=0.0.0.0"
+        )
+    return [
+        *lines,
+        "",
+        "WeeChat:",
+        *_weechat_commands(settings, password),
+        "",
+        "Irssi:",
+        *_irssi_commands(settings, password),
+    ]
+
+
+def _weechat_commands(settings: IrcSettingsInfo, password: str) -> list[str]:
+    options = ["-tls" if settings.tls else "-notls"]
+    if settings.fingerprint:
+        options.append(f"-tls_fingerprint={settings.fingerprint}")
+    options += [
+        f"-nicks={settings.nick}",
+        f"-sasl_username={settings.username}",
+        f"-sasl_password={password}",
+    ]
+    server = f"{settings.host}/{settings.port}"
+    return [f"/server add gossip {server} {' '.join(options)}", "/connect gossip"]
+
+
+def _irssi_commands(settings: IrcSettingsInfo, password: str) -> list[str]:
+    tls = "-tls" if settings.tls else "-notls"
+    if settings.fingerprint:
+        pinned = bytes.fromhex(settings.fingerprint).hex(":").upper()
+        tls += f" -notls_verify -tls_pinned_cert {pinned}"
+    return [
+        f"/network add -nick {settings.nick} -sasl_mechanism PLAIN"
+        f" -sasl_username {settings.username} -sasl_password {password} gossip",
+        f"/server add -network gossip {tls} {settings.host} {settings.port}",
+        "/connect gossip",
+    ]

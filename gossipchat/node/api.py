@@ -16,8 +16,12 @@ from twisted.python.failure import Failure
 from gossipchat.chat.events import PrivateRoomChanged as PrivateRoomChanged
 from gossipchat.chat.events import Receipt as Receipt
 from gossipchat.chat.events import ReceiptChanged as ReceiptChanged
+from gossipchat.chat.masks import host_of as host_of
+from gossipchat.chat.masks import login_of as login_of
+from gossipchat.chat.masks import matches as matches
 from gossipchat.chat.message import ChatMessage as ChatMessage
 from gossipchat.chat.modes import describe_rule_change as describe_rule_change
+from gossipchat.chat.modes import format_mode_changes as format_mode_changes
 from gossipchat.chat.modes import mode_argument as mode_argument
 from gossipchat.chat.presence_types import Presence as Presence
 from gossipchat.chat.room_view import PrivateRoomView as PrivateRoomView
@@ -27,6 +31,7 @@ from gossipchat.chat.rules import RoomRules as RoomRules
 from gossipchat.errors import RefusedError as RefusedError
 from gossipchat.errors import StoreError as StoreError
 from gossipchat.errors import UsageError as UsageError
+from gossipchat.identity.handles import casefold_handle as casefold_handle
 from gossipchat.membership.events import KeysResult as KeysResult
 from gossipchat.membership.events import Member as Member
 from gossipchat.membership.events import QueryReply as QueryReply

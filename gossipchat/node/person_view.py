@@ -202,7 +202,7 @@ class PersonView:
 
     @deferred
     async def unreact(
-        self, target: EntryId, emoji: str, token: str | None = None
+        self, target: EntryId, emoji: str, token: str | None = None, tags: str = ""
     ) -> EntryId:
         """Withdraw a reaction, by deleting each message that made it."""
         message = await self._require_message(target)
@@ -215,7 +215,7 @@ class PersonView:
             raise RefusedError(f"you have not reacted to {target} with {emoji}")
         for repeated in reactions[1:]:
             await self.delete(repeated)
-        return await self.delete(reactions[0], token)
+        return await self.delete(reactions[0], token, tags)
 
     @deferred
     async def delete(
@@ -519,10 +519,12 @@ class PersonView:
     # --- Private rooms ----------------------------------------------------------------
 
     @deferred
-    async def create_private_room(self, name: str) -> PrivateRoom:
+    async def create_private_room(
+        self, name: str, *, allow_suffix: bool = True
+    ) -> PrivateRoom:
         """Create a private room. Its name gets a suffix if another room has it."""
         self._access.require_active()
-        return await self._rooms.create(self.id, name)
+        return await self._rooms.create(self.id, name, allow_suffix=allow_suffix)
 
     @deferred
     async def recreate_private_room(

@@ -153,7 +153,9 @@ class RoomService:
     # --- Changing private rooms -------------------------------------------------------
 
     @deferred
-    async def create(self, person: PersonId, name: str) -> PrivateRoom:
+    async def create(
+        self, person: PersonId, name: str, *, allow_suffix: bool = True
+    ) -> PrivateRoom:
         """
         Create a private room with a person as its founder.
 
@@ -163,13 +165,19 @@ class RoomService:
 
         Raises:
             UsageError: The name is invalid.
-            RefusedError: The person is already in a room with this name.
+            RefusedError: The person is already in a room with this name, or the name
+                would need a suffix and ``allow_suffix`` is false.
         """
         namesake = self.view(person, PrivateRoom(new_private_room_name(name)))
         if namesake is not None and namesake.state is RoomState.JOINED:
             raise RefusedError(
                 f"you already have a room named {namesake.room.name}; choose a"
                 " different name"
+            )
+        known_rooms = self._member.peer.chat.private_rooms.by_name
+        if not allow_suffix and new_private_room_name(name) in known_rooms:
+            raise RefusedError(
+                f"the name {name} is taken; ask for an invite, or choose another name"
             )
         return await self._create(person, name)
 

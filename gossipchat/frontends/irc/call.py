@@ -5,9 +5,10 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterable
 from typing import Any, NamedTuple, TypeVar
 
-from gossipchat.frontends.irc.client import LocalUser, Response
+from gossipchat.frontends.irc.client import IrcClient, LocalUser, Response
 from gossipchat.frontends.irc.network import Network
 from gossipchat.frontends.irc.protocol import IrcRequest, Reply
+from gossipchat.node.api import PersonView
 
 T = TypeVar("T")
 
@@ -34,6 +35,7 @@ class Call:
         self.network = network
         self.directory = network.directory
         self.node = network.node
+        self.people = network.node.people
         self.request = request
         self.params = request.params
         self.response = response
@@ -47,9 +49,20 @@ class Call:
         return self.client.user
 
     @property
+    def view(self) -> PersonView:
+        """The chat as the user who sent the command may see and change it."""
+        return self.user.view
+
+    @property
     def source(self) -> str:
         """The ``nick!user@host`` of the user who sent the command."""
-        return self.directory.source(self.user.profile)
+        return self.user.profile.source
+
+    def for_client(self, client: IrcClient) -> Call:
+        """Return a call whose replies go to another client of the same user."""
+        if client is self.client:
+            return self
+        return Call(self.network, self.request, Response(client, is_requested=False))
 
     def param(self, index: int, default: str = "") -> str:
         """Return an optional parameter, or the default if the client omitted it."""

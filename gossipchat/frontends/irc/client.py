@@ -2,15 +2,15 @@
 The state of a connected IRC client, and the ways of sending lines to it.
 
 An ``IrcClient`` is one connection. Once it has registered, it belongs to a
-``LocalUser``, which it shares with any other clients that are logged in to the same
-account. A ``Response`` collects the replies to one of the client's commands.
+``LocalUser``, which it shares with any other clients that are signed in as the same
+person. A ``Response`` collects the replies to one of the client's commands.
 
 See ``dispatcher`` for how the client's own lines are processed.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Hashable, Mapping
+from collections.abc import Callable, Hashable
 from dataclasses import dataclass, field
 from typing import Protocol
 
@@ -18,16 +18,22 @@ from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime
 
 from gossipchat.api.pacing import Pacer
+from gossipchat.chat.conversation import (
+    Conversation,
+    PrivateRoom,
+    Room,
+)
 from gossipchat.frontends.admission import Slot
 from gossipchat.frontends.irc.protocol import Reply
 from gossipchat.frontends.irc.send_queue import LineWriter, OutputTotals, SendQueue
+from gossipchat.frontends.irc.users import User
+from gossipchat.identity.person import PersonId
 from gossipchat.node.api import (
-    ChatNode,
-    PrivateRoom,
-    User,
-    UserId,
-    UserSession,
-    casefold_name,
+    Login,
+    OnlineSession,
+    PersonView,
+    PrivateRoomView,
+    Unsubscribe,
 )
 
 MAX_BUFFERED_REPLIES = 64
@@ -44,9 +50,6 @@ MAX_REASON_CHARACTERS = 150
 
 class ClientTransport(LineWriter, Protocol):
     """The connection to a client, which may use plain TCP, TLS or WebSocket."""
-
-    is_owner: bool
-    """Whether the client runs on this host as the node's OS user or as root."""
 
     slot: Slot
     """The connection's place among the anonymous or the authenticated connections."""
@@ -103,18 +106,17 @@ class IrcClient:
         """The user that the client is registered as, or None before registration."""
         self.requested_nick = ""
         """The nick that the client requested during registration."""
-        self.nick_since_ms = 0
-        """The wall-clock time at which the client took its current nick."""
         self.username = ""
         self.device = ""
         """The ``phone`` in ``USER anna@phone``. Each device gets its own replay."""
         self.real_name = ""
         self.password: str | None = None
-        self.knows_server_password = False
-        """Whether ``password`` has been checked and is correct."""
-        self.account: str | None = None
-        """The account that the client has logged in to, if any."""
-        self.account_created_ms = 0
+        """The argument of PASS, until it has been checked."""
+        self.knows_guest_password = False
+        self.login: Login | None = None
+        """The credentials that the client has presented. A guest has none."""
+        self.close_session: Unsubscribe = lambda: None
+        """Detaches the client from its session in the node's accounts."""
         self.sasl_buffer: str | None = None
         """The SASL response so far, or None if no authentication is in progress."""
 
@@ -148,20 +150,6 @@ class IrcClient:
         if self.user is not None:
             return self.user.profile.nick
         return self.requested_nick or "*"
-
-    @property
-    def direct_history_start_ms(self) -> int:
-        """
-        The wall-clock time before which this client may not read direct messages.
-
-        Direct messages are addressed to a nick, so older ones may have been meant for
-        someone else who used that nick. The node's owner can read all of them.
-        """
-        nick = self.user.session.nick if self.user else self.requested_nick
-        account = self.account
-        if account is not None and casefold_name(nick) == casefold_name(account):
-            return self.account_created_ms
-        return 0 if self.transport.is_owner else self.nick_since_ms
 
     # --- Sending ----------------------------------------------------------------------
 
@@ -275,6 +263,15 @@ class IrcClient:
         self.mark_closed(error if quit_reason is None else quit_reason)
         self.transport.close()
 
+    def sign_out(self) -> None:
+        """Disconnect a client that has lost its access, dropping any queued output."""
+        if self.is_closed:
+            return
+        self.stop_sending()
+        error = Reply("", "ERROR", ["This session has been signed out"])
+        self.transport.send_lines(error.encode(frozenset()))
+        self.disconnect("Signed out")
+
     def stop_sending(self, *, flush: bool = False) -> None:
         """Close the send queue. Its messages are replayed when the client returns."""
         if self.send_queue.has_relayed_lines:
@@ -285,6 +282,7 @@ class IrcClient:
         """Stop serving the client, because its connection is closed or closing."""
         if not self.is_closed:
             self.is_closed = True
+            self.close_session()
             self._on_closed(quit_reason)
 
 
@@ -389,6 +387,7 @@ class MultilineBatch:
     command: str = ""
     """PRIVMSG or NOTICE, once the first line has arrived."""
     text: str = ""
+    text_bytes: int = 0
     line_count: int = 0
     concat_offsets: list[int] = field(default_factory=list)
     """The positions in the text at which two lines were joined without a line break.
@@ -397,65 +396,47 @@ class MultilineBatch:
 
 class LocalUser:
     """
-    A user who is connected to this node with one or more IRC clients.
+    A person who is connected to this node with one or more IRC clients.
 
     Args:
-        node: The local node.
-        session: The user's session on the node.
-        account: The account that the user has logged in to, if any.
-        known_users: The live table of all users in the cluster.
+        view: The person's access to the chat.
+        session: The presence that the person's IRC clients share.
+        profile: The person at the time of connecting.
         now: The current time in seconds.
     """
 
     def __init__(
-        self,
-        node: ChatNode,
-        session: UserSession,
-        account: str | None,
-        known_users: Mapping[UserId, User],
-        now: float,
+        self, view: PersonView, session: OnlineSession, profile: User, now: float
     ) -> None:
-        self._node = node
-        self._known_users = known_users
+        self.id = view.id
+        self.view = view
         self.session = session
-        self.id = UserId(node.key, session.account)
-        self.account = account
+        self.profile = profile
+        """The person as clients last saw them. ``PresenceRelay`` updates this."""
         self.clients: list[IrcClient] = []
-        self.rooms: dict[str, None] = {}
+        self.rooms: dict[Room, None] = {}
         """The rooms that the user has joined over IRC, as an ordered set."""
         self.modes: set[str] = set()
         self.last_message_at = now
+        self.stop_following: Unsubscribe = lambda: None
+        """Ends the subscription to the person's list of conversations."""
+        self.moving_markers: list[Conversation] = []
+        """The conversations whose read marker a MARKREAD command is moving right now.
+        That command reports the new marker itself."""
 
-        self.private_views: dict[str, PrivateRoom] = {}
+        self.private_views: dict[PrivateRoom, PrivateRoomView] = {}
         """The state of each joined private room, as last reported to the clients."""
-        self.announced_invites: set[str] = set()
+        self.member_sources: dict[PersonId, str] = {}
+        """The ``nick!user@host`` by which the clients know those rooms' members."""
+        self.announced_invites: set[PrivateRoom] = set()
         """The private rooms for which the clients have been sent an INVITE."""
-        self.quit_members: set[UserId] = set()
+        self.quit_members: set[PersonId] = set()
         """The members of private rooms for whom the clients have been sent a QUIT."""
 
-    @property
-    def profile(self) -> User:
-        """The user as everyone else sees them, including any nick suffix."""
-        known = self._known_users.get(self.id)
-        if known is not None:
-            return known
-        return User(
-            account=self.session.account,
-            nick=self.session.nick,
-            author=self._node.key,
-            node=self._node.name,
-        )
-
-    @property
-    def is_authenticated(self) -> bool:
-        """
-        Whether the user is logged in to an account or is the node's owner.
-
-        Only authenticated users may use private rooms.
-        """
-        if not self.id.account.startswith("~"):
-            return True
-        return all(client.transport.is_owner for client in self.clients)
+    def private_room(self, room: PrivateRoom) -> PrivateRoomView | None:
+        """Describe a private room, or return None if the user is not a member."""
+        view = self.view.private_room(room) if self.view.can_read(room) else None
+        return view if view is not None and view.members else None
 
     def set_mode(self, letter: str, *, enabled: bool) -> None:
         """Set or clear a user mode, and publish the change to the other nodes."""
@@ -463,9 +444,7 @@ class LocalUser:
             self.modes.add(letter)
         else:
             self.modes.discard(letter)
-        self.session.describe(
-            real=None, bot="B" in self.modes, modes="".join(sorted(self.modes))
-        )
+        self.session.set_modes("".join(sorted(self.modes)))
 
     def send(self, reply: Reply, capability: str | None = None) -> None:
         """Send a line to the user's clients, or only to those with a capability."""

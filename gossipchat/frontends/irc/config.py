@@ -16,13 +16,14 @@ class IrcSettings(Struct, frozen=True, forbid_unknown_fields=True):
     """The server name that clients see. Use the same name on every node."""
     network: str = "gossipchat"
     """The network name that clients see."""
+    guests: bool = False
+    """Whether clients may connect without an account (``--irc-guests``)."""
     password: str = ""
-    """The server password (``PASS``). If it is empty, only the node's owner and clients
-    that log in to an account can connect."""
+    """The password that guests must send with ``PASS``. Empty means none is needed."""
     operators: dict[str, str] = field(default_factory=dict)
     """The password of each IRC operator, by name (``OPER``)."""
     registration: str = "off"
-    """``open`` if clients may create their own accounts (``REGISTER``), or ``off``."""
+    """``open`` if guests may create their own accounts (``REGISTER``), or ``off``."""
     origins: tuple[str, ...] = ()
     """The origins of the websites that may connect over WebSocket."""
     motd: str = ""

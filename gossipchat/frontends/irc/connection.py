@@ -5,7 +5,6 @@ A single port serves plain IRC, TLS and WebSocket. The first bytes from the clie
 which of them it is using, and a TLS connection can carry either of the other two.
 """
 
-import os
 from collections.abc import Callable
 from typing import Any
 
@@ -86,12 +85,11 @@ class IrcConnection(Protocol):
         self._unsent_bytes = 0
         """Bytes written since the transport's buffer became full."""
         self.is_send_buffer_full = False
-        self.is_owner = slot.source.uid in (os.getuid(), 0)
 
     @property
     def is_secure(self) -> bool:
         """Whether the connection is safe for passwords: it uses TLS or is local."""
-        return uses_tls(self.transport) or self.slot.source.uid is not None
+        return uses_tls(self.transport) or self.slot.source.network == "local"
 
     def connectionMade(self) -> None:
         """Start serving the client."""

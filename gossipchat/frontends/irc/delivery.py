@@ -6,15 +6,20 @@ after a partition, has an old timestamp but a new arrival number, so it is not s
 """
 
 from collections.abc import Mapping, Sequence
-from typing import NamedTuple
+from typing import Final, Literal, NamedTuple
 
+from gossipchat.chat.conversation import (
+    Room,
+)
 from gossipchat.frontends.irc.client import IrcClient
 from gossipchat.frontends.irc.positions import PositionTable
 from gossipchat.memory import MIB, Budget
-from gossipchat.node.api import casefold_name
 
-DIRECT_MESSAGES = "@"
-"""The key of the single position that covers all of a user's direct messages."""
+DIRECT_MESSAGES: Final = "direct"
+"""Stands for all of a user's direct conversations, which share a single position."""
+
+Scope = Room | Literal["direct"]
+"""The messages that one position applies to."""
 
 MAX_IDENTITIES = 2_000
 """Maximum number of combinations of user and device whose positions are remembered."""
@@ -52,7 +57,7 @@ class DeliveryPositions:
         self.positions = PositionTable(
             Budget("irc_replay_positions", MAX_POSITION_BYTES), MAX_IDENTITIES, saved
         )
-        """The positions, by client identity and then by conversation."""
+        """The positions, by person and device, and then by conversation."""
         self.latest_arrival = 0
         """The highest arrival number that has been relayed to clients."""
         self.arrival_at_start = 0
@@ -67,39 +72,34 @@ class DeliveryPositions:
         """Record the client's position in its rooms and in its direct messages."""
         if client.user is None:
             return
-        self.record_in(client, (*client.user.rooms, DIRECT_MESSAGES))
+        self.record_in(client, [*client.user.rooms, DIRECT_MESSAGES])
 
-    def record_in(self, client: IrcClient, conversations: Sequence[str]) -> None:
-        """Record the client's position in the given conversations."""
+    def record_in(self, client: IrcClient, scopes: Sequence[Scope]) -> None:
+        """Record the client's position in the given scopes."""
         position = self.latest_arrival
         if client.is_unresponsive:
             position = client.last_active_arrival
-        for identity in _identities(client):
-            for conversation in conversations:
-                self.positions.put(identity, conversation, position)
+        for scope in scopes:
+            self.positions.put(_reader_key(client), _scope_key(scope), position)
 
-    def missed(self, client: IrcClient, conversation: str) -> MissedRange:
+    def forget(self, client: IrcClient) -> None:
+        """Drop the positions of a guest, who can never return as the same person."""
+        self.positions.remove(_reader_key(client))
+
+    def missed(self, client: IrcClient, scope: Scope) -> MissedRange:
         """
         Return the range of messages that a client has missed in a conversation.
 
         Call this when the client starts receiving the conversation's messages live.
         """
-        last_received = max(
-            self.positions.get(identity, conversation) or 0
-            for identity in _identities(client)
-        )
-        return MissedRange(after=last_received, until=self.latest_arrival)
+        last_received = self.positions.get(_reader_key(client), _scope_key(scope))
+        return MissedRange(after=last_received or 0, until=self.latest_arrival)
 
 
-def _identities(client: IrcClient) -> list[str]:
-    """
-    Return the keys by which a client is recognized when it reconnects.
+def _reader_key(client: IrcClient) -> str:
+    person = "" if client.user is None else client.user.id
+    return f"{person}@{client.device}"
 
-    A client without an account is known by its nick. Some clients reconnect with their
-    original nick and others with their most recent one, so both are recorded.
-    """
-    if client.account:
-        names = [client.account]
-    else:
-        names = [client.requested_nick, client.nick.partition("~")[0]]
-    return [f"{casefold_name(name)}@{client.device}" for name in dict.fromkeys(names)]
+
+def _scope_key(scope: Scope) -> str:
+    return scope if isinstance(scope, str) else scope.id

@@ -8,39 +8,35 @@ up users and to find the clients that should receive a line.
 from collections import deque
 from collections.abc import Iterator
 
+from gossipchat.chat.conversation import (
+    Conversation,
+    PrivateRoom,
+    PublicRoom,
+    Room,
+)
 from gossipchat.frontends.irc.client import MAX_REASON_CHARACTERS, IrcClient, LocalUser
 from gossipchat.frontends.irc.delivery import DeliveryPositions
 from gossipchat.frontends.irc.protocol import Reply
+from gossipchat.frontends.irc.users import User, describe_user
+from gossipchat.identity.person import PersonId
 from gossipchat.memory import MIB, Budget
 from gossipchat.node.api import (
     AuthorKey,
     ChatMessage,
     ChatNode,
     EntryId,
-    Member,
-    NodeName,
-    PrivateRoom,
-    RoomMember,
-    User,
-    UserId,
-    casefold_name,
-    host_of,
-    login_of,
-    user_id,
+    Presence,
+    casefold_handle,
 )
-from gossipchat.types import BoundedDict
 
 MAX_WHOWAS_ENTRIES = 1_000
 
 MAX_DIRECTORY_BYTES = 8 * MIB
-"""Maximum size of the indexes of other nodes' users, which is enough for 9,000 users in
+"""Maximum size of the indexes of other nodes' users, which is enough for 7,000 users in
 three rooms each. The node with the most users and rooms loses its users first."""
 
-USER_BYTES = 300
+USER_BYTES = 500
 MEMBERSHIP_BYTES = 200
-
-MAX_NODE_NAMES = 20_000
-"""Maximum number of node names remembered: twice the size limit of a cluster."""
 
 
 class UserDirectory:
@@ -60,125 +56,81 @@ class UserDirectory:
         self, node: ChatNode, server_name: str, delivery: DeliveryPositions
     ) -> None:
         self.node = node
+        self.people = node.people
         self.server_name = server_name
         self.delivery = delivery
 
-        self.users: dict[UserId, User] = {}
-        """The users on all nodes."""
-        self.budget = Budget[AuthorKey, UserId]("irc_directory", MAX_DIRECTORY_BYTES)
+        self.users: dict[PersonId, User] = {}
+        """The online users on all nodes."""
+        self.budget = Budget[AuthorKey, PersonId]("irc_directory", MAX_DIRECTORY_BYTES)
         self.peak_user_count = 0
         self.departed: deque[User] = deque(maxlen=MAX_WHOWAS_ENTRIES)
         """The users who have quit most recently, for WHOWAS."""
-        self.members: dict[str, dict[UserId, None]] = {}
+        self.members: dict[PublicRoom, dict[PersonId, None]] = {}
         """The members of each public room that has any, as an ordered set."""
-        self.local_users: dict[UserId, LocalUser] = {}
+        self.local_users: dict[PersonId, LocalUser] = {}
         self.clients: set[IrcClient] = set()
         """All connected clients, including those that have not registered yet."""
 
-        self._nicks: dict[str, UserId] = {}
-        self._node_names: BoundedDict[AuthorKey, NodeName] = BoundedDict(MAX_NODE_NAMES)
-        self._subscribers: dict[str, dict[LocalUser, None]] = {}
+        self._subscribers: dict[Room, dict[LocalUser, None]] = {}
         self._monitors: dict[str, dict[IrcClient, None]] = {}
-        self._topic_positions: dict[str, tuple[int, EntryId]] = {}
+        self._topic_positions: dict[Conversation, tuple[int, EntryId]] = {}
 
     # --- Users ------------------------------------------------------------------------
 
     def find_user(self, nick: str) -> User | None:
-        """Return the user who is displayed with a nick, ignoring case."""
-        owner = self._nicks.get(casefold_name(nick))
-        return None if owner is None else self.users.get(owner)
+        """Return the online user who has a nick, ignoring case."""
+        person = self.people.find(nick)
+        return None if person is None else self.users.get(person.id)
 
-    def local_user(self, user: User | None) -> LocalUser | None:
-        """Return a user's local state, if they are connected to this node over IRC."""
-        return None if user is None else self.local_users.get(user_id(user))
+    def user(self, id: PersonId) -> User:
+        """Return a person as clients know them, whether or not they are online."""
+        return self.users.get(id) or self.describe(id, None)
 
-    def account_of(self, user: User) -> str:
-        """Return the name of a user's account, or an empty string for a guest."""
-        local = self.local_user(user)
-        if local is not None and local.account:
-            return local.account
-        return "" if user.account.startswith("~") else login_of(user.account)
+    def nick_of(self, id: PersonId) -> str:
+        """Return the nick by which clients know a person."""
+        return (self.users.get(id) or self.people.get(id)).nick
 
-    def host(self, author: AuthorKey) -> str:
-        """Return the host name that is displayed for the users of a node."""
-        return host_of(self._node_names.get(author, NodeName("")), author)
+    def describe(self, id: PersonId, presence: Presence | None) -> User:
+        """Take a new snapshot of a person, which clients have not been told about."""
+        local = self.local_users.get(id)
+        real_name = local.clients[0].real_name if local and local.clients else ""
+        return describe_user(self.people, id, presence, default_real_name=real_name)
 
-    def source(self, user: User) -> str:
-        """Format a user as ``nick!user@host``."""
-        return f"{user.nick}!{login_of(user.account)}@{host_of(user.node, user.author)}"
-
-    def identify(self, author: AuthorKey, nick: str) -> tuple[str, User | None]:
-        """
-        Identify the user who has, or had, a nick on a given node.
-
-        Returns:
-            The ``nick!user@host`` to display, and the user if they are still online.
-        """
-        display_nick = self.node.display_nick(author, nick)
-        user = self.find_user(display_nick)
-        if user is not None and user.author == author:
-            return self.source(user), user
-        username = login_of(casefold_name(nick))
-        return f"{display_nick}!{username}@{self.host(author)}", None
+    def put_user(self, user: User) -> None:
+        """Store the latest snapshot of an online user."""
+        self.users[user.id] = user
+        self.peak_user_count = max(self.peak_user_count, len(self.users))
+        if user.id in self.local_users:
+            self.local_users[user.id].profile = user
 
     def charge(self, user: User) -> list[User]:
         """Account for a user's update, and return the users who no longer fit."""
-        if not user.here:
-            self.budget.release(user.author, user_id(user))
-        elif user.author != self.node.key:
+        if not user.is_online:
+            self.budget.release(user.device, user.id)
+        elif user.device != self.node.key:
             size = USER_BYTES + MEMBERSHIP_BYTES * len(user.rooms)
-            self.budget.charge(user.author, user_id(user), size)
+            self.budget.charge(user.device, user.id, size)
         return [self.users[evicted] for _, evicted in self.budget.evict()]
-
-    def claim_nick(self, user: User) -> None:
-        """Index a user under their current nick."""
-        self._nicks[casefold_name(user.nick)] = user_id(user)
-
-    def release_nick(self, user: User) -> bool:
-        """Remove a user's nick from the index. Return False if it was not theirs."""
-        nick = casefold_name(user.nick)
-        if self._nicks.get(nick) != user_id(user):
-            return False
-        del self._nicks[nick]
-        return True
-
-    def record_node_name(self, member: Member) -> None:
-        """Remember a cluster member's name, for use in its users' host names."""
-        if member.key is not None:
-            self._node_names.put(member.key, member.name)
 
     # --- Room members -----------------------------------------------------------------
 
-    def is_member(self, room: str, user: UserId) -> bool:
+    def is_member(self, room: PublicRoom, user: PersonId) -> bool:
         """Return whether a user is in a public room."""
         return user in self.members.get(room, ())
 
-    def add_member(self, room: str, user: UserId) -> None:
+    def add_member(self, room: PublicRoom, user: PersonId) -> None:
         """Add a user to a public room."""
         self.members.setdefault(room, {})[user] = None
 
-    def remove_member(self, room: str, user: UserId) -> None:
+    def remove_member(self, room: PublicRoom, user: PersonId) -> None:
         """Remove a user from a public room, if they are in it."""
         members = self.members.get(room, {})
         members.pop(user, None)
         if not members:
             self.members.pop(room, None)
 
-    def _private_room_users(self, room: str) -> list[User]:
-        subscribers = self.subscribers(room)
-        view = self.private_view(subscribers[0], room) if subscribers else None
-        if view is None:
-            return []
-        return [self.user_for_member(member) for member in view.members]
-
-    def room_user(self, room: str, user: UserId) -> User | None:
-        """Return a user if they are in a room, without scanning a large room."""
-        if room.startswith("&"):
-            users = self._private_room_users(room)
-            return next((other for other in users if user_id(other) == user), None)
-        return self.users.get(user) if self.is_member(room, user) else None
-
-    def room_users(self, room: str) -> Iterator[User]:
+    def room_users(self, viewer: LocalUser, room: Room) -> Iterator[User]:
         """
         Iterate over the users in a room, which may change during the iteration.
 
@@ -186,39 +138,16 @@ class UserDirectory:
         or a NICK in the meantime is therefore never given the outdated name.
 
         For a private room, this includes the members who are offline. There are none
-        unless a local user has joined that room.
+        unless the viewer is a member.
         """
-        if room.startswith("&"):
-            yield from self._private_room_users(room)
+        if isinstance(room, PrivateRoom):
+            view = viewer.private_room(room)
+            for member in view.members if view else ():
+                yield self.user(member.person)
             return
-        for member in list(self.members.get(room, ())):
-            user = self.room_user(room, member)
-            if user is not None:
-                yield user
-
-    def private_view(self, user: LocalUser, room: str) -> PrivateRoom | None:
-        """
-        Return a private room's state, or None if the user may not see it.
-
-        Only authenticated members may see a private room.
-        """
-        view = self.node.private_room(room, user.id.account)
-        if view is None or not view.members or not user.is_authenticated:
-            return None
-        return view
-
-    def user_for_member(self, member: RoomMember) -> User:
-        """
-        Return the ``User`` for a private room's member, marked unreachable if offline.
-        """
-        offline = User(
-            account=member.id.account,
-            nick=member.nick,
-            author=member.id.author,
-            node=member.node,
-            reachable=False,
-        )
-        return self.users.get(member.id, offline)
+        for id in list(self.members.get(room, ())):
+            if self.is_member(room, id):
+                yield self.users[id]
 
     def accept_topic(self, message: ChatMessage) -> bool:
         """
@@ -230,7 +159,7 @@ class UserDirectory:
         Returns:
             Whether the topic is current.
         """
-        room = str(message.room)
+        room = message.conversation
         position = (message.hlc, message.id)
         if position < self._topic_positions.get(room, position):
             return False
@@ -247,28 +176,38 @@ class UserDirectory:
         client.user = user
 
     def remove_client(self, client: IrcClient, quit_reason: str) -> None:
-        """Remove a closed client, and log its user out if they have no other client."""
+        """Remove a client that has been closed."""
         self.clients.discard(client)
         for nick in client.monitored_nicks:
             self.unmonitor(client, nick)
+        self.unregister(client, quit_reason)
+
+    def unregister(self, client: IrcClient, quit_reason: str) -> None:
+        """Detach a client from its user, who goes offline if it was their last one."""
         user = client.user
         if user is None or client not in user.clients:
             return
-        self.delivery.record(client)
+        if user.profile.is_guest:
+            self.delivery.forget(client)
+        else:
+            self.delivery.record(client)
         user.clients.remove(client)
         if user.clients:
             return
         for room in list(user.rooms):
             self.unsubscribe(user, room)
-        self.local_users.pop(user.id, None)
+        del self.local_users[user.id]
+        user.stop_following()
         user.session.end(quit_reason[:MAX_REASON_CHARACTERS])
+        if user.profile.is_guest and not self.people.get(user.id).is_removed:
+            self.people.remove(user.id)
 
-    def subscribe(self, user: LocalUser, room: str) -> None:
+    def subscribe(self, user: LocalUser, room: Room) -> None:
         """Start sending a room's lines to a user."""
         user.rooms[room] = None
         self._subscribers.setdefault(room, {})[user] = None
 
-    def unsubscribe(self, user: LocalUser, room: str) -> None:
+    def unsubscribe(self, user: LocalUser, room: Room) -> None:
         """Stop sending a room's lines to a user, and save their delivery position."""
         for client in user.clients:
             self.delivery.record_in(client, [room])
@@ -279,7 +218,7 @@ class UserDirectory:
             self._subscribers.pop(room, None)
             self._topic_positions.pop(room, None)
 
-    def subscribers(self, room: str) -> list[LocalUser]:
+    def subscribers(self, room: Room) -> list[LocalUser]:
         """
         Return the local users who have joined a room.
 
@@ -287,18 +226,18 @@ class UserDirectory:
         """
         return list(self._subscribers.get(room, ()))
 
-    def room_clients(self, room: str) -> list[IrcClient]:
+    def room_clients(self, room: Room) -> list[IrcClient]:
         """Return the clients of all local users who have joined a room."""
         subscribers = self._subscribers.get(room, ())
         return [client for user in subscribers for client in user.clients]
 
     def monitor(self, client: IrcClient, nick: str) -> None:
         """Notify a client whenever a nick comes online or goes offline."""
-        self._monitors.setdefault(casefold_name(nick), {})[client] = None
+        self._monitors.setdefault(casefold_handle(nick), {})[client] = None
 
     def unmonitor(self, client: IrcClient, nick: str) -> None:
         """Stop notifying a client about a nick."""
-        key = casefold_name(nick)
+        key = casefold_handle(nick)
         clients = self._monitors.get(key, {})
         clients.pop(client, None)
         if not clients:
@@ -306,7 +245,7 @@ class UserDirectory:
 
     def monitors(self, nick: str) -> list[IrcClient]:
         """Return the clients that have a nick on their MONITOR list."""
-        return list(self._monitors.get(casefold_name(nick), ()))
+        return list(self._monitors.get(casefold_handle(nick), ()))
 
     def observers(self, user: User, *, include_monitors: bool) -> list[IrcClient]:
         """
@@ -327,7 +266,7 @@ class UserDirectory:
                 for client in self.monitors(user.nick)
                 if "extended-monitor" in client.capabilities
             ]
-        local = self.local_user(user)
+        local = self.local_users.get(user.id)
         return [
             client
             for client in dict.fromkeys(clients)
@@ -354,7 +293,7 @@ class UserDirectory:
             include_monitors: Whether ``extended-monitor`` clients receive the line.
         """
         clients = self.observers(user, include_monitors=include_monitors)
-        local = self.local_user(user)
+        local = self.local_users.get(user.id)
         if include_self and local is not None:
             clients = local.clients + clients
         for client in clients:
@@ -363,4 +302,4 @@ class UserDirectory:
             if local is not None and client.user is local:
                 client.send(reply)
             else:
-                client.relay(reply, user.author)
+                client.relay(reply, user.device)

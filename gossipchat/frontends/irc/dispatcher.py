@@ -11,7 +11,7 @@ responses to its commands.
 
 Before registration, anything that is not IRC closes the connection. Any website can
 make a browser send an HTTP request to this port, and the lines in its body would
-otherwise run as commands from the node's owner.
+otherwise run as commands from a guest.
 """
 
 import re
@@ -22,7 +22,7 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from gossipchat.api.pacing import Pacer
-from gossipchat.errors import DecodeError
+from gossipchat.errors import DecodeError, GossipChatError
 from gossipchat.frontends.admission import LoginAbandonedError
 from gossipchat.frontends.irc.call import Call, Command
 from gossipchat.frontends.irc.client import ClientTransport, IrcClient, Response
@@ -207,7 +207,11 @@ class Dispatcher:
         response = Response(client, label=request.tags.get("label"))
         call = Call(self._network, request, response)
         if _check_allowed(command, call) and command is not None:
-            await self._run(command, call)
+            try:
+                await self._run(command, call)
+            except GossipChatError as exc:
+                # The disk failed, or the user lost access while the command waited.
+                call.fail("UNKNOWN_ERROR", str(exc))
         response.release()
 
     async def _run(self, command: Command, call: Call) -> None:

@@ -14,9 +14,14 @@ from twisted.logger import Logger
 
 from gossipchat.api.pacing import Pacer
 from gossipchat.api.streams import MessageTotals, Tail
+from gossipchat.chat.conversation import (
+    Conversation,
+)
 from gossipchat.frontends.irc.directory import UserDirectory
 from gossipchat.frontends.irc.relay import MAX_EXPECTED_MESSAGES, MessageRelay
-from gossipchat.node.api import ChatMessage, Unsubscribe, User, UserId, user_id
+from gossipchat.frontends.irc.users import User
+from gossipchat.identity.person import PersonChanged, PersonId
+from gossipchat.node.api import ChatMessage, ChatNode, Presence, Unsubscribe
 from gossipchat.types import BoundedDict
 
 log = Logger()
@@ -24,6 +29,21 @@ log = Logger()
 MAX_MESSAGES_AHEAD = 32
 """Number of waiting messages above which the messages of local IRC clients go first.
 Their senders cannot run another command until they have been delivered."""
+
+
+class _Arrivals:
+    """The messages of everyone on the node, as a source for a ``Tail``."""
+
+    def __init__(self, node: ChatNode) -> None:
+        self._node = node
+
+    def messages(
+        self, conversation: Conversation | None, since: int | None, limit: int
+    ) -> Deferred[list[ChatMessage]]:
+        return self._node.arrivals(since, limit)
+
+    def watch_messages(self, watcher: Callable[[ChatMessage], None]) -> Unsubscribe:
+        return self._node.watch(ChatMessage, watcher)
 
 
 class EventPump:
@@ -36,7 +56,7 @@ class EventPump:
         directory: The frontend's view of the users.
         relay: Receives each message.
         pacer: The frontend's pacer.
-        handle_user: Receives each presence update.
+        handle_user: Receives each person whose presence or name has changed.
     """
 
     def __init__(
@@ -52,7 +72,8 @@ class EventPump:
         self._pacer = pacer
         self._handle_user = handle_user
         self._tail = self._new_tail()
-        self._users: OrderedDict[UserId, User] = OrderedDict()
+        self._users: OrderedDict[PersonId, Presence | None] = OrderedDict()
+        """The waiting updates. None means that only the person's name has changed."""
         self._awaited: dict[int, ChatMessage] = {}
         """The undelivered messages of local IRC clients, by arrival number."""
         self._delivered_early = BoundedDict[int, None](MAX_EXPECTED_MESSAGES)
@@ -65,12 +86,13 @@ class EventPump:
         """Report the users who are online, and subscribe to the node's events."""
         self._is_running = True
         self._subscriptions = [
-            self._node.watch(User, self._queue_user),
+            self._node.people.watch(Presence, self._queue_presence),
+            self._node.people.watch(PersonChanged, self._queue_rename),
             self._node.watch(ChatMessage, self._check_urgency),
         ]
         self._tail.start(self._wake)
-        for user in self._node.users():
-            self._queue_user(user)
+        for presence in self._node.people.online():
+            self._queue_presence(presence)
 
     def stop(self) -> None:
         """Unsubscribe from the node's events, and drop those that are waiting."""
@@ -82,19 +104,38 @@ class EventPump:
     def _new_tail(self) -> Tail:
         # The pump has totals of its own, so that slow clients cannot hold it up.
         totals = MessageTotals("irc_relay")
-        return Tail(self._node, totals, room=None, since=None, last=0, follow=True)
+        source = _Arrivals(self._node)
+        return Tail(source, totals, conversation=None, since=None, last=0, follow=True)
 
-    def _queue_user(self, user: User) -> None:
-        key = user_id(user)
-        if user.author == self._node.key:
-            # Commands such as NICK and JOIN rely on their effect being immediate.
-            self._handle_user(user)
-        elif user.here or key in self._directory.users:
-            self._users[key] = user
+    def _queue_presence(self, presence: Presence) -> None:
+        id = presence.person
+        if self._is_local(id):
+            self._deliver_user(id, presence)
+        elif presence.online or id in self._directory.users:
+            self._users[id] = presence
             self._wake()
         else:
             # The user came and went before any client was told.
-            self._users.pop(key, None)
+            self._users.pop(id, None)
+
+    def _queue_rename(self, change: PersonChanged) -> None:
+        id = change.person.id
+        if self._is_local(id):
+            self._deliver_user(id, None)
+        else:
+            self._users.setdefault(id, None)
+            self._wake()
+
+    def _is_local(self, id: PersonId) -> bool:
+        """Local changes never wait, as NICK and JOIN rely on their immediate effect."""
+        return self._node.key in self._node.people.devices_of(id)
+
+    def _deliver_user(self, id: PersonId, presence: Presence | None) -> None:
+        presence = presence or self._node.people.presence(id)
+        if presence is None and id in self._directory.users:
+            # The person has just gone offline. That update follows, with its reason.
+            return
+        self._handle_user(self._directory.describe(id, presence))
 
     def _check_urgency(self, message: ChatMessage) -> None:
         # This runs before the tail's own subscription, which then wakes the pump.
@@ -126,8 +167,8 @@ class EventPump:
         """Deliver one presence update and one message, so that neither kind starves."""
         if self._users:
             self._has_more = True
-            _, user = self._users.popitem(last=False)
-            self._handle_user(user)
+            id, presence = self._users.popitem(last=False)
+            self._deliver_user(id, presence)
         message = self._next_message()
         if message is not None:
             self._has_more = True

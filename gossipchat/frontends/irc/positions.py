@@ -18,7 +18,7 @@ class PositionTable:
     Args:
         budget: Limits the size of the table.
         max_readers: The number of readers at which the least recently active one is
-            forgotten. Otherwise, past guests would eventually displace regular users.
+            forgotten. Otherwise, past devices would eventually displace current ones.
         saved: The ``rows`` from the previous run of the node.
     """
 
@@ -50,11 +50,14 @@ class PositionTable:
             self.budget.charge(reader, conversation, size)
             self._enforce_limits()
 
+    def remove(self, reader: str) -> None:
+        """Forget all of a reader's positions."""
+        for conversation in self.rows.pop(reader, ()):
+            self.budget.release(reader, conversation)
+
     def _enforce_limits(self) -> None:
         if len(self.rows) > self._max_readers:
-            oldest = next(iter(self.rows))
-            for conversation in self.rows.pop(oldest):
-                self.budget.release(oldest, conversation)
+            self.remove(next(iter(self.rows)))
         for reader, conversation in self.budget.evict():
             del self.rows[reader][conversation]
             if not self.rows[reader]:

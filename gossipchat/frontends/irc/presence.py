@@ -7,24 +7,28 @@ update that puts its author in the room. Clients expect a JOIN first, so they ar
 """
 
 from collections.abc import Callable
+from typing import NamedTuple
 
 from msgspec.structs import replace
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
 
+from gossipchat.chat.conversation import (
+    PublicRoom,
+)
+from gossipchat.errors import GossipChatError
 from gossipchat.frontends.irc.client import LocalUser
 from gossipchat.frontends.irc.directory import UserDirectory
 from gossipchat.frontends.irc.protocol import Reply
 from gossipchat.frontends.irc.rendering import render_join
+from gossipchat.frontends.irc.users import User
+from gossipchat.identity.person import PersonId
 from gossipchat.node.api import (
-    AuthorKey,
     ChatMessage,
     Member,
     NodeName,
+    RoomRules,
     Status,
-    User,
-    UserId,
-    casefold_name,
-    user_id,
+    casefold_handle,
 )
 from gossipchat.types import BoundedDict
 
@@ -43,7 +47,7 @@ RECENT_LOGIN_MS = 2_000
 
 MAX_PROVISIONAL_JOINS = 256
 """Maximum number of provisional JOINs within ``PRESENCE_TIMEOUT``. A member can send
-every message under a new nick. Further messages are relayed without a JOIN."""
+every message as a new person. Further messages are relayed without a JOIN."""
 
 MAX_SPLIT_USERS = 20_000
 """Maximum number of users who are remembered as having quit in a netsplit."""
@@ -56,6 +60,12 @@ MAX_NAMES_PER_NOTICE = 8
 
 MAX_UNREACHABLE_NODES = 1_000
 """Maximum number of dead members that are tracked for the notices."""
+
+
+class _ProvisionalJoin(NamedTuple):
+    user: User
+    """The sender of the message, under the nick that the JOIN showed."""
+    recipients: set[LocalUser]
 
 
 class PresenceRelay:
@@ -74,9 +84,10 @@ class PresenceRelay:
         self._directory = directory
         self._clock = clock
         self._wall_ms = wall_ms
-        self._split_users: BoundedDict[UserId, bool] = BoundedDict(MAX_SPLIT_USERS)
-        self._provisional_joins: dict[tuple[str, str], set[LocalUser]] = {}
-        """The recipients of each provisional JOIN, by room and casefolded nick."""
+        self._split_users: BoundedDict[PersonId, bool] = BoundedDict(MAX_SPLIT_USERS)
+        self._provisional_joins: dict[
+            tuple[PublicRoom, PersonId], _ProvisionalJoin
+        ] = {}
         self._recent_provisional_joins = 0
 
     def handle_user_changed(self, old: User | None, user: User) -> None:
@@ -87,59 +98,57 @@ class PresenceRelay:
             old: The user's entry in the directory, or None if there is none yet.
             user: The user's new state.
         """
-        directory = self._directory
-        if not user.here:
+        if not user.is_online:
             if old is not None:
-                self._handle_quit(old, user.reason)
+                self._handle_quit(
+                    replace(old, is_reachable=user.is_reachable), user.reason
+                )
             return
 
-        directory.users[user_id(user)] = user
-        directory.peak_user_count = max(directory.peak_user_count, len(directory.users))
+        self._directory.put_user(user)
         if old is None or old.nick != user.nick:
             self._handle_new_nick(old, user)
         self._update_rooms(old, user)
         if old is not None:
             self._report_profile_changes(old, user)
 
-    def send_provisional_join(self, message: ChatMessage, source: str) -> None:
+    def send_provisional_join(self, message: ChatMessage, room: PublicRoom) -> None:
         """
-        Send a JOIN for a message's author if they are probably in the room already.
+        Send a JOIN for a message's sender if they are probably in the room already.
 
         Args:
             message: A message from another node that is about to be delivered.
-            source: The author's ``nick!user@host``.
+            room: The room that the message is in.
         """
         directory = self._directory
-        room = str(message.room)
-        nick = source.partition("!")[0]
-        user = directory.find_user(nick)
-        key = (room, casefold_name(nick))
-        if user is not None and directory.is_member(room, user_id(user)):
+        key = (room, message.sender)
+        if directory.is_member(room, message.sender) or key in self._provisional_joins:
             return
         if self._recent_provisional_joins >= MAX_PROVISIONAL_JOINS:
             return
-        if key in self._provisional_joins or not self._implies_join(message, user):
+        user = directory.user(message.sender)
+        subscribers = directory.subscribers(room)
+        if not subscribers or not self._implies_join(message, user, room):
             return
 
-        self._provisional_joins[key] = set(directory.subscribers(room))
+        self._provisional_joins[key] = _ProvisionalJoin(user, set(subscribers))
         for client in directory.room_clients(room):
-            join = render_join(directory, client, source, user, room)
-            client.relay(join, message.id.author)
+            client.relay(render_join(client, user, room), message.id.author)
         self._recent_provisional_joins += 1
         self._clock.callLater(
-            PRESENCE_TIMEOUT,
-            self._expire_provisional_join,
-            source,
-            room,
-            message.id.author,
+            PRESENCE_TIMEOUT, self._expire_provisional_join, room, user.id
         )
 
-    def handle_kicked(self, kicked: UserId, room: str) -> None:
+    def handle_kicked(self, kicked: PersonId, room: PublicRoom) -> None:
         """Remove a user from a room after the KICK has been sent to clients."""
         directory = self._directory
         directory.remove_member(room, kicked)
-        if kicked in directory.local_users:
-            directory.unsubscribe(directory.local_users[kicked], room)
+        local = directory.local_users.get(kicked)
+        if local is not None:
+            directory.unsubscribe(local, room)
+            # Otherwise the user would rejoin the next time that they connect.
+            closing = local.view.close(room)
+            closing.addErrback(lambda failure: failure.trap(GossipChatError))
         self._clock.callLater(PRESENCE_TIMEOUT, self._check_for_rejoin, kicked, room)
 
     # --- Quitting and changing nick ---------------------------------------------------
@@ -148,124 +157,125 @@ class PresenceRelay:
         directory = self._directory
         directory.departed.append(replace(user, rooms=()))
         batch_type = None
-        if not user.reachable:
+        if not user.is_reachable:
             batch_type = "netsplit"
             reason = NETSPLIT_REASON
-            self._split_users.put(user_id(user), True)
+            self._split_users.put(user.id, True)
 
-        reply = Reply(directory.source(user), "QUIT", [reason or "Disconnected"])
+        reply = Reply(user.source, "QUIT", [reason or "Disconnected"])
         for client in directory.observers(user, include_monitors=False):
-            client.relay(reply, user.author, batch_type)
+            client.relay(reply, user.device, batch_type)
         for room in user.rooms:
-            directory.remove_member(room, user_id(user))
-        del directory.users[user_id(user)]
-        if directory.release_nick(user):
-            self._report_offline(user)
+            directory.remove_member(room, user.id)
+        del directory.users[user.id]
+        self._report_offline(user)
 
     def _handle_new_nick(self, old: User | None, user: User) -> None:
         directory = self._directory
         if old is not None:
-            # A message under the new nick may have arrived before this update.
-            for room in old.rooms:
-                self._undo_provisional_join(directory.source(user), room, user.author)
-            reply = Reply(directory.source(old), "NICK", [user.nick])
+            reply = Reply(old.source, "NICK", [user.nick])
             directory.send_to_observers(
                 old, reply, include_self=True, include_monitors=False
             )
-            directory.release_nick(old)
-        directory.claim_nick(user)
+            if user.account:
+                reply = Reply(user.source, "ACCOUNT", [user.account])
+                directory.send_to_observers(
+                    user, reply, "account-notify", include_self=True
+                )
 
-        local = directory.local_user(user)
-        if local is not None and "~" in user.nick:
-            text = (
-                f"The nick {local.session.nick} was taken earlier on another node. You"
-                f" will appear as {user.nick} until you choose a different nick."
-            )
-            local.send(Reply(directory.server_name, "NOTICE", [user.nick, text]))
+        local = directory.local_users.get(user.id)
+        if local is not None and user.nick != user.person.handle:
+            local.send(suffix_notice(directory.server_name, user))
 
         if old is None:
             self._report_online(user)
-        elif casefold_name(old.nick) != casefold_name(user.nick):
+        elif casefold_handle(old.nick) != casefold_handle(user.nick):
             self._report_offline(old)
             self._report_online(user)
 
     def _report_online(self, user: User) -> None:
-        source = self._directory.source(user)
+        source = user.source
         for client in self._directory.monitors(user.nick):
-            client.relay(client.numeric("730", source), user.author)  # RPL_MONONLINE
+            client.relay(client.numeric("730", source), user.device)  # RPL_MONONLINE
 
     def _report_offline(self, user: User) -> None:
+        if self._directory.find_user(user.nick) is not None:
+            # Someone else who is online has taken over the nick.
+            return
         for client in self._directory.monitors(user.nick):
-            client.relay(
-                client.numeric("731", user.nick), user.author
-            )  # RPL_MONOFFLINE
+            reply = client.numeric("731", user.nick)  # RPL_MONOFFLINE
+            client.relay(reply, user.device)
 
     def _report_profile_changes(self, old: User, user: User) -> None:
         directory = self._directory
         if old.away != user.away:
             params = [] if user.away is None else [user.away or "away"]
-            reply = Reply(directory.source(user), "AWAY", params)
+            reply = Reply(user.source, "AWAY", params)
             directory.send_to_observers(user, reply, "away-notify")
-        if old.real != user.real:
-            reply = Reply(directory.source(user), "SETNAME", [user.real])
+        if old.person.name != user.person.name:
+            reply = Reply(user.source, "SETNAME", [user.real_name or user.nick])
             directory.send_to_observers(user, reply, "setname", include_self=True)
 
     # --- Joining and leaving rooms ----------------------------------------------------
 
     def _update_rooms(self, old: User | None, user: User) -> None:
         old_rooms = set(old.rooms) if old else set()
-        was_split = self._split_users.pop(user_id(user), False)
+        was_split = self._split_users.pop(user.id, False)
         for room in user.rooms:
             if room not in old_rooms:
                 self._handle_join(user, room, "netjoin" if was_split else None)
         for room in old_rooms - set(user.rooms):
             self._handle_part(user, room)
 
-    def _handle_join(self, user: User, room: str, batch_type: str | None) -> None:
+    def _handle_join(
+        self, user: User, room: PublicRoom, batch_type: str | None
+    ) -> None:
         directory = self._directory
-        directory.add_member(room, user_id(user))
-        key = (room, casefold_name(user.nick))
-        already_notified = self._provisional_joins.pop(key, set())
-        source = directory.source(user)
-        away = Reply(source, "AWAY", [user.away or "away"])
+        directory.add_member(room, user.id)
+        provisional = self._provisional_joins.get((room, user.id))
+        if provisional is not None and provisional.user.nick != user.nick:
+            self._undo_provisional_join(room, user.id)
+        provisional = self._provisional_joins.pop((room, user.id), None)
+        already_notified = provisional.recipients if provisional else set()
+        away = Reply(user.source, "AWAY", [user.away or "away"])
         # Operator and voice status survive a PART or a netsplit here, but IRC clients
         # assume that they do not, so the modes are sent again.
         modes = [
             "+o" if prefix == "@" else "+v"
-            for prefix in directory.node.rules(room).ranks(user_id(user))
+            for prefix in self._rules(room).ranks(user.id)
         ]
         mode_replies = [
-            Reply(directory.server_name, "MODE", [room, mode, user.nick])
+            Reply(directory.server_name, "MODE", [room.name, mode, user.nick])
             for mode in modes
         ]
 
-        local = directory.local_user(user)
+        local = directory.local_users.get(user.id)
         for client in directory.room_clients(room):
             if client.user is local:
                 # The JOIN command has its own response.
                 continue
             if client.user not in already_notified:
-                join = render_join(directory, client, source, user, room)
-                client.relay(join, user.author, batch_type)
+                join = render_join(client, user, room)
+                client.relay(join, user.device, batch_type)
             if user.away is not None and "away-notify" in client.capabilities:
-                client.relay(away, user.author, batch_type)
+                client.relay(away, user.device, batch_type)
             for reply in mode_replies:
-                client.relay(reply, user.author, batch_type)
+                client.relay(reply, user.device, batch_type)
 
-    def _handle_part(self, user: User, room: str) -> None:
+    def _handle_part(self, user: User, room: PublicRoom) -> None:
         directory = self._directory
-        if not directory.is_member(room, user_id(user)):
+        if not directory.is_member(room, user.id):
             # The user was kicked, and clients have already been sent the KICK.
             return
-        directory.remove_member(room, user_id(user))
-        params = [room, user.reason] if user.reason else [room]
-        reply = Reply(directory.source(user), "PART", params)
-        local = directory.local_user(user)
+        directory.remove_member(room, user.id)
+        params = [room.name, user.reason] if user.reason else [room.name]
+        reply = Reply(user.source, "PART", params)
+        local = directory.local_users.get(user.id)
         for subscriber in directory.subscribers(room):
             if subscriber is not local:
-                subscriber.relay(reply, user.author)
+                subscriber.relay(reply, user.device)
 
-    def _check_for_rejoin(self, kicked: UserId, room: str) -> None:
+    def _check_for_rejoin(self, kicked: PersonId, room: PublicRoom) -> None:
         """
         Send a JOIN if a kicked user is still in the room according to their own node.
 
@@ -278,34 +288,45 @@ class PresenceRelay:
         if not self._directory.is_member(room, kicked):
             self._handle_join(user, room, batch_type=None)
 
-    def _implies_join(self, message: ChatMessage, author: User | None) -> bool:
-        """Return whether a message suggests that its author has joined the room."""
+    def _implies_join(
+        self, message: ChatMessage, sender: User, room: PublicRoom
+    ) -> bool:
+        """Return whether a message suggests that its sender has joined the room."""
         age_ms = abs(self._wall_ms() - message.wall_ms)
         if message.late or age_ms > MAX_PROVISIONAL_JOIN_AGE_MS:
             return False
-        room = str(message.room)
-        if self._directory.node.rules(room).has("n"):
-            return True
-
         # Without +n, users can send to a room from outside. Assume a join only if the
-        # author is so new that their rooms may not be known yet.
-        if author is not None:
-            return abs(message.wall_ms - author.since_ms) < RECENT_LOGIN_MS
-        # An unknown nick could also be the new nick of a member from the same node.
-        members = self._directory.members.get(room, ())
-        return all(member.author != message.id.author for member in members)
+        # sender is so new that their rooms may not be known yet.
+        if self._rules(room).has("n") or not sender.is_online:
+            return True
+        return abs(message.wall_ms - sender.since_ms) < RECENT_LOGIN_MS
 
-    def _expire_provisional_join(
-        self, source: str, room: str, author: AuthorKey
-    ) -> None:
+    def _rules(self, room: PublicRoom) -> RoomRules:
+        # The rules of a public room are the same for everyone.
+        node = self._directory.node
+        return node.view(node.people.owner).rules(room)
+
+    def _expire_provisional_join(self, room: PublicRoom, person: PersonId) -> None:
         self._recent_provisional_joins -= 1
-        self._undo_provisional_join(source, room, author)
+        self._undo_provisional_join(room, person)
 
-    def _undo_provisional_join(self, source: str, room: str, author: AuthorKey) -> None:
-        nick = casefold_name(source.partition("!")[0])
-        for user in self._provisional_joins.pop((room, nick), ()):
-            if room in user.rooms:
-                user.relay(Reply(source, "PART", [room]), author)
+    def _undo_provisional_join(self, room: PublicRoom, person: PersonId) -> None:
+        provisional = self._provisional_joins.pop((room, person), None)
+        if provisional is None:
+            return
+        reply = Reply(provisional.user.source, "PART", [room.name])
+        for recipient in provisional.recipients:
+            if room in recipient.rooms:
+                recipient.relay(reply, provisional.user.device)
+
+
+def suffix_notice(server_name: str, user: User) -> Reply:
+    """Build the notice that tells a user why their nick has a suffix."""
+    text = (
+        f"Someone else also claims the nick {user.person.handle}. You appear as"
+        f" {user.nick} until one of you chooses a different nick."
+    )
+    return Reply(server_name, "NOTICE", [user.nick, text])
 
 
 class PartitionNotices:

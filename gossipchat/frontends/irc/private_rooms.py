@@ -6,21 +6,21 @@ are online. Clients are therefore sent JOIN, PART and KICK when the membership c
 When a user sends PART, they only close their window, and they remain a member.
 """
 
-from msgspec.structs import replace
 from twisted.internet.interfaces import IReactorTime
 
+from gossipchat.chat.bodies import (
+    Kick,
+)
+from gossipchat.chat.conversation import (
+    PrivateRoom,
+)
 from gossipchat.frontends.irc.client import LocalUser
 from gossipchat.frontends.irc.directory import UserDirectory
 from gossipchat.frontends.irc.protocol import Reply
 from gossipchat.frontends.irc.rendering import render_join, source_and_tags
-from gossipchat.node.api import (
-    ChatMessage,
-    PrivateRoom,
-    RoomMember,
-    User,
-    parse_target,
-    user_id,
-)
+from gossipchat.frontends.irc.users import User
+from gossipchat.identity.person import PersonId
+from gossipchat.node.api import ChatMessage, PrivateRoomView, RoomMember, RoomState
 
 SYNC_DELAY = 1.0
 """Seconds from a membership change until clients are notified. The delay allows for the
@@ -44,22 +44,21 @@ class PrivateRoomRelay:
     def __init__(self, directory: UserDirectory, clock: IReactorTime) -> None:
         self._directory = directory
         self._clock = clock
-        self._rooms_to_sync: set[str] = set()
+        self._rooms_to_sync: set[PrivateRoom] = set()
 
-    def pending_invites(self, user: LocalUser) -> list[PrivateRoom]:
+    def pending_invites(self, user: LocalUser) -> list[PrivateRoomView]:
         """Return the rooms that a user has been invited to but has not joined."""
-        rooms = self._directory.node.private_rooms(user.id.account)
-        views = (self._directory.private_view(user, room) for room in rooms)
-        return [view for view in views if view and view.state == "invited"]
+        views = map(user.private_room, user.view.private_rooms())
+        return [view for view in views if view and view.state is RoomState.INVITED]
 
-    def send_invite(self, user: LocalUser, view: PrivateRoom) -> None:
+    def send_invite(self, user: LocalUser, view: PrivateRoomView) -> None:
         """Send a user an INVITE from the member who invited them."""
-        user.announced_invites.add(view.name)
-        inviter = self._source(view.invited_by)
-        invite = Reply(inviter, "INVITE", [user.profile.nick, view.name])
-        user.relay(invite, view.invited_by.id.author)
+        user.announced_invites.add(view.room)
+        inviter = self._directory.user(view.invited_by.person)
+        invite = Reply(inviter.source, "INVITE", [user.profile.nick, view.room.name])
+        user.relay(invite, inviter.device)
 
-    def handle_joined(self, user: LocalUser, view: PrivateRoom) -> None:
+    def handle_joined(self, user: LocalUser, view: PrivateRoomView) -> None:
         """
         Start tracking a room that a user has joined.
 
@@ -68,59 +67,52 @@ class PrivateRoomRelay:
             view: The room as it was listed in NAMES. It may have changed since then,
                 while missed messages were being read from disk.
         """
-        user.private_views[view.name] = view
-        self._send_notice(user, view.name, WELCOME_NOTICE)
+        user.private_views[view.room] = view
+        self._record_sources(user)
+        self._send_notice(user, view.room, WELCOME_NOTICE)
         self._report_void_changes(user, None, view)
-        if view != self._directory.private_view(user, view.name):
-            self.handle_room_changed(view.name)
+        if view != user.private_room(view.room):
+            self.handle_room_changed(view.room)
 
-    def handle_room_changed(self, room: str) -> None:
+    def handle_parted(self, user: LocalUser, room: PrivateRoom) -> None:
+        """Stop tracking a room whose window a user has closed."""
+        user.private_views.pop(room, None)
+        self._record_sources(user)
+
+    def handle_room_changed(self, room: PrivateRoom) -> None:
         """Unsubscribe removed members immediately, and schedule a sync of the room."""
-        directory = self._directory
-        for user in directory.local_users.values():
-            if room in user.rooms and directory.private_view(user, room) is None:
-                directory.unsubscribe(user, room)
+        for user in self._directory.subscribers(room):
+            if user.private_room(room) is None:
+                self._directory.unsubscribe(user, room)
         if room not in self._rooms_to_sync:
             self._rooms_to_sync.add(room)
             self._clock.callLater(SYNC_DELAY, self.sync, room)
 
-    def sync(self, room: str, kick: ChatMessage | None = None) -> None:
+    def sync(self, room: PrivateRoom, kick: ChatMessage | None = None) -> None:
         """
         Send every local user the changes to a room since their last update.
 
         Args:
-            room: The name of the room.
+            room: The room.
             kick: A ``kick`` message that may explain why a member was removed.
         """
         self._rooms_to_sync.discard(room)
         for user in list(self._directory.local_users.values()):
             old = user.private_views.pop(room, None)
-            new = self._directory.private_view(user, room)
+            new = user.private_room(room)
             if old is not None:
                 self._send_differences(user, old, new, kick)
+                self._record_sources(user)
             if new is None:
                 user.announced_invites.discard(room)
-            elif new.state == "invited" and room not in user.announced_invites:
+            elif new.state is RoomState.INVITED and room not in user.announced_invites:
                 self.send_invite(user, new)
 
-    def rejoin_author(self, message: ChatMessage) -> None:
-        """Send a JOIN for a message's author to local users who saw the author QUIT."""
-        author = message.id.author
-        nick = self._directory.node.display_nick(author, message.nick)
-        for user in list(self._directory.local_users.values()):
-            if not user.quit_members or message.room not in user.private_views:
-                continue
-            returning = [
-                (room, member)
-                for room, view in user.private_views.items()
-                for member in view.members
-                if member.id in user.quit_members
-                and member.id.author == author
-                and member.nick == nick
-            ]
-            for room, member in returning:
-                user.quit_members.discard(member.id)
-                self._send_join(user, room, member)
+    def rejoin_sender(self, message: ChatMessage, recipients: list[LocalUser]) -> None:
+        """Send a JOIN for a message's sender to the recipients who saw them QUIT."""
+        for user in recipients:
+            if message.sender in user.quit_members:
+                self._rejoin(user, self._directory.user(message.sender))
 
     def handle_user_changed(self, old: User | None, new: User) -> None:
         """
@@ -131,111 +123,121 @@ class PrivateRoomRelay:
         follow when they return. All other local users only need to be sent NICK.
         """
         for observer in list(self._directory.local_users.values()):
-            if observer.private_views:
+            if new.id in observer.member_sources:
                 self._update_member(observer, old, new)
 
     def _update_member(self, observer: LocalUser, old: User | None, new: User) -> None:
-        changed_id = user_id(new)
-        shares_room = old is not None and not observer.rooms.keys().isdisjoint(
-            old.rooms
-        )
-        is_notified = shares_room or changed_id == observer.id
-        had_quit = changed_id in observer.quit_members
-        observer.quit_members.discard(changed_id)
+        old_source = observer.member_sources[new.id]
+        observer.member_sources[new.id] = new.source
+        if new.id == observer.id:
+            return
+        if new.id in observer.quit_members:
+            if new.is_online:
+                self._rejoin(observer, new)
+        elif old is not None and not observer.rooms.keys().isdisjoint(old.rooms):
+            if not new.is_online:
+                observer.quit_members.add(new.id)
+        elif _nick_in(old_source) != new.nick:
+            observer.relay(Reply(old_source, "NICK", [new.nick]), new.device)
 
+    def _rejoin(self, observer: LocalUser, returning: User) -> None:
+        observer.quit_members.discard(returning.id)
         for room, view in list(observer.private_views.items()):
-            members = {member.id: member for member in view.members}
-            previous = members.get(changed_id)
-            if previous is None:
-                continue
-            members[changed_id] = replace(previous, nick=new.nick)
-            observer.private_views[room] = replace(view, members=(*members.values(),))
-            if not new.here and is_notified:
-                observer.quit_members.add(changed_id)
-            elif had_quit:
-                self._send_join(observer, room, members[changed_id])
-            elif previous.nick != new.nick and not is_notified:
-                reply = Reply(self._source(previous), "NICK", [new.nick])
-                observer.relay(reply, new.author)
-                is_notified = True
+            for member in view.members:
+                if member.person == returning.id:
+                    self._send_join(observer, room, member, returning)
+
+    def _record_sources(self, user: LocalUser) -> None:
+        """Record the names of new members, and forget the members who are gone."""
+        known = user.member_sources
+        views = user.private_views.values()
+        members = [member.person for view in views for member in view.members]
+        user.member_sources = {
+            person: known.get(person) or self._directory.user(person).source
+            for person in members
+        }
+        user.quit_members.intersection_update(members)
 
     def _send_differences(
         self,
         user: LocalUser,
-        old: PrivateRoom,
-        new: PrivateRoom | None,
+        old: PrivateRoomView,
+        new: PrivateRoomView | None,
         kick: ChatMessage | None,
     ) -> None:
-        room = old.name
-        old_members = {member.id: member for member in old.members}
+        room = old.room
         if new is None or room not in user.rooms:
-            user.send(self._departure(room, old_members[user.id], kick))
+            user.send(self._departure(user, room, user.id, kick))
             return
 
         user.private_views[room] = new
+        old_members = {member.person: member for member in old.members}
         for member in new.members:
-            previous = old_members.pop(member.id, None)
+            previous = old_members.pop(member.person, None)
+            current = self._directory.user(member.person)
             if previous is None:
-                self._send_join(user, room, member)
+                self._send_join(user, room, member, current)
                 continue
-            if previous.operator != member.operator:
-                self._send_operator_status(user, room, member)
-            if member.joined and not previous.joined and member.id != user.id:
-                self._send_notice(user, room, f"{member.nick} accepted the invite")
-        for member in old_members.values():
-            user.relay(self._departure(room, member, kick), sender=room)
+            if previous.is_operator != member.is_operator:
+                self._send_operator_status(user, room, member, current)
+            if member.has_joined and not previous.has_joined and current.id != user.id:
+                self._send_notice(user, room, f"{current.nick} accepted the invite")
+        for person in old_members:
+            user.relay(self._departure(user, room, person, kick), sender=room)
         self._report_void_changes(user, old, new)
 
     def _report_void_changes(
-        self, user: LocalUser, old: PrivateRoom | None, new: PrivateRoom
+        self, user: LocalUser, old: PrivateRoomView | None, new: PrivateRoomView
     ) -> None:
         """Report invites and removals whose author turned out to lack permission."""
         reported = (*old.not_invited, *old.not_removed) if old else ()
-        reported_ids = {member.id for member in reported}
+        reported_people = {member.person for member in reported}
         for member in (*new.not_invited, *new.not_removed):
-            if member.id in reported_ids:
+            if member.person in reported_people:
                 continue
-            name = f"{member.nick}@{member.node}"
+            nick = self._directory.nick_of(member.person)
             is_invite = member in new.not_invited
             change = "invite for" if is_invite else "removal of"
             command = "/invite" if is_invite else "/kick"
             text = (
-                f"The {change} {name} had no effect because its author no longer had"
-                f" permission; to repeat it: {command} {name}"
+                f"The {change} {nick} had no effect because its author no longer had"
+                f" permission; to repeat it: {command} {nick}"
             )
-            self._send_notice(user, new.name, text)
+            self._send_notice(user, new.room, text)
 
-    def _send_join(self, user: LocalUser, room: str, member: RoomMember) -> None:
-        source = self._source(member)
-        joining = self._directory.user_for_member(member)
+    def _send_join(
+        self, user: LocalUser, room: PrivateRoom, member: RoomMember, joining: User
+    ) -> None:
         for client in list(user.clients):
-            join = render_join(self._directory, client, source, joining, room)
-            client.relay(join, sender=room)
-        if member.operator:
-            self._send_operator_status(user, room, member)
+            client.relay(render_join(client, joining, room), sender=room)
+        if member.is_operator:
+            self._send_operator_status(user, room, member, joining)
 
     def _send_operator_status(
-        self, user: LocalUser, room: str, member: RoomMember
+        self, user: LocalUser, room: PrivateRoom, member: RoomMember, subject: User
     ) -> None:
-        params = [room, "+o" if member.operator else "-o", member.nick]
+        params = [room.name, "+o" if member.is_operator else "-o", subject.nick]
         user.relay(Reply(self._directory.server_name, "MODE", params), sender=room)
 
-    def _send_notice(self, user: LocalUser, room: str, text: str) -> None:
-        notice = Reply(self._directory.server_name, "NOTICE", [room, text])
+    def _send_notice(self, user: LocalUser, room: PrivateRoom, text: str) -> None:
+        notice = Reply(self._directory.server_name, "NOTICE", [room.name, text])
         user.relay(notice, sender=room)
 
     def _departure(
-        self, room: str, member: RoomMember, kick: ChatMessage | None
+        self,
+        user: LocalUser,
+        room: PrivateRoom,
+        person: PersonId,
+        kick: ChatMessage | None,
     ) -> Reply:
-        """Build a KICK if the kick message names the member, and otherwise a PART."""
-        if kick is not None:
-            _, kicked_id, reason = parse_target(kick.text)
-            if kicked_id == member.id:
-                source, tags = source_and_tags(self._directory, kick)
-                params = [room, member.nick, reason or kick.nick]
-                return Reply(source, "KICK", params, tags)
-        return Reply(self._source(member), "PART", [room, "No longer a member"])
+        """Build a KICK if the kick message names the person, and otherwise a PART."""
+        source = user.member_sources.get(person) or self._directory.user(person).source
+        if kick and isinstance(kick.body, Kick) and kick.body.person == person:
+            kicker, tags = source_and_tags(self._directory, kick)
+            reason = kick.body.reason or _nick_in(kicker)
+            return Reply(kicker, "KICK", [room.name, _nick_in(source), reason], tags)
+        return Reply(source, "PART", [room.name, "No longer a member"])
 
-    def _source(self, member: RoomMember) -> str:
-        user = self._directory.user_for_member(member)
-        return self._directory.source(replace(user, nick=member.nick))
+
+def _nick_in(source: str) -> str:
+    return source.partition("!")[0]

@@ -4,13 +4,33 @@ Deliver new chat messages to the clients that should see them.
 A message from a local IRC client takes the same path as any other: it is written to
 disk, and the node then reports it here. The relay remembers which command each local
 message came from, so that the echo becomes part of that command's response.
+
+The relay sees everyone's messages, so that each one is rendered only once. Every
+recipient is checked against their own ``PersonView``.
 """
 
 from msgspec.structs import replace
 from twisted.internet.defer import Deferred, succeed
 from twisted.internet.interfaces import IReactorTime
 
-from gossipchat.frontends.irc.client import IrcClient, Response
+from gossipchat.chat.bodies import (
+    Edit,
+    Invitation,
+    Kick,
+    ModeChange,
+    ModeChanges,
+    Reaction,
+    TagsOnly,
+    Topic,
+    Written,
+)
+from gossipchat.chat.conversation import (
+    DirectConversation,
+    PrivateRoom,
+    PublicRoom,
+    Room,
+)
+from gossipchat.frontends.irc.client import IrcClient, LocalUser, Response
 from gossipchat.frontends.irc.directory import UserDirectory
 from gossipchat.frontends.irc.presence import PresenceRelay
 from gossipchat.frontends.irc.private_rooms import PrivateRoomRelay
@@ -21,14 +41,8 @@ from gossipchat.frontends.irc.rendering import (
     render_message,
     source_and_tags,
 )
-from gossipchat.node.api import (
-    ChatMessage,
-    EntryId,
-    casefold_name,
-    escape_spaces,
-    parse_mode_entry,
-    parse_target,
-)
+from gossipchat.identity.person import PersonId
+from gossipchat.node.api import ChatMessage, EntryId
 from gossipchat.types import BoundedDict
 
 MAX_EXPECTED_MESSAGES = 10_000
@@ -100,156 +114,160 @@ class MessageRelay:
 
     def kicks_local_user(self, message: ChatMessage) -> bool:
         """Return whether a message removes a local IRC user from a public room."""
-        room = str(message.room)
-        if message.kind != "kick" or not room.startswith("#"):
+        room = message.conversation
+        if not isinstance(message.body, Kick) or not isinstance(room, PublicRoom):
             return False
-        _, kicked_id, _ = parse_target(message.text)
-        local = (
-            None if kicked_id is None else self._directory.local_users.get(kicked_id)
-        )
+        local = self._directory.local_users.get(message.body.person)
         return local is not None and room in local.rooms
 
     def handle_message(self, message: ChatMessage) -> None:
         """Deliver a new message from any node or frontend."""
         origin = self._origins.pop(message.id, None)
         try:
-            if message.room is not None and not message.redacted:
-                self._route(message, message.room, origin)
+            if not message.redacted:
+                self._route(message, origin)
         finally:
             if origin is not None:
                 self.in_flight.remove(origin)
                 origin.client.finish_write()
                 origin.release()
 
-    def _route(self, message: ChatMessage, room: str, origin: Response | None) -> None:
-        if room.startswith("@"):
-            self._deliver_direct(message, origin)
-        elif room.startswith("&") and message.kind in ("kick", "invite"):
-            kick = message if message.kind == "kick" else None
-            self._clock.callLater(0, self._private_rooms.sync, room, kick)
-        elif message.kind == "kick":
-            self._deliver_kick(message, room, origin)
-        elif message.kind == "invite":
-            self._deliver_invite(message, room)
-        elif self._directory.subscribers(room):
-            self._deliver_to_room(message, room, origin)
+    def _route(self, message: ChatMessage, origin: Response | None) -> None:
+        match message.conversation, message.body:
+            case DirectConversation() as conversation, _:
+                self._deliver_direct(message, conversation, origin)
+            case PrivateRoom() as room, Kick():
+                self._clock.callLater(0, self._private_rooms.sync, room, message)
+            case PrivateRoom() as room, Invitation():
+                self._clock.callLater(0, self._private_rooms.sync, room)
+            case PublicRoom() as room, Kick(person=kicked):
+                self._deliver_kick(message, room, kicked, origin)
+            case PublicRoom() as room, Invitation(person=invitee):
+                self._deliver_invite(message, room, invitee)
+            case PublicRoom() | PrivateRoom() as room, _:
+                self._deliver_to_room(message, room, origin)
 
     def _deliver_to_room(
-        self, message: ChatMessage, room: str, origin: Response | None
+        self, message: ChatMessage, room: Room, origin: Response | None
     ) -> None:
-        if message.kind == "topic" and not self._directory.accept_topic(message):
+        directory = self._directory
+        body = message.body
+        if isinstance(body, Topic) and not directory.accept_topic(message):
             return
-        if message.kind == "mode" and origin is None:
-            message = replace(message, text=self._effective_modes(message, room))
-        rendered = render_message(self._directory, message, room)
+        users = [user for user in directory.subscribers(room) if is_for(user, message)]
+        if not users:
+            return
+        if isinstance(body, ModeChanges) and origin is None:
+            # Clients apply changes in the order of receipt. After a partition, a change
+            # can arrive after the newer change that overrides it.
+            rules = users[0].view.rules(room)
+            changes = tuple(
+                change
+                for change in body.changes
+                if not rules.is_overruled(change, message.id)
+                and self._concerns_clients(change, room)
+            )
+            message = replace(message, body=ModeChanges(changes=changes))
+        rendered = render_message(directory, message)
         if rendered is None:
             return
 
-        if room.startswith("&"):
-            self._private_rooms.rejoin_author(message)
+        if isinstance(room, PrivateRoom):
+            self._private_rooms.rejoin_sender(message, users)
         elif message.id.author != self._node.key and message.kind in TEXT_KINDS:
-            self._presence.send_provisional_join(message, rendered.replies[0].source)
-        clients = self._directory.room_clients(room)
-        always_echo = message.kind in ("topic", "mode")
+            self._presence.send_provisional_join(message, room)
+        clients = [client for user in users for client in user.clients]
+        always_echo = isinstance(body, Topic | ModeChanges)
         _deliver(message, rendered, clients, origin, always_echo=always_echo)
 
-    def _effective_modes(self, message: ChatMessage, room: str) -> str:
-        """
-        Return the changes in a ``mode`` message that have not been overridden.
+    def _concerns_clients(self, change: ModeChange, room: Room) -> bool:
+        """Return False for a rank that clients learn of in another way."""
+        if isinstance(room, PrivateRoom):
+            # ``PrivateRoomRelay`` reports operators along with the membership changes.
+            return change.mode != "o"
+        if change.mode in "ov" and change.person is not None:
+            # ``PresenceRelay`` reports the rank when its holder joins.
+            return self._directory.is_member(room, change.person)
+        return True
 
-        Clients apply mode changes in the order in which they receive them. After a
-        partition, a change can arrive after the newer change that overrides it.
+    def _deliver_direct(
+        self,
+        message: ChatMessage,
+        conversation: DirectConversation,
+        origin: Response | None,
+    ) -> None:
+        local_users = self._directory.local_users
+        sender = local_users.get(message.sender)
+        recipient = local_users.get(conversation.other(message.sender))
+        if sender is None and recipient is None:
+            return
+        rendered = render_message(self._directory, message)
+        if rendered is None:
+            return
+        if sender is recipient:
+            # The client that writes a note to self gets both the echo and the message.
+            _deliver(message, rendered, [origin.client] if origin else [], origin)
+        elif sender is not None and is_for(sender, message):
+            _deliver(message, rendered, list(sender.clients), origin)
+        if recipient is not None and is_for(recipient, message):
+            _deliver(message, rendered, list(recipient.clients), origin=None)
 
-        The targets of ``o`` and ``v`` changes are replaced with their current nicks.
-        """
-        rules = self._node.rules(room)
-        changes = []
-        for change in parse_mode_entry(message.text):
-            if rules.is_overruled(change, message.id):
-                continue
-            if change.mode == "o" and room.startswith("&"):
-                # ``PrivateRoomRelay`` reports this along with the membership changes.
-                continue
-            if change.mode in "ov":
-                _, target_id, _ = parse_target(escape_spaces(change.value))
-                target = target_id and self._directory.room_user(room, target_id)
-                if target:
-                    changes.append(change._replace(value=target.nick))
-            else:
-                changes.append(change)
-        return " ".join(map(str, changes))
-
-    def _deliver_direct(self, message: ChatMessage, origin: Response | None) -> None:
+    def _deliver_kick(
+        self,
+        message: ChatMessage,
+        room: PublicRoom,
+        kicked: PersonId,
+        origin: Response | None,
+    ) -> None:
         directory = self._directory
-        local_key = self._node.key
-        is_outgoing = message.id.author == local_key
-        recipient_key = message.peer if is_outgoing and message.peer else local_key
-        _, recipient = directory.identify(recipient_key, message.to)
-        target = recipient.nick if recipient else message.to
-        rendered = render_message(directory, message, target)
+        if not directory.is_member(room, kicked):
+            return
+        if message.wall_ms < directory.users[kicked].since_ms:
+            # The kick is from an earlier session, so the user's node ignores it too.
+            return
+        rendered = render_message(directory, message)
         if rendered is None:
             return
 
-        if is_outgoing:
-            _, author = directory.identify(local_key, message.nick)
-            if (sender := directory.local_user(author)) is not None:
-                _deliver(message, rendered, list(sender.clients), origin)
-        if recipient_key != local_key:
-            return
-        is_to_node = casefold_name(message.to) == casefold_name(self._node.name)
-        if recipient is None and is_to_node:
-            # A message that is addressed to a node goes to the node's owner.
-            recipient = directory.find_user(self._node.nick)
-        if (receiver := directory.local_user(recipient)) is not None:
-            # The nick may have changed hands while the message waited to be relayed.
-            clients = [
-                client
-                for client in receiver.clients
-                if client.direct_history_start_ms <= message.arrived_ms
-            ]
-            _deliver(message, rendered, clients, origin=None)
-
-    def _deliver_kick(
-        self, message: ChatMessage, room: str, origin: Response | None
-    ) -> None:
-        directory = self._directory
-        nick, kicked_id, reason = parse_target(message.text)
-        if kicked_id is None or not directory.is_member(room, kicked_id):
-            return
-        kicked = directory.users.get(kicked_id)
-        if kicked is not None and message.wall_ms < kicked.since_ms:
-            # The kick is from an earlier session, so the user's node ignores it too.
-            return
-
-        source, tags = source_and_tags(directory, message)
-        params = [room, kicked.nick if kicked else nick, reason or message.nick]
-        rendered = RenderedMessage((Reply(source, "KICK", params, tags),))
         clients = directory.room_clients(room)
-        local = directory.local_users.get(kicked_id)
+        local = directory.local_users.get(kicked)
         if origin is None and local is not None and room in local.rooms:
             # However far behind they are, clients must learn that they have left.
             local.send(rendered.replies[0])
             clients = [client for client in clients if client.user is not local]
         _deliver(message, rendered, clients, origin, always_echo=True)
-        self._presence.handle_kicked(kicked_id, room)
+        self._presence.handle_kicked(kicked, room)
 
-    def _deliver_invite(self, message: ChatMessage, room: str) -> None:
+    def _deliver_invite(
+        self, message: ChatMessage, room: PublicRoom, invitee: PersonId
+    ) -> None:
         directory = self._directory
-        nick, invitee_id, _ = parse_target(message.text)
         source, tags = source_and_tags(directory, message)
-        reply = Reply(source, "INVITE", [nick, room], tags)
+        reply = Reply(source, "INVITE", [directory.nick_of(invitee), room.name], tags)
 
-        invitee = None if invitee_id is None else directory.local_users.get(invitee_id)
-        if invitee is not None:
-            for client in list(invitee.clients):
-                client.relay(reply, message.id.author)
+        local = directory.local_users.get(invitee)
+        if local is not None and not local.view.is_person_muted(message.sender):
+            local.relay(reply, message.id.author)
+        for user in directory.subscribers(room):
+            if user.id in (invitee, message.sender):
+                continue
+            for client in list(user.clients):
+                if "invite-notify" in client.capabilities:
+                    client.relay(reply, message.id.author)
 
-        _, author = directory.identify(message.id.author, message.nick)
-        inviter = directory.local_user(author)
-        for client in directory.room_clients(room):
-            is_bystander = client.user not in (invitee, inviter)
-            if is_bystander and "invite-notify" in client.capabilities:
-                client.relay(reply, message.id.author)
+
+def is_for(user: LocalUser, message: ChatMessage) -> bool:
+    """
+    Return whether a user may read a message, and has not muted its sender.
+
+    Changes to a room are delivered even from a muted person, because clients would
+    otherwise show an outdated topic, mode or message.
+    """
+    if not user.view.can_read(message.conversation):
+        return False
+    if not user.view.is_person_muted(message.sender):
+        return True
+    return not isinstance(message.body, Written | Edit | Reaction | TagsOnly)
 
 
 def _deliver(

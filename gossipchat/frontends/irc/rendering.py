@@ -1,22 +1,44 @@
 """
 Translate chat messages into IRC lines.
 
-A chat message can be up to 8 KiB long and can contain line breaks, so it may need
+A chat message can be up to 30 KB long and can contain line breaks, so it may need
 several IRC lines. Clients with ``draft/multiline`` receive those lines as a batch.
 Other clients receive separate lines, of which only the first has the message ID.
 
 Every line repeats the source and the tags, so the number of lines is limited. Otherwise
-8 KiB of line breaks would turn into megabytes of output.
+30 KB of line breaks would turn into megabytes of output.
 """
 
 import re
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from datetime import UTC, datetime
 from itertools import islice
 from typing import NamedTuple
 
+from gossipchat.chat.bodies import (
+    Archive,
+    Edit,
+    Emote,
+    Hide,
+    Invitation,
+    Kick,
+    MessageKind,
+    ModeChanges,
+    Notice,
+    Reaction,
+    Redaction,
+    RuleChange,
+    Topic,
+    Void,
+    Written,
+)
+from gossipchat.chat.conversation import (
+    DirectConversation,
+    Room,
+)
 from gossipchat.frontends.irc.client import IrcClient
 from gossipchat.frontends.irc.directory import UserDirectory
+from gossipchat.frontends.irc.formatting import format_text
 from gossipchat.frontends.irc.protocol import (
     MAX_LINE_BYTES,
     Reply,
@@ -27,9 +49,12 @@ from gossipchat.frontends.irc.protocol import (
     split_text,
     truncate,
 )
-from gossipchat.node.api import ChatMessage, User, parse_mode_entry, parse_target
+from gossipchat.frontends.irc.users import User
+from gossipchat.node.api import ChatMessage, format_mode_changes
 
-TEXT_KINDS = ("say", "emote", "notice", "private")
+READ_MARKER_CAPABILITY = "draft/read-marker"
+
+TEXT_KINDS = (MessageKind.SAY, MessageKind.EMOTE, MessageKind.NOTICE)
 """The kinds of chat message that are sent as PRIVMSG or NOTICE."""
 
 ACTION_PREFIX = "\1ACTION "
@@ -41,15 +66,15 @@ UNREACT_TAG = "+draft/unreact"
 CONCAT_OFFSETS_TAG = "joints"
 """The stored tag that lists the ``MultilineBatch.concat_offsets`` of a message."""
 
-MAX_SEPARATE_LINES = 32
+MAX_SEPARATE_LINES = 256
 """Number of a message's lines that are sent separately. The remaining lines are joined
 with ``LINE_SEPARATOR`` and wrapped, so that no text is lost."""
 
 LINE_SEPARATOR = " | "
 
-MAX_TEXT_BYTES = 16 * 1024
-"""Size at which a message's text is truncated. This is the highest value of the
-``max_text_bytes`` setting, but a modified node can send twice as much."""
+MAX_TEXT_BYTES = 48 * 1024
+"""Size at which rendered text is truncated. A message has at most 30,000 bytes, but
+formatting codes and longer nicks add to that."""
 
 MIN_TEXT_BYTES_PER_LINE = 200
 """Minimum room for text on a line. If the source and the target leave less than this,
@@ -123,65 +148,65 @@ class RenderedMessage(NamedTuple):
 
 
 def render_message(
-    directory: UserDirectory, message: ChatMessage, target: str
+    directory: UserDirectory, message: ChatMessage
 ) -> RenderedMessage | None:
-    """
-    Render a chat message, or return None if it has no equivalent in IRC.
-
-    Args:
-        directory: Used to identify the message's author.
-        message: The message to render.
-        target: The channel or nick that the lines are addressed to.
-    """
-    if message.kind == "void":
+    """Render a chat message, or return None if it has no equivalent in IRC."""
+    target = target_of(directory, message)
+    body = message.body
+    if isinstance(body, Void):
         params = [target, str(message.id), "The message is no longer valid"]
         return RenderedMessage((Reply(directory.server_name, "REDACT", params),))
-    render = _RENDERERS.get(message.kind)
-    if render is None:
-        return None
     source, tags = source_and_tags(directory, message)
-    return render(message, _Envelope(source=source, target=target, tags=tags))
+    envelope = _Envelope(source=source, target=target, tags=tags)
+    if isinstance(body, Written | Edit):
+        return _render_text(message, format_text(message, directory.nick_of), envelope)
+    if isinstance(body, RuleChange):
+        return _render_rule_change(directory, body, envelope)
+    if isinstance(body, Topic):
+        return envelope.single_line("TOPIC", body.text)
+    if isinstance(body, Reaction):
+        tags = {REACT_TAG: body.emoji, **_reply_tags(message)}
+        return envelope.with_tags(tags).single_line("TAGMSG")
+    if isinstance(body, Redaction | Hide):
+        return _render_redaction(message, envelope)
+    return envelope.single_line("TAGMSG")
 
 
 def source_and_tags(
     directory: UserDirectory, message: ChatMessage
 ) -> tuple[str, dict[str, str]]:
-    """Return the ``nick!user@host`` of a message's author, and the message's tags."""
-    source, user = directory.identify(message.id.author, message.nick)
+    """Return the ``nick!user@host`` of a message's sender, and the message's tags."""
+    sender = directory.user(message.sender)
     tags = {"time": format_time(message.wall_ms), "msgid": str(message.id)}
-    if user is not None:
-        if account := directory.account_of(user):
-            tags["account"] = account
-        if user.bot:
-            tags["bot"] = ""
+    if sender.account:
+        tags["account"] = sender.account
+    if sender.is_bot:
+        tags["bot"] = ""
     if message.tags:
         tags |= client_only_tags(parse_tags(message.tags))
-    return source, tags
+    return sender.source, tags
 
 
-def render_join(
-    directory: UserDirectory,
-    client: IrcClient,
-    source: str,
-    user: User | None,
-    room: str,
-) -> Reply:
-    """
-    Build a JOIN line, in the ``extended-join`` form if the recipient supports it.
-
-    Args:
-        directory: Used to look up the joining user's account.
-        client: The recipient.
-        source: The ``nick!user@host`` of the joining user.
-        user: The joining user, or None if their profile has not arrived yet.
-        room: The room that is being joined.
-    """
+def render_join(client: IrcClient, user: User, room: Room) -> Reply:
+    """Build a JOIN line, in the ``extended-join`` form if the client supports it."""
     if "extended-join" not in client.capabilities:
-        return Reply(source, "JOIN", [room])
-    account = directory.account_of(user) if user else ""
-    real_name = user.real if user else ""
-    nick = source.partition("!")[0]
-    return Reply(source, "JOIN", [room, account or "*", real_name or nick])
+        return Reply(user.source, "JOIN", [room.name])
+    params = [room.name, user.account or "*", user.real_name or user.nick]
+    return Reply(user.source, "JOIN", params)
+
+
+def render_read_marker(server_name: str, target: str, wall_ms: int | None) -> Reply:
+    """Build a MARKREAD line. A time of None means that nothing has been read."""
+    value = "*" if wall_ms is None else f"timestamp={format_time(wall_ms)}"
+    return Reply(server_name, "MARKREAD", [target, value])
+
+
+def target_of(directory: UserDirectory, message: ChatMessage) -> str:
+    """Return the channel that a message is in, or the nick of its recipient."""
+    conversation = message.conversation
+    if isinstance(conversation, DirectConversation):
+        return directory.nick_of(conversation.other(message.sender))
+    return conversation.name
 
 
 def format_time(wall_ms: int) -> str:
@@ -221,86 +246,54 @@ class _Envelope(NamedTuple):
         return RenderedMessage((reply,))
 
 
-def _render_text(message: ChatMessage, envelope: _Envelope) -> RenderedMessage | None:
-    command = "NOTICE" if message.kind == "notice" else "PRIVMSG"
-    stored_offsets = parse_tags(message.tags).get(CONCAT_OFFSETS_TAG, "")
-    words = stored_offsets.split(",")[:MAX_SEPARATE_LINES]
-    offsets = {int(word[:9]) for word in words if is_number(word)}
-    lines = _split_lines(_current_text(message), offsets)
-    return _render_lines(envelope, command, lines)
+def _render_text(
+    message: ChatMessage, text: str, envelope: _Envelope
+) -> RenderedMessage | None:
+    # The offsets refer to the text as it was first typed.
+    has_offsets = message.tags and text == message.text and not message.edited
+    offsets = _concat_offsets(message) if has_offsets else set()
+    if isinstance(message.body, Edit):
+        # IRC has no edits, so show a correction in the way that people type one.
+        text = f"* {text}"
+        envelope = envelope.with_tags(_reply_tags(message))
+    lines = _split_lines(truncate(text, MAX_TEXT_BYTES), offsets)
+    command = "NOTICE" if isinstance(message.body, Notice) else "PRIVMSG"
+    is_action = isinstance(message.body, Emote)
+    return _render_lines(envelope, command, lines, is_action=is_action)
 
 
-def _render_emote(message: ChatMessage, envelope: _Envelope) -> RenderedMessage | None:
-    lines = _split_lines(_current_text(message), set())
-    return _render_lines(envelope, "PRIVMSG", lines, is_action=True)
+def _concat_offsets(message: ChatMessage) -> set[int]:
+    stored = parse_tags(message.tags).get(CONCAT_OFFSETS_TAG, "")
+    words = stored.split(",")[:MAX_SEPARATE_LINES]
+    return {int(word[:9]) for word in words if is_number(word)}
 
 
-def _render_edit(message: ChatMessage, envelope: _Envelope) -> RenderedMessage | None:
-    """Render an edit as a reply that starts with ``*``, since IRC has no edits."""
-    lines = _split_lines(f"* {_current_text(message)}", set())
-    return _render_lines(envelope.with_tags(_reply_tags(message)), "PRIVMSG", lines)
-
-
-def _render_topic(message: ChatMessage, envelope: _Envelope) -> RenderedMessage:
-    return envelope.single_line("TOPIC", _current_text(message))
-
-
-def _render_mode(message: ChatMessage, envelope: _Envelope) -> RenderedMessage | None:
-    letters = ""
-    values = []
-    previous_sign = ""
-    for change in parse_mode_entry(message.text):
-        sign = "+" if change.on else "-"
-        letters += change.mode if sign == previous_sign else sign + change.mode
-        previous_sign = sign
-        if change.value:
-            values.append(change.display_value)
-    return envelope.single_line("MODE", letters, *values) if letters else None
-
-
-def _render_reaction(message: ChatMessage, envelope: _Envelope) -> RenderedMessage:
-    tags = {REACT_TAG: _current_text(message), **_reply_tags(message)}
-    return envelope.with_tags(tags).single_line("TAGMSG")
-
-
-def _render_tagmsg(message: ChatMessage, envelope: _Envelope) -> RenderedMessage:
-    return envelope.single_line("TAGMSG")
+def _render_rule_change(
+    directory: UserDirectory, body: RuleChange, envelope: _Envelope
+) -> RenderedMessage | None:
+    sender_nick = envelope.source.partition("!")[0]
+    match body:
+        case ModeChanges():
+            words = format_mode_changes(body.changes, directory.people).split()
+            return envelope.single_line("MODE", *words) if words else None
+        case Kick():
+            nick = directory.nick_of(body.person)
+            return envelope.single_line("KICK", nick, body.reason or sender_nick)
+        case Archive():
+            action = "archived" if body.is_archived else "restored"
+            notice = envelope._replace(source=directory.server_name)
+            return notice.single_line("NOTICE", f"{sender_nick} {action} this channel")
+        case Invitation():
+            return None
 
 
 def _render_redaction(message: ChatMessage, envelope: _Envelope) -> RenderedMessage:
-    if message.kind == "redact" and UNREACT_TAG in envelope.tags:
+    if isinstance(message.body, Redaction) and UNREACT_TAG in envelope.tags:
         # Removing a reaction is stored as a redaction of that reaction.
         return envelope.single_line("TAGMSG")
-    reason = _current_text(message)
-    if reason:
-        return envelope.single_line("REDACT", _target_id(message), reason)
+    if message.text:
+        return envelope.single_line("REDACT", _target_id(message), message.text)
     return envelope.single_line("REDACT", _target_id(message))
-
-
-def _render_kick(message: ChatMessage, envelope: _Envelope) -> RenderedMessage:
-    nick, _, reason = parse_target(message.text)
-    return envelope.single_line("KICK", nick, reason or message.nick)
-
-
-_RENDERERS: dict[str, Callable[[ChatMessage, _Envelope], RenderedMessage | None]] = {
-    "say": _render_text,
-    "private": _render_text,
-    "notice": _render_text,
-    "emote": _render_emote,
-    "edit": _render_edit,
-    "topic": _render_topic,
-    "mode": _render_mode,
-    "react": _render_reaction,
-    "tagmsg": _render_tagmsg,
-    "redact": _render_redaction,
-    "hide": _render_redaction,
-    "kick": _render_kick,
-}
-
-
-def _current_text(message: ChatMessage) -> str:
-    text = message.text if message.edited is None else message.edited
-    return truncate(text, MAX_TEXT_BYTES)
 
 
 def _target_id(message: ChatMessage) -> str:

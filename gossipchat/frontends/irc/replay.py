@@ -10,16 +10,22 @@ from contextlib import closing
 from twisted.internet.defer import Deferred
 
 from gossipchat.api.streams import MessageQueue
+from gossipchat.chat.conversation import (
+    Conversation,
+    DirectConversation,
+    Room,
+)
 from gossipchat.frontends.irc.call import Call
 from gossipchat.frontends.irc.delivery import MissedRange
+from gossipchat.frontends.irc.relay import is_for
 from gossipchat.frontends.irc.rendering import TEXT_KINDS, render_message
-from gossipchat.node.api import ChatMessage, ChatNode, DirectConversation
+from gossipchat.node.api import ChatMessage
 
 MAX_REPLAYED = 50
 """Maximum number of messages replayed for a room, or for all direct messages."""
 
 
-async def replay_room(call: Call, room: str, missed: MissedRange) -> None:
+async def replay_room(call: Call, room: Room, missed: MissedRange) -> None:
     """
     Send the most recent messages that a client missed in a room.
 
@@ -51,7 +57,7 @@ async def send_stored_messages(
 def _send_stored_message(
     call: Call, message: ChatMessage, batch_id: str | None
 ) -> None:
-    rendered = render_message(call.directory, message, _target_of(call, message))
+    rendered = render_message(call.directory, message)
     if rendered is not None:
         multiline_id = call.client.new_batch_id()
         for reply in rendered.replies_for(call.client, multiline_id, batch_id):
@@ -60,41 +66,44 @@ def _send_stored_message(
 
 def _may_still_read(call: Call, message: ChatMessage) -> bool:
     """Return False if the user has left the room while its history was being sent."""
-    room = str(message.room)
-    return room.startswith("@") or room in call.user.rooms
+    conversation = message.conversation
+    is_direct = isinstance(conversation, DirectConversation)
+    return (is_direct or conversation in call.user.rooms) and is_for(call.user, message)
 
 
 async def _read_missed_in_room(
-    call: Call, room: str, missed: MissedRange
+    call: Call, room: Room, missed: MissedRange
 ) -> MessageQueue:
-    messages = await _latest_messages(call.node, room)
+    messages = await _latest_messages(call, room)
     if missed.after:
         # Messages that arrived after a partition can be anywhere in the room's history,
         # so also read in order of arrival.
         limit = 4 * MAX_REPLAYED
-        messages += await call.node.messages(room, since=missed.after, limit=limit)
-    return _queue_missed(call, room, _latest_missed(call, messages, missed), missed)
+        messages += await call.view.messages(room, since=missed.after, limit=limit)
+    return _queue_missed(
+        call, room.name, _latest_missed(call, messages, missed), missed
+    )
 
 
 async def _read_missed_direct(call: Call, missed: MissedRange) -> MessageQueue:
     messages: list[ChatMessage] = []
-    conversations = await call.node.direct_conversations(call.user.session.nick)
-    for conversation, _ in conversations[-MAX_REPLAYED:]:
-        incoming = [
-            message
-            for message in await _latest_messages(call.node, conversation)
-            if message.nick != conversation.nick
-            and message.wall_ms >= call.client.direct_history_start_ms
-        ]
+    updated = [
+        state
+        for state in await call.view.conversations()
+        if isinstance(state.conversation, DirectConversation)
+        and state.newest > missed.after
+    ]
+    updated.sort(key=lambda state: state.newest)
+    for state in updated[-MAX_REPLAYED:]:
+        latest = await _latest_messages(call, state.conversation)
+        incoming = [message for message in latest if message.sender != call.user.id]
         messages = _latest_missed(call, messages + incoming, missed)
     return _queue_missed(call, call.client.nick, messages, missed)
 
 
-async def _latest_messages(
-    node: ChatNode, conversation: str | DirectConversation
-) -> list[ChatMessage]:
+async def _latest_messages(call: Call, conversation: Conversation) -> list[ChatMessage]:
     """Read the latest messages, with one extra to detect a truncated replay."""
-    return await node.span(
+    return await call.view.span(
         conversation,
         after=None,
         before=None,
@@ -112,7 +121,9 @@ def _latest_missed(
     by_position = {
         (message.hlc, message.id): message
         for message in candidates
-        if missed.after < message.n <= until and message.kind in TEXT_KINDS
+        if missed.after < message.n <= until
+        and message.kind in TEXT_KINDS
+        and is_for(call.user, message)
     }
     positions = sorted(by_position)[-MAX_REPLAYED - 1 :]
     return [by_position[position] for position in positions]
@@ -128,16 +139,5 @@ def _queue_missed(
         )
         call.add_from_server("NOTICE", target, text)
     return MessageQueue(
-        call.node, call.network.message_totals, messages[-MAX_REPLAYED:]
+        call.view, call.network.message_totals, messages[-MAX_REPLAYED:]
     )
-
-
-def _target_of(call: Call, message: ChatMessage) -> str:
-    """Return the channel or nick that a stored message was addressed to."""
-    if message.room is None or not message.room.startswith("@"):
-        return str(message.room)
-    own_nick = call.user.session.nick
-    is_outgoing = message.id.author == call.node.key and message.nick == own_nick
-    nick = message.to if is_outgoing else own_nick
-    _, recipient = call.directory.identify(message.peer or call.node.key, nick)
-    return recipient.nick if recipient else nick

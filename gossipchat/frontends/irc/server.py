@@ -12,6 +12,8 @@ from importlib import import_module
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from OpenSSL.crypto import Error as CryptoError
+from OpenSSL.SSL import Error as SslError
 from twisted.application.service import Service
 from twisted.internet.defer import Deferred, maybeDeferred, succeed
 from twisted.internet.interfaces import IAddress, IListeningPort
@@ -21,9 +23,17 @@ from twisted.internet.threads import deferToThreadPool
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
+from gossipchat.api.irc_settings import CERTIFICATE_FILE
 from gossipchat.frontends.admission import ConnectionSlots, Slot, SlotLimits
 from gossipchat.frontends.irc.config import IrcSettings
-from gossipchat.node.api import ChatNode, RefusedError, listen_for_frontend, wall_ms
+from gossipchat.node.api import (
+    ChatNode,
+    RefusedError,
+    StoreError,
+    is_loopback,
+    listen_for_frontend,
+    wall_ms,
+)
 
 if TYPE_CHECKING:
     from twisted.internet.ssl import CertificateOptions
@@ -39,7 +49,7 @@ IRC_LIMITS = SlotLimits(anonymous=256, authenticated=600, deadline=60.0)
 and many of them reconnect at the same time after a restart."""
 
 SAVE_INTERVAL = 60.0
-"""Seconds between writes of the delivery positions and read markers to disk."""
+"""Seconds between writes of the delivery positions to disk."""
 
 
 class IrcFrontend(Service):
@@ -105,6 +115,10 @@ class IrcFrontend(Service):
         address: Any = self._port.getHost()
         host = f"[{address.host}]" if ":" in address.host else address.host
         self._node.frontends["irc"] = f"{host}:{address.port}"
+        if self._settings.password and not self._settings.guests:
+            log.warn("[irc] password has no effect without --irc-guests")
+        if not is_loopback(address.host):
+            self._prepare_certificate()
 
     def stopService(self) -> Deferred[None]:
         """Disconnect every client, save the frontend's state and stop listening."""
@@ -135,6 +149,13 @@ class IrcFrontend(Service):
         protocol = _PendingConnection(self._admit, received)
         protocol.makeConnection(transport)  # type: ignore[no-untyped-call]
         return protocol
+
+    def _prepare_certificate(self) -> None:
+        """Create the certificate now, so that people can be shown its fingerprint."""
+        try:
+            self._get_tls_options()
+        except (OSError, ValueError, StoreError, SslError, CryptoError) as exc:
+            log.warn("could not load the IRC certificate: {error}", error=str(exc))
 
     def _admit(self, pending: _PendingConnection) -> None:
         pending.slot = self._slots.admit(pending.transport)
@@ -184,10 +205,10 @@ class IrcFrontend(Service):
         pending.start(IrcConnection(network, pending.slot, self._get_tls_options))
 
     def _get_tls_options(self) -> CertificateOptions:
-        from gossipchat.frontends.irc.tls import load_tls_options
+        from gossipchat.frontends.tls import load_tls_options
 
         if self._tls_options is None:
-            self._tls_options = load_tls_options(self._data_dir / "irc.pem")
+            self._tls_options = load_tls_options(self._data_dir / CERTIFICATE_FILE)
         return self._tls_options
 
 

@@ -1,12 +1,17 @@
-"""Log in to an account with SASL PLAIN, or create one with REGISTER."""
+"""Sign in with SASL PLAIN, or create an account with REGISTER."""
 
 from base64 import b64decode
 
-from gossipchat.errors import GossipChatError, RefusedError
+from gossipchat.errors import (
+    HandleTakenError,
+    RefusedError,
+    UsageError,
+)
 from gossipchat.frontends.irc.call import Call, Command
 from gossipchat.frontends.irc.commands.registration import complete_registration
+from gossipchat.frontends.irc.commands.sessions import replace_guest
 from gossipchat.frontends.irc.protocol import Reply
-from gossipchat.node.api import casefold_name
+from gossipchat.node.api import Login, casefold_handle
 
 SASL_CHUNK_SIZE = 400
 """Length of each part of a SASL response. A shorter part ends the response."""
@@ -24,7 +29,7 @@ async def authenticate(call: Call) -> None:
         call.reply("906", "SASL authentication aborted")
     elif client.sasl_buffer is not None:
         await _receive_chunk(call, client.sasl_buffer, call.params[0])
-    elif client.account is not None:
+    elif client.login is not None:
         call.reply("907", "You have already authenticated")
     elif call.params[0].upper() == "PLAIN":
         client.sasl_buffer = ""
@@ -41,22 +46,29 @@ async def register(call: Call) -> None:
         name = call.client.nick
     if not _check_may_register(call, name):
         return
+    accounts = call.node.accounts
+
+    async def create() -> None:
+        await accounts.add(name, password, call.client.real_name)
+
     try:
         # The result is None, so each new account counts like a failed login. That
         # limits the rate at which one source can create accounts.
         await call.network.logins.attempt(
-            call.client.transport.slot,
-            "REGISTER *",
-            lambda: call.network.run_in_thread(call.node.accounts.add, name, password),
+            call.client.transport.slot, "REGISTER *", create
         )
-    except RefusedError as exc:
+    except HandleTakenError as exc:
         call.fail("ACCOUNT_EXISTS", name, str(exc))
-    except GossipChatError as exc:
+    except RefusedError as exc:
+        call.fail("TEMPORARILY_UNAVAILABLE", name, str(exc))
+    except UsageError as exc:
         call.fail("BAD_ACCOUNT_NAME", name, str(exc))
     else:
-        text = "Account created. You are now logged in."
-        call.add_from_server("REGISTER", "SUCCESS", name, text)
-        _log_in(call, name, created_ms=call.network.wall_ms())
+        call.add_from_server("REGISTER", "SUCCESS", name, "Account created")
+        login = await accounts.check_password(name, password)
+        if login is not None:
+            _report_login(call, login)
+            await replace_guest(call, login)
 
 
 async def _receive_chunk(call: Call, received: str, chunk: str) -> None:
@@ -75,20 +87,24 @@ async def _receive_chunk(call: Call, received: str, chunk: str) -> None:
 async def _check_credentials(call: Call, response: str) -> None:
     network = call.network
     credentials = _parse_plain_response(response)
-    account = None
+    login = None
     if credentials is not None:
         name, password = credentials
-        account = await network.logins.attempt(
+        login = await network.logins.attempt(
             call.client.transport.slot,
-            casefold_name(name),
-            lambda: network.run_in_thread(call.node.accounts.check, name, password),
+            casefold_handle(name),
+            lambda: call.node.accounts.check_password(name, password),
         )
-    if account is None:
+    if login is None:
         call.reply("904", "SASL authentication failed")
         return
-    _log_in(call, account.name, created_ms=account.created_ms)
+    _report_login(call, login)
     call.reply("903", "SASL authentication successful")
-    await complete_registration(call)
+    if call.client.user is None:
+        call.client.login = login
+        await complete_registration(call)
+    else:
+        await replace_guest(call, login)
 
 
 def _parse_plain_response(response: str) -> tuple[str, str] | None:
@@ -103,23 +119,9 @@ def _parse_plain_response(response: str) -> tuple[str, str] | None:
     return name, password
 
 
-def _log_in(call: Call, account: str, created_ms: int) -> None:
-    client = call.client
-    client.account = account
-    client.account_created_ms = created_ms
-    text = f"You are now logged in as {account}"
-    if client.user is None:
-        call.reply("900", f"{client.nick}!{client.username or '*'}@*", account, text)
-        return
-
-    call.reply("900", call.source, account, text)
-    client.user.account = account
-    call.directory.send_to_observers(
-        client.user.profile,
-        Reply(call.source, "ACCOUNT", [account]),
-        "account-notify",
-        include_self=True,
-    )
+def _report_login(call: Call, login: Login) -> None:
+    user = call.directory.user(login.person)
+    call.reply("900", user.source, user.nick, f"You are now logged in as {user.nick}")
 
 
 def _check_may_register(call: Call, name: str) -> bool:
@@ -130,22 +132,16 @@ def _check_may_register(call: Call, name: str) -> bool:
     elif call.network.settings.registration != "open":
         text = "Registration is closed. Ask the node's owner for an account."
         call.fail("TEMPORARILY_UNAVAILABLE", name, text)
-    elif call.client.account is not None:
+    elif call.client.login is not None:
         call.fail("ALREADY_AUTHENTICATED", name, "You are already logged in")
-    elif _belongs_to_someone_else(call, name):
+    elif not call.client.transport.is_secure:
+        call.fail("TEMPORARILY_UNAVAILABLE", name, "Registration requires TLS")
+    elif call.directory.find_user(name) not in (None, call.user.profile):
+        # An account would outrank another guest, who would then lose the nick.
         call.fail("ACCOUNT_EXISTS", name, "That name is already in use")
     else:
         return True
     return False
-
-
-def _belongs_to_someone_else(call: Call, name: str) -> bool:
-    holder = call.directory.find_user(name)
-    if holder is not None and call.directory.local_user(holder) is not call.client.user:
-        return True
-    # An account with the owner's name would have the owner's permissions in rooms.
-    owner_names = (casefold_name(call.node.nick), casefold_name(call.node.account))
-    return casefold_name(name) in owner_names and not call.client.transport.is_owner
 
 
 COMMANDS = {

@@ -2,9 +2,10 @@
 
 from gossipchat.frontends.irc.call import Call
 from gossipchat.frontends.irc.protocol import is_number
+from gossipchat.frontends.irc.rendering import MAX_SEPARATE_LINES
 
-MAX_MULTILINE_BYTES = 4096
-MAX_MULTILINE_LINES = 32
+MAX_MULTILINE_BYTES = 30_000
+MAX_MULTILINE_LINES = MAX_SEPARATE_LINES
 
 MAX_LIST_CHARACTERS = 380
 """Length at which a list of capabilities is continued on a new line."""

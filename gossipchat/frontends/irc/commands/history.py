@@ -3,30 +3,43 @@
 from collections.abc import Sequence
 
 from gossipchat.api.streams import MessageQueue
+from gossipchat.chat.bodies import (
+    MessageKind,
+)
+from gossipchat.chat.conversation import (
+    Conversation,
+    DirectConversation,
+)
 from gossipchat.errors import UsageError
 from gossipchat.frontends.irc.call import Call, Command
 from gossipchat.frontends.irc.commands.targets import (
     MAX_ECHOED_CHARACTERS,
     find_conversation,
     latest_message,
-    parse_room,
+    parse_target,
 )
 from gossipchat.frontends.irc.protocol import Reply, is_number
-from gossipchat.frontends.irc.read_markers import READ_MARKER_CAPABILITY
-from gossipchat.frontends.irc.rendering import TEXT_KINDS, format_time, parse_time
-from gossipchat.frontends.irc.replay import send_stored_messages
-from gossipchat.node.api import (
-    ChatMessage,
-    ChatNode,
-    DirectConversation,
-    EntryId,
-    casefold_name,
+from gossipchat.frontends.irc.rendering import (
+    READ_MARKER_CAPABILITY,
+    TEXT_KINDS,
+    format_time,
+    parse_time,
+    render_read_marker,
 )
+from gossipchat.frontends.irc.replay import send_stored_messages
+from gossipchat.node.api import ChatMessage, EntryId, PersonView
 
 MAX_PAGE_SIZE = 100
 """Maximum number of messages that a client can request at once."""
 
-EVENT_KINDS = ("topic", "mode", "kick", "invite", "react", "tagmsg", "redact")
+EVENT_KINDS = (
+    MessageKind.TOPIC,
+    MessageKind.MODE,
+    MessageKind.KICK,
+    MessageKind.REACT,
+    MessageKind.TAGMSG,
+    MessageKind.REDACT,
+)
 """The kinds of message that history includes only with ``draft/event-playback``."""
 
 PARAMETER_COUNTS = {
@@ -68,29 +81,38 @@ async def markread(call: Call) -> None:
     if not call.params:
         call.fail("NEED_MORE_PARAMS", "Missing parameters")
         return
-    user = call.user
-    markers = call.network.read_markers
     target = call.params[0]
-    conversation = parse_room(target) or casefold_name(target)
+    conversation = parse_target(call, target)
     if len(call.params) == 1:
-        call.add(markers.render(user, conversation, target))
+        call.add(_read_marker(call, conversation))
         return
-
     wall_ms = _parse_timestamp(call.params[1])
-    if wall_ms is None:
+    if wall_ms is None or wall_ms < 0:
         text = "Expected timestamp=YYYY-MM-DDThh:mm:ss.sssZ"
         call.fail("INVALID_PARAMS", target, text)
         return
-    if not markers.advance(user.id.account, conversation, wall_ms):
-        call.add(markers.render(user, conversation, target))
+    if conversation is None:
+        call.fail("INVALID_PARAMS", target, "No such channel or nick")
         return
-    user.send(markers.render(user, conversation, target), READ_MARKER_CAPABILITY)
 
-    # Move the node's read mark too, for the web UI and the terminal.
-    if conversation.startswith("#") or conversation in user.rooms:
-        last = await latest_message(call, conversation, ["say"], before_ms=wall_ms + 1)
-        if last is not None:
-            call.node.read_marks.mark_read(user.id.account, conversation, last.n)
+    previous_ms = call.view.read_until_ms(conversation)
+    call.user.moving_markers.append(conversation)
+    try:
+        await call.view.mark_read_until(conversation, wall_ms)
+    finally:
+        call.user.moving_markers.remove(conversation)
+    reply = _read_marker(call, conversation)
+    call.add(reply)
+    if call.view.read_until_ms(conversation) != previous_ms:
+        for client in list(call.user.clients):
+            is_interested = READ_MARKER_CAPABILITY in client.capabilities
+            if is_interested and client is not call.client:
+                client.send_now(reply)
+
+
+def _read_marker(call: Call, conversation: Conversation | None) -> Reply:
+    wall_ms = None if conversation is None else call.view.read_until_ms(conversation)
+    return render_read_marker(call.network.server_name, call.params[0], wall_ms)
 
 
 class _HistoryQuery:
@@ -98,12 +120,12 @@ class _HistoryQuery:
 
     def __init__(
         self,
-        node: ChatNode,
-        conversation: str | DirectConversation,
-        kinds: Sequence[str],
+        view: PersonView,
+        conversation: Conversation,
+        kinds: Sequence[MessageKind],
         limit: int,
     ) -> None:
-        self._node = node
+        self._view = view
         self._conversation = conversation
         self._kinds = kinds
         self._limit = limit
@@ -168,7 +190,7 @@ class _HistoryQuery:
     async def _read(
         self, after: Bound, before: Bound, limit: int, *, oldest: bool
     ) -> list[ChatMessage]:
-        return await self._node.span(
+        return await self._view.span(
             self._conversation,
             after=after,
             before=before,
@@ -182,7 +204,7 @@ class _HistoryQuery:
         if not isinstance(bound, EntryId):
             # The low 16 bits of a clock value are a counter.
             return (bound or 0) << 16
-        message = await self._node.message(bound)
+        message = await self._view.message(bound)
         if message is None:
             raise UsageError(f"Unknown message {bound}")
         return message.hlc
@@ -196,16 +218,16 @@ async def _send_history(call: Call, subcommand: str, limit: int) -> None:
     if None in bounds and not is_open_ended:
         call.fail("INVALID_PARAMS", subcommand, INVALID_BOUND)
         return
-    conversation = await find_conversation(call, target)
+    conversation = find_conversation(call, target)
     if conversation is None:
         text = "No history is available for that target"
         call.fail("INVALID_TARGET", subcommand, target[:MAX_ECHOED_CHARACTERS], text)
         return
 
-    kinds: tuple[str, ...] = TEXT_KINDS
+    kinds: tuple[MessageKind, ...] = TEXT_KINDS
     if "draft/event-playback" in call.client.capabilities:
         kinds += EVENT_KINDS
-    query = _HistoryQuery(call.node, conversation, kinds, limit)
+    query = _HistoryQuery(call.view, conversation, kinds, limit)
     try:
         messages = await query.run(subcommand, bounds)
     except UsageError as exc:
@@ -213,10 +235,7 @@ async def _send_history(call: Call, subcommand: str, limit: int) -> None:
         return
 
     tags = {"draft/chathistory-end": ""} if len(messages) < limit else {}
-    if isinstance(conversation, DirectConversation):
-        start_ms = call.client.direct_history_start_ms
-        messages = [message for message in messages if message.wall_ms >= start_ms]
-    queue = MessageQueue(call.node, call.network.message_totals, messages)
+    queue = MessageQueue(call.view, call.network.message_totals, messages)
     # The client may take long to read, and only the queue's size is limited.
     del messages
     batch_id = _open_batch(call, ["chathistory", target], tags)
@@ -248,15 +267,16 @@ async def _send_targets(call: Call, limit: int) -> None:
 
 async def _latest_activity(call: Call) -> list[tuple[int, str]]:
     """Return the time of the latest message in each of the caller's conversations."""
-    activity = []
+    activity: list[tuple[int, str]] = []
     for room in list(call.user.rooms):
         message = await latest_message(call, room, TEXT_KINDS)
         if message is not None:
-            activity.append((message.wall_ms, room))
-    nick = call.user.session.nick
-    for conversation, wall_ms in await call.node.direct_conversations(nick):
-        if wall_ms >= call.client.direct_history_start_ms:
-            activity.append((wall_ms, conversation.other_nick))
+            activity.append((message.wall_ms, room.name))
+    for state in await call.view.conversations():
+        conversation = state.conversation
+        if isinstance(conversation, DirectConversation) and state.last_ms is not None:
+            nick = call.directory.nick_of(conversation.other(call.user.id))
+            activity.append((state.last_ms, nick))
     return activity
 
 

@@ -57,7 +57,7 @@ HELP_TOPICS = {
     "AWAY": "AWAY [:reason]: mark yourself as away, or as back if there is no reason",
     "WHOIS": "WHOIS nick: show a user's details and which node they are on",
     "CHATHISTORY": "CHATHISTORY LATEST #channel * 50: fetch earlier messages",
-    "STATUS": "PRIVMSG *status :help: check the health of the node and the cluster",
+    "STATUS": "PRIVMSG *status :help: check the health of the cluster, or mute someone",
 }
 
 
@@ -119,10 +119,11 @@ def version(call: Call) -> None:
 def admin(call: Call) -> None:
     """Handle ``ADMIN [<server>]``."""
     if _require_this_server(call):
+        owner = call.people.get(call.people.owner)
         call.reply("256", call.network.server_name, "Administrative info")
         call.reply("257", f"Node: {call.node.name}")
         call.reply("258", "Each node is administered by the person who runs it")
-        call.reply("259", f"{call.node.nick} on {call.node.name}")
+        call.reply("259", f"{owner.nick} on {call.node.name}")
 
 
 def info(call: Call) -> None:

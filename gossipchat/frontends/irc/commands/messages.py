@@ -5,13 +5,23 @@ Each message becomes an entry in the node's log, and ``relay`` delivers it once 
 disk. A message that exceeds the node's rate limit is retried, not rejected.
 """
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from functools import partial
 
 from msgspec import Struct
-from msgspec.structs import replace
+from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
+from gossipchat.chat.bodies import (
+    Emote,
+    Notice,
+    Say,
+    TagsOnly,
+    Written,
+)
+from gossipchat.chat.conversation import (
+    Conversation,
+)
 from gossipchat.errors import (
     GossipChatError,
     RateLimitError,
@@ -26,12 +36,14 @@ from gossipchat.frontends.irc.commands.capabilities import (
 from gossipchat.frontends.irc.commands.status import STATUS_NICK, handle_status_query
 from gossipchat.frontends.irc.commands.targets import (
     MAX_ECHOED_CHARACTERS,
-    find_conversation,
     parse_room,
+    reject_nick,
+    resolve_person,
     room_exists,
 )
 from gossipchat.frontends.irc.commands.writes import write_and_echo
 from gossipchat.frontends.irc.dispatcher import handle_internal_error
+from gossipchat.frontends.irc.formatting import CTCP_DELIMITER
 from gossipchat.frontends.irc.protocol import (
     Reply,
     client_only_tags,
@@ -45,29 +57,27 @@ from gossipchat.frontends.irc.rendering import (
     REACT_TAG,
     UNREACT_TAG,
 )
-from gossipchat.node.api import UNKNOWN_RECIPIENT, EntryId, casefold_name
+from gossipchat.frontends.irc.users import describe_absence
+from gossipchat.identity.person import PersonId
+from gossipchat.node.api import EntryId, casefold_handle
 
 MAX_TARGETS = 4
 
 EPHEMERAL_TAGS = ("+typing", "+draft/typing")
 """Tags that are dropped, because they are not worth storing in every node's log."""
 
-MAX_REACTIONS_SEARCHED = 1_000
-"""Number of a room's most recent reactions that are searched for the one to remove."""
-
 
 class _Draft(Struct, frozen=True, kw_only=True):
     """An outgoing message, reaction or redaction to submit to the node."""
 
-    kind: str
-    text: str = ""
-    tags: Mapping[str, str]
-    conversation: str = ""
-    """The room, or the recipient of a direct message in the node's ``@`` notation."""
-    recipient_nick: str = ""
-    """The recipient of a direct message, as named in error replies."""
-    refers_to: EntryId | None = None
-    """The message that a reaction or redaction applies to."""
+    write: Callable[[], Deferred[EntryId]]
+    """Submits the message. It is called again if it hits the rate limit."""
+    target: str
+    """The channel or nick, as named in error replies."""
+    recipient: PersonId | None = None
+    """The recipient of a direct message."""
+    is_notice: bool = False
+    """Whether the message is a NOTICE, which must never cause a reply."""
 
 
 async def privmsg(call: Call) -> None:
@@ -79,7 +89,7 @@ async def privmsg(call: Call) -> None:
     elif not call.param(1).strip():
         call.reply("412", "No text to send")
     else:
-        await _send_text(call, "say", call.params[1])
+        await _send_text(call, call.params[1])
 
 
 async def notice(call: Call) -> None:
@@ -87,7 +97,7 @@ async def notice(call: Call) -> None:
     if "batch" in call.request.tags:
         _add_line_to_batch(call)
     elif call.param(1).strip():
-        await _send_text(call, "notice", call.params[1])
+        await _send_text(call, call.params[1])
 
 
 async def tagmsg(call: Call) -> None:
@@ -100,17 +110,19 @@ async def tagmsg(call: Call) -> None:
     if not tags:
         return
     parent_id = _parent_id(tags)
+    stored = format_tags(tags)
     if parent_id is not None and REACT_TAG in tags:
-        emoji = tags[REACT_TAG]
-        _submit(call, _Draft(kind="react", text=emoji, tags=tags, refers_to=parent_id))
+        write = partial(call.view.react, parent_id, tags[REACT_TAG], tags=stored)
+        _submit(call, _Draft(write=write, target=call.params[0]))
         return
     if parent_id is not None and UNREACT_TAG in tags:
-        reaction_id = await _find_own_reaction(call, parent_id, tags[UNREACT_TAG])
-        if reaction_id is not None:
-            _submit(call, _Draft(kind="redact", tags=tags, refers_to=reaction_id))
-            return
+        # The reaction may be among the client's writes that are still in flight.
+        await call.client.wait_for_writes()
+        write = partial(call.view.unreact, parent_id, tags[UNREACT_TAG], tags=stored)
+        _submit(call, _Draft(write=write, target=call.params[0]))
+        return
     for target in call.params[0].split(",")[:MAX_TARGETS]:
-        _send_to_target(call, target, _Draft(kind="tagmsg", tags=tags))
+        _send_to_target(call, target, TagsOnly(), tags)
 
 
 async def redact(call: Call) -> None:
@@ -125,16 +137,12 @@ async def redact(call: Call) -> None:
         call.fail("UNKNOWN_MSGID", target, msgid, str(exc))
         return
 
-    nick = call.user.session.nick
     try:
         await write_and_echo(
-            call,
-            lambda: call.node.refer(
-                message_id, kind="redact", text=call.param(2), nick=nick, token=None
-            ),
+            call, lambda: call.view.delete(message_id, reason=call.param(2))
         )
     except GossipChatError as exc:
-        is_known = await _can_read(call, message_id)
+        is_known = await call.view.message(message_id) is not None
         code = "REDACT_FORBIDDEN" if is_known else "UNKNOWN_MSGID"
         call.fail(code, target, msgid, str(exc))
 
@@ -151,33 +159,58 @@ def batch(call: Call) -> None:
 # --- Submitting messages to the node --------------------------------------------------
 
 
-async def _send_text(call: Call, kind: str, text: str) -> None:
-    call.user.last_message_at = call.network.now()
-    if kind == "say" and text.startswith(ACTION_PREFIX):
-        kind = "emote"
-        text = text.removeprefix(ACTION_PREFIX).removesuffix(ACTION_SUFFIX)
-    draft = _Draft(kind=kind, text=text, tags=_stored_tags(call))
+async def _send_text(call: Call, text: str) -> None:
+    body = _parse_text(call.request.command, text)
     for target in call.params[0].split(",")[:MAX_TARGETS]:
         if target == STATUS_NICK:
             await handle_status_query(call, text)
-        elif target:
-            _send_to_target(call, target, draft)
+        elif target and body is not None:
+            _send_to_target(call, target, body, _stored_tags(call))
+        elif target and call.request.command == "PRIVMSG":
+            number = "404" if is_channel(target) else "531"
+            call.reply(number, target, "CTCP is not supported, except for ACTION")
 
 
-def _send_to_target(call: Call, target: str, draft: _Draft) -> None:
+def _parse_text(command: str, text: str) -> Written | None:
+    """
+    Return the body for a PRIVMSG or NOTICE, or None if it is CTCP other than ACTION.
+
+    CTCP is meant for programs. Stored as a message, it would be noise to everyone else.
+    """
+    if command == "PRIVMSG" and text.startswith(ACTION_PREFIX):
+        return Emote(text=text.removeprefix(ACTION_PREFIX).removesuffix(ACTION_SUFFIX))
+    if text.startswith(CTCP_DELIMITER):
+        return None
+    return Notice(text=text) if command == "NOTICE" else Say(text=text)
+
+
+def _send_to_target(
+    call: Call, target: str, body: Written | TagsOnly, tags: Mapping[str, str]
+) -> None:
+    call.user.last_message_at = call.network.now()
+    is_notice = isinstance(body, Notice)
+    conversation: Conversation
+    recipient = None
     if is_channel(target):
         room = parse_room(target)
-        if room is not None and room_exists(call, room):
-            _submit(call, replace(draft, conversation=room))
-        elif draft.kind != "notice":
-            call.reply("403", target[:MAX_ECHOED_CHARACTERS], "No such channel")
-        return
-
-    user = call.directory.find_user(target)
-    nick = user.nick if user else target
-    # Name the node if it is known, unless the nick's ~suffix already identifies it.
-    conversation = f"@{nick}@{user.node}" if user and "~" not in nick else f"@{nick}"
-    _submit(call, replace(draft, conversation=conversation, recipient_nick=nick))
+        if room is None or not room_exists(call, room):
+            if not is_notice:
+                call.reply("403", target[:MAX_ECHOED_CHARACTERS], "No such channel")
+            return
+        conversation = room
+    else:
+        try:
+            recipient = resolve_person(call, target).id
+        except UsageError as exc:
+            if not is_notice:
+                reject_nick(call, target, exc)
+            return
+        conversation = call.view.direct(recipient)
+    write = partial(call.view.send, conversation, body, tags=format_tags(tags))
+    _submit(
+        call,
+        _Draft(write=write, target=target, recipient=recipient, is_notice=is_notice),
+    )
 
 
 def _submit(call: Call, draft: _Draft) -> None:
@@ -192,19 +225,13 @@ def _submit(call: Call, draft: _Draft) -> None:
 
 
 def _attempt_write(call: Call, draft: _Draft) -> None:
+    if call.client.is_closed:
+        # The session may have been revoked while the message waited to be retried.
+        call.client.finish_write()
+        call.response.release()
+        return
     call.network.relay.in_flight.add(call.response)
-    write = (
-        partial(call.node.say, draft.conversation)
-        if draft.refers_to is None
-        else partial(call.node.refer, draft.refers_to)
-    )
-    writing = write(
-        kind=draft.kind,
-        text=draft.text,
-        nick=call.user.session.nick,
-        token=None,
-        tags=format_tags(draft.tags),
-    )
+    writing = draft.write()
     writing.addCallbacks(
         partial(_handle_written, call, draft), partial(_handle_rejected, call, draft)
     )
@@ -213,14 +240,11 @@ def _attempt_write(call: Call, draft: _Draft) -> None:
 
 def _handle_written(call: Call, draft: _Draft, message_id: EntryId) -> None:
     call.network.relay.expect(message_id, call.response)
-    nick = draft.recipient_nick
-    if not nick or draft.kind == "notice":
+    if draft.recipient is None or draft.is_notice:
         return
-    recipient = call.directory.find_user(nick)
-    if recipient is None or not recipient.reachable:
-        call.reply("301", nick, "Offline; your message will be delivered later")
-    elif recipient.away is not None:
-        call.reply("301", recipient.nick, recipient.away or "away")
+    recipient = call.directory.user(draft.recipient)
+    if away_text := describe_absence(recipient):
+        call.reply("301", recipient.nick, away_text)  # RPL_AWAY
 
 
 def _handle_rejected(call: Call, draft: _Draft, failure: Failure) -> None:
@@ -231,22 +255,13 @@ def _handle_rejected(call: Call, draft: _Draft, failure: Failure) -> None:
         call.client.is_rate_limited = True
         call.network.reactor.callLater(error.retry_after, _attempt_write, call, draft)
         return
-    if draft.kind != "notice":
-        _send_rejection(call, draft, error)
+    if not draft.is_notice:
+        # ERR_CANNOTSENDTOCHAN or ERR_CANTSENDTOUSER
+        call.reply(
+            "404" if is_channel(draft.target) else "531", draft.target, str(error)
+        )
     call.client.finish_write()
     call.response.release()
-
-
-def _send_rejection(call: Call, draft: _Draft, error: BaseException | None) -> None:
-    if not draft.recipient_nick:
-        room = draft.conversation or "*"
-        reason = str(error).removeprefix(f"{room}: ")
-        call.reply("404", room, reason)  # ERR_CANNOTSENDTOCHAN
-    elif str(error).startswith(UNKNOWN_RECIPIENT):
-        call.reply("401", draft.recipient_nick, str(error))  # ERR_NOSUCHNICK
-    else:
-        # Many clients replace the text of a 401, which would hide the actual reason.
-        call.reply("531", draft.recipient_nick, str(error))  # ERR_CANTSENDTOUSER
 
 
 def _stored_tags(call: Call) -> dict[str, str]:
@@ -260,42 +275,6 @@ def _parent_id(tags: Mapping[str, str]) -> EntryId | None:
         return EntryId.parse(tags.get("+reply", tags.get("+draft/reply", "")))
     except UsageError:
         return None
-
-
-async def _can_read(call: Call, message_id: EntryId) -> bool:
-    """Return whether a message exists in a conversation that the caller may read."""
-    try:
-        message = await call.node.message(message_id)
-    except GossipChatError:
-        return False
-    if message is None or message.room is None:
-        return False
-    return call.node.may_read(message.room, call.user.id.account)
-
-
-async def _find_own_reaction(
-    call: Call, parent_id: EntryId, emoji: str
-) -> EntryId | None:
-    # The reaction may be among the client's writes that are still in flight.
-    await call.client.wait_for_writes()
-    conversation = await find_conversation(call, call.params[0])
-    if conversation is None:
-        return None
-    nick = call.user.session.nick
-    reactions = await call.node.span(
-        conversation,
-        after=None,
-        before=None,
-        limit=MAX_REACTIONS_SEARCHED,
-        oldest=False,
-        kinds=["react"],
-    )
-    for reaction in reactions:
-        is_own = reaction.id.author == call.node.key and reaction.nick == nick
-        is_on_parent = reaction.target is not None and reaction.target.id == parent_id
-        if is_own and is_on_parent and reaction.text == emoji:
-            return reaction.id
-    return None
 
 
 # --- Multiline messages (draft/multiline) ---------------------------------------------
@@ -325,14 +304,17 @@ def _close_batch(call: Call, batch_id: str) -> None:
         _abort_batch(call, "MULTILINE_INVALID", "The batch contains no text")
         return
 
-    call.client.multiline = None
     tags = dict(multiline.tags)
     if multiline.concat_offsets:
         tags[CONCAT_OFFSETS_TAG] = ",".join(map(str, multiline.concat_offsets))
-    kind = "notice" if multiline.command == "NOTICE" else "say"
-    draft = _Draft(kind=kind, text=multiline.text, tags=tags)
+    body = _parse_text(multiline.command, multiline.text)
+    if body is None:
+        _abort_batch(call, "MULTILINE_INVALID", "A batch cannot contain CTCP")
+        return
+
+    call.client.multiline = None
     opening_call = Call(call.network, call.request, multiline.response)
-    _send_to_target(opening_call, multiline.target, draft)
+    _send_to_target(opening_call, multiline.target, body, tags)
     multiline.response.release()
 
 
@@ -351,12 +333,14 @@ def _add_line_to_batch(call: Call) -> None:
         multiline.concat_offsets.append(len(multiline.text))
     elif multiline.line_count > 1:
         multiline.text += "\n"
+        multiline.text_bytes += 1
     multiline.text += call.params[1]
+    multiline.text_bytes += len(call.params[1].encode())
 
     if multiline.line_count > MAX_MULTILINE_LINES:
         limit = str(MAX_MULTILINE_LINES)
         _abort_batch(call, "MULTILINE_MAX_LINES", limit, "Too many lines")
-    elif len(multiline.text.encode()) > MAX_MULTILINE_BYTES:
+    elif multiline.text_bytes > MAX_MULTILINE_BYTES:
         limit = str(MAX_MULTILINE_BYTES)
         _abort_batch(call, "MULTILINE_MAX_BYTES", limit, "Message too long")
 
@@ -365,7 +349,9 @@ def _check_batch_line(
     call: Call, multiline: MultilineBatch, *, is_concat: bool
 ) -> bool:
     """Return whether a line can be added to a batch. If not, abort the batch."""
-    has_same_target = casefold_name(call.param(0)) == casefold_name(multiline.target)
+    has_same_target = casefold_handle(call.param(0)) == casefold_handle(
+        multiline.target
+    )
     if len(call.params) < 2 or not has_same_target:
         text = "Every line must have the same target as the batch"
         _abort_batch(call, "MULTILINE_INVALID_TARGET", text)

@@ -3,11 +3,19 @@
 from collections.abc import Iterator
 from typing import NamedTuple
 
+from gossipchat.chat.conversation import (
+    Room,
+)
+from gossipchat.errors import UsageError
 from gossipchat.frontends.irc.call import Call, Command
-from gossipchat.frontends.irc.commands.targets import require_member, require_room
+from gossipchat.frontends.irc.commands.targets import (
+    require_member,
+    require_room,
+    warn_not_confidential,
+)
 from gossipchat.frontends.irc.commands.writes import change_room
 from gossipchat.frontends.irc.protocol import Reply, is_channel, is_number
-from gossipchat.node.api import casefold_name
+from gossipchat.node.api import casefold_handle, mode_argument
 
 USER_MODES = "BiowT"
 CHANNEL_MODES = "beIklimnstov"
@@ -57,27 +65,31 @@ async def mode(call: Call) -> None:
 # --- Channel modes --------------------------------------------------------------------
 
 
-def _send_channel_modes(call: Call, room: str) -> None:
-    rules = call.node.rules(room)
+def _send_channel_modes(call: Call, room: Room) -> None:
+    rules = call.view.rules(room)
     values = []
     if rules.has("k"):
         values.append(str(rules.value("k")) if room in call.user.rooms else "*")
     if rules.has("l"):
         values.append(str(rules.value("l")))
-    call.reply("324", room, f"+{rules.flags}", *values)  # RPL_CHANNELMODEIS
+    call.reply("324", room.name, f"+{rules.flags}", *values)  # RPL_CHANNELMODEIS
     if rules.created_ms is not None:
-        call.reply("329", room, str(rules.created_ms // 1000))  # RPL_CREATIONTIME
+        call.reply("329", room.name, str(rules.created_ms // 1000))  # RPL_CREATIONTIME
 
 
-def _send_mode_list(call: Call, room: str, letter: str) -> None:
+def _send_mode_list(call: Call, room: Room, letter: str) -> None:
     item_number, end_number, end_text = LIST_MODE_REPLIES[letter]
-    for mask in call.node.rules(room).masks(letter):
+    for mask in call.view.rules(room).masks(letter):
         set_at = str(mask.wall_ms // 1000)
-        call.reply(item_number, room, str(mask.value), mask.nick, set_at)
-    call.reply(end_number, room, end_text)
+        setter = call.network.server_name
+        if mask.sender is not None:
+            setter = call.directory.nick_of(mask.sender)
+        argument = mode_argument(mask, call.people)
+        call.reply(item_number, room.name, argument, setter, set_at)
+    call.reply(end_number, room.name, end_text)
 
 
-async def _change_channel_modes(call: Call, room: str) -> None:
+async def _change_channel_modes(call: Call, room: Room) -> None:
     """Write the valid mode changes as one log entry, and report the invalid ones."""
     changes = [
         change
@@ -88,19 +100,19 @@ async def _change_channel_modes(call: Call, room: str) -> None:
         return
     letters = "".join(change.sign + change.letter for change in changes)
     values = [change.value for change in changes if change.value]
-    if not await change_room(call, room, "mode", " ".join([letters, *values])):
+    try:
+        body = call.view.parse_modes(room, " ".join([letters, *values]))
+    except UsageError as exc:
+        call.reply("696", room.name, changes[0].letter, "*", str(exc))
+        return
+    if not await change_room(call, room, body):
         return
 
     access_modes = "".join(letter for letter in ACCESS_MODES if f"+{letter}" in letters)
-    if access_modes:
-        text = (
-            f"Anyone who runs a node can read {room}, even with +{access_modes}."
-            " For confidential messages, use a private (&) channel or a direct message."
-        )
-        if "standard-replies" in call.client.capabilities:
-            call.add_from_server("NOTE", "MODE", "NOT_SECRET", room, text)
-        else:
-            call.notice(text)
+    # Clients without standard replies are warned about +i when they invite someone.
+    has_notes = "standard-replies" in call.client.capabilities
+    if access_modes and (has_notes or access_modes != "i"):
+        warn_not_confidential(call, room, access_modes)
 
 
 def _parse_changes(letters: str, values: tuple[str, ...]) -> Iterator[_ModeChange]:
@@ -115,7 +127,7 @@ def _parse_changes(letters: str, values: tuple[str, ...]) -> Iterator[_ModeChang
         yield change
 
 
-def _check_change(call: Call, room: str, change: _ModeChange) -> bool:
+def _check_change(call: Call, room: Room, change: _ModeChange) -> bool:
     """
     Return whether a mode change should be applied.
 
@@ -128,13 +140,13 @@ def _check_change(call: Call, room: str, change: _ModeChange) -> bool:
     elif letter in LIST_MODE_REPLIES and not change.value:
         _send_mode_list(call, room, letter)
     elif change.needs_value and not change.value:
-        call.reply("696", room, letter, "*", "You must specify a value")
+        call.reply("696", room.name, letter, "*", "You must specify a value")
     elif not _has_valid_value(change):
-        call.reply("696", room, letter, "*", "Invalid value for this mode")
+        call.reply("696", room.name, letter, "*", "Invalid value for this mode")
     elif letter in "ov":
-        return require_member(call, room, change.value)
+        return require_member(call, room, change.value) is not None
     elif letter in FLAG_MODES:
-        return call.node.rules(room).has(letter) != (change.sign == "+")
+        return call.view.rules(room).has(letter) != (change.sign == "+")
     else:
         return True
     return False
@@ -151,7 +163,7 @@ def _has_valid_value(change: _ModeChange) -> bool:
 
 
 def _handle_user_mode(call: Call, nick: str) -> None:
-    if casefold_name(nick) != casefold_name(call.client.nick):
+    if casefold_handle(nick) != casefold_handle(call.client.nick):
         if call.directory.find_user(nick) is None:
             call.reply("401", nick, "No such nick")
         else:

@@ -1,7 +1,8 @@
 """Commands for IRC operators, whose authority covers only this node's IRC clients."""
 
+from hmac import compare_digest
+
 from gossipchat.frontends.irc.call import Call, Command
-from gossipchat.frontends.irc.commands.passwords import check_password
 from gossipchat.frontends.irc.protocol import Reply
 
 
@@ -9,7 +10,14 @@ async def oper(call: Call) -> None:
     """Handle ``OPER <name> <password>``."""
     name, password = call.params[:2]
     expected = call.network.settings.operators.get(name)
-    if not await check_password(call, f"OPER {name}", password, expected):
+
+    async def check() -> bool:
+        return expected is not None and compare_digest(
+            expected.encode(), password.encode()
+        )
+
+    slot = call.client.transport.slot
+    if not await call.network.logins.attempt(slot, f"OPER {name}", check):
         call.reply("464" if expected else "491", "Incorrect operator name or password")
         return
     call.user.set_mode("o", enabled=True)
@@ -25,7 +33,7 @@ def kill(call: Call) -> None:
     if target is None:
         call.reply("401", call.params[0], "No such nick")
         return
-    local = call.directory.local_user(target)
+    local = call.directory.local_users.get(target.id)
     if local is None:
         text = f"Cannot kill {target.nick}, who is not an IRC client of this node"
         call.reply("483", text)

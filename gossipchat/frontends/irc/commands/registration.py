@@ -1,29 +1,38 @@
 """
 Register a connection (CAP, PASS, NICK and USER), keep it alive and end it.
 
-A client is admitted if it has logged in to an account, or if it sends the configured
-server password. If no password is configured, the node's owner is admitted instead. The
-owner is recognized by asking the kernel which OS user opened the connection.
+A client signs in with SASL (see ``accounts``) or with PASS. It then has its person's
+nick, whichever nick it requested, so that a client's default settings never rename
+anyone. If the node admits guests, any other client becomes a new, temporary person.
 """
 
-from gossipchat.errors import RefusedError, UsageError
+import re
+from hmac import compare_digest
+
+from gossipchat.errors import HandleTakenError, RefusedError, UsageError
 from gossipchat.frontends.irc.call import Call, Command
-from gossipchat.frontends.irc.client import IrcClient, LocalUser
+from gossipchat.frontends.irc.client import IrcClient
 from gossipchat.frontends.irc.commands import capabilities
 from gossipchat.frontends.irc.commands.info import MAX_NICK_CHARACTERS, send_welcome
-from gossipchat.frontends.irc.commands.passwords import check_password
-from gossipchat.frontends.irc.commands.rooms import send_room_state
+from gossipchat.frontends.irc.commands.sessions import (
+    attach_account,
+    attach_guest,
+    catch_up,
+)
 from gossipchat.frontends.irc.commands.targets import MAX_ECHOED_CHARACTERS
 from gossipchat.frontends.irc.commands.users import MAX_REAL_NAME_BYTES
-from gossipchat.frontends.irc.delivery import DIRECT_MESSAGES
 from gossipchat.frontends.irc.protocol import truncate
-from gossipchat.frontends.irc.rendering import render_join
-from gossipchat.frontends.irc.replay import replay_direct_messages, replay_room
-from gossipchat.node.api import casefold_name, login_of
+from gossipchat.node.api import casefold_handle
 
 MAX_USERNAME_CHARACTERS = 20
 
-NICK_IN_USE = "Nickname is already in use"
+ACCESS_DENIED = (
+    "Access denied: sign in with SASL PLAIN or a server password. To get your settings,"
+    " type /irc password in gossipchat's terminal or web UI."
+)
+TLS_REQUIRED = "Access denied: passwords are accepted only over TLS"
+
+_NOT_IN_USERNAME = re.compile(r"[^A-Za-z0-9_.-]")
 
 
 async def cap(call: Call) -> None:
@@ -47,7 +56,7 @@ async def cap(call: Call) -> None:
 
 
 def pass_(call: Call) -> None:
-    """Handle ``PASS <password>``. It has no effect once NICK and USER are both sent."""
+    """Handle ``PASS [<account>:]<password>``, unless NICK and USER are both sent."""
     client = call.client
     if client.user is not None:
         call.reply("462", "You may not reregister")
@@ -66,9 +75,12 @@ async def user(call: Call) -> None:
         call.reply("461", "USER", "Not enough parameters")
         return
     username, _, device = call.params[0].partition("@")
-    client.username = login_of(username)[:MAX_USERNAME_CHARACTERS]
+    client.username = (
+        _NOT_IN_USERNAME.sub("", username)[:MAX_USERNAME_CHARACTERS] or "user"
+    )
     client.device = device[:MAX_USERNAME_CHARACTERS]
-    client.real_name = truncate(real_name, MAX_REAL_NAME_BYTES)
+    printable = "".join(filter(str.isprintable, real_name))
+    client.real_name = truncate(printable, MAX_REAL_NAME_BYTES)
     await complete_registration(call)
 
 
@@ -79,25 +91,15 @@ async def nick(call: Call) -> None:
     if not new_nick:
         call.reply("431", "No nickname given")
         return
-    if not _is_valid_nick(new_nick):
-        echoed = new_nick.replace(" ", "_")[:MAX_ECHOED_CHARACTERS]
-        call.reply("432", echoed, "Erroneous nickname")
-        return
-    # Clients send NICK before they authenticate, so it may be too early to tell whether
-    # the nick is theirs. A stranger must also not learn which nicks exist. In both
-    # cases, the nick is checked when registration completes.
-    is_known = client.user is not None or client.transport.is_owner
-    if (is_known and not client.is_negotiating) and (
-        await _is_reserved(call, new_nick) or _is_taken(call, new_nick)
-    ):
-        call.reply("433", new_nick, NICK_IN_USE)
-        return
-
-    if client.user is None:
+    if client.user is not None:
+        _change_nick(call, new_nick)
+    elif _fits_in_a_reply(new_nick):
+        # The nick is checked when registration completes. It may turn out not to
+        # matter, and a stranger must not learn which nicks exist.
         client.requested_nick = new_nick
         await complete_registration(call)
-    elif new_nick != client.user.session.nick:
-        _change_nick(call, new_nick)
+    else:
+        _reject_nick(call, new_nick, UsageError("Erroneous nickname"))
 
 
 def quit_(call: Call) -> None:
@@ -131,55 +133,40 @@ async def complete_registration(call: Call) -> None:
     if client.sasl_buffer is not None:
         client.sasl_buffer = None
         call.reply("906", "SASL authentication aborted")
-    if not await _is_admitted(call):
-        call.reply("464", "Password incorrect or missing")
-        client.disconnect("Access denied: log in with SASL or send the server password")
-        return
-
-    is_reserved = await _is_reserved(call, client.requested_nick)
+    is_admitted = await _is_admitted(call)
     if client.is_closed:
         # Nothing would ever end a session that is created for a closed client.
         return
-    slot = client.transport.slot
-    if not slot.can_authenticate:
+    if not is_admitted:
+        call.reply("464", "Password incorrect or missing")
+        client.disconnect(ACCESS_DENIED if client.transport.is_secure else TLS_REQUIRED)
+    elif not client.transport.slot.can_authenticate:
         client.disconnect("Too many connections; try again later")
-        return
+    elif _attach(call):
+        client.transport.slot.authenticate()
+        send_welcome(call)
+        await catch_up(call)
+
+
+def _attach(call: Call) -> bool:
+    """Attach an admitted client to its person. If that fails, tell the client why."""
+    client = call.client
     try:
-        local_user = _user_with_same_account(call) or _create_user(call, is_reserved)
+        if client.login is not None:
+            attach_account(call, client.login)
+        else:
+            _check_nick(client.requested_nick)
+            attach_guest(call)
     except UsageError as exc:
-        number = "433" if isinstance(exc, RefusedError) else "432"
-        rejected_nick = client.requested_nick
-        client.requested_nick = ""
-        call.reply(number, rejected_nick, str(exc))
-        return
-
-    slot.authenticate()
-    client.nick_since_ms = call.network.wall_ms()
-    for other_client in local_user.clients:
-        call.network.delivery.record(other_client)
-    call.directory.register(client, local_user)
-    send_welcome(call)
-    await _catch_up(call)
-
-
-async def _catch_up(call: Call) -> None:
-    """Send a new client its user's rooms, missed messages and pending invites."""
-    network = call.network
-    rooms = list(call.user.rooms)
-    # Take the positions before the first await, because live delivery has started.
-    missed = {
-        conversation: network.delivery.missed(call.client, conversation)
-        for conversation in (*rooms, DIRECT_MESSAGES)
-    }
-    profile = call.user.profile
-    for room in rooms:
-        call.add(render_join(call.directory, call.client, call.source, profile, room))
-    for room in rooms:
-        await send_room_state(call, room)
-        await replay_room(call, room, missed[room])
-    await replay_direct_messages(call, missed[DIRECT_MESSAGES])
-    async for view in call.paced(network.private_rooms.pending_invites(call.user)):
-        network.private_rooms.send_invite(call.user, view)
+        is_refused = isinstance(exc, RefusedError)
+        if is_refused and not isinstance(exc, HandleTakenError):
+            client.disconnect(f"Cannot connect: {exc}")
+        else:
+            rejected_nick = client.requested_nick
+            client.requested_nick = ""
+            _reject_nick(call, rejected_nick, exc)
+        return False
+    return True
 
 
 def _is_ready_to_register(client: IrcClient) -> bool:
@@ -191,136 +178,78 @@ def _is_ready_to_register(client: IrcClient) -> bool:
 
 async def _is_admitted(call: Call) -> bool:
     client = call.client
-    if client.account is not None or client.knows_server_password:
+    if client.login is not None or client.knows_guest_password:
         return True
-    expected = call.network.settings.password
-    if not expected:
-        return client.transport.is_owner
-    if client.password is not None:
-        client.knows_server_password = await check_password(
-            call, "PASS *", client.password, expected
-        )
-    return client.knows_server_password
+    password = client.password
+    if password is None:
+        settings = call.network.settings
+        return settings.guests and not settings.password
+    # A wrong password is never a way in as a guest. Its user would think that they had
+    # signed in.
+    client.password = None
+    return await call.network.logins.attempt(
+        client.transport.slot,
+        casefold_handle(client.requested_nick),
+        lambda: _check_pass(call, password),
+    )
+
+
+async def _check_pass(call: Call, password: str) -> bool:
+    """Check the argument of PASS, and record on the client what it has proved."""
+    client = call.client
+    settings = call.network.settings
+    is_guest_password = compare_digest(settings.password.encode(), password.encode())
+    if settings.guests and is_guest_password:
+        client.knows_guest_password = True
+        return True
+    if not client.transport.is_secure:
+        return False
+
+    accounts = call.node.accounts
+    account, colon, rest = password.partition(":")
+    if colon:
+        client.login = await accounts.check_password(account, rest)
+    if client.login is None:
+        client.login = await accounts.check_password(client.requested_nick, password)
+    return client.login is not None
 
 
 # --- Nicks ----------------------------------------------------------------------------
 
 
-def _is_valid_nick(text: str) -> bool:
-    """Apply the node's rules for nicks, and exclude characters that IRC reserves."""
-    if not 1 <= len(text) <= MAX_NICK_CHARACTERS or text[0] in "#:~&@+%$-0123456789":
-        return False
-    return text.isprintable() and set(text).isdisjoint(" ,!@*?.~\"'")
+def _fits_in_a_reply(nick: str) -> bool:
+    is_one_word = nick.isprintable() and " " not in nick and not nick.startswith(":")
+    return is_one_word and len(nick) <= MAX_ECHOED_CHARACTERS
 
 
-def _is_taken(call: Call, wanted: str) -> bool:
-    """Return whether another user who is reachable has the nick."""
-    client = call.client
-    holder = call.directory.find_user(wanted)
-    if holder is None or not holder.reachable:
-        return False
-    local = call.directory.local_user(holder)
-    if local is not None:
-        return local is not client.user and not _has_same_account(client, local)
-    # The owner can share a nick with their own terminal or web UI session.
-    return holder.author != call.node.key or not client.transport.is_owner
-
-
-async def _is_reserved(call: Call, wanted: str) -> bool:
-    """
-    Return whether the nick belongs to the node's owner or to someone else's account.
-
-    Whoever has a nick receives its direct messages, so these nicks are reserved even
-    while their users are offline. The owner is exempt, because they can read all of the
-    node's data anyway.
-    """
-    client = call.client
-    wanted = casefold_name(wanted)
-    if client.transport.is_owner or wanted == casefold_name(client.account or ""):
-        return False
-    accounts = await call.network.run_in_thread(lambda: call.node.accounts.names)
-    return wanted in map(casefold_name, (call.node.nick, *accounts))
+def _check_nick(nick: str) -> None:
+    """Raise UsageError if a new nick has characters that IRC reserves."""
+    is_valid = (
+        len(nick) <= MAX_NICK_CHARACTERS
+        and nick[0] not in "#:&+%$-0123456789"
+        and set(nick).isdisjoint(" ,!@*?.~\"'")
+    )
+    if not is_valid:
+        raise UsageError("Erroneous nickname")
 
 
 def _change_nick(call: Call, new_nick: str) -> None:
-    call.client.nick_since_ms = call.network.wall_ms()
+    """Change the person's handle, in every client and on every node."""
+    if new_nick == call.client.nick:
+        return
     try:
-        call.user.session.rename(new_nick)
-    except RefusedError:
-        call.reply("433", new_nick, NICK_IN_USE)
-    except UsageError:
-        call.reply("432", new_nick, "Erroneous nickname")
+        _check_nick(new_nick)
+        if new_nick == call.view.person.handle:
+            raise HandleTakenError("Someone else also claims that nick")
+        call.people.rename(call.user.id, handle=new_nick)
+    except UsageError as exc:
+        _reject_nick(call, new_nick, exc)
 
 
-# --- Users and their sessions ---------------------------------------------------------
-
-
-def _has_same_account(client: IrcClient, local_user: LocalUser) -> bool:
-    return client.account is not None and client.account == local_user.account
-
-
-def _user_with_same_account(call: Call) -> LocalUser | None:
-    for local_user in call.directory.local_users.values():
-        if _has_same_account(call.client, local_user):
-            return local_user
-    return None
-
-
-def _create_user(call: Call, is_nick_reserved: bool) -> LocalUser:
-    """
-    Start a session on the node for a client.
-
-    Raises:
-        RefusedError: The nick is in use.
-        UsageError: The node rejected the nick as invalid.
-    """
-    client = call.client
-    if is_nick_reserved or _is_taken(call, client.requested_nick):
-        raise RefusedError(NICK_IN_USE)
-    session = call.node.login(
-        nick=client.requested_nick,
-        account=_session_account(call),
-        real=client.real_name,
-    )
-    return LocalUser(
-        node=call.node,
-        session=session,
-        account=client.account,
-        known_users=call.directory.users,
-        now=call.network.now(),
-    )
-
-
-def _session_account(call: Call) -> str:
-    """Choose the account name that identifies a client's session on the node."""
-    client = call.client
-    if client.account:
-        return casefold_name(client.account)
-    if client.transport.is_owner:
-        holder = call.directory.find_user(client.requested_nick)
-        if holder is not None and holder.author == call.node.key:
-            return holder.account
-        if casefold_name(client.requested_nick) == casefold_name(call.node.nick):
-            return call.node.account
-    return _guest_account(call)
-
-
-def _guest_account(call: Call) -> str:
-    """Generate an unused account name, with a ``~`` that marks it as a guest's."""
-    client = call.client
-    base = f"~{client.username.lstrip('~')}/{casefold_name(client.requested_nick)}"
-    if not client.transport.is_owner:
-        # The owner's guest accounts can be members of private rooms. A client that only
-        # knows the server password must never be given one of those names.
-        base += "!"
-    users = call.directory.users.values()
-    taken = {other.account for other in users if other.author == call.node.key}
-    name = base
-    number = 1
-    while name in taken:
-        number += 1
-        name = f"{base}/{number}"
-    return name
+def _reject_nick(call: Call, nick: str, error: UsageError) -> None:
+    number = "433" if isinstance(error, HandleTakenError) else "432"
+    echoed = nick.replace(" ", "_").lstrip(":")[:MAX_ECHOED_CHARACTERS]
+    call.reply(number, echoed or "*", str(error))
 
 
 COMMANDS = {

@@ -8,9 +8,23 @@ handlers translate a command into a request to the node, and a refusal into a nu
 from collections.abc import Iterator
 from itertools import zip_longest
 
+from gossipchat.chat.bodies import (
+    HISTORY_KINDS,
+    Invitation,
+    Kick,
+    MessageKind,
+    ModeChange,
+    ModeChanges,
+    Topic,
+)
+from gossipchat.chat.conversation import (
+    PrivateRoom,
+    PublicRoom,
+    Room,
+)
 from gossipchat.errors import GossipChatError, NotAdmittedError
 from gossipchat.frontends.irc.call import Call, Command
-from gossipchat.frontends.irc.client import MAX_REASON_CHARACTERS, Response
+from gossipchat.frontends.irc.client import MAX_REASON_CHARACTERS
 from gossipchat.frontends.irc.commands.targets import (
     MAX_ECHOED_CHARACTERS,
     is_hidden,
@@ -18,19 +32,24 @@ from gossipchat.frontends.irc.commands.targets import (
     parse_room,
     require_joined_room,
     require_member,
+    require_person,
     room_exists,
+    warn_not_confidential,
 )
 from gossipchat.frontends.irc.commands.writes import (
     change_room,
-    entry_writer,
+    retry,
     write_and_echo,
-    write_entry,
 )
 from gossipchat.frontends.irc.protocol import Reply, is_number
-from gossipchat.frontends.irc.read_markers import READ_MARKER_CAPABILITY
-from gossipchat.frontends.irc.rendering import render_join
+from gossipchat.frontends.irc.rendering import (
+    READ_MARKER_CAPABILITY,
+    render_join,
+    render_read_marker,
+)
 from gossipchat.frontends.irc.replay import replay_room
-from gossipchat.node.api import Room, casefold_name, matches, user_id
+from gossipchat.frontends.irc.users import describe_absence
+from gossipchat.node.api import RoomState, matches
 
 MAX_NAMES_BYTES = 380
 """Size at which a list of names is continued on a new line."""
@@ -38,7 +57,12 @@ MAX_NAMES_BYTES = 380
 JOIN_ERRORS = {"b": "474", "i": "473", "k": "475", "l": "471"}
 """The numeric for each channel mode that can prevent a join."""
 
-ROOM_ACTIVITY_KINDS = ("say", "emote", "notice", "topic", "mode", "kick", "invite")
+ROOM_ACTIVITY_KINDS = (
+    *HISTORY_KINDS,
+    MessageKind.MODE,
+    MessageKind.KICK,
+    MessageKind.INVITE,
+)
 """The kinds of message which show that a room has been used before."""
 
 
@@ -49,7 +73,7 @@ async def join(call: Call) -> None:
     """Handle ``JOIN <channels> [<keys>]``. ``JOIN 0`` leaves every channel."""
     if call.params[0] == "0":
         for room in list(call.user.rooms):
-            _leave(call, room, reason="")
+            await _part_room(call, room, reason="")
         return
     channels = call.params[0].split(",")
     keys = call.param(1).split(",")
@@ -58,22 +82,54 @@ async def join(call: Call) -> None:
             await _join_channel(call, channel, key)
 
 
-def part(call: Call) -> None:
+async def part(call: Call) -> None:
     """Handle ``PART <channels> [<reason>]``."""
     for channel in call.params[0].split(","):
         room = require_joined_room(call, channel)
         if room is not None:
-            _leave(call, room, reason=call.param(1))
+            await _part_room(call, room, reason=call.param(1))
 
 
-async def send_room_state(call: Call, room: str) -> None:
+async def send_room_state(call: Call, room: Room) -> None:
     """Send the topic, read marker and names that follow a client's own JOIN."""
     await _send_topic(call, room, is_requested=False)
     if READ_MARKER_CAPABILITY in call.client.capabilities:
-        call.add(call.network.read_markers.render(call.user, room, target=room))
+        wall_ms = call.view.read_until_ms(room)
+        call.add(render_read_marker(call.network.server_name, room.name, wall_ms))
     if "no-implicit-names" not in call.client.capabilities:
         await _send_names(call, room)
-        call.reply("366", room, "End of /NAMES list")
+        call.reply("366", room.name, "End of /NAMES list")
+
+
+async def enter_room(call: Call, room: Room, key: str | None = None) -> None:
+    """
+    Join a room in all of the user's IRC clients, unless they are already in it.
+
+    Raises:
+        GossipChatError: The node does not let the user join.
+    """
+    user = call.user
+    if room in user.rooms or call.client not in user.clients:
+        return
+    user.session.join(room, key)
+    call.directory.subscribe(user, room)
+    await _announce_join(call, room)
+
+
+def leave_room(call: Call, room: Room, reason: str = "") -> None:
+    """Leave a room in all of the user's IRC clients."""
+    user = call.user
+    params = [room.name, reason] if reason else [room.name]
+    user.send(Reply(call.source, "PART", params))
+    call.directory.unsubscribe(user, room)
+    if isinstance(room, PrivateRoom):
+        call.network.private_rooms.handle_parted(user, room)
+    user.session.part(room, reason[:MAX_REASON_CHARACTERS] or None)
+
+
+async def _part_room(call: Call, room: Room, reason: str) -> None:
+    leave_room(call, room, reason)
+    await call.view.close(room)
 
 
 async def _join_channel(call: Call, channel: str, key: str) -> None:
@@ -83,104 +139,95 @@ async def _join_channel(call: Call, channel: str, key: str) -> None:
         return
     if room in call.user.rooms:
         return
-
-    if room.startswith("&"):
+    if isinstance(room, PrivateRoom):
         if not await _accept_invite_or_create(call, room):
             return
     elif not room_exists(call, room):
         await _create_public_room(call, room)
-    if call.client.is_closed:
-        return
 
     try:
-        call.user.session.join(room, key or None)
+        await enter_room(call, room, key or None)
     except NotAdmittedError as exc:
-        call.reply(JOIN_ERRORS[exc.mode], room, str(exc))
+        call.reply(JOIN_ERRORS[exc.mode], room.name, str(exc))
     except GossipChatError as exc:
-        call.reply("405", room, str(exc))  # ERR_TOOMANYCHANNELS
+        call.reply("405", room.name, str(exc))  # ERR_TOOMANYCHANNELS
     else:
-        call.directory.subscribe(call.user, room)
-        await _announce_join(call, room)
+        if room in call.user.rooms:
+            await call.view.open(room)
 
 
-async def _announce_join(call: Call, room: str) -> None:
+async def _announce_join(call: Call, room: Room) -> None:
     """Open the room in each of the user's clients, and replay what each has missed."""
     network = call.network
     user = call.user
-    calls = [call] + [
-        Call(network, call.request, Response(client, is_requested=False))
-        for client in user.clients
-        if client is not call.client
-    ]
+    others = [client for client in user.clients if client is not call.client]
+    calls = [call, *map(call.for_client, others)]
     # Take the positions before the first await, because live delivery has started.
     missed = [
         network.delivery.missed(client_call.client, room) for client_call in calls
     ]
     for client_call in calls:
         client = client_call.client
-        reply = render_join(call.directory, client, call.source, user.profile, room)
-        if client_call is call:
-            call.add(reply)
+        reply = render_join(client, user.profile, room)
+        if client_call.response.is_requested:
+            client_call.add(reply)
         else:
             client.send_now(reply)
 
     listed_view = None
     for client_call, missed_range in zip(calls, missed, strict=True):
         await send_room_state(client_call, room)
-        if room.startswith("&") and listed_view is None:
-            listed_view = call.directory.private_view(user, room)
+        if isinstance(room, PrivateRoom) and listed_view is None:
+            listed_view = user.private_room(room)
         await replay_room(client_call, room, missed_range)
     if listed_view is not None and room in user.rooms:
         network.private_rooms.handle_joined(user, listed_view)
 
 
-async def _accept_invite_or_create(call: Call, room: str) -> bool:
+async def _accept_invite_or_create(call: Call, room: PrivateRoom) -> bool:
     """
-    Accept an invite to a private room, or create the room if it is unknown here.
+    Accept an invite to a private room, or create the room if the caller has none.
 
     Returns:
         Whether to go on with the join. If not, the client has been sent the reason.
     """
-    if not call.user.is_authenticated:
-        call.reply("473", room, "You must log in to an account to use private channels")
+    view = call.user.private_room(room)
+    if view is None and call.user.profile.is_guest:
+        call.reply("473", room.name, "Guests cannot create private channels")
         return False
-    node = call.node
-    nick = call.user.session.nick
-    view = call.directory.private_view(call.user, room)
     try:
-        if view is not None and view.state == "invited":
-            await write_entry(call, room, "join")
-        elif view is None and room not in node.private_rooms(None):
-            await call.network.retry_if_rate_limited(
-                lambda: node.create_private_room(room, nick)
+        if view is None:
+            # Clients repeat JOIN on every connection. With a suffix, a removed member
+            # would get another room each time.
+            await retry(
+                call,
+                lambda: call.view.create_private_room(room.name, allow_suffix=False),
             )
+        elif view.state is RoomState.INVITED:
+            await retry(call, lambda: call.view.join_private_room(room))
     except GossipChatError as exc:
-        call.reply("473", room, str(exc))  # ERR_INVITEONLYCHAN
+        call.reply("473", room.name, str(exc))  # ERR_INVITEONLYCHAN
         return False
     return True
 
 
-async def _create_public_room(call: Call, room: str) -> None:
+async def _create_public_room(call: Call, room: PublicRoom) -> None:
     """Make the caller the operator of a room, unless the room already has history."""
-    nick = call.user.session.nick
     if await latest_message(call, room, ROOM_ACTIVITY_KINDS) is not None:
         return
+    changes = (
+        ModeChange(mode="n", is_set=True),
+        ModeChange(mode="o", is_set=True, person=call.user.id),
+    )
+    body = ModeChanges(changes=changes)
     try:
-        await write_and_echo(call, entry_writer(call, room, "mode", f"+no {nick}"))
+        await write_and_echo(call, lambda: call.view.send(room, body))
     except GossipChatError as exc:
-        call.notice(f"Could not make you the operator of {room}: {exc}")
+        call.notice(f"Could not make you the operator of {room.name}: {exc}")
     else:
         # Let the entry be delivered before the caller subscribes, so that they are not
         # sent a MODE line for it.
         await call.client.wait_for_writes()
-
-
-def _leave(call: Call, room: str, reason: str) -> None:
-    user = call.user
-    user.send(Reply(call.source, "PART", [room, reason] if reason else [room]))
-    call.directory.unsubscribe(user, room)
-    user.private_views.pop(room, None)
-    user.session.part(room, reason[:MAX_REASON_CHARACTERS] or None)
 
 
 # --- NAMES, TOPIC and LIST ------------------------------------------------------------
@@ -189,6 +236,7 @@ def _leave(call: Call, room: str, reason: str) -> None:
 async def names(call: Call) -> None:
     """Handle ``NAMES [<channels>]``. The default is every visible public room."""
     channels = call.param(0)
+    rooms: list[Room | None]
     if channels:
         rooms = [parse_room(channel) for channel in channels.split(",")]
     else:
@@ -207,42 +255,44 @@ async def topic(call: Call) -> None:
     if len(call.params) == 1:
         await _send_topic(call, room, is_requested=True)
     else:
-        await change_room(call, room, "topic", call.params[1])
+        await change_room(call, room, Topic(text=call.params[1]))
 
 
 async def list_(call: Call) -> None:
     """Handle ``LIST [<filters>]``, with filters like ``#a*``, ``!#a*`` and ``>2``."""
     filters = [text for text in call.param(0).split(",") if text]
     call.reply("321", "Channel", "Users  Name")
-    async for room in call.paced(await call.node.rooms()):
-        if room.name.startswith("&"):
-            is_visible = room_exists(call, room.name)
-            user_count = room.users
+    async for summary in call.paced(await call.view.rooms()):
+        room = summary.room
+        if isinstance(room, PrivateRoom):
+            is_visible = room_exists(call, room)
+            user_count = summary.people
         else:
-            is_visible = not is_hidden(call, room.name)
-            user_count = len(call.directory.members.get(room.name, ()))
-        if is_visible and _passes_filters(room, filters):
-            call.reply("322", room.name, str(user_count), room.topic)  # RPL_LIST
+            is_visible = not is_hidden(call, room)
+            user_count = len(call.directory.members.get(room, ()))
+        is_listed = is_visible and not summary.is_archived
+        if is_listed and _passes_filters(room, user_count, filters):
+            call.reply("322", room.name, str(user_count), summary.topic)  # RPL_LIST
     call.reply("323", "End of /LIST")
 
 
-async def _send_names(call: Call, room: str) -> None:
+async def _send_names(call: Call, room: Room) -> None:
     """Send the RPL_NAMREPLY lines for a room, without the closing RPL_ENDOFNAMES."""
-    visibility = "@" if call.node.rules(room).has("s") else "="
+    visibility = "@" if call.view.rules(room).has("s") else "="
     async for line in call.paced(_names_lines(call, room)):
-        call.reply("353", visibility, room, line)
+        call.reply("353", visibility, room.name, line)
 
 
-def _names_lines(call: Call, room: str) -> Iterator[str]:
+def _names_lines(call: Call, room: Room) -> Iterator[str]:
     """Group the names of a room's users into lines."""
     capabilities = call.client.capabilities
-    rules = call.node.rules(room)
+    rules = call.view.rules(room)
     line = ""
-    for user in call.directory.room_users(room):
-        prefixes = rules.ranks(user_id(user))
+    for user in call.directory.room_users(call.user, room):
+        prefixes = rules.ranks(user.id)
         name = prefixes if "multi-prefix" in capabilities else prefixes[:1]
         with_host = "userhost-in-names" in capabilities
-        name += call.directory.source(user) if with_host else user.nick
+        name += user.source if with_host else user.nick
         if line and len(line.encode()) + len(name.encode()) > MAX_NAMES_BYTES:
             yield line
             line = ""
@@ -251,26 +301,26 @@ def _names_lines(call: Call, room: str) -> Iterator[str]:
         yield line
 
 
-async def _send_topic(call: Call, room: str, *, is_requested: bool) -> None:
-    message = await latest_message(call, room, ["topic"])
+async def _send_topic(call: Call, room: Room, *, is_requested: bool) -> None:
+    message = await latest_message(call, room, [MessageKind.TOPIC])
     is_outdated = message is not None and not call.directory.accept_topic(message)
     if is_outdated and not is_requested:
         # The client was sent a newer topic while this one was being read.
         return
 
     # The topic of a private room may be known only from the invite, without an author.
-    private_topic = await call.node.topic(room) if room.startswith("&") else ""
+    private_topic = await call.view.topic(room) if isinstance(room, PrivateRoom) else ""
     if private_topic and (message is None or message.text != private_topic):
-        call.reply("332", room, private_topic)  # RPL_TOPIC
+        call.reply("332", room.name, private_topic)  # RPL_TOPIC
     elif message is not None and message.text:
-        source, _ = call.directory.identify(message.id.author, message.nick)
-        call.reply("332", room, message.text)  # RPL_TOPIC
-        call.reply("333", room, source, str(message.wall_ms // 1000))
+        source = call.directory.user(message.sender).source
+        call.reply("332", room.name, message.text)  # RPL_TOPIC
+        call.reply("333", room.name, source, str(message.wall_ms // 1000))
     elif is_requested:
-        call.reply("331", room, "No topic is set")
+        call.reply("331", room.name, "No topic is set")
 
 
-def _passes_filters(room: Room, filters: list[str]) -> bool:
+def _passes_filters(room: Room, user_count: int, filters: list[str]) -> bool:
     """
     Return whether a room passes the filters of a LIST command.
 
@@ -283,7 +333,7 @@ def _passes_filters(room: Room, filters: list[str]) -> bool:
         operand = text[1:]
         if operator in "<>" and is_number(operand):
             limit = int(operand[:9])
-            if not (room.users < limit if operator == "<" else room.users > limit):
+            if not (user_count < limit if operator == "<" else user_count > limit):
                 return False
         elif operator == "!" and operand:
             if matches(operand, room.name):
@@ -310,11 +360,18 @@ async def kick(call: Call) -> None:
         room = require_joined_room(call, channel)
         if room is None:
             continue
-        is_self = casefold_name(nick) == casefold_name(call.client.nick)
-        if room.startswith("&") and is_self:
-            await change_room(call, room, "leave")
-        elif require_member(call, room, nick):
-            await change_room(call, room, "kick", f"{nick} {call.param(2)}".strip())
+        person = require_member(call, room, nick)
+        if isinstance(room, PrivateRoom) and person == call.user.id:
+            await _leave_private_room(call, room)
+        elif person is not None:
+            await change_room(call, room, Kick(person=person, reason=call.param(2)))
+
+
+async def _leave_private_room(call: Call, room: PrivateRoom) -> None:
+    try:
+        await retry(call, lambda: call.view.leave_private_room(room))
+    except GossipChatError as exc:
+        call.reply("482", room.name, str(exc))  # ERR_CHANOPRIVSNEEDED
 
 
 async def invite(call: Call) -> None:
@@ -330,39 +387,31 @@ async def invite(call: Call) -> None:
         call.reply("461", "INVITE", "Not enough parameters")
         return
     nick, channel = call.params[:2]
-    room = parse_room(channel)
-    if room is None or room not in call.user.private_views:
-        await _invite_to_public_room(call, nick, channel)
+    invitee = require_person(call, nick)
+    room = None if invitee is None else require_joined_room(call, channel)
+    if invitee is None or room is None:
         return
-    # The node resolves the nick, because the invitee does not have to be online.
-    if await change_room(call, room, "invite", " ".join([nick, *call.params[2:3]])):
-        call.reply("341", nick, room)  # RPL_INVITING
+    is_public = isinstance(room, PublicRoom)
+    if isinstance(room, PublicRoom) and call.directory.is_member(room, invitee.id):
+        call.reply("443", invitee.nick, room.name, "is already on channel")
+        return
+    shares_history = not is_public and call.param(2).lower() == "history"
+    body = Invitation(person=invitee.id, shares_history=shares_history)
+    if not await change_room(call, room, body):
+        return
+    call.reply("341", invitee.nick, room.name)  # RPL_INVITING
+    if away_text := describe_absence(call.directory.user(invitee.id)):
+        call.reply("301", invitee.nick, away_text)  # RPL_AWAY
+    if is_public and call.view.rules(room).has("i"):
+        warn_not_confidential(call, room, "i")
 
 
 async def _list_invites(call: Call) -> None:
-    rooms = list(call.node.invitations(call.user.id))
-    rooms += [
-        view.name for view in call.network.private_rooms.pending_invites(call.user)
-    ]
+    pending = call.network.private_rooms.pending_invites(call.user)
+    rooms: list[Room] = [*call.view.invitations(), *(view.room for view in pending)]
     async for room in call.paced(rooms):
-        call.reply("336", room)  # RPL_INVITELIST
+        call.reply("336", room.name)  # RPL_INVITELIST
     call.reply("337", "End of /INVITE list")
-
-
-async def _invite_to_public_room(call: Call, nick: str, channel: str) -> None:
-    invitee = call.directory.find_user(nick)
-    if invitee is None:
-        call.reply("401", nick, "No such nick")
-        return
-    room = require_joined_room(call, channel)
-    if room is None:
-        return
-    if call.directory.is_member(room, user_id(invitee)):
-        call.reply("443", invitee.nick, room, "is already on channel")
-    elif await change_room(call, room, "invite", invitee.nick):
-        call.reply("341", invitee.nick, room)  # RPL_INVITING
-        if invitee.away is not None:
-            call.reply("301", invitee.nick, invitee.away or "away")
 
 
 COMMANDS = {

@@ -4,9 +4,11 @@ from collections.abc import Callable, Collection
 from itertools import islice
 from typing import TypeVar
 
+from gossipchat.errors import UsageError
 from gossipchat.frontends.irc.call import Call
 from gossipchat.frontends.irc.protocol import Reply
-from gossipchat.node.api import ChatNode, Member, Status, User
+from gossipchat.frontends.irc.users import User
+from gossipchat.node.api import ChatNode, Member, Status
 
 T = TypeVar("T")
 
@@ -18,6 +20,8 @@ HELP_LINES = (
     "status: show the health of this node",
     "members: list the cluster's members and their status",
     "users: list the users and their nodes",
+    "mute NICK: hide a person's messages, here and in your other clients",
+    "unmute NICK: show a person's messages again",
 )
 
 
@@ -27,19 +31,33 @@ async def handle_status_query(call: Call, text: str) -> None:
 
     The answer is sent as PRIVMSG, so that clients show it in the same query window.
     """
-    match text.strip().lower().partition(" ")[0]:
+    command, _, argument = text.strip().partition(" ")
+    match command.lower():
         case "status":
             lines = await _describe_node(call.node)
         case "members":
             lines = _describe_some(call.node.members(), _describe_member)
         case "users":
             lines = _describe_some(call.directory.users.values(), _describe_user)
+        case "mute" if argument:
+            lines = [await _set_muted(call, argument.strip(), is_muted=True)]
+        case "unmute" if argument:
+            lines = [await _set_muted(call, argument.strip(), is_muted=False)]
         case _:
             lines = list(HELP_LINES)
 
     source = f"{STATUS_NICK}!gossipchat@{call.network.server_name}"
     async for line in call.paced(lines):
         call.add(Reply(source, "PRIVMSG", [call.client.nick, line]))
+
+
+async def _set_muted(call: Call, nick: str, *, is_muted: bool) -> str:
+    try:
+        person = call.people.resolve(nick)
+        await (call.view.mute if is_muted else call.view.unmute)(person.id)
+    except UsageError as exc:
+        return str(exc)
+    return f"{'Muted' if is_muted else 'Unmuted'} {person.nick}"
 
 
 def _describe_some(items: Collection[T], describe: Callable[[T], str]) -> list[str]:
@@ -75,7 +93,7 @@ def _describe_member(member: Member) -> str:
 
 def _describe_user(user: User) -> str:
     description = f"{user.nick} on {user.node}"
-    if not user.reachable:
+    if not user.is_reachable:
         return f"{description}, unreachable"
     if user.away is None:
         return description

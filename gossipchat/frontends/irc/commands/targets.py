@@ -2,52 +2,72 @@
 
 from collections.abc import Sequence
 
-from gossipchat.errors import UsageError
+from gossipchat.chat import conversation as conversations
+from gossipchat.chat.bodies import (
+    MessageKind,
+)
+from gossipchat.chat.conversation import (
+    Conversation,
+    DirectConversation,
+    PrivateRoom,
+    PublicRoom,
+    Room,
+)
+from gossipchat.errors import UnknownPersonError, UsageError
 from gossipchat.frontends.irc.call import Call
 from gossipchat.frontends.irc.protocol import is_channel
-from gossipchat.node.api import (
-    ChatMessage,
-    DirectConversation,
-    any_room_name,
-    casefold_name,
-    user_id,
-)
+from gossipchat.identity.person import Person, PersonId, PersonKind
+from gossipchat.node.api import ChatMessage
 
 MAX_ECHOED_CHARACTERS = 64
 """Maximum length of an invalid name that is repeated in an error reply."""
 
 
-def parse_room(channel: str) -> str | None:
-    """Return the canonical name of a room, or None if the channel name is invalid."""
+def parse_room(channel: str) -> Room | None:
+    """Return the room that a channel name stands for, or None if it is invalid."""
     if not is_channel(channel):
         return None
     try:
-        return any_room_name(channel)
+        return conversations.parse_room(channel)
     except UsageError:
         return None
 
 
-def room_exists(call: Call, room: str) -> bool:
+def room_exists(call: Call, room: Room) -> bool:
     """
     Return whether a room exists from the caller's point of view.
 
     A public room exists if it has members or has ever had a mode set. A private room
     exists only for its members.
     """
-    if room.startswith("&"):
-        if room in call.user.rooms:
-            return True
-        return call.directory.private_view(call.user, room) is not None
-    has_modes = call.node.rules(room).created_ms is not None
+    if isinstance(room, PrivateRoom):
+        return call.user.private_room(room) is not None
+    has_modes = call.view.rules(room).created_ms is not None
     return has_modes or room in call.directory.members
 
 
-def is_hidden(call: Call, room: str) -> bool:
-    """Return whether a room is secret (``+s``) and the caller has not joined it."""
-    return call.node.rules(room).has("s") and room not in call.user.rooms
+def is_hidden(call: Call, room: Room) -> bool:
+    """Return whether a room is private or secret, and the caller has not joined it."""
+    if room in call.user.rooms:
+        return False
+    return isinstance(room, PrivateRoom) or call.view.rules(room).has("s")
 
 
-def require_room(call: Call, channel: str) -> str | None:
+def warn_not_confidential(call: Call, room: Room, modes: str) -> None:
+    """Warn the caller that the given modes do not protect a public room's messages."""
+    text = (
+        f"Anyone who runs a node can read {room.name}, even with +{modes}."
+        " For confidential messages, use a private (&) channel or a direct message."
+    )
+    if "standard-replies" in call.client.capabilities:
+        call.add_from_server(
+            "NOTE", call.request.command, "NOT_SECRET", room.name, text
+        )
+    else:
+        call.notice(text)
+
+
+def require_room(call: Call, channel: str) -> Room | None:
     """Return the room if it exists, or send an error and return None."""
     room = parse_room(channel)
     if room is None or not room_exists(call, room):
@@ -56,61 +76,87 @@ def require_room(call: Call, channel: str) -> str | None:
     return room
 
 
-def require_joined_room(call: Call, channel: str) -> str | None:
+def require_joined_room(call: Call, channel: str) -> Room | None:
     """Return the room if the caller is in it, or send an error and return None."""
     room = require_room(call, channel)
     if room is not None and room not in call.user.rooms:
-        call.reply("442", room, "You're not on that channel")
+        call.reply("442", room.name, "You're not on that channel")
         return None
     return room
 
 
-def require_member(call: Call, room: str, nick: str) -> bool:
-    """Return whether a user is in a room. If not, reply with an error."""
-    if room.startswith("&"):
-        # The members of a private room may be offline, so leave the check to the node.
-        return True
-    user = call.directory.find_user(nick)
-    if user is None:
-        call.reply("401", nick, "No such nick")
-        return False
-    if not call.directory.is_member(room, user_id(user)):
-        call.reply("441", nick, room, "They aren't on that channel")
-        return False
-    return True
-
-
-async def find_conversation(call: Call, target: str) -> str | DirectConversation | None:
+def resolve_person(call: Call, nick: str) -> Person:
     """
-    Resolve a target to a conversation whose history the caller may read.
+    Return the person who has a nick, whether or not they are online.
 
-    Returns:
-        A room that the caller has joined, the caller's direct conversation with another
-        user, or None if the target is neither.
+    Raises:
+        UnknownPersonError: Nobody has the nick any longer, or nobody ever had it.
+        AmbiguousHandleError: Several people claim the nick.
     """
+    person = call.people.resolve(nick)
+    is_guest = person.kind is PersonKind.GUEST
+    if person.is_removed or (is_guest and call.people.presence(person.id) is None):
+        raise UnknownPersonError(f"no user named {nick}")
+    return person
+
+
+def require_person(call: Call, nick: str) -> Person | None:
+    """Return the person who has a nick, or send an error and return None."""
+    try:
+        return resolve_person(call, nick)
+    except UsageError as exc:
+        reject_nick(call, nick, exc)
+        return None
+
+
+def reject_nick(call: Call, nick: str, error: BaseException) -> None:
+    """Report that a command cannot be applied to the person with a nick."""
+    if isinstance(error, UnknownPersonError):
+        call.reply("401", nick[:MAX_ECHOED_CHARACTERS], "No such nick")
+    else:
+        # Many clients replace the text of a 401, which would hide the actual reason.
+        call.reply("531", nick[:MAX_ECHOED_CHARACTERS], str(error))
+
+
+def require_member(call: Call, room: Room, nick: str) -> PersonId | None:
+    """Return the room's member who has a nick, or send an error and return None."""
+    # A removed account can still be listed in a private room, and can be kicked.
+    person = call.people.find(nick) if isinstance(room, PrivateRoom) else None
+    person = person or require_person(call, nick)
+    if person is None:
+        return None
+    # The members of a private room may be offline, so the node checks those.
+    if isinstance(room, PublicRoom) and not call.directory.is_member(room, person.id):
+        call.reply("441", nick, room.name, "They aren't on that channel")
+        return None
+    return person.id
+
+
+def parse_target(call: Call, target: str) -> Conversation | None:
+    """Resolve a channel or nick to a conversation that the caller may read, if any."""
     if is_channel(target):
         room = parse_room(target)
-        return room if room in call.user.rooms else None
+        return room if room is not None and call.view.can_read(room) else None
+    try:
+        # A person who has been removed still has a history.
+        return call.view.direct(call.people.resolve(target).id)
+    except UsageError:
+        return None
 
-    own_nick = call.user.session.nick
-    other = call.directory.find_user(target)
-    if other is not None:
-        other_nick = other.nick.partition("~")[0]
-        return DirectConversation(
-            peer=other.author, nick=own_nick, other_nick=other_nick
-        )
-    # The other user is offline, so look for an earlier conversation with that nick.
-    for conversation, _ in await call.node.direct_conversations(own_nick):
-        if casefold_name(conversation.other_nick) == casefold_name(target):
-            return conversation
+
+def find_conversation(call: Call, target: str) -> Conversation | None:
+    """Resolve a target to a direct conversation or to a room that the caller is in."""
+    conversation = parse_target(call, target)
+    if isinstance(conversation, DirectConversation) or conversation in call.user.rooms:
+        return conversation
     return None
 
 
 async def latest_message(
-    call: Call, room: str, kinds: Sequence[str], before_ms: int | None = None
+    call: Call, room: Room, kinds: Sequence[MessageKind]
 ) -> ChatMessage | None:
-    """Return a room's newest message of the given kinds, optionally before a time."""
-    messages = await call.node.span(
-        room, after=None, before=before_ms, limit=1, oldest=False, kinds=kinds
+    """Return a room's newest message of the given kinds."""
+    messages = await call.view.span(
+        room, after=None, before=None, limit=1, oldest=False, kinds=kinds
     )
     return messages[0] if messages else None

@@ -2,11 +2,19 @@
 
 from collections.abc import Iterable
 
-from gossipchat.errors import GossipChatError
+from gossipchat.chat.conversation import (
+    Room,
+)
+from gossipchat.errors import GossipChatError, UsageError
 from gossipchat.frontends.irc.call import Call, Command
-from gossipchat.frontends.irc.commands.targets import is_hidden, parse_room
+from gossipchat.frontends.irc.commands.targets import (
+    is_hidden,
+    parse_room,
+    resolve_person,
+)
 from gossipchat.frontends.irc.protocol import is_number, truncate
-from gossipchat.node.api import User, casefold_name, login_of, matches, user_id
+from gossipchat.frontends.irc.users import User, describe_absence
+from gossipchat.node.api import casefold_handle, matches
 from gossipchat.types import batched
 
 MAX_MONITORED_NICKS = 100
@@ -37,10 +45,10 @@ async def who(call: Call) -> None:
     call.reply("315", mask, "End of WHO list")
 
 
-def _candidates(call: Call, room: str | None) -> Iterable[User]:
+def _candidates(call: Call, room: Room | None) -> Iterable[User]:
     if room is None:
         return list(call.directory.users.values())
-    return [] if is_hidden(call, room) else call.directory.room_users(room)
+    return [] if is_hidden(call, room) else call.directory.room_users(call.user, room)
 
 
 def _matches_mask(call: Call, mask: str, user: User) -> bool:
@@ -55,62 +63,62 @@ def _is_visible(call: Call, user: User) -> bool:
 
     An invisible (``+i``) user appears only to callers who share a room with them.
     """
-    if "i" not in user.modes or user_id(user) == call.user.id:
+    if "i" not in user.modes or user.id == call.user.id:
         return True
     return any(room in call.user.rooms for room in user.rooms)
 
 
-def _send_who_reply(call: Call, user: User, room: str | None) -> None:
+def _send_who_reply(call: Call, user: User, room: Room | None) -> None:
     call.reply(
         "352",  # RPL_WHOREPLY
-        room or "*",
-        login_of(user.account),
-        call.directory.host(user.author),
+        room.name if room else "*",
+        user.username,
+        user.host,
         call.network.server_name,
         user.nick,
         _who_flags(call, user, room),
-        f"0 {user.real or user.nick}",
+        f"0 {user.real_name or user.nick}",
     )
 
 
-def _who_flags(call: Call, user: User, room: str | None) -> str:
-    flags = "H" if user.away is None and user.reachable else "G"
+def _who_flags(call: Call, user: User, room: Room | None) -> str:
+    flags = "H" if user.away is None and user.is_reachable else "G"
     if "o" in user.modes:
         flags += "*"
     if room is not None:
-        prefixes = call.node.rules(room).ranks(user_id(user))
+        prefixes = call.view.rules(room).ranks(user.id)
         flags += (
             prefixes if "multi-prefix" in call.client.capabilities else prefixes[:1]
         )
-    if user.bot:
+    if user.is_bot:
         flags += "B"
     return flags
 
 
 def _whox_values(
-    call: Call, user: User, room: str | None, token: str
+    call: Call, user: User, room: Room | None, token: str
 ) -> dict[str, str]:
     """Return the value of each WHOX field, in the order that WHOX prescribes."""
     return {
         "t": token[:3] or "0",
-        "c": room or "*",
-        "u": login_of(user.account),
+        "c": room.name if room else "*",
+        "u": user.username,
         "i": "255.255.255.255",  # IP addresses are never disclosed.
-        "h": call.directory.host(user.author),
+        "h": user.host,
         "s": call.network.server_name,
         "n": user.nick,
         "f": _who_flags(call, user, room),
-        "d": "0" if user.author == call.node.key else "1",
+        "d": "0" if user.device == call.node.key else "1",
         "l": str(_idle_seconds(call, user)),
-        "a": call.directory.account_of(user) or "0",
+        "a": user.account or "0",
         "o": "n/a",
-        "r": user.real or user.nick,
+        "r": user.real_name or user.nick,
     }
 
 
 def _idle_seconds(call: Call, user: User) -> int:
     """Return a user's idle time, which is known only for this node's IRC users."""
-    local = call.directory.local_user(user)
+    local = call.directory.local_users.get(user.id)
     return 0 if local is None else int(call.network.now() - local.last_message_at)
 
 
@@ -118,13 +126,14 @@ def _idle_seconds(call: Call, user: User) -> int:
 
 
 def whois(call: Call) -> None:
-    """Handle ``WHOIS [<server>] <nick>``."""
+    """Handle ``WHOIS [<server>] <nick>``, also for a person who is offline."""
     nick = call.params[-1].split(",")[0]
-    user = call.directory.find_user(nick)
-    if user is None:
+    try:
+        person = resolve_person(call, nick)
+    except UsageError:
         call.reply("401", nick, "No such nick")
     else:
-        _send_whois_replies(call, user)
+        _send_whois_replies(call, call.directory.user(person.id))
     call.reply("318", nick, "End of /WHOIS list")
 
 
@@ -137,7 +146,7 @@ async def whowas(call: Call) -> None:
     users = [
         user
         for user in reversed(call.directory.departed)
-        if casefold_name(user.nick) == casefold_name(nick)
+        if casefold_handle(user.nick) == casefold_handle(nick)
     ]
     count = call.param(1)
     limit = int(count[:6]) if is_number(count) else 0
@@ -156,15 +165,14 @@ def userhost(call: Call) -> None:
         user = call.directory.find_user(nick)
         if user is not None:
             away_flag = "+" if user.away is None else "-"
-            host = call.directory.host(user.author)
-            entries.append(f"{user.nick}={away_flag}{login_of(user.account)}@{host}")
+            entries.append(f"{user.nick}={away_flag}{user.username}@{user.host}")
     call.reply("302", " ".join(entries))
 
 
 def ison(call: Call) -> None:
     """Handle ``ISON <nick> [<nick> ...]``."""
     users = [call.directory.find_user(nick) for nick in " ".join(call.params).split()]
-    online = [user.nick for user in users if user is not None and user.reachable]
+    online = [user.nick for user in users if user is not None and user.is_reachable]
     call.reply("303", " ".join(online))
 
 
@@ -174,36 +182,39 @@ def _send_whois_replies(call: Call, user: User) -> None:
     if channels := _visible_channels(call, user):
         call.reply("319", nick, " ".join(channels))  # RPL_WHOISCHANNELS
     _send_node_name(call, user)
-    if not user.reachable:
-        call.reply("301", nick, "Unreachable; messages will be delivered later")
-    elif user.away is not None:
-        call.reply("301", nick, user.away or "away")
+    if away_text := describe_absence(user):
+        call.reply("301", nick, away_text)  # RPL_AWAY
     if "o" in user.modes:
         call.reply("313", nick, "is an IRC operator on their node")
-    if account := call.directory.account_of(user):
-        call.reply("330", nick, account, "is logged in as")
-    if user.bot:
+    if user.is_guest:
+        call.reply("320", nick, "is a guest, and has not proved who they are")
+    else:
+        call.reply("330", nick, user.account, "is logged in as")
+    if user.person.has_changed_key:
+        text = f"has a new key; check it with `gossipchat verify {nick}`"
+        call.reply("320", nick, text)  # RPL_WHOISSPECIAL
+    if user.is_bot:
         call.reply("335", nick, "is a bot")
-    idle = str(_idle_seconds(call, user))
-    signon = str(user.since_ms // 1000)
-    call.reply("317", nick, idle, signon, "seconds idle, signon time")
+    if user.is_online:
+        idle = str(_idle_seconds(call, user))
+        signon = str(user.since_ms // 1000)
+        call.reply("317", nick, idle, signon, "seconds idle, signon time")
 
 
 def _visible_channels(call: Call, user: User) -> list[str]:
     """List the user's rooms that the caller may see, each with the user's prefix."""
     channels = []
     for room in user.rooms:
-        rules = call.node.rules(room)
+        rules = call.view.rules(room)
         is_secret = "i" in user.modes or rules.has("s")
         if room in call.user.rooms or not is_secret:
-            channels.append(rules.ranks(user_id(user))[:1] + room)
+            channels.append(rules.ranks(user.id)[:1] + room.name)
     return channels
 
 
 def _send_identity(call: Call, number: str, user: User) -> None:
-    username = login_of(user.account)
-    host = call.directory.host(user.author)
-    call.reply(number, user.nick, username, host, "*", user.real or user.nick)
+    real_name = user.real_name or user.nick
+    call.reply(number, user.nick, user.username, user.host, "*", real_name)
 
 
 def _send_node_name(call: Call, user: User) -> None:
@@ -225,14 +236,14 @@ def away(call: Call) -> None:
 
 
 def setname(call: Call) -> None:
-    """Handle ``SETNAME <real name>``."""
+    """Handle ``SETNAME <real name>``, which sets the person's display name."""
     real_name = call.params[0]
     if not 1 <= len(real_name.encode()) <= MAX_REAL_NAME_BYTES:
         text = f"A real name must be 1 to {MAX_REAL_NAME_BYTES} bytes long"
         call.fail("INVALID_REALNAME", text)
         return
     try:
-        call.user.session.describe(real=real_name, bot=None)
+        call.people.rename(call.user.id, name=real_name)
     except GossipChatError as exc:
         call.fail("INVALID_REALNAME", str(exc))
 
@@ -265,20 +276,20 @@ def _start_monitoring(call: Call, nicks: list[str]) -> None:
         if len(monitored) >= MAX_MONITORED_NICKS:
             call.reply("734", str(MAX_MONITORED_NICKS), nick, "Monitor list is full")
             return
-        monitored[casefold_name(nick)] = nick
+        monitored[casefold_handle(nick)] = nick
         call.directory.monitor(call.client, nick)
     _send_online_status(call, nicks)
 
 
 def _stop_monitoring(call: Call, nicks: list[str]) -> None:
     for nick in nicks:
-        call.client.monitored_nicks.pop(casefold_name(nick), None)
+        call.client.monitored_nicks.pop(casefold_handle(nick), None)
         call.directory.unmonitor(call.client, nick)
 
 
 def _send_online_status(call: Call, nicks: list[str]) -> None:
     users = {nick: call.directory.find_user(nick) for nick in nicks}
-    online = [call.directory.source(user) for user in users.values() if user]
+    online = [user.source for user in users.values() if user]
     offline = [nick for nick, user in users.items() if user is None]
     for line in batched(online, 4):
         call.reply("730", ",".join(line))  # RPL_MONONLINE

@@ -1,23 +1,39 @@
 """Write topics, modes, kicks and similar entries to the log on behalf of a client."""
 
-from collections.abc import Callable
-from functools import partial
+from collections.abc import Awaitable, Callable
+from typing import TypeVar
 
 from twisted.internet.defer import Deferred
 
-from gossipchat.errors import GossipChatError
+from gossipchat.chat.bodies import (
+    RuleChange,
+    Topic,
+)
+from gossipchat.chat.conversation import (
+    PublicRoom,
+    Room,
+)
+from gossipchat.errors import GossipChatError, RateLimitError, RefusedError
 from gossipchat.frontends.irc.call import Call
 from gossipchat.node.api import EntryId
 
+T = TypeVar("T")
 
-async def write_entry(call: Call, room: str, kind: str, text: str = "") -> None:
+
+async def retry(call: Call, operation: Callable[[], Awaitable[T]]) -> T:
     """
-    Write an entry to a room, waiting for the rate limit if necessary.
+    Run an operation on the node, and repeat it until the rate limit allows it.
 
     Raises:
-        GossipChatError: The node rejected the entry.
+        GossipChatError: The node rejected the operation, or the client was closed while
+            it was waiting. Its session may have been revoked.
     """
-    await call.network.retry_if_rate_limited(entry_writer(call, room, kind, text))
+    while not call.client.is_closed:
+        try:
+            return await operation()
+        except RateLimitError as exc:
+            await call.network.sleep(exc.retry_after)
+    raise RefusedError("the connection has been closed")
 
 
 async def write_and_echo(call: Call, write: Callable[[], Deferred[EntryId]]) -> None:
@@ -34,7 +50,7 @@ async def write_and_echo(call: Call, write: Callable[[], Deferred[EntryId]]) -> 
     call.response.hold()
     call.client.start_write()
     try:
-        entry_id = await call.network.retry_if_rate_limited(write)
+        entry_id = await retry(call, write)
     except GossipChatError:
         call.client.finish_write()
         call.response.release()
@@ -42,7 +58,7 @@ async def write_and_echo(call: Call, write: Callable[[], Deferred[EntryId]]) -> 
     call.network.relay.expect(entry_id, call.response)
 
 
-async def change_room(call: Call, room: str, kind: str, text: str = "") -> bool:
+async def change_room(call: Call, room: Room, body: Topic | RuleChange) -> bool:
     """
     Change a room's topic, modes or members, and wait until local clients are notified.
 
@@ -50,24 +66,15 @@ async def change_room(call: Call, room: str, kind: str, text: str = "") -> bool:
         Whether the node accepted the change. If not, the client is sent the reason.
     """
     try:
-        if room.startswith("#") or kind == "topic":
-            await write_and_echo(call, entry_writer(call, room, kind, text))
+        if isinstance(room, PublicRoom) or isinstance(body, Topic):
+            await write_and_echo(call, lambda: call.view.send(room, body))
             await call.client.wait_for_writes()
         else:
             # ``PrivateRoomRelay`` reports changes to a private room's membership, so
             # there is no echo to wait for.
-            await write_entry(call, room, kind, text)
+            await retry(call, lambda: call.view.send(room, body))
             await call.network.next_turn()
     except GossipChatError as exc:
-        reason = str(exc).removeprefix(f"{room}: ")
-        call.reply("482", room, reason)  # ERR_CHANOPRIVSNEEDED
+        call.reply("482", room.name, str(exc))  # ERR_CHANOPRIVSNEEDED
         return False
     return True
-
-
-def entry_writer(
-    call: Call, room: str, kind: str, text: str
-) -> Callable[[], Deferred[EntryId]]:
-    """Return a function that writes an entry to a room as the command's sender."""
-    nick = call.user.session.nick
-    return partial(call.node.say, room, text, kind=kind, nick=nick, token=None)

@@ -1,0 +1,235 @@
+"""
+Attach a client to a person, and keep their IRC clients in step with their other ones.
+
+The node owns each person's list of conversations and their read markers. A person who
+connects is therefore put into the rooms that they have joined anywhere, and a room that
+they open, close or read in the web UI or the terminal follows on IRC.
+"""
+
+from contextlib import suppress
+
+from twisted.internet.defer import Deferred
+
+from gossipchat.chat.conversation import (
+    Conversation,
+    DirectConversation,
+    PrivateRoom,
+    PublicRoom,
+    Room,
+)
+from gossipchat.errors import GossipChatError, RefusedError
+from gossipchat.frontends.irc.call import Call
+from gossipchat.frontends.irc.client import LocalUser, Response
+from gossipchat.frontends.irc.commands.rooms import (
+    enter_room,
+    leave_room,
+    send_room_state,
+)
+from gossipchat.frontends.irc.delivery import DIRECT_MESSAGES
+from gossipchat.frontends.irc.network import Network
+from gossipchat.frontends.irc.presence import suffix_notice
+from gossipchat.frontends.irc.protocol import IrcRequest, Reply
+from gossipchat.frontends.irc.rendering import (
+    READ_MARKER_CAPABILITY,
+    render_join,
+    render_read_marker,
+)
+from gossipchat.frontends.irc.replay import replay_direct_messages, replay_room
+from gossipchat.frontends.irc.users import describe_user
+from gossipchat.identity.person import PersonId, PersonKind
+from gossipchat.node.api import ConversationState, Login, RoomState
+
+
+def attach_account(call: Call, login: Login) -> None:
+    """
+    Attach a client to the person that it has signed in as.
+
+    Raises:
+        RefusedError: The login has been revoked, or too many people are online.
+    """
+    client = call.client
+    label = f"IRC client ({client.device})" if client.device else "IRC client"
+    client.close_session = call.node.accounts.open_session(
+        login, on_end=client.sign_out, label=label
+    )
+    client.login = login
+    user = call.directory.local_users.get(login.person)
+    if user is None:
+        user = _go_online(call, login.person, username="")
+    for other_client in user.clients:
+        call.network.delivery.record(other_client)
+    call.directory.register(client, user)
+
+
+def attach_guest(call: Call) -> None:
+    """
+    Create a temporary person for a client, under the nick that it has requested.
+
+    Raises:
+        UsageError: The nick is invalid or taken, or too many people are online.
+    """
+    client = call.client
+    guest = call.people.create(
+        PersonKind.GUEST, client.requested_nick, name=client.real_name
+    )
+    try:
+        user = _go_online(call, guest.id, username=client.username)
+    except RefusedError:
+        call.people.remove(guest.id)
+        raise
+    call.directory.register(client, user)
+
+
+async def replace_guest(call: Call, login: Login) -> None:
+    """
+    Move the client of a guest who has signed in to their account.
+
+    The guest and the account are different people, so everyone else sees one quit and
+    the other join. The account gets none of the guest's messages or ranks.
+    """
+    client = call.client
+    if client.is_closed:
+        return
+    guest = call.user.profile
+    rooms = list(call.user.rooms)
+    for room in rooms:
+        call.add(Reply(guest.source, "PART", [room.name]))
+    call.directory.unregister(client, "Signed in")
+    try:
+        attach_account(call, login)
+    except RefusedError as exc:
+        client.disconnect(f"Cannot sign in: {exc}")
+        return
+    call.add(Reply(guest.source, "NICK", [client.nick]))
+    await catch_up(call)
+    for room in rooms:
+        with suppress(RefusedError):
+            await enter_room(call, room)
+            await call.view.open(room)
+
+
+async def catch_up(call: Call) -> None:
+    """Send a new client its person's rooms, missed messages and pending invites."""
+    network = call.network
+    client = call.client
+    user = call.user
+    if user.profile.is_guest:
+        # A guest is a new person with a single client.
+        return
+    if user.profile.nick != user.profile.person.handle:
+        call.add(suffix_notice(network.server_name, user.profile))
+
+    # Take the positions before the first await, because live delivery has started.
+    missed = {room: network.delivery.missed(client, room) for room in user.rooms}
+    missed_direct = network.delivery.missed(client, DIRECT_MESSAGES)
+    for room in missed:
+        call.add(render_join(client, user.profile, room))
+    if user.clients == [client]:
+        await _ConversationFollower(network, user).start(call)
+    for room, missed_range in missed.items():
+        await send_room_state(call, room)
+        await replay_room(call, room, missed_range)
+    await replay_direct_messages(call, missed_direct)
+    async for view in call.paced(network.private_rooms.pending_invites(user)):
+        network.private_rooms.send_invite(user, view)
+
+
+def _go_online(call: Call, person: PersonId, username: str) -> LocalUser:
+    people = call.people
+    session = people.go_online(person, username=username)
+    profile = describe_user(
+        people, person, people.presence(person), default_real_name=call.client.real_name
+    )
+    if person in call.directory.users:
+        call.directory.put_user(profile)
+    return LocalUser(
+        view=call.node.view(person),
+        session=session,
+        profile=profile,
+        now=call.network.now(),
+    )
+
+
+class _ConversationFollower:
+    """Apply the changes in a person's list of conversations to their IRC clients."""
+
+    def __init__(self, network: Network, user: LocalUser) -> None:
+        self._network = network
+        self._user = user
+        self._joined: set[Room] = set()
+        """The rooms that were in the person's list when it was last reported."""
+        self._markers: dict[Conversation, int] = {}
+        self._pending: dict[Room, bool] = {}
+        """The rooms to enter (True) or leave (False), in the order of the changes."""
+        self._is_applying = True
+        self._has_loaded = False
+
+    async def start(self, call: Call) -> None:
+        """Enter the person's rooms as part of a response, and follow later changes."""
+        view = self._user.view
+        self._user.stop_following = view.watch_conversations(self._handle_state)
+        try:
+            for state in await view.conversations():
+                self._handle_state(state)
+        finally:
+            self._has_loaded = True
+            await self._apply_pending(call)
+
+    def _handle_state(self, state: ConversationState) -> None:
+        self._follow_marker(state)
+        room = state.conversation
+        if isinstance(room, DirectConversation):
+            return
+        is_joined = state.is_joined and self._has_accepted(room)
+        if is_joined == (room in self._joined):
+            return
+        self._joined ^= {room}
+        if state.is_gone and isinstance(room, PrivateRoom):
+            # ``PrivateRoomRelay`` reports the removal, with its reason.
+            return
+        self._pending[room] = is_joined
+        if not self._is_applying:
+            self._is_applying = True
+            Deferred.fromCoroutine(self._apply_pending(None))
+
+    def _has_accepted(self, room: Room) -> bool:
+        if isinstance(room, PublicRoom):
+            return True
+        view = self._user.private_room(room)
+        return view is not None and view.state is RoomState.JOINED
+
+    def _follow_marker(self, state: ConversationState) -> None:
+        user = self._user
+        conversation = state.conversation
+        previous_ms = self._markers.pop(conversation, None)
+        if state.read_until_ms is None:
+            return
+        self._markers[conversation] = state.read_until_ms
+        is_news = self._has_loaded and state.read_until_ms != previous_ms
+        if not is_news or conversation in user.moving_markers:
+            return
+        if isinstance(conversation, DirectConversation):
+            target = self._network.directory.nick_of(conversation.other(user.id))
+        else:
+            target = conversation.name
+        server_name = self._network.server_name
+        reply = render_read_marker(server_name, target, state.read_until_ms)
+        user.send(reply, READ_MARKER_CAPABILITY)
+
+    async def _apply_pending(self, first_call: Call | None) -> None:
+        user = self._user
+        while self._pending and user.clients:
+            room = next(iter(self._pending))
+            is_joined = self._pending.pop(room)
+            call = first_call
+            if call is None or call.client.is_closed:
+                response = Response(user.clients[0], is_requested=False)
+                call = Call(self._network, IrcRequest("JOIN"), response)
+            # The user may be banned, or the room may need a key. JOIN tells them why.
+            with suppress(GossipChatError):
+                if is_joined:
+                    await enter_room(call, room)
+                elif room in user.rooms:
+                    leave_room(call, room)
+            await self._network.pacer.step()
+        self._is_applying = False

@@ -1,0 +1,194 @@
+"""
+Render a message's spans as text with IRC formatting codes.
+
+Bold, italics and strikethrough become codes. IRC has no equivalent of code, quotes and
+lists, so they keep their Markdown syntax, which is legible as it is. The codes are
+described at https://modern.ircdocs.horse/formatting.
+"""
+
+import re
+from collections.abc import Callable
+
+from gossipchat.chat import spans as tree
+from gossipchat.chat.spans import Span, Spans
+from gossipchat.identity.person import PersonId
+from gossipchat.node.api import ChatMessage
+
+CTCP_DELIMITER = "\x01"
+
+BOLD = "\x02"
+COLOR = "\x03"
+RESET = "\x0f"
+ITALIC = "\x1d"
+STRIKETHROUGH = "\x1e"
+UNDERLINE = "\x1f"
+
+MAX_PREFIX_CHARACTERS = 16
+"""Maximum length of the quote marks and indentation at the start of a line. They are
+repeated on every line, so deep nesting would multiply the size of a message."""
+
+_TOGGLES: dict[type[Span], str] = {
+    tree.Bold: BOLD,
+    tree.Italic: ITALIC,
+    tree.Strikethrough: STRIKETHROUGH,
+    tree.Underline: UNDERLINE,
+}
+
+_CODES_AND_SPACES = re.compile(
+    r"\x03(?:[0-9]{1,2}(?:,[0-9]{1,2})?)?"
+    r"|\x04(?:[0-9a-fA-F]{6}(?:,[0-9a-fA-F]{6})?)?"
+    r"|[\x00-\x1f\s]"
+)
+
+
+def format_text(message: ChatMessage, nick_of: Callable[[PersonId], str]) -> str:
+    """
+    Return the text of a message as IRC clients should receive it.
+
+    Text that needs no translation is returned as it was typed. That preserves what the
+    spans cannot express, such as background colors and exact spacing.
+
+    The result never contains CTCP. Clients answer CTCP requests without asking their
+    users, and would do so again whenever the message is replayed.
+    """
+    text = message.text
+    if message.formatting is not None:
+        spans = tree.with_current_nicks(message.formatting, nick_of)
+        if _has_renamed_mention(message.formatting, nick_of) or _uses_markdown_style(
+            text, spans
+        ):
+            text = render_spans(spans)
+    return text.replace(CTCP_DELIMITER, "")
+
+
+def render_spans(spans: Spans) -> str:
+    """Render spans as lines of text. No formatting carries over to the next line."""
+    writer = _Writer()
+    writer.write_all(spans)
+    return "\n".join(writer.lines)
+
+
+def _has_renamed_mention(spans: Spans, nick_of: Callable[[PersonId], str]) -> bool:
+    return any(
+        span.text.removeprefix("@").casefold() != nick_of(span.person).casefold()
+        for span in tree.walk(spans)
+        if isinstance(span, tree.Mention)
+    )
+
+
+def _uses_markdown_style(text: str, spans: Spans) -> bool:
+    """
+    Return whether any style in the spans was written in Markdown instead of IRC codes.
+
+    A span does not record its origin. Markdown's delimiters are visible characters,
+    though, so the parser has consumed some if the text has more of them than the spans.
+    """
+    has_style = any(
+        type(span) in _TOGGLES or _has_label(span) for span in tree.walk(spans)
+    )
+    if not has_style:
+        return False
+    visible = _CODES_AND_SPACES.sub("", text).casefold()
+    return visible != _CODES_AND_SPACES.sub("", tree.plain_text(spans)).casefold()
+
+
+def _has_label(span: Span) -> bool:
+    """Return whether a span is a link whose text does not show where it leads."""
+    if not isinstance(span, tree.Link):
+        return False
+    text = tree.plain_text(span.children)
+    schemes = ("", "http://", "https://", "mailto:")
+    return all(span.url != scheme + text for scheme in schemes)
+
+
+class _Writer:
+    """Build lines of text from spans, tracking the enclosing styles and blocks."""
+
+    def __init__(self) -> None:
+        self.lines = [""]
+        self._toggles = ""
+        """The codes that turn on the enclosing styles."""
+        self._color = ""
+        self._prefix = ""
+        """The quote marks and indentation for each new line."""
+        self._has_text = False
+        """Whether the last line contains more than its prefix."""
+        self._follows_block = False
+
+    def write_all(self, spans: Spans) -> None:
+        for span in spans:
+            if isinstance(span, tree.Block):
+                self._end_line()
+                self._write_block(span)
+                self._follows_block = True
+            else:
+                self._write_inline(span)
+
+    def _write_inline(self, span: Span) -> None:
+        if isinstance(span, tree.Code):
+            self._write(f"`` {span.text} ``" if "`" in span.text else f"`{span.text}`")
+        elif isinstance(span, tree.Container):
+            self._write_styled(span)
+            if isinstance(span, tree.Link) and _has_label(span):
+                self._write(f" <{span.url}>")
+        else:
+            self._write(span.text)
+
+    def _write_styled(self, span: tree.Container) -> None:
+        outer_toggles = self._toggles
+        outer_color = self._color
+        toggle = _TOGGLES.get(type(span), "")
+        if toggle not in self._toggles:
+            self._toggles += toggle
+        if isinstance(span, tree.Color):
+            self._color = f"{COLOR}{span.color:02}"
+        self.write_all(span.children)
+        self._toggles = outer_toggles
+        self._color = outer_color
+
+    def _write_block(self, block: tree.Block) -> None:
+        if isinstance(block, tree.CodeBlock):
+            self._write(f"```{block.language}\n{block.text}\n```")
+        elif isinstance(block, tree.List):
+            for index, item in enumerate(block.children):
+                self._end_line()
+                marker = "- " if block.start is None else f"{block.start + index}. "
+                self._write_nested(item.children, marker, indent=" " * len(marker))
+        else:
+            self._write_nested(block.children, marker="> ", indent="> ")
+
+    def _write_nested(self, spans: Spans, marker: str, indent: str) -> None:
+        outer_prefix = self._prefix
+        self._prefix = (outer_prefix + indent)[:MAX_PREFIX_CHARACTERS]
+        self.lines[-1] += marker
+        self.write_all(spans)
+        self._prefix = outer_prefix
+        self._has_text = True
+
+    def _write(self, text: str) -> None:
+        if self._follows_block:
+            self._end_line()
+        for index, line in enumerate(text.split("\n")):
+            if index > 0:
+                self._start_line()
+            if line:
+                self.lines[-1] += self._styled(line)
+                self._has_text = True
+
+    def _styled(self, text: str) -> str:
+        codes = self._color + self._toggles
+        if not codes:
+            return text
+        if not self._toggles and text.startswith(","):
+            # Without a separator, ",5" would be read as a background color.
+            codes += BOLD + BOLD
+        return codes + text + RESET
+
+    def _end_line(self) -> None:
+        self._follows_block = False
+        if self._has_text:
+            self._start_line()
+
+    def _start_line(self) -> None:
+        self.lines.append(self._prefix)
+        self._has_text = False
