@@ -91,7 +91,7 @@ CHARGES = {
     "deletions": Charge(
         author="{row}.author",
         account=f"'{UsageAccount.STATE}'",
-        cost=f"{3 * ROW_BYTES // 2}",
+        cost=f"{2 * ROW_BYTES}",
         columns="author",
     ),
     "room_records": Charge(

@@ -108,8 +108,8 @@ SCHEMA = f"""
     -- The deletion keys that this node has seen, which outlive their batches.
     CREATE TABLE deletions (
         author BLOB NOT NULL,
-        lock TEXT NOT NULL,  -- in hex, so that a query can take many as a JSON array
-        key BLOB NOT NULL,
+        lock TEXT NOT NULL,  -- in hex, so that a statement can take many as JSON
+        key TEXT NOT NULL,  -- in hex
         UNIQUE (author, lock)
     ) STRICT;
     CREATE INDEX deletions_by_age ON deletions (author);  -- includes the rowid

@@ -21,19 +21,21 @@ from __future__ import annotations
 
 import json
 import sqlite3
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
+from itertools import groupby
+from operator import itemgetter
 from typing import NamedTuple
 
 from msgspec import msgpack
 
-from gossipchat.chat.bodies import MessageKind, Redaction
+from gossipchat.chat.bodies import MessageKind, Redaction, Written
 from gossipchat.chat.deletions import empty_body, erase_batch, placeholder_for
 from gossipchat.chat.events import StoredBatch
 from gossipchat.chat.message import ChatMessage
 from gossipchat.errors import DecodeError
 from gossipchat.log.batch import MAX_BATCH_ENTRIES, Batch
-from gossipchat.log.entry import DELETION_KEY_BYTES, Entry, lock_of
+from gossipchat.log.entry import Entry, lock_of
 from gossipchat.store.accounting import ROW_BYTES
 from gossipchat.store.database import (
     IS_EXCERPT,
@@ -54,19 +56,31 @@ COPIES_OF_TEXT = 4
 
 MAX_BATCHES_PER_STEP = 32
 
+WAL_BYTES_PER_DELETION = 4096
+"""Locks are random, so each new one changes a different page of their index."""
+
+# Each statement releases the GIL, and reacquiring it is slow while the reactor is busy.
+# Statements therefore take all values for a batch at once, as a JSON array.
+_ITEMS = "(SELECT value FROM json_each(?))"
+
 _ENQUEUE = "INSERT OR IGNORE INTO erasure_queue (n)"
 
-_ENQUEUE_MESSAGE = f"""
-    {_ENQUEUE} SELECT n FROM feeds CROSS JOIN runs ON feed = feeds.id
+_ENQUEUE_MESSAGES = f"""
+    WITH targets (epoch, seq) AS (
+        SELECT json_extract(value, '$[0]'), json_extract(value, '$[1]')
+        FROM json_each(:positions)
+    )
+    {_ENQUEUE} SELECT n FROM targets CROSS JOIN feeds CROSS JOIN runs ON feed = feeds.id
     WHERE author = :author AND signed = coalesce(
-        (SELECT signed FROM feeds WHERE author = :author AND epoch = :epoch), :epoch
-    ) AND first BETWEEN :seq - {MAX_BATCH_ENTRIES - 1} AND :seq AND last >= :seq
+        (SELECT signed FROM feeds WHERE author = :author AND epoch = targets.epoch),
+        targets.epoch
+    ) AND first BETWEEN seq - {MAX_BATCH_ENTRIES - 1} AND seq AND last >= seq
 """
-"""A statement that queues the batches that have a position in any branch of a feed."""
+"""A statement that queues the batches at some positions, in any branch of a feed."""
 
 _ENQUEUE_EDITS = f"""
     {_ENQUEUE} SELECT (SELECT max(n) FROM runs WHERE runs.n <= edits.n)
-    FROM edits WHERE author = ? AND lock = ?
+    FROM edits WHERE author = ? AND lock IN {_ITEMS}
 """
 
 _ENQUEUE_EXCERPTS = f"""
@@ -78,19 +92,16 @@ _ENQUEUE_EXCERPTS = f"""
 outside their range, and are too rare to be worth an index of those."""
 
 
-class Deletion(NamedTuple):
-    """A deletion key, and the author whose entries it applies to."""
-
-    author: AuthorKey
-    key: bytes
-
-
 class _Run(NamedTuple):
     """A stored batch, with the arrival number of its first entry."""
 
     n: int
     feed_row: int
     batch: Batch
+
+    def number_of(self, seq: int) -> int:
+        """Return the arrival number that was reserved for one of the entries."""
+        return self.n + seq - self.batch.first
 
 
 class Eraser:
@@ -123,14 +134,11 @@ class Eraser:
 
     def before_write(self, batches: Sequence[StoredBatch]) -> list[StoredBatch]:
         """Record the deletions in new batches, and return the batches to be written."""
-        authors = set()
         for stored in batches:
             author = stored.batch.feed.author
-            for _, key in _published_keys(stored.batch):
-                if write_deletion(self._database, Deletion(author=author, key=key)):
-                    authors.add(author)
-        for author in sorted(authors):
-            self._database.execute(_ENQUEUE_EXCERPTS, (author,))
+            keys = [key for _, key in _published_keys(stored.batch)]
+            if keys and write_deletions(self._database, author, keys):
+                self._database.execute(_ENQUEUE_EXCERPTS, (author,))
         return [self._erase_arrival(stored) for stored in batches]
 
     def after_write(self, batches: Iterable[StoredBatch]) -> int:
@@ -145,19 +153,23 @@ class Eraser:
         """
         count = 0
         for stored in batches:
-            for target, key in _published_keys(stored.batch):
-                count += 1
-                self._enqueue_message(target)
-                self._database.execute(
-                    _ENQUEUE_EDITS, (target.author, lock_of(key).hex())
-                )
+            published = list(_published_keys(stored.batch))
+            if not published:
+                continue
+            count += len(published)
+            author = stored.batch.feed.author
+            locks = [lock_of(key).hex() for _, key in published]
+            self._database.execute(_ENQUEUE_EDITS, (author, json.dumps(locks)))
+            self._enqueue_messages(author, [target for target, _ in published])
+        if not count:
+            return 0
         # Newest first, so that a flood of deletions does not delay an ordinary one.
-        return count * ROW_BYTES + self.step(newest_first=True) if count else 0
+        return count * WAL_BYTES_PER_DELETION + self.step(newest_first=True)
 
     def handle_late_message(self, message: ChatMessage) -> None:
         """Look for a missing placeholder if a redaction is readable only now."""
         if isinstance(message.body, Redaction):
-            self._enqueue_message(message.body.target.id)
+            self._enqueue_messages(message.id.author, [message.body.target.id])
             self.has_backlog = True
 
     def _erase_arrival(self, stored: StoredBatch) -> StoredBatch:
@@ -176,20 +188,15 @@ class Eraser:
         if not locks:
             return {}
         rows = self._database.execute(
-            "SELECT key FROM deletions"
-            " WHERE author = ? AND lock IN (SELECT value FROM json_each(?))",
+            f"SELECT key FROM deletions WHERE author = ? AND lock IN {_ITEMS}",
             (batch.feed.author, json.dumps(locks)),
         )
-        return {lock_of(key): key for (key,) in rows}
+        return {lock_of(key): key for key in _parse_keys(key for (key,) in rows)}
 
-    def _enqueue_message(self, target: EntryId) -> None:
+    def _enqueue_messages(self, author: AuthorKey, targets: Iterable[EntryId]) -> None:
+        positions = [(to_signed(target.epoch), target.seq) for target in targets]
         self._database.execute(
-            _ENQUEUE_MESSAGE,
-            {
-                "author": target.author,
-                "epoch": to_signed(target.epoch),
-                "seq": target.seq,
-            },
+            _ENQUEUE_MESSAGES, {"author": author, "positions": json.dumps(positions)}
         )
 
     # --- Stored batches ---------------------------------------------------------------
@@ -238,49 +245,73 @@ class Eraser:
             self.originals.append(run.batch.encoded)
             self._record_traces()
             written_bytes += COPIES_OF_TEXT * len(run.batch.encoded)
-        for seq, entry in enumerate(batch.entries(), start=batch.first):
-            if entry.is_erased:
-                written_bytes += self._erase_rows(run, seq, entry)
-        return written_bytes
+        erased = {
+            seq: entry
+            for seq, entry in enumerate(batch.entries(), start=batch.first)
+            if entry.is_erased
+        }
+        if erased:
+            without_rows = self._erase_rows(run, erased)
+            self._insert_placeholders(run, without_rows)
+        return written_bytes + ROW_BYTES * len(erased)
 
-    def _erase_rows(self, run: _Run, seq: int, entry: Entry) -> int:
-        """Make the rows for an entry match its erased state."""
+    def _erase_rows(self, run: _Run, erased: Mapping[int, Entry]) -> dict[int, Entry]:
+        """Empty the rows of entries, by sequence number, and return those with none."""
         execute = self._database.execute
-        execute("DELETE FROM edits WHERE n = ?", (run.n + seq - run.batch.first,))
-        at_position = "WHERE feed = ? AND seq = ?"
-        position = (run.feed_row, seq)
-        execute(f"DELETE FROM future {at_position}", position)
-        row = execute(
-            f"SELECT n, erased, body FROM entries {at_position}", position
-        ).fetchone()
-        if row is None:
-            self._insert_placeholder(run, seq, entry)
-            return ROW_BYTES
-        n, is_erased, encoded_body = row
-        if is_erased:
-            return 0
-        body = empty_body(body_from_columns("", encoded_body))
-        execute(
-            "UPDATE entries SET erased = 1, tags = '', text = '', search_text = NULL,"
-            " spans = NULL, mentions = NULL, body = ? WHERE n = ?",
-            (msgpack.encode(body), n),
-        )
-        self._record_traces()
-        return ROW_BYTES
+        numbers = [run.number_of(seq) for seq in erased]
+        execute(f"DELETE FROM edits WHERE n IN {_ITEMS}", (json.dumps(numbers),))
+        at_positions = f"WHERE feed = ? AND seq IN {_ITEMS}"
+        positions = (run.feed_row, json.dumps(list(erased)))
+        execute(f"DELETE FROM future {at_positions}", positions)
 
-    def _insert_placeholder(self, run: _Run, seq: int, entry: Entry) -> None:
+        without_rows = dict(erased)
+        for n, seq, is_erased, encoded_body in execute(
+            f"SELECT n, seq, erased, body FROM entries {at_positions}", positions
+        ).fetchall():
+            without_rows.pop(seq, None)
+            if is_erased:
+                continue
+            body = empty_body(body_from_columns("", encoded_body))
+            execute(
+                "UPDATE entries SET erased = 1, tags = '', text = '', body = ?,"
+                " search_text = NULL, spans = NULL, mentions = NULL WHERE n = ?",
+                (msgpack.encode(body), n),
+            )
+            self._record_traces()
+        return without_rows
+
+    def _insert_placeholders(self, run: _Run, erased: Mapping[int, Entry]) -> None:
         """
-        Add a row for a message whose body this node never had.
+        Add rows for the messages whose bodies this node never had.
 
         The conversation and the sender were part of the body, so they are taken from
         the redaction. A node that cannot read the redaction gets no row.
         """
-        redaction = self._find_redaction(run.batch, seq, entry)
-        if redaction is None or not isinstance(redaction.body, Redaction):
+        batch = run.batch
+        references = {
+            pack_reference(Reference(id=feed.entry(seq), hlc=entry.hlc))
+            for seq, entry in erased.items()
+            for feed in (batch.feed, batch.signed)
+        }
+        if not references:
             return
-        body = placeholder_for(redaction.body)
-        if body is None:
-            return
+        rows = self._database.execute(
+            f"{SELECT_MESSAGES} WHERE target IN ({', '.join('?' * len(references))})"
+            " AND +kind = ? AND +author = ? GROUP BY target",
+            (*references, MessageKind.REDACT.value, batch.feed.author),
+        ).fetchall()
+        for redaction in map(message_from_row, rows):
+            if isinstance(redaction.body, Redaction):
+                seq = redaction.body.target.id.seq
+                body = placeholder_for(redaction.body)
+                # A placeholder must not be shown ahead of its time.
+                if body is not None and erased[seq].hlc < redaction.hlc:
+                    self._insert_placeholder(run, seq, body, redaction)
+
+    def _insert_placeholder(
+        self, run: _Run, seq: int, body: Written, redaction: ChatMessage
+    ) -> None:
+        entry = run.batch.entries()[seq - run.batch.first]
         self._database.execute(
             """
             INSERT OR IGNORE INTO entries (n, feed, seq, hlc, wall, arrived, late, gap,
@@ -290,7 +321,7 @@ class Eraser:
             FROM entries WHERE n = :redaction
             """,
             {
-                "n": run.n + seq - run.batch.first,
+                "n": run.number_of(seq),
                 "feed": run.feed_row,
                 "seq": seq,
                 "hlc": to_signed(entry.hlc),
@@ -300,27 +331,6 @@ class Eraser:
                 "redaction": redaction.n,
             },
         )
-
-    def _find_redaction(
-        self, batch: Batch, seq: int, entry: Entry
-    ) -> ChatMessage | None:
-        current, signed = (
-            pack_reference(Reference(id=EntryId(*feed, seq), hlc=entry.hlc))
-            for feed in (batch.feed, batch.signed)
-        )
-        # The condition on hlc keeps a placeholder from being dated in the far future.
-        row = self._database.execute(
-            f"{SELECT_MESSAGES} WHERE target IN (?, ?) AND +kind = ? AND +author = ?"
-            " AND +hlc > ? LIMIT 1",
-            (
-                current,
-                signed,
-                MessageKind.REDACT.value,
-                batch.feed.author,
-                to_signed(entry.hlc),
-            ),
-        ).fetchone()
-        return None if row is None else message_from_row(row)
 
     def _record_traces(self) -> None:
         if not self.has_left_traces:
@@ -335,23 +345,34 @@ def edit_rows(batch: Batch, first_n: int) -> Iterator[tuple[int, AuthorKey, str]
             yield n, batch.feed.author, entry.lock.hex()
 
 
-def write_deletion(database: sqlite3.Connection, deletion: Deletion) -> bool:
-    """Remember a deletion, and return whether it is new."""
+def write_deletions(
+    database: sqlite3.Connection, author: AuthorKey, keys: Iterable[bytes]
+) -> bool:
+    """Remember an author's deletion keys, and return whether any of them is new."""
+    by_lock = {lock_of(key).hex(): key.hex() for key in keys}
     inserted = database.execute(
-        "INSERT OR IGNORE INTO deletions VALUES (?, ?, ?)",
-        (deletion.author, lock_of(deletion.key).hex(), deletion.key),
+        "INSERT OR IGNORE INTO deletions SELECT ?, key, value FROM json_each(?)",
+        (author, json.dumps(by_lock)),
     )
     return inserted.rowcount > 0
 
 
-def read_deletions(database: sqlite3.Connection) -> Iterator[Deletion]:
-    """Yield the deletions, oldest first. Rows of the wrong shape are skipped."""
+def read_deletions(
+    database: sqlite3.Connection,
+) -> Iterator[tuple[AuthorKey, list[bytes]]]:
+    """Yield each author's deletion keys, oldest first. Corrupt rows are skipped."""
     rows = database.execute(
         "SELECT author, key FROM deletions WHERE typeof(author) = 'blob'"
-        " AND typeof(key) = 'blob' AND length(key) = ? ORDER BY rowid",
-        (DELETION_KEY_BYTES,),
+        " ORDER BY author, rowid"
     )
-    return map(Deletion._make, rows)
+    for author, group in groupby(rows, key=itemgetter(0)):
+        yield author, list(_parse_keys(key for _, key in group))
+
+
+def _parse_keys(columns: Iterable[str]) -> Iterator[bytes]:
+    for column in columns:
+        with suppress(TypeError, ValueError):
+            yield bytes.fromhex(column)
 
 
 def _published_keys(batch: Batch) -> Iterator[tuple[EntryId, bytes]]:

@@ -43,7 +43,7 @@ from gossipchat.store.database import (
     set_mark,
     to_unsigned,
 )
-from gossipchat.store.erasure import Deletion, read_deletions, write_deletion
+from gossipchat.store.erasure import read_deletions, write_deletions
 from gossipchat.store.reader import Reader
 from gossipchat.types import AuthorKey, FeedId
 
@@ -224,8 +224,8 @@ def move_aside(path: Path, wall_ms: int) -> Path:
                 new.execute(
                     f"INSERT INTO old_rules VALUES ({', '.join('?' * 8)})", rule
                 )
-        for deletion in deletions:
-            write_deletion(new, deletion)
+        for author, keys in deletions.items():
+            write_deletions(new, author, keys)
         set_mark(new, "n", last_n)
         set_mark(new, "salvage", old_path.name)
 
@@ -278,11 +278,11 @@ def _recover_facts(old: sqlite3.Connection) -> list[tables.Fact | RoomRecord]:
     return facts
 
 
-def _recover_deletions(old: sqlite3.Connection) -> list[Deletion]:
+def _recover_deletions(old: sqlite3.Connection) -> dict[AuthorKey, list[bytes]]:
     """Read the deletions, so that no body returns from a node that has missed one."""
-    deletions: list[Deletion] = []
+    deletions: dict[AuthorKey, list[bytes]] = {}
     with suppress(Exception):
-        deletions.extend(read_deletions(old))
+        deletions.update(read_deletions(old))
     return deletions
 
 

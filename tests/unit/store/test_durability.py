@@ -115,7 +115,7 @@ def test_new_store_cannot_be_opened_on_a_full_disk(small_disk: Path) -> None:
         Store(small_disk / "chat.db").open()
 
 
-def test_outdated_database_is_salvaged_once_disk_space_is_freed(
+def test_corrupt_database_is_salvaged_once_disk_space_is_freed(
     small_disk: Path,
 ) -> None:
     """The old file must stay in place until its replacement has been created."""
@@ -125,7 +125,7 @@ def test_outdated_database_is_salvaged_once_disk_space_is_freed(
         filler.write_bytes(bytes(shutil.disk_usage(small_disk).free - 65536))
 
         with pytest.raises(StoreError, match="is full"):
-            store.restart("PRAGMA user_version = 1")
+            store.restart("REPLACE INTO marks VALUES ('damaged', 1)")
 
         filler.unlink()
         assert store.restart().salvage_from is not None

@@ -156,18 +156,17 @@ def test_unreadable_file_is_reported_as_a_disk_failure(store: BlockingStore) -> 
     assert store.restart().salvage_from is None
 
 
-def test_database_with_an_older_schema_is_replaced_and_salvaged(
+def test_database_with_an_older_schema_is_refused_and_left_unchanged(
     store: BlockingStore,
 ) -> None:
-    store.remember(PersistCounter("clock", 5))
-    batch = store.write("1")
+    store.write("1")
 
-    state = store.restart(f"PRAGMA user_version = {SCHEMA_VERSION - 1}")
+    with pytest.raises(StoreError, match=r"older gossipchat.*left unchanged"):
+        store.restart(f"PRAGMA user_version = {SCHEMA_VERSION - 1}")
 
-    assert "older gossipchat" in state.recovery_notice
-    assert ".db.old-" in str(state.salvage_from)
-    assert salvaged_batches(state.salvage_from) == [batch]
-    assert state.counters == {"clock": 5}
+    assert list(store.path.parent.glob("chat.db*")) == [store.path]
+    store.restart(f"PRAGMA user_version = {SCHEMA_VERSION}")
+    assert store.texts() == ["1"]
 
 
 def test_database_with_a_corrupt_schema_is_replaced_and_salvaged(
@@ -178,7 +177,7 @@ def test_database_with_a_corrupt_schema_is_replaced_and_salvaged(
 
     state = store.restart(
         "UPDATE sqlite_schema SET sql = 'CREATE ' || CAST(x'afaf' AS TEXT)"
-        " WHERE name = 'rooms'"
+        " WHERE name = 'conversations'"
     )
 
     assert (

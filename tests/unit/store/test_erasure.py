@@ -1,0 +1,343 @@
+"""Tests for erasing deleted messages from the database's rows and files."""
+
+import os
+from itertools import chain
+
+import pytest
+from msgspec.structs import replace
+
+from gossipchat.chat.bodies import (
+    Edit,
+    Emote,
+    MessageKind,
+    Reaction,
+    Redaction,
+    Say,
+    SendableBody,
+    Topic,
+    Void,
+)
+from gossipchat.chat.deletions import Locksmith
+from gossipchat.chat.events import StoredBatch
+from gossipchat.effects import Rename
+from gossipchat.log.batch import Batch
+from gossipchat.log.entry import MAX_SEQ, Entry, lock_of
+from gossipchat.log.feed import Author, Segment, branch_of
+from gossipchat.replication.events import BatchesErased
+from gossipchat.store.database import get_mark
+from gossipchat.store.erasure import MAX_BATCHES_PER_STEP
+from gossipchat.store.repair import verify_batches
+from gossipchat.types import FeedId, Reference
+from tests.unit.replication.builders import ReplicationHarness
+from tests.unit.store.builders import (
+    ANN,
+    ANN_ID,
+    BOB,
+    DUE,
+    LOBBY,
+    WALL,
+    BlockingStore,
+    make_author,
+    make_entry,
+    persist_request,
+    persist_request_with,
+    stored_batch,
+    wait_until,
+)
+
+SENSITIVE = "xqzvortexw"
+"""A word that is stored in full wherever it is stored, even in the search index."""
+
+
+class Sender:
+    """Sign messages with the locks and deletion keys that chat would give them."""
+
+    def __init__(self, author: Author | None = None, wall_ms: int = WALL) -> None:
+        self.author = author or make_author()
+        self.wall_ms = wall_ms
+        log = ReplicationHarness().core
+        self._locksmith = Locksmith(self.author, log, random_bytes=os.urandom)
+
+    def send(self, *bodies: SendableBody | str) -> Batch:
+        entries = []
+        for seq, item in enumerate(bodies, start=self.author.next_seq):
+            body = Say(text=item) if isinstance(item, str) else item
+            self.wall_ms += 1
+            entry = make_entry(body=body, wall_ms=self.wall_ms)
+            entry_id = self.author.feed.entry(seq)
+            entries.append(self._locksmith.complete(entry, entry_id, body))
+        return self.author.compose(entries)
+
+    def delete(self, batch: Batch, kind: MessageKind = MessageKind.SAY) -> Batch:
+        """Delete the last message in a batch."""
+        return self.send(Redaction(target=last_of(batch), target_kind=kind))
+
+
+def last_of(batch: Batch) -> Reference:
+    return Reference(id=batch.feed.entry(batch.last), hlc=batch.entries()[-1].hlc)
+
+
+def erased_by(deletion: Batch, batch: Batch) -> Batch:
+    """Return a batch as a node that has applied a deletion would send it."""
+    key = deletion.entries()[-1].deletes
+    assert key is not None
+    return batch.erase({lock_of(key): key})
+
+
+def put_unreadable(store: BlockingStore, *batches: Batch) -> None:
+    """Store batches without any messages, like a node that cannot decrypt them."""
+    stored = tuple(StoredBatch(batch=batch, messages=()) for batch in batches)
+    store.persist(replace(persist_request(), batches=stored))
+
+
+def stored_batches(store: BlockingStore, feed: FeedId) -> list[Batch]:
+    return store.read(lambda reader: reader.batches(feed, 1, MAX_SEQ, 1 << 30))
+
+
+def is_in_files(store: BlockingStore) -> bool:
+    files = store.path.parent.glob(f"{store.path.name}*")
+    return any(SENSITIVE.encode() in file.read_bytes() for file in files)
+
+
+def assert_is_erased_from_files(store: BlockingStore) -> None:
+    """Wait for the background work, and check that the log is clean and verifies."""
+    wait_until(lambda: not store.fetch_value("SELECT count(*) FROM erasure_queue"))
+    wait_until(lambda: not store.read(lambda r: get_mark(r.database, "unerased")))
+    corrupt = store.read(lambda reader: list(chain(*verify_batches(reader, MAX_SEQ))))
+    assert not corrupt
+    assert not is_in_files(store)
+
+
+def test_deletion_erases_text_tags_edits_and_search_terms_from_every_file(
+    store: BlockingStore,
+) -> None:
+    ann = Sender()
+    long_text = f"**{SENSITIVE}** 密码 " * 900
+    message = ann.send("before", long_text)
+    store.persist(persist_request_with(message, tags=f"+note={SENSITIVE}"))
+    restarted = Sender(make_author(epoch=8), wall_ms=ann.wall_ms)
+    store.put(restarted.send(Edit(target=last_of(message), text=SENSITIVE), "after"))
+    store.wait_for_index()
+    assert is_in_files(store)
+
+    store.put(restarted.delete(message))
+
+    deleted = store.message(last_of(message).id)
+    assert (deleted.redacted, deleted.text, deleted.tags) == (True, "", "")
+    assert_is_erased_from_files(store)
+    assert store.search(SENSITIVE) == []
+    assert store.search("before") + store.search("after") == ["before", "after"]
+
+
+def test_node_that_cannot_decrypt_erases_the_message_and_its_edits(
+    store: BlockingStore,
+) -> None:
+    ann = Sender()
+    message = ann.send(SENSITIVE)
+    put_unreadable(
+        store, message, ann.send(Edit(target=last_of(message), text=SENSITIVE))
+    )
+
+    put_unreadable(store, ann.delete(message))
+
+    assert_is_erased_from_files(store)
+    assert store.messages() == []
+
+
+@pytest.mark.parametrize("is_same_write", [False, True])
+def test_body_that_arrives_after_its_deletion_is_never_written(
+    store: BlockingStore, is_same_write: bool
+) -> None:
+    ann = Sender()
+    message = ann.send("kept", SENSITIVE)
+    edit = ann.send(Edit(target=last_of(message), text=SENSITIVE))
+    deletion = ann.delete(message)
+    reports: list[BatchesErased] = []
+    store.raw.on_erased = reports.append
+
+    if is_same_write:
+        result = store.put(message, edit, deletion)
+    else:
+        store.put(deletion)
+        result = store.put(message, edit)
+    store.flush()
+
+    assert not is_in_files(store)
+    assert result.erased == {result.first_n + 1, result.first_n + 2}
+    assert reports == [BatchesErased((message.encoded, edit.encoded))]
+    assert store.message(last_of(message).id).redacted
+    assert "kept" in store.texts()
+
+
+def test_deletion_outlives_its_entry_and_a_rebuilt_database(
+    store: BlockingStore,
+) -> None:
+    message = Sender().send(SENSITIVE)
+    long_ago = Sender(make_author(epoch=8), wall_ms=WALL - 10**9)
+    store.put(long_ago.delete(message))
+    assert store.trim(max_age=60)
+    assert store.restart("REPLACE INTO marks VALUES ('damaged', 1)").salvage_from
+
+    store.put(message)
+
+    assert not is_in_files(store)
+    assert store.message(last_of(message).id).redacted
+
+
+def test_erased_edit_teaches_a_deletion_to_a_node_that_missed_it(
+    store: BlockingStore,
+) -> None:
+    ann = Sender()
+    message = ann.send(SENSITIVE)
+    edit = ann.send(Edit(target=last_of(message), text="new"))
+    store.put(message)
+
+    put_unreadable(store, erased_by(ann.delete(message), edit))
+
+    assert store.message(last_of(message).id).redacted
+    assert_is_erased_from_files(store)
+
+
+@pytest.mark.parametrize("is_redaction_first", [False, True])
+def test_node_that_never_had_the_body_shows_a_placeholder(
+    store: BlockingStore, is_redaction_first: bool
+) -> None:
+    ann = Sender()
+    message = ann.send(Emote(text=SENSITIVE))
+    reaction = ann.send(Reaction(target=last_of(message), emoji="x"))
+    deletion = ann.delete(message, MessageKind.EMOTE)
+    withdrawal = ann.delete(reaction, MessageKind.REACT)
+
+    if is_redaction_first:
+        store.put(deletion, withdrawal)
+    put_unreadable(store, erased_by(deletion, message), erased_by(withdrawal, reaction))
+    if not is_redaction_first:
+        store.put(deletion, withdrawal)
+
+    placeholder = store.message(last_of(message).id)
+    assert (placeholder.redacted, placeholder.body) == (True, Emote(text=""))
+    assert (placeholder.conversation, placeholder.sender) == (LOBBY, ANN_ID)
+    assert placeholder.hlc == last_of(message).hlc
+    assert store.reader.message(last_of(reaction).id) is None
+
+
+def test_future_dated_message_is_erased_before_it_is_due(store: BlockingStore) -> None:
+    ann = Sender()
+    message = ann.send(SENSITIVE)
+    store.persist(persist_request_with(message, due_ms=DUE))
+
+    store.put(ann.delete(message))
+
+    assert_is_erased_from_files(store)
+    assert store.reveal(DUE).messages == ()
+
+
+def test_body_is_erased_from_both_excerpts_of_a_forked_batch(
+    store: BlockingStore,
+) -> None:
+    """Each excerpt contains the whole batch, including the entries of the other."""
+    ann = Sender()
+    batch = ann.send("trunk", SENSITIVE)
+    store.put(batch)
+    branch = branch_of(batch.feed, 2, batch.hash_at(2))
+    moved = Segment.of(batch.excerpt(2, 2))
+    store.raw.rename(Rename(old=batch.feed, new=branch, part=moved))
+    store.flush()
+    assert len(stored_batches(store, branch)) == 1
+
+    store.put(Sender(make_author(epoch=8), wall_ms=DUE).delete(batch))
+
+    assert_is_erased_from_files(store)
+    assert store.message(branch.entry(2)).redacted
+
+
+def test_repaired_batch_does_not_bring_a_deleted_body_back(
+    store: BlockingStore,
+) -> None:
+    ann = Sender()
+    message = ann.send(SENSITIVE)
+    store.put(message)
+    store.restart("UPDATE runs SET encoded = x'00'")
+    store.put(ann.delete(message))
+
+    assert store.put(message).already_stored == (0,)
+
+    assert_is_erased_from_files(store)
+
+
+def test_erasing_many_batches_continues_in_the_background_after_a_restart(
+    store: BlockingStore,
+) -> None:
+    ann = Sender()
+    message = ann.send(SENSITIVE)
+    edit = Edit(target=last_of(message), text=SENSITIVE)
+    store.put(message, *(ann.send(edit) for _ in range(4 * MAX_BATCHES_PER_STEP)))
+
+    store.put(ann.delete(message))
+    store.restart()
+
+    assert_is_erased_from_files(store)
+    assert store.fetch_value("SELECT count(*) FROM edits") == 0
+
+
+def test_only_the_author_can_erase_a_message(store: BlockingStore) -> None:
+    message = Sender().send(SENSITIVE)
+    target = last_of(message)
+    bob = make_author(BOB)
+    guess = bob.deletion_key(target.id, target.hlc or 0)
+    redaction = make_entry(body=Redaction(target=target), wall_ms=DUE)
+    store.put(message)
+
+    store.write(replace(redaction, target=target.id, deletes=guess), by=bob)
+
+    assert store.message(target.id).text == SENSITIVE
+    assert stored_batches(store, message.feed) == [message]
+
+
+def test_deletion_spares_another_branchs_message_with_the_same_id(
+    store: BlockingStore,
+) -> None:
+    original = Sender()
+    twin = Sender(wall_ms=WALL + 7).send("the clone's message")
+    message = original.send(SENSITIVE)
+    store.put(twin)
+
+    store.put(Sender(make_author(epoch=8), wall_ms=DUE).delete(message))
+
+    assert stored_batches(store, twin.feed) == [twin]
+
+
+def test_topic_in_an_erasable_entry_is_void() -> None:
+    """Erasing it later would leave old and new nodes with different topics."""
+    entry = make_entry(body=Topic(text="topic"))
+    erasable = replace(entry, lock=bytes(16), salt=bytes(16))
+
+    (message,) = stored_batch(make_author(ANN).compose([erasable])).messages
+
+    assert message.body == Void()
+
+
+def test_flood_of_deletions_is_charged_to_its_author(store: BlockingStore) -> None:
+    kept = Sender().send("kept")
+    store.put(kept)
+    store.enforce(max_bytes=4_000_000)
+    bob = make_author(BOB)
+
+    for _ in range(60):
+        entries = [
+            Entry(
+                hlc=WALL << 16,
+                wall_ms=WALL,
+                after=(),
+                kind="unknown",
+                body=b"",
+                target=bob.feed.entry(MAX_SEQ),
+                deletes=os.urandom(16),
+            )
+            for _ in range(256)
+        ]
+        put_unreadable(store, bob.compose(entries))
+
+    assert store.reader.bytes_on_disk() < 1.5 * 4_000_000
+    assert 0 < store.fetch_value("SELECT count(*) FROM deletions") < 60 * 256
+    assert store.texts() == ["kept"]
