@@ -1,12 +1,18 @@
-"""Test that presence, the list of logged-in users, is replicated between nodes."""
+"""Test that names and presence are replicated between nodes."""
 
 from collections import Counter
+from hashlib import sha256
 
-from gossipchat.chat.events import SessionsChanged
-from gossipchat.types import RoomName
+import pytest
+
+from gossipchat.chat.bodies import Say
+from gossipchat.chat.conversation import DirectConversation
+from gossipchat.chat.names import CHECK_INTERVAL
+from gossipchat.chat.presence_types import PeopleEdited, SessionsChanged, SessionState
+from gossipchat.identity.people import People
+from gossipchat.identity.person import AccountId, PersonId, PersonKind
 from simulator.cluster import SimulatedCluster, SimulatedNode
 from tests.simulation.builders import seeds
-from tests.unit.chat.builders import login
 
 
 def start_two_nodes() -> tuple[SimulatedCluster, SimulatedNode, SimulatedNode]:
@@ -15,29 +21,56 @@ def start_two_nodes() -> tuple[SimulatedCluster, SimulatedNode, SimulatedNode]:
     return cluster, cluster.nodes["n0"], cluster.nodes["n1"]
 
 
-def user_count(node: SimulatedNode) -> int:
-    """Return the number of users that a node lists, across the whole cluster."""
-    return len(node.running_peer.chat.presence.users())
+def people(node: SimulatedNode) -> People:
+    return node.running_peer.chat.people
+
+
+def bot(node: SimulatedNode, handle: str) -> PersonId:
+    """Return a node's bot with the given handle, and create it if necessary."""
+    person = people(node).find_local(handle)
+    if person is None:
+        account = AccountId(sha256(handle.encode()).hexdigest()[:16])
+        person = people(node).create(account, PersonKind.BOT, handle)
+    return person.id
+
+
+def go_online(node: SimulatedNode, handle: str) -> None:
+    node.handle(SessionsChanged(person=bot(node, handle), sessions=[SessionState()]))
+
+
+def go_offline(node: SimulatedNode, handle: str) -> None:
+    node.handle(SessionsChanged(person=bot(node, handle)))
+
+
+def rename(node: SimulatedNode, handle: str) -> None:
+    people(node).rename(node.owner, handle=handle)
+    node.handle(PeopleEdited())
+
+
+def online_count(node: SimulatedNode) -> int:
+    return len(node.running_peer.chat.presence.all())
 
 
 def test_remote_node_tracks_500_users_through_login_restart_and_logout() -> None:
     cluster, local, remote = start_two_nodes()
     assert cluster.run_until(cluster.membership_converged, timeout=20)
-    accounts = [f"user{number}" for number in range(500)]
+    handles = [f"user{number}" for number in range(500)]
 
-    for account in accounts:
-        local.handle(login(account, RoomName("#lobby")))
-    assert user_count(local) == 500
-    assert cluster.run_until(lambda: user_count(remote) == 500, timeout=5)
+    for handle in handles:
+        go_online(local, handle)
+    assert online_count(local) == 500
+    assert cluster.run_until(lambda: online_count(remote) == 500, timeout=5)
+    assert cluster.run_until(lambda: len(people(remote).all()) == 502, timeout=5)
 
     cluster.crash(remote.hostname)
     remote.start()
-    assert cluster.run_until(lambda: user_count(remote) == 500, timeout=10)
+    assert cluster.run_until(lambda: online_count(remote) == 500, timeout=10)
 
-    for account in accounts[1:]:
-        local.handle(SessionsChanged(account, sessions=()))
-    assert user_count(local) == 1
-    assert cluster.run_until(lambda: user_count(remote) == 1, timeout=5)
+    for handle in handles[1:]:
+        go_offline(local, handle)
+    assert online_count(local) == 1
+    assert cluster.run_until(lambda: online_count(remote) == 1, timeout=5)
+    assert people(remote).all() == people(local).all()
 
 
 @seeds(4)
@@ -61,16 +94,17 @@ def test_user_lists_converge_after_restarts_partitions_and_clock_changes(
             node.clock_offset_ms = rng.randint(-60_000, 60_000)
             cluster.start(name, seeds=others)
         for number in range(users_per_node[name]):
-            node.handle(SessionsChanged(f"user{number}", sessions=()))
+            go_offline(node, f"user{number}")
         users_per_node[name] = rng.choice((0, 1, 40))
         for number in range(users_per_node[name]):
-            node.handle(login(f"user{number}"))
+            go_online(node, f"user{number}")
     cluster.heal()
     cluster.run(45)
 
     peers = [node.running_peer for node in cluster.running_nodes]
-    (users,) = {tuple(peer.chat.presence.users()) for peer in peers}
-    assert Counter(str(user.node) for user in users) == Counter(users_per_node)
+    (online,) = {tuple(peer.chat.presence.all()) for peer in peers}
+    assert Counter(str(presence.node) for presence in online) == Counter(users_per_node)
+    assert len({tuple(peer.chat.people.all()) for peer in peers}) == 1
     assert len({peer.replication.state.inventory.digest() for peer in peers}) == 1
     for node in cluster.running_nodes:
         assert len(peers[0].replication.registers_of(node.key)) <= 4
@@ -81,22 +115,106 @@ def test_presence_is_replicated_while_all_disks_are_full() -> None:
     local.disk.is_full = True
     remote.disk.is_full = True
 
-    local.handle(login("zoe"))
-    assert cluster.run_until(lambda: user_count(remote) == 1, timeout=4)
+    go_online(local, "zoe")
+    assert cluster.run_until(lambda: online_count(remote) == 1, timeout=4)
 
-    local.handle(SessionsChanged("zoe", sessions=()))
-    assert cluster.run_until(lambda: user_count(remote) == 0, timeout=2)
+    go_offline(local, "zoe")
+    assert cluster.run_until(lambda: online_count(remote) == 0, timeout=2)
 
 
-def test_user_keeps_a_contested_nick_when_their_node_restarts_immediately() -> None:
-    cluster, first, second = start_two_nodes()
-    for node in (first, second):
-        node.handle(login("zoe"))
-        cluster.run(3)
+def test_rename_on_a_full_disk_is_published_once_there_is_room() -> None:
+    """A later message reuses the ID of the failed entry, which must not hide the loss."""
+    cluster, local, remote = start_two_nodes()
+    cluster.run(5)
+    local.disk.is_full = True
+    cron = bot(local, "cron")
+    rename(local, "zoe")
+    cluster.run(1)
 
-    cluster.crash(first.hostname)
-    first.start()
-    first.handle(login("zoe"))
+    local.disk.is_full = False
+    cluster.say("n0", "hello")
+    cluster.run(CHECK_INTERVAL)
+
+    assert [people(remote).get(id).nick for id in (local.owner, cron)] == [
+        "zoe",
+        "cron",
+    ]
+
+
+def test_handle_claimed_on_both_sides_of_a_partition_is_shared_the_same_way() -> None:
+    cluster = SimulatedCluster(1)
+    cluster.start_all(4)
     cluster.run(10)
+    claimants = [cluster.nodes["n0"], cluster.nodes["n2"]]
+    cluster.partition(["n0", "n1"], ["n2", "n3"])
+    for node in claimants:
+        rename(node, "zoe")
+    cluster.run(20)
 
-    assert second.running_peer.chat.presence.display_nick(first.key, "zoe") == "zoe"
+    cluster.heal()
+    cluster.run(10)
+    for node in cluster.running_nodes:
+        for claimant in claimants:
+            assert people(node).get(claimant.owner).nick == f"zoe~{claimant.owner[:4]}"
+
+    rename(claimants[1], "zoey")
+    cluster.run(5)
+    for node in cluster.running_nodes:
+        assert people(node).resolve("zoe").id == claimants[0].owner
+        assert people(node).resolve("zoey").id == claimants[1].owner
+
+
+def test_names_outlive_retention_and_reach_a_newcomer() -> None:
+    cluster, local, remote = start_two_nodes()
+    rename(local, "zoe")
+    cluster.run(5)
+    for node in (local, remote):
+        while node.disk.batches():
+            node.handle(node.disk.trim_random_feed(cluster.scheduler.rng))
+    cluster.crash(remote.hostname)
+    remote.start()
+    assert people(remote).resolve("zoe").id == local.owner
+
+    cluster.run(CHECK_INTERVAL)
+    cluster.crash(local.hostname)
+    newcomer = cluster.start("n2", seeds=["n1"])
+
+    assert cluster.run_until(lambda: bool(people(newcomer).find("zoe")), timeout=10)
+
+
+def test_idle_node_does_not_repeat_its_name_even_after_a_restart() -> None:
+    cluster, local, _ = start_two_nodes()
+    cluster.run(5)
+    entries = local.disk.entries()
+
+    cluster.crash(local.hostname)
+    local.start()
+    cluster.run(3 * CHECK_INTERVAL)
+
+    assert local.disk.entries() == entries
+
+
+@pytest.mark.parametrize("clock_offset_hours", [-2, 0, 2])
+def test_backdated_impostor_gets_no_private_text_until_its_key_is_accepted(
+    clock_offset_hours: int,
+) -> None:
+    cluster, anna, bert = start_two_nodes()
+    cluster.run(5)
+    cluster.crash(bert.hostname)
+    impostor = cluster.add_node("n1", hostname="eve", secret="another key")
+    impostor.clock_offset_ms = clock_offset_hours * 3_600_000
+    cluster.start("eve", seeds=["n0"])
+    assert cluster.run_until(lambda: impostor.owner in people(anna), timeout=40)
+    cluster.run(1)
+    cluster.crash(anna.hostname)
+    anna.start()
+
+    conversation = DirectConversation.between(anna.owner, impostor.owner)
+    for attempt in ("first", "second"):
+        anna.send(conversation, Say(text="for bert alone"), request_id=attempt)
+        assert "new key" in anna.refusals[attempt]
+
+    people(anna).accept_key(impostor.owner)
+    anna.send(conversation, Say(text="welcome back"), request_id="third")
+    assert cluster.run_until(lambda: bool(impostor.delivered), timeout=40)
+    assert [message.text for message in impostor.delivered] == ["welcome back"]

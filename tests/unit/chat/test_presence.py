@@ -1,345 +1,457 @@
-"""Tests for publishing local users and showing the users of other nodes."""
+"""Tests for publishing who is online, and for listing the people on other nodes."""
 
+from collections.abc import Sequence
+from hashlib import sha256
 from random import Random
 from typing import Any
 
 import pytest
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from hypothesis import given
 from hypothesis import strategies as st
 from msgspec.msgpack import encode
 
 from gossipchat.chat.config import ChatConfig
-from gossipchat.chat.events import Profile, SessionsChanged, User
-from gossipchat.effects import (
-    LeaveRequest,
-    MemberForgotten,
-    MemberIdentified,
-    RegisterChanged,
+from gossipchat.chat.conversation import PublicRoom
+from gossipchat.chat.entries import AuthorIntroduction, EntryKind
+from gossipchat.chat.events import Effect, StoredChat
+from gossipchat.chat.presence import Roster
+from gossipchat.chat.presence_types import (
+    Kicked,
+    Presence,
+    Profile,
+    SessionsChanged,
+    SessionState,
 )
+from gossipchat.chat.state import ChatState, ChatTimer
+from gossipchat.effects import MemberIdentified, Notify, Publish, StartTimer
 from gossipchat.errors import ConfigError, RefusedError, UsageError
+from gossipchat.identity.person import AccountId, PersonId, PersonKind
 from gossipchat.log.batch import Batch
 from gossipchat.log.entry import Entry
-from gossipchat.log.feed import REGISTER_ENTRY_BYTES, REGISTERS, Author
-from gossipchat.types import NodeName, RoomName
-from tests.unit.chat.builders import (
-    ADDRESS,
-    ANN,
-    BOB,
-    CARL,
-    LOBBY,
-    FakeChatNode,
-    at,
-    login,
-    say,
-)
+from gossipchat.log.feed import REGISTER_ENTRY_BYTES, REGISTERS, Author, Feed
+from gossipchat.types import Address, AuthorKey, EntryId, FeedId, NodeName, RoomName
+
+LOBBY = RoomName("#lobby")
+GARDEN = RoomName("#garden")
+ADDRESS = Address("127.0.0.1", 7946)
+START_MS = 1_790_000_000_000
+IN_LOBBY = SessionState(rooms=(LOBBY,))
 
 
-class PresenceNode(FakeChatNode):
-    """A fake node that also holds the registers of other nodes."""
+def signing_key(name: str) -> Ed25519PrivateKey:
+    return Ed25519PrivateKey.from_private_bytes(sha256(name.encode()).digest())
 
-    def __init__(self, key: Any = ANN, name: str = "a") -> None:
-        super().__init__(key, name=name, speaker_linger=600)
-        self.presence, self.users = self.chat.presence, self.chat.presence.users
 
-    def meet(self, other: FakeChatNode, **status: bool) -> None:
+class RegisterLog:
+    """A log that contains only registers."""
+
+    def __init__(self) -> None:
+        self.registers: dict[FeedId, Batch] = {}
+
+    def registers_of(self, author: AuthorKey) -> Sequence[Batch]:
+        return [batch for feed, batch in self.registers.items() if author in feed]
+
+    def holds(self, entry: EntryId) -> bool:
+        return False
+
+    def contiguous_end(self, feed: FeedId) -> int:
+        return 0
+
+    def with_current_feed(self, batch: Batch) -> Batch:
+        return batch
+
+    def feeds_of(self, signed: FeedId) -> Sequence[Feed]:
+        return ()
+
+    def feeds_by(self, author: AuthorKey) -> Sequence[Feed]:
+        return ()
+
+
+class Node:
+    """A roster with a fake clock, which records the effects that it returns."""
+
+    def __init__(self, name: str) -> None:
+        self.name = NodeName(name)
+        self.log = RegisterLog()
+        self.state = ChatState(
+            Author(signing_key(name), epoch=7),
+            AuthorIntroduction(name),
+            ChatConfig(),
+            StoredChat(),
+            self.log,
+        )
+        self.state.wall_ms = START_MS
+        self.key = self.state.local_key
+        self.owner = self.state.people.owner
+        self.roster = Roster(self.state)
+        self.published: list[Batch] = []
+        self.updates: list[Presence] = []
+        self.kicks: list[Kicked] = []
+        self._timers: dict[ChatTimer, float] = {}
+
+    def perform(self, effects: list[Effect]) -> None:
+        for effect in effects:
+            match effect:
+                case Publish(batch):
+                    self.published.append(batch)
+                case Notify(Presence() as update):
+                    self.updates.append(update)
+                case Notify(Kicked() as kick):
+                    self.kicks.append(kick)
+                case StartTimer(ChatTimer() as timer, delay):
+                    self._timers[timer] = self.state.now + delay
+
+    def advance(self, seconds: float) -> None:
+        until = self.state.now + seconds
+        while self._timers and min(self._timers.values()) <= until:
+            timer = min(self._timers, key=self._timers.__getitem__)
+            self._set_time(self._timers.pop(timer))
+            self.state.timers.discard(timer)
+            self.perform(timer.callback(*timer.args))
+        self._set_time(until)
+
+    def _set_time(self, now: float) -> None:
+        self.state.now = now
+        self.state.wall_ms = START_MS + int(now * 1000)
+
+    def add(self, handle: str, kind: PersonKind = PersonKind.BOT) -> PersonId:
+        account = AccountId(sha256(handle.encode()).hexdigest()[:32])
+        return self.state.people.create(account, kind, handle).id
+
+    def set_sessions(
+        self, person: PersonId, *sessions: SessionState, reason: str | None = None
+    ) -> None:
+        change = SessionsChanged(person=person, sessions=sessions, reason=reason)
+        self.perform(self.roster.handle_sessions_changed(change))
+
+    def speak(self, person: PersonId) -> None:
+        self.perform(self.roster.record_speaker(person, PublicRoom(LOBBY)))
+
+    def receive(self, batches: Sequence[Batch]) -> None:
+        for batch in batches:
+            if batch.last >= self.log.registers.get(batch.feed, batch).last:
+                self.log.registers[batch.feed] = batch
+                self.perform(self.roster.handle_register(batch.feed, batch))
+
+    def meet(self, other: "Node", name: str = "", **status: bool) -> None:
         """Receive another node's registers, and then learn of it as a member."""
-        self.receive_registers(
-            [batch for batch in other.published if batch.feed.epoch in REGISTERS]
-        )
-        self.feed(MemberIdentified(other.name, other.key, ADDRESS, **status))
+        self.receive(other.published)
+        member_name = NodeName(name or other.name)
+        member = MemberIdentified(member_name, other.key, ADDRESS, **status)
+        self.perform(self.roster.handle_member(member))
 
-    def receive_registers(self, registers: list[Batch]) -> None:
-        for batch in registers:
-            if batch.last >= self.registers.get(batch.feed, batch).last:
-                self.registers[batch.feed] = batch
-                self.feed(RegisterChanged(batch.feed, batch))
-
-    @property
-    def nicks(self) -> str:
-        """All users as ``nick@node``, with a ``?`` after those who are unreachable."""
-        return " ".join(
-            f"{user.nick}@{user.node}" + "?"[user.reachable :] for user in self.users()
-        )
+    def online(self) -> list[PersonId]:
+        return [presence.person for presence in self.roster.all()]
 
 
-def test_sessions_are_merged_into_one_user_on_every_node() -> None:
+@pytest.fixture
+def ann() -> Node:
+    return Node("ann")
+
+
+@pytest.fixture
+def bob() -> Node:
+    return Node("bob")
+
+
+def register_batch(author: Author, body: bytes) -> Batch:
+    entry = Entry(hlc=1, wall_ms=1, after=(), kind=EntryKind.PRESENCE, body=body)
+    return author.compose([entry])
+
+
+def test_sessions_are_merged_into_one_presence_on_every_node(
+    ann: Node, bob: Node
+) -> None:
     """
-    The user is in the rooms of both sessions, is away only if both are, and stays
-    logged in until both have ended.
+    The person is in the rooms of both sessions, is away only if both are, and stays
+    online until both have ended.
     """
-    ann, bob = PresenceNode(), PresenceNode(BOB, "b")
-    first = ann.presence.validate_session(
-        Profile("ann", "ann", (LOBBY,), "tea", "Ann\nLee")
-    )
-    other = Profile("ann", "anna", (RoomName("#garden"),), bot=True)
-    for sessions, nick in (([first, other], "anna"), ([first], ""), ([], "")):
-        ann.feed(SessionsChanged("ann", sessions, nick), after=5)
+    terminal = SessionState(rooms=(LOBBY,), away="tea")
+    irc = SessionState(rooms=(GARDEN,), modes="iB")
+    for sessions in ([terminal, irc], [terminal], []):
+        ann.advance(5)
+        ann.set_sessions(ann.owner, *sessions)
         bob.meet(ann)
-    assert ann.notifications(User) == bob.notifications(User) and bob.users() == []
-    assert [
-        (user.nick, user.rooms, user.away, user.bot)
-        for user in bob.notifications(User)
-        if user.here
-    ] == [
-        ("anna", ("#garden", LOBBY), None, True),
-        ("anna", (LOBBY,), "tea", False),
+
+    assert ann.updates == bob.updates
+    assert [(new.rooms, new.away, new.modes, new.online) for new in bob.updates] == [
+        ((GARDEN, LOBBY), None, "Bi", True),
+        ((LOBBY,), "tea", "", True),
+        ((LOBBY,), "tea", "", False),
     ]
-    assert {(user.real, user.since_ms) for user in bob.notifications(User)} == {
-        ("Ann Lee", at(5)[1])
-    }
+    assert {update.since_ms for update in bob.updates} == {START_MS + 5000}
+    assert bob.roster.get(ann.owner) is None
 
 
-def test_local_changes_apply_immediately_but_are_published_once_a_second() -> None:
-    ann = PresenceNode()
-    ann.feed(login("ann"), login("ann", LOBBY), login("eve"))
-    assert (len(ann.published), len(ann.notifications(User)), ann.nicks) == (
-        1,
-        3,
-        "ann@a eve@a",
-    )
-    ann.feed(after=1)
+def test_local_changes_apply_immediately_but_are_published_once_a_second(
+    ann: Node,
+) -> None:
+    ann.set_sessions(ann.owner, SessionState())
+    ann.set_sessions(ann.owner, IN_LOBBY)
+    ann.set_sessions(ann.add("eve"), SessionState())
+    assert (len(ann.published), len(ann.updates)) == (1, 3)
+
+    ann.advance(1)
     assert [register.count for register in ann.published] == [1, 2]
 
 
-def test_first_user_to_claim_a_nick_keeps_it_until_their_node_is_forgotten() -> None:
-    """
-    The user who claims the nick later is shown with a suffix such as ``~abcd``.
-
-    A nick that already looks as if it had such a suffix gets a real one too.
-    """
-    ann, bob = PresenceNode(), PresenceNode(BOB, "b")
-    ann.feed(login("Zoe"))
-    bob.feed(login("zoe"), after=1)
-    ann.meet(bob)
-    bob.meet(ann)
-    suffix = "~" + bob.key.hex()[:4]
-    assert ann.nicks == bob.nicks == f"Zoe@a zoe{suffix}@b"
-    shown = [
-        ann.presence.display_nick(bob.key, nick) for nick in ("zoe", "bob", "bob~12")
-    ]
-    assert shown == ["zoe" + suffix, "bob", "bob~12" + suffix]
-    assert bob.presence.display_nick(ann.key, "zoe") == "zoe"
-    bob.feed(MemberForgotten(ann.name))
-    assert bob.nicks == "zoe@b"
-
-
 @pytest.mark.parametrize(
-    ("steps", "listed"),
+    ("steps", "reachable"),
     [
-        ("alive dead dead", "bob@b?"),
-        ("alive dead dead dead", ""),
-        ("alive dead dead dead alive", "bob@b"),
+        ("alive dead dead", [False]),
+        ("alive dead dead dead", []),
+        ("alive dead dead dead alive", [True]),
         # The timer of the first grace period has no effect.
-        ("alive dead alive dead dead", "bob@b?"),
-        ("alive left", ""),
-        ("dead", ""),  # The node died before we started.
+        ("alive dead alive dead dead", [False]),
+        ("alive left", []),
+        ("dead", []),  # The node died before we started.
     ],
 )
 def test_users_of_a_dead_node_stay_listed_for_the_grace_period(
-    steps: str, listed: str
+    ann: Node, bob: Node, steps: str, reachable: list[bool]
 ) -> None:
-    ann, bob = PresenceNode(), PresenceNode(BOB, "b")
-    bob.feed(login("bob", LOBBY))
+    bob.set_sessions(bob.owner, IN_LOBBY)
     for step in steps.split():
         ann.meet(bob, reachable=step == "alive", left=step == "left")
-        ann.feed(after=10)
-    assert ann.nicks == listed
-    assert ann.presence.room_sizes() == ({LOBBY: 1} if step == "alive" else {})
-    assert [user.here for user in ann.notifications(User)[-1:]] == [bool(listed)] * (
-        "alive" in steps
-    )
+        ann.advance(10)
+
+    assert [presence.reachable for presence in ann.roster.all()] == reachable
+    assert ann.roster.room_sizes() == ({LOBBY: 1} if step == "alive" else {})
+    if "alive" in steps:
+        assert ann.updates[-1].online == bool(reachable)
 
 
-def test_leaving_node_logs_out_all_users_and_refuses_new_logins() -> None:
-    ann, bob = PresenceNode(), PresenceNode(BOB, "b")
-    ann.feed(login("ann"), LeaveRequest())
+def test_leaving_node_logs_out_all_users_and_refuses_new_logins(
+    ann: Node, bob: Node
+) -> None:
+    ann.set_sessions(ann.owner, IN_LOBBY)
+    ann.perform(ann.roster.log_all_out())
     bob.meet(ann)
-    ann.feed(login("eve"), SessionsChanged("ann"), after=2)
-    assert (ann.nicks, bob.nicks, len(ann.published)) == ("", "", 2)
+
+    ann.set_sessions(ann.add("eve"), IN_LOBBY)
+    ann.speak(ann.owner)
+    ann.advance(2)
+
+    assert (ann.online(), bob.online(), len(ann.published)) == ([], [], 2)
 
 
-def test_users_survive_a_node_rename_but_not_a_key_change() -> None:
-    ann, old, new = PresenceNode(), PresenceNode(BOB, "b"), PresenceNode(CARL, "b2")
-    old.feed(login("zoe"))
-    new.feed(login("zoe"), after=10)
-    ann.meet(old)
-    ann.feed(MemberIdentified(new.name, old.key, ADDRESS), MemberForgotten(old.name))
-    assert ann.nicks == "zoe@b2"
-    ann.meet(new)
-    ann.receive_registers(old.published)
-    assert [(user.nick, user.author) for user in ann.users()] == [("zoe", new.key)]
+def test_users_survive_a_node_rename_but_not_a_key_change(ann: Node, bob: Node) -> None:
+    successor = Node("laptop")
+    for node in (bob, successor):
+        node.set_sessions(node.owner, IN_LOBBY)
+
+    ann.meet(bob)
+    ann.meet(bob, name="laptop")
+    ann.perform(ann.roster.forget(bob.name))
+    assert [presence.node for presence in ann.roster.all()] == ["laptop"]
+
+    ann.meet(successor)
+    ann.receive(bob.published)
+    assert ann.online() == [successor.owner]
 
 
-def test_nick_claim_survives_a_restart_until_the_next_logout() -> None:
-    before, ann, bob = PresenceNode(), PresenceNode(), PresenceNode(BOB, "b")
-    before.feed(login("zoe"))
-    bob.feed(login("zoe"), after=5)
-    ann.now = 10
-    ann.receive_registers(before.published)
-    assert [batch.last > before.published[0].last for batch in ann.published] == [True]
-    for holder in ("zoe@a", "zoe@b"):
-        ann.feed(login("zoe"), after=10)
-        bob.meet(ann)
-        assert bob.nicks.startswith(holder)
-        ann.feed(SessionsChanged("zoe"), after=10)
-        ann.receive_registers([ann.published[-2]])  # An outdated batch from a neighbor.
+def test_restarted_node_clears_the_presence_of_its_previous_process(
+    ann: Node, bob: Node
+) -> None:
+    ann.set_sessions(ann.owner, IN_LOBBY)
+    bob.meet(ann)
+
+    restarted = Node("ann")
+    restarted.receive(ann.published)
+    bob.meet(restarted)
+
+    assert bob.online() == []
 
 
-def test_register_overwritten_by_a_clone_is_rewritten_only_after_a_delay() -> None:
+def test_register_overwritten_by_a_clone_is_rewritten_only_after_a_delay(
+    ann: Node,
+) -> None:
     """Two hosts with the same identity must not flood the network with updates."""
-    ann, clone = PresenceNode(), PresenceNode()
-    ann.feed(login("ann"))
-    clone.feed(login("eve"), after=5)
-    for first, other, overwrites in (
-        (ann, clone, True),
-        (clone, ann, True),
-        (ann, clone, False),
-    ):
-        first.receive_registers(other.published)
-        first.feed(after=2)
-        assert (first.published[-1].last > other.published[-1].last) == overwrites
-    ann.feed(after=13)
+    clone = Node("ann")
+    ann.set_sessions(ann.owner, IN_LOBBY)
+    clone.advance(5)
+    clone.set_sessions(clone.add("eve"), IN_LOBBY)
+    rounds = ((ann, clone, True), (clone, ann, True), (ann, clone, False))
+    for node, other, overwrites in rounds:
+        node.receive(other.published)
+        node.advance(2)
+        assert (node.published[-1].last > other.published[-1].last) == overwrites
+
+    ann.advance(13)
     assert ann.published[-1].last > clone.published[-1].last
 
 
-def test_sender_without_a_login_is_listed_for_ten_minutes() -> None:
-    ann = PresenceNode()
+def test_sender_without_a_session_is_listed_for_ten_minutes(ann: Node) -> None:
+    cron = ann.add("cron")
     for _ in range(2):
-        ann.feed(say("hello", nick="cron"), after=100)
-    ann.feed(after=599)
-    assert [user.rooms for user in ann.users()] == [(LOBBY,)]
-    assert ann.feed(after=1) and ann.users() == []
+        ann.advance(100)
+        ann.speak(cron)
+
+    ann.advance(599)
+    assert [presence.person for presence in ann.roster.in_room(LOBBY)] == [cron]
+    ann.advance(1)
+    assert ann.online() == []
 
 
-@pytest.mark.parametrize("account", ["cron", "c1"])
-def test_login_replaces_an_anonymous_sender_with_the_same_nick(
-    account: str,
+def test_sending_does_not_change_the_presence_of_a_person_with_a_session(
+    ann: Node,
 ) -> None:
-    """
-    A sender who is not logged in is listed as a user only temporarily.
+    ann.speak(ann.owner)
+    ann.set_sessions(ann.owner, SessionState())
+    ann.speak(ann.owner)
+    ann.advance(700)
+    assert [presence.rooms for presence in ann.roster.all()] == [()]
 
-    Once the user has logged in, sending a message neither changes their profile nor
-    keeps them listed after they log out.
-    """
-    ann, hello = PresenceNode(), say("hello", nick="Cron")
-    ann.feed(hello, login(account, nick="cron"), hello)
-    ann.feed(after=700)
-    (user,) = ann.users()
-    assert (user.account, user.nick, user.rooms) == (account, "cron", ())
-    assert ann.feed(hello, SessionsChanged(account)) and ann.users() == []
+    ann.speak(ann.owner)
+    ann.set_sessions(ann.owner)
+    assert ann.online() == []
 
 
-def test_reason_for_leaving_is_not_repeated_in_later_updates() -> None:
-    ann, bob = PresenceNode(), PresenceNode(BOB, "b")
-    there, parted = login("ann", LOBBY), login("ann", reason="too loud")
-    for step in (there, parted, there, SessionsChanged("ann", reason="bye\ud800")):
-        ann.feed(step, after=2)
-        bob.meet(ann)
-    assert ann.notifications(User) == bob.notifications(User)
-    assert [user.reason for user in bob.notifications(User)] == [
-        None,
-        "too loud",
-        None,
-        "bye?",
+def test_reason_for_leaving_is_not_repeated_in_later_updates(
+    ann: Node, bob: Node
+) -> None:
+    steps = [
+        ([IN_LOBBY], None),
+        ([SessionState()], "too loud"),
+        ([IN_LOBBY], None),
+        ([], "bye\ud800"),
     ]
+    for sessions, reason in steps:
+        ann.advance(2)
+        ann.set_sessions(ann.owner, *sessions, reason=reason)
+        bob.meet(ann)
+
+    assert ann.updates == bob.updates
+    assert [update.reason for update in bob.updates] == [None, "too loud", None, "bye?"]
 
 
-def test_user_who_never_sent_a_message_can_be_addressed_after_logout() -> None:
-    ann, bob = PresenceNode(), PresenceNode(BOB, "b")
-    bob.feed(say("hello"))
-    ann.receive(bob.published[-1])
-    for step in (login("Bar"), SessionsChanged("Bar")):
-        bob.feed(step, after=2)
-        ann.meet(bob)
-        assert not ann.rejection("psst", room="@bar")
-    ann.feed(MemberIdentified(NodeName("laptop"), bob.key, ADDRESS))
-    assert not ann.rejection("psst", room="@laptop")
+def test_kick_removes_a_person_from_a_room_unless_it_predates_their_session(
+    ann: Node,
+) -> None:
+    ann.set_sessions(ann.owner, IN_LOBBY)
+    ann.perform(ann.roster.kick(ann.owner, LOBBY, "old", at_ms=START_MS - 1))
+    assert ann.kicks == []
+
+    ann.perform(ann.roster.kick(ann.owner, LOBBY, "spam", at_ms=START_MS))
+    assert ann.kicks == [Kicked(ann.owner, LOBBY)]
+    assert (ann.updates[-1].rooms, ann.updates[-1].reason) == ((), "spam")
 
 
-def test_five_hundred_users_of_one_node_are_visible_on_another() -> None:
-    """
-    A node accepts 500 logged-in users and rejects the 501st.
+def test_guest_releases_their_handle_by_going_offline(ann: Node) -> None:
+    guest = ann.add("zoe", PersonKind.GUEST)
+    ann.set_sessions(guest, IN_LOBBY)
+    assert ann.state.people.find_local("zoe")
 
-    A sender who was listed without logging in is evicted to make room.
-    """
-    ann, bob, hello = PresenceNode(), PresenceNode(BOB, "b"), say("hello", nick="cron")
-    ann.feed(hello, *(login(f"u{number}", LOBBY) for number in range(501)), hello)
+    ann.set_sessions(guest)
+    assert ann.state.people.find_local("zoe") is None
+
+
+def test_five_hundred_users_of_one_node_are_visible_on_another(
+    ann: Node, bob: Node
+) -> None:
+    """A speaker gives up their slot to the 500th person, and the 501st is refused."""
+    ann.speak(ann.owner)
+    for number in range(501):
+        ann.set_sessions(ann.add(f"user{number}"), IN_LOBBY)
+    ann.speak(ann.owner)
     with pytest.raises(RefusedError, match="500 users"):
-        ann.presence.validate_session(Profile("x", "x"))
-    ann.feed(after=1)
+        ann.roster.validate_session(ann.owner, SessionState())
+
+    ann.advance(1)
     bob.meet(ann)
-    assert bob.presence.room_sizes() == {LOBBY: 500} and "cron" not in bob.nicks
-    bob.feed(RegisterChanged(ann.published[-2].feed, None))
-    assert bob.presence.room_sizes() == {LOBBY: 484}, (
-        "the users of an evicted register must be unlisted"
-    )
+    assert bob.roster.room_sizes() == {LOBBY: 500}
+    assert ann.owner not in bob.online()
+
+    # Replication evicts a register if too many are in memory.
+    bob.perform(bob.roster.handle_register(ann.published[-2].feed, None))
+    assert bob.roster.room_sizes() == {LOBBY: 484}
     with pytest.raises(ConfigError, match=r"max_local_users.*1024"):
         ChatConfig(max_local_users=1025)
 
 
-def test_largest_valid_profile_fits_in_a_register_entry() -> None:
-    """Otherwise, a node could accept a user whose profile it cannot publish."""
-    ann, account, note = PresenceNode(), "a" * 128, "☃" * 66
-    rooms = tuple(RoomName(f"#{n:02}" + "☃" * 60) for n in range(4))
-    session = ann.presence.validate_session(
-        Profile(account, "🦆" * 32, rooms, note, note, True)
-    )
-    ann.feed(login(account, LOBBY))
-    ann.feed(SessionsChanged(account, [session], session.nick, "☃" * 500), after=2)
+def test_largest_valid_profile_fits_in_a_register_entry(ann: Node) -> None:
+    """Otherwise, a node could accept a session that it cannot publish."""
+    person = ann.add("eve")
+    rooms = tuple(RoomName(f"#{number:02}" + "☃" * 60) for number in range(4))
+    largest = SessionState(rooms=rooms, away="☃" * 66, modes="Bio", username="u" * 99)
+    ann.set_sessions(person, IN_LOBBY)
+    ann.advance(2)
+
+    session = ann.roster.validate_session(person, largest)
+    ann.set_sessions(person, session, reason="☃" * 500)
+
     assert len(ann.published[1].contents[0]) <= REGISTER_ENTRY_BYTES
 
 
 @pytest.mark.parametrize(
-    ("overrides", "reason"),
+    ("fields", "reason"),
     [
-        ({"nick": "ANN"}, "another user"),
-        ({"nick": "two words"}, "no spaces"),
-        ({"account": ""}, "cannot be empty"),
         ({"rooms": ["a,b"]}, "comma"),
-        ({"rooms": [f"{n:060}" for n in range(20)]}, "too many rooms"),
-        *(({note: "x" * 201}, "too long") for note in ("away", "real")),
+        ({"rooms": [f"{number:060}" for number in range(20)]}, "too many rooms"),
+        ({"away": "x" * 201}, "too long"),
     ],
 )
-def test_invalid_session_is_rejected(overrides: Any, reason: str) -> None:
-    ann = PresenceNode()
-    ann.feed(login("ann"))
+def test_invalid_session_is_rejected(ann: Node, fields: Any, reason: str) -> None:
     with pytest.raises(UsageError, match=reason):
-        ann.presence.validate_session(
-            Profile(**{"account": "eve", "nick": "eve"} | overrides)
-        )
+        ann.roster.validate_session(ann.owner, SessionState(**fields))
 
 
-def test_malformed_register_entry_adds_no_users_to_the_roster() -> None:
+def test_remote_or_removed_person_cannot_open_a_session(ann: Node, bob: Node) -> None:
+    removed = ann.add("eve")
+    ann.state.people.remove(removed)
+    for person in (removed, bob.owner):
+        with pytest.raises(RefusedError, match="no account on this node"):
+            ann.roster.validate_session(person, SessionState())
+
+
+@pytest.mark.parametrize(
+    "body",
+    [
+        b"",
+        b"\xc1",
+        b"\x80",
+        b"\x81\xa1x" + b"\x91" * 1500,
+        encode({"account": "c\r\n", "state": {}}),
+        encode({"state": {"rooms": ["two words"]}}),
+    ],
+    ids=range(6),
+)
+def test_malformed_register_entry_adds_no_users_to_the_roster(
+    ann: Node, bob: Node, body: bytes
+) -> None:
     """A member can sign arbitrary bytes in its own registers."""
-    ann, carl = PresenceNode(), Author(CARL, REGISTERS[0])
-    ann.meet(PresenceNode(CARL, "c"))
-    nested = b"\x81\xa1x" + b"\x91" * 2000
-    invalid = Profile("c", "two words"), Profile("c\r\n", "c"), Profile("", "c")
-    for body in (b"", b"\xc1", b"\x80", nested, *map(encode, invalid)):
-        ann.receive_registers([carl.compose([Entry(1, 1, (), "user", body)])])
-        assert ann.users() == []
+    ann.meet(bob)
+    ann.receive([register_batch(Author(signing_key("bob"), REGISTERS[0]), body)])
+    assert ann.online() == []
 
 
-NICKS = st.sampled_from(["bob", "Bob", "ann", ""])
-PROFILES = st.builds(Profile, st.sampled_from("xy"), NICKS, claimed=st.integers(0, 2))
+PROFILES = st.builds(
+    Profile,
+    account=st.sampled_from(["", "1"]),
+    state=st.sampled_from([None, SessionState(), IN_LOBBY]),
+)
 
 
 @given(st.lists(st.tuples(st.integers(0, 3), PROFILES), max_size=12), st.randoms())
-def test_roster_is_the_same_for_any_arrival_order_and_has_unique_nicks(
+def test_roster_is_the_same_for_any_arrival_order(
     updates: list[tuple[int, Profile]], rng: Random
 ) -> None:
-    writers = [Author(key, epoch) for key in (BOB, CARL) for epoch in REGISTERS[:2]]
-    batches = [
-        writers[n].compose([Entry(1, 1, (), "user", encode(profile))])
-        for n, profile in updates
+    writers = [
+        Author(signing_key(name), epoch)
+        for name in ("bob", "carl")
+        for epoch in REGISTERS[:2]
     ]
-    first, other = PresenceNode(), PresenceNode()
-    first.receive_registers(batches)
-    for node in (first, other):
-        node.meet(PresenceNode(BOB, "b"))
-        node.meet(PresenceNode(CARL, "c"))
-    other.receive_registers(rng.sample(batches, len(batches)))
-    assert first.users() == other.users()
-    nicks = [user.nick.casefold() for user in first.users()]
-    plain = [nick for nick in nicks if "~" not in nick]
-    assert sorted(plain) == sorted({nick.partition("~")[0] for nick in nicks})
+    batches = [
+        register_batch(writers[index], encode(profile)) for index, profile in updates
+    ]
+    first = Node("ann")
+    second = Node("ann")
+
+    first.receive(batches)
+    for node in (first, second):
+        node.meet(Node("bob"))
+        node.meet(Node("carl"))
+    second.receive(rng.sample(batches, len(batches)))
+
+    assert first.roster.all() == second.roster.all()
