@@ -123,7 +123,7 @@ def test_presence_is_replicated_while_all_disks_are_full() -> None:
 
 
 def test_rename_on_a_full_disk_is_published_once_there_is_room() -> None:
-    """A later message reuses the ID of the failed entry, which must not hide the loss."""
+    """A later message reuses the failed entry's ID, which must not hide the loss."""
     cluster, local, remote = start_two_nodes()
     cluster.run(5)
     local.disk.is_full = True
