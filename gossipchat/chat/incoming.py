@@ -35,6 +35,7 @@ from gossipchat.chat.private_rooms import PrivateRooms, records_in
 from gossipchat.chat.state import ChatState, LogView
 from gossipchat.effects import HandlingFailed
 from gossipchat.errors import UsageError
+from gossipchat.identity.statements import NameStatement
 from gossipchat.log.batch import Batch
 from gossipchat.log.clock import MAX_FUTURE_MS, milliseconds
 from gossipchat.log.entry import Entry
@@ -47,10 +48,12 @@ The time is estimated, not measured, so that a simulation can be replayed."""
 
 ENTRY_MICROSECONDS = 8
 ENVELOPE_MICROSECONDS = 150
+STATEMENT_MICROSECONDS = 250
 MARKUP_MICROSECONDS = 150
 MARKUP_MICROSECONDS_PER_CHARACTER = 10
 PLAIN_CHARACTERS_PER_MICROSECOND = 50
-"""The estimated costs of decoding an entry, decrypting it and parsing its text."""
+"""The estimated costs of decoding an entry, decrypting it, applying a name statement
+and parsing text."""
 
 
 class _PartialBatch(Struct):
@@ -157,6 +160,10 @@ class BatchDecoder:
         if entry.kind == EntryKind.BROADCAST:
             if broadcast := _decode_broadcast(id, entry):
                 current.broadcasts.append(broadcast)
+        elif entry.kind == EntryKind.PERSON:
+            self._microseconds_left -= STATEMENT_MICROSECONDS
+            if statement := NameStatement.decode(entry.body):
+                self._state.people.apply(statement, id)
         elif message := self._decode_message(current.incoming.batch, id, entry):
             self._microseconds_left -= _markup_microseconds(message)
             current.messages.append(self._mark(message, current.incoming, ahead_ms))

@@ -456,7 +456,7 @@ class Chat:
         )
         self._next_write_number += 1
         self._pending_writes[write.number] = write
-        return [*self._names.read(_batches_of(write)), write]
+        return [*self._names.before_write(write), write]
 
     def _handle_persisted(self, done: events.Persisted) -> list[Effect]:
         write = self._pending_writes.pop(done.number, None)

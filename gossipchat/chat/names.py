@@ -1,5 +1,5 @@
 """
-Connect the table of people to the log: read name statements, and publish our own.
+Connect the table of people to the log, the store and the frontends.
 
 Every node keeps the statements that it has seen, regardless of retention. A newcomer,
 however, can learn a name only from an entry that is still in the log. A node therefore
@@ -11,7 +11,7 @@ the messages even if the node never returns.
 from collections.abc import Callable, Iterable, Iterator
 
 from gossipchat.chat.entries import EntryDraft, EntryKind
-from gossipchat.chat.events import Effect
+from gossipchat.chat.events import Effect, Persist
 from gossipchat.chat.state import ChatState
 from gossipchat.effects import Notify
 from gossipchat.identity.handles import suggest_handle
@@ -67,15 +67,15 @@ class Names:
                 effects += self._publish(list(map(self._draft, changes.statements)))
         return effects
 
-    def read(self, batches: Iterable[Batch]) -> list[Effect]:
+    def before_write(self, request: Persist) -> list[Effect]:
         """
-        Apply the statements in batches that are about to be written.
+        Return the effects that must precede a write of batches.
 
-        The returned effects must precede the write. The names then reach the disk no
-        later than the batches, which will never be fetched again.
+        Names have to reach the disk no later than the batches that they came in, which
+        will never be fetched again. ``incoming`` has applied any remote statements.
         """
-        for batch in batches:
-            for entry_id, statement in _statements_in(batch):
+        for stored in request.batches if request.is_local else ():
+            for entry_id, statement in _statements_in(stored.batch):
                 self._people.apply(statement, entry_id)
         write = self._people.take_write()
         return [] if write is None else [write]

@@ -43,7 +43,7 @@ class Claims:
 
     def __init__(self) -> None:
         self._by_person: dict[PersonId, Claim] = {}
-        self._by_skeleton: dict[str, list[Claim]] = {}
+        self._by_skeleton: dict[bytes, list[Claim]] = {}
         """Each list is sorted."""
         self._ids: list[PersonId] = []
         """Sorted, so that the IDs most similar to any ID are next to it."""

@@ -3,6 +3,7 @@
 import re
 import unicodedata
 from functools import cache, lru_cache
+from hashlib import sha256
 
 from gossipchat.errors import UsageError
 from gossipchat.types import escape_invisible, is_blank, is_invisible
@@ -11,8 +12,11 @@ MAX_HANDLE_CHARACTERS = 32
 MAX_NAME_BYTES = 200
 """Maximum size of a display name."""
 
-MAX_SKELETON_CHARACTERS = 96
-"""Length at which a skeleton is truncated. One ligature can expand to 18 letters."""
+MAX_DECOMPOSED_CHARACTERS = 3 * MAX_HANDLE_CHARACTERS
+"""Maximum length of a handle in NFKD. A Korean syllable expands to three letters, but
+one ligature expands to 18."""
+
+SKELETON_BYTES = 16
 
 SUFFIX_SEPARATOR = "~"
 """Separates a handle from the digits that tell its claimants apart."""
@@ -77,7 +81,7 @@ def casefold_handle(handle: str) -> str:
 
 
 @lru_cache(maxsize=64)
-def skeletons(handle: str) -> tuple[str, ...]:
+def skeletons(handle: str) -> tuple[bytes, ...]:
     """
     Return a handle's one or two skeletons. Handles that share one count as the same.
 
@@ -85,17 +89,20 @@ def skeletons(handle: str) -> tuple[str, ...]:
     (Unicode Technical Standard 39, section 4). The standard is case-sensitive, and
     handles are not. "Ian" equals "ian" and looks like "lan", although those two differ,
     so it has a skeleton for each: one casefolded first, and one casefolded afterward.
+
+    The skeletons are hashed, so that an index of them has items of a fixed size.
     """
-    casefolded = casefold_handle(handle)
-    variants = (
-        _to_prototypes(casefold_handle(_to_prototypes(text)))[:MAX_SKELETON_CHARACTERS]
-        for text in (casefolded, handle)
-    )
-    return tuple(dict.fromkeys(variants))
+    spellings = dict.fromkeys((casefold_handle(handle), handle))
+    return tuple(dict.fromkeys(map(_hash_skeleton, spellings)))
+
+
+def _hash_skeleton(text: str) -> bytes:
+    skeleton = _to_prototypes(casefold_handle(_to_prototypes(text)))
+    return sha256(skeleton.encode(errors="replace")).digest()[:SKELETON_BYTES]
 
 
 def _problem_with(handle: str) -> str | None:
-    if not 1 <= len(handle) <= MAX_HANDLE_CHARACTERS:
+    if not 1 <= len(handle) <= MAX_HANDLE_CHARACTERS or _expands_too_far(handle):
         return f"must be 1 to {MAX_HANDLE_CHARACTERS} characters long"
     if handle[0] in _RESERVED_PREFIXES or not all(map(_is_allowed, handle)):
         return (
@@ -105,6 +112,10 @@ def _problem_with(handle: str) -> str | None:
     if ID_PATTERN.fullmatch(handle):
         return "must not have the form of a person's ID"
     return None
+
+
+def _expands_too_far(handle: str) -> bool:
+    return len(unicodedata.normalize("NFKD", handle)) > MAX_DECOMPOSED_CHARACTERS
 
 
 def _is_allowed(character: str) -> bool:

@@ -6,6 +6,7 @@ effect immediately and return no effects. The caller collects the changes with
 ``take_changes``, and then persists, publishes and reports them.
 """
 
+from bisect import bisect_left, insort
 from collections.abc import Iterable, Iterator
 from hashlib import sha256
 from typing import NamedTuple
@@ -64,6 +65,9 @@ UNKNOWN_SUFFIX_DIGITS = 12
 MAX_WARNINGS = 5
 """Maximum number of warnings about clashes, and separately about changed keys."""
 
+MAX_EXAMINED_KEYS = 256
+"""Number of changed keys that are considered for a warning, which limits CPU time."""
+
 _KINDS_THAT_RENAME = (PersonKind.OWNER, PersonKind.ACCOUNT)
 _FINGERPRINT_DOMAIN = b"gossipchat fingerprint 1\0"
 
@@ -102,8 +106,8 @@ class People:
         self._online_guests: set[PersonId] = set()
         self._claims = Claims()
         self._capacity = Capacity()
-        self._known_as: dict[tuple[str, bool], dict[PersonId, AuthorKey]] = {}
-        """The people who have or had a handle, by skeleton and by being a bot."""
+        self._known_as: dict[tuple[bytes, bool], list[PersonId]] = {}
+        """The sorted IDs that have or had a handle, by skeleton and by being a bot."""
         self._counter = 0
         """The highest ``first_seen`` or ``accepted`` of any record."""
         self._chosen_handle: str | None = None
@@ -247,10 +251,11 @@ class People:
             for person in local
             if person.nick != person.handle and person.kind in _KINDS_THAT_RENAME
         ]
+        flagged = [person for person in self._people.values() if person.has_changed_key]
         changed = [
             person
-            for person in self._people.values()
-            if person.has_changed_key and self._is_contender(person.id)
+            for person in flagged[-MAX_EXAMINED_KEYS:]
+            if self._is_contender(person.id)
         ]
         return [
             *clashes[:MAX_WARNINGS],
@@ -572,11 +577,11 @@ class People:
         own_skeletons = {skeleton for handle in own for skeleton in skeletons(handle)}
         bot_flags = (False,) if statement.kind is PersonKind.BOT else (False, True)
         return any(
-            other_device != device
+            self._records[other].device != device
             for skeleton in skeletons(statement.handle)
             if skeleton not in own_skeletons
             for is_bot in bot_flags
-            for other_device in self._known_as.get((skeleton, is_bot), {}).values()
+            for other in self._known_as.get((skeleton, is_bot), ())
         )
 
     # --- The table and its indexes ----------------------------------------------------
@@ -585,13 +590,14 @@ class People:
         id = record.id
         previous = self._records.get(id)
         self._unsaved[id] = None
-        if record == previous:
-            return
         if previous is not None:
+            if replace(previous, entry=record.entry) == record:
+                self._records[id] = record
+                return
             self._unindex(previous)
         self._records[id] = record
         for key in _index_keys(record):
-            self._known_as.setdefault(key, {})[id] = record.device
+            insort(self._known_as.setdefault(key, []), id)
         self._refresh(self._claims.add(self._claim_of(record)))
 
         if record.device == self._local_key:
@@ -612,8 +618,9 @@ class People:
 
     def _unindex(self, record: PersonRecord) -> None:
         for key in _index_keys(record):
-            del self._known_as[key][record.id]
-            if not self._known_as[key]:
+            ids = self._known_as[key]
+            del ids[bisect_left(ids, record.id)]
+            if not ids:
                 del self._known_as[key]
 
     def _refresh(self, ids: Iterable[PersonId]) -> None:
@@ -726,7 +733,7 @@ def _with_handle(statement: NameStatement, handle: str) -> NameStatement:
     return replace(statement, handle=handle, is_renamed=statement.is_renamed or is_new)
 
 
-def _index_keys(record: PersonRecord) -> Iterator[tuple[str, bool]]:
+def _index_keys(record: PersonRecord) -> Iterator[tuple[bytes, bool]]:
     """Yield the keys of a record in ``People._known_as``. A guest has none."""
     statement = record.statement
     if statement.kind is PersonKind.GUEST:

@@ -25,6 +25,7 @@ from gossipchat import effects
 from gossipchat.chat import events as chat
 from gossipchat.effects import Count, HandlingFailed, Moment, Notify, StartTimer
 from gossipchat.errors import GossipChatError, RateLimitError, RefusedError
+from gossipchat.identity.statements import PersistPeople
 from gossipchat.membership import events as membership
 from gossipchat.membership.events import QueryReply
 from gossipchat.net.connections import wall_ms
@@ -300,6 +301,7 @@ class Driver:
             chat.LoadRoom: self._load_room,
             chat.LoadKeys: self._load_keys,
             chat.RememberRoom: self._remember,
+            PersistPeople: self._remember,
             chat.RereadsFinished: self._remember,
             effects.Rename: self._rename_feed,
             replication.Load: self._load,

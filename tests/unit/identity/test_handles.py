@@ -54,11 +54,10 @@ def test_distinct_handles_share_no_skeleton(first: str, second: str) -> None:
 
 
 def test_ascii_shortcut_agrees_with_the_full_table() -> None:
-    """A handle with any other character takes the slow path for its ASCII part too."""
-    snowman = "\N{SNOWMAN}"
+    """A Cyrillic letter makes the ASCII part of a handle take the slow path too."""
     for character in map(chr, range(33, 127)):
-        expected = tuple(skeleton + snowman for skeleton in skeletons(character))
-        assert skeletons(character + snowman) == expected
+        slow = skeletons(character + "\N{CYRILLIC SMALL LETTER A}")
+        assert slow == skeletons(character + "a")
 
 
 def test_every_character_in_the_standard_looks_like_its_prototype() -> None:
@@ -85,6 +84,7 @@ def test_generated_table_is_up_to_date() -> None:
         *("", "x" * 33, "two words", "a,b", "a@b", "#room", "&room", ":colon"),
         "zero\N{ZERO WIDTH SPACE}width",
         "\ud800",
+        "\ufdfa" * 6,
         "0123456789abcdef" * 2,
         "boss~1a2b",
         "boss\N{TILDE OPERATOR}1a2b",
