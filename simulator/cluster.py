@@ -74,6 +74,7 @@ from simulator.host import Host, Process, Reply, Traffic
 from simulator.links import SimulatedLinks
 from simulator.network import Network, NetworkConditions
 from simulator.scheduler import Scheduler
+from simulator.silent_start import SilentChat
 from simulator.sites import PORT, Site
 from simulator.streams import StreamError, send_request
 
@@ -249,8 +250,8 @@ class SimulatedCluster:
             name: The node's hostname.
             seeds: The hostnames of the nodes to join through. The node also tries the
                 members that are stored on its disk.
-            silent: Whether a new node should postpone its introduction entry until it
-                sends its first message.
+            silent: Whether a new node should postpone its introduction and its owner's
+                name until it sends its first message.
             tags: Tags to add to the node.
             site: The private network to put the host on. By default, a new host gets a
                 public address and an existing one stays where it is.
@@ -815,9 +816,7 @@ class SimulatedNode(Process):
         machine = self.cluster.components.chat(
             author, introduction, config, stored, rng.randbytes, log=log
         )
-        if silent:
-            machine._local_feed._needs_introduction = False
-        return machine
+        return cast(Chat, SilentChat(machine)) if silent else machine
 
     def _process_exited(self, powered_off: bool) -> None:
         self.peer = None

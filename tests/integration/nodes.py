@@ -6,10 +6,13 @@ from typing import Any, cast
 
 from twisted.internet.task import deferLater
 
+from gossipchat.chat.bodies import Say
+from gossipchat.chat.conversation import PublicRoom
 from gossipchat.membership.events import Status
 from gossipchat.node.chat_node import ChatNode
 from gossipchat.node.service import NodeService
 from gossipchat.tap import Options, build_service
+from gossipchat.types import RoomName
 from tests.integration.support import (
     POLL_INTERVAL,
     WAIT_TIMEOUT,
@@ -17,6 +20,8 @@ from tests.integration.support import (
     reactor,
     wait_until,
 )
+
+LOBBY = PublicRoom(RoomName("#lobby"))
 
 
 class FakeProcess:
@@ -103,14 +108,14 @@ async def wait_until_all_alive(*nodes: ChatNode) -> None:
 
 async def say(node: ChatNode, text: str) -> None:
     """Send a message to the lobby as the node's owner."""
-    await node.say("#lobby", text, kind="say", nick=None, token=None)
+    await node.view(node.people.owner).send(LOBBY, Say(text=text))
 
 
 async def wait_for_history(node: ChatNode, count: int) -> list[str]:
     """Wait until the lobby has the given number of messages, and return their texts."""
     deadline = reactor.seconds() + WAIT_TIMEOUT
     while True:
-        page = await node.history("#lobby", before=None, limit=100, all_kinds=False)
+        page = await node.view(node.people.owner).history(LOBBY, before=None, limit=100)
         texts = [message.text for message in page]
         if len(texts) >= count:
             return texts

@@ -108,7 +108,7 @@ def owns_its_name(node: SimulatedNode, among: Iterable[SimulatedNode] = ()) -> b
 
 def delivered_texts(node: SimulatedNode) -> list[str]:
     """Return the texts that a node has delivered to its users, in order."""
-    return [message.text for message in node.delivered if message.room is not None]
+    return [message.text for message in node.delivered]
 
 
 def stored_texts(node: SimulatedNode) -> list[str]:

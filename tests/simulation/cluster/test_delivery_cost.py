@@ -17,7 +17,7 @@ from typing import Any, NamedTuple
 import pytest
 
 from gossipchat.chat.config import ChatConfig
-from gossipchat.chat.events import Profile, SessionsChanged
+from gossipchat.chat.presence_types import SessionsChanged, SessionState
 from gossipchat.log.batch import sign_batch, verify_batch
 from gossipchat.log.entry import Entry
 from gossipchat.peer import Peer
@@ -154,13 +154,10 @@ def cost_of_80_updates(*, as_messages: bool) -> Cost:
             if as_messages:
                 cluster.say(name, f"{number:060}", request_id=object())
             else:
-                session = Profile(
-                    account=name,
-                    nick=name,
-                    rooms=(RoomName("#lobby"),),
-                    away=f"away {number}",
-                )
-                cluster.nodes[name].handle(SessionsChanged(name, [session], nick=name))
+                node = cluster.nodes[name]
+                away = f"away {number}"
+                session = SessionState(rooms=(RoomName("#lobby"),), away=away)
+                node.handle(SessionsChanged(person=node.owner, sessions=[session]))
             cluster.run(0.5)
 
     send_updates(rounds=3)  # Build the broadcast trees.

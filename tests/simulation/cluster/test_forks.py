@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from gossipchat.chat import events as chat
+from gossipchat.chat.bodies import Reaction, Say
 from gossipchat.replication.events import ForkSeen, FrameReceived
 from gossipchat.types import Reference
 from simulator.cluster import SimulatedCluster, SimulatedNode
@@ -116,7 +116,7 @@ def test_all_nodes_store_both_branches_of_a_fork_under_the_same_ids(
     for node in cluster.running_nodes:
         assert stored_texts(node) == sorted(expected)
         assert len(dict(node.history())) == len(expected), "message IDs must be unique"
-        forked = [m for m in node.disk.messages if m.fork and m.room is not None]
+        forked = [message for message in node.disk.messages if message.fork]
         assert {message.text.split()[0] for message in forked} == {"left", "right"}
         assert len({message.id.feed for message in forked}) == 2
     assert nodes_notified_of(cluster, ForkSeen) == set(cluster.nodes)
@@ -172,17 +172,12 @@ def test_messages_that_are_signed_in_different_batches_are_delivered_once(
 
 def react_to_latest_message(node: SimulatedNode) -> None:
     """Add a reaction that names the reacting node and the message's text."""
-    latest = [message for message in node.delivered if message.kind == "say"][-1]
+    latest = [message for message in node.delivered if isinstance(message.body, Say)][
+        -1
+    ]
     reaction = f"{node.name} to {latest.text}".replace(" ", "-")
-    request = chat.SayRequest(
-        request_id=reaction,
-        kind="react",
-        room="lobby",
-        nick=node.name,
-        text=reaction,
-        target=Reference(latest.id, latest.hlc),
-    )
-    node.handle(request)
+    body = Reaction(target=Reference(latest.id, latest.hlc), emoji=reaction)
+    node.send(latest.conversation, body, request_id=reaction)
 
 
 def reactions_by_text(node: SimulatedNode, directory: Path) -> dict[str, list[str]]:
@@ -190,9 +185,7 @@ def reactions_by_text(node: SimulatedNode, directory: Path) -> dict[str, list[st
     with open_store(directory / f"{node.name}.db") as store:
         for feed in node.disk.feeds():
             store.put(*node.disk.load(feed, first=1, last=1 << 62, max_bytes=1 << 30))
-        messages = store.reader.history(
-            None, after=None, before=None, limit=1000, from_oldest=False, kinds=["say"]
-        )
+        messages = store.reader.messages(None, since=None, limit=1000)
     return {
         message.text: [emoji for emoji, _ in message.reactions]
         for message in messages

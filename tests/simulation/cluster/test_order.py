@@ -6,7 +6,6 @@ from itertools import pairwise
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from gossipchat.chat import events as chat
-from gossipchat.chat.incoming import decode_message
 from gossipchat.log.entry import Entry
 from gossipchat.log.feed import Author
 from gossipchat.types import EntryId
@@ -89,8 +88,7 @@ def test_entry_of_an_unknown_kind_is_stored_and_forwarded_but_not_shown() -> Non
         hlc=1 << 16, wall_ms=1, after=(), kind="poll", body=b"\xc1 not msgpack"
     )
     batch = author.compose([entry])
-    message = decode_message(batch.feed, 1, batch.entries()[0], cipher=None)
-    stored = chat.StoredBatch(batch, messages=(message,))
+    stored = chat.StoredBatch(batch, messages=())
 
     def all_nodes_have_entry() -> bool:
         entry_id = EntryId(*batch.feed, 1)

@@ -15,6 +15,7 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from msgspec.structs import replace
 
 from gossipchat.chat import events as chat
+from gossipchat.chat.bodies import text_of
 from gossipchat.chat.incoming import messages_of
 from gossipchat.chat.machine import Chat
 from gossipchat.chat.state import LogView
@@ -127,7 +128,7 @@ class DeliversBeforePersisting(Chat):
                         for message in messages_of(stored, first_n=0, arrived_ms=0)
                     )
                     effects += [chat.Deliver(messages), effect]
-                case chat.Deliver() if not isinstance(event, chat.SayRequest):
+                case chat.Deliver() if not isinstance(event, chat.SendRequest):
                     pass
                 case _:
                     effects.append(effect)
@@ -139,7 +140,7 @@ class AcknowledgesBeforePersisting(Chat):
 
     def handle(self, event: chat.Event, moment: Moment) -> list[chat.Effect]:
         effects = super().handle(event, moment)
-        if not isinstance(event, chat.SayRequest):
+        if not isinstance(event, chat.SendRequest):
             return effects
         for effect in list(effects):
             if isinstance(effect, chat.Persist) and effect.is_local:
@@ -199,12 +200,14 @@ class DeduplicatesByText(Chat):
         self._text_by_request: dict[Hashable, str] = {}
 
     def handle(self, event: chat.Event, moment: Moment) -> list[chat.Effect]:
-        if isinstance(event, chat.SayRequest):
-            if event.text in self._id_by_text:
+        if isinstance(event, chat.SendRequest):
+            if text_of(event.body) in self._id_by_text:
                 return [
-                    RequestCompleted(event.request_id, self._id_by_text[event.text])
+                    RequestCompleted(
+                        event.request_id, self._id_by_text[text_of(event.body)]
+                    )
                 ]
-            self._text_by_request[event.request_id] = event.text
+            self._text_by_request[event.request_id] = text_of(event.body)
         effects = super().handle(event, moment)
         for effect in effects:
             if isinstance(effect, RequestCompleted):
@@ -217,7 +220,7 @@ class OrdersByWallClock(Chat):
     """Reset the hybrid logical clock before each message, leaving only wall time."""
 
     def handle(self, event: chat.Event, moment: Moment) -> list[chat.Effect]:
-        if isinstance(event, chat.SayRequest):
+        if isinstance(event, chat.SendRequest):
             self._state.clock.value = 0
         return super().handle(event, moment)
 

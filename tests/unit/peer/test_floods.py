@@ -12,7 +12,7 @@ import re
 import tracemalloc
 from collections import deque
 from collections.abc import Callable, Iterator
-from functools import cache
+from functools import cache, partial
 from pathlib import Path
 from random import Random
 from typing import Any
@@ -21,14 +21,31 @@ import pytest
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from msgspec import msgpack
 
+from gossipchat.chat import bodies
 from gossipchat.chat import events as chat
-from gossipchat.chat import messages
 from gossipchat.chat.config import ChatConfig
 from gossipchat.chat.encryption import NodeCipher, RoomKey
+from gossipchat.chat.entries import AuthorIntroduction, EntryKind, MessagePayload
+from gossipchat.chat.known_room import SeatNote
 from gossipchat.chat.machine import Chat
-from gossipchat.chat.private_rooms import SeatNote
-from gossipchat.chat.room_members import HeldSpan, RoomChange, change_id, encode_change
-from gossipchat.effects import HandlingFailed, Moment, Notify, Started
+from gossipchat.chat.presence_types import Profile, SessionState
+from gossipchat.chat.room_members import (
+    Act,
+    HeldSpan,
+    RoomChange,
+    change_id,
+    encode_change,
+)
+from gossipchat.effects import (
+    HandlingFailed,
+    Moment,
+    Notify,
+    Started,
+    StartTimer,
+    TimerFired,
+)
+from gossipchat.identity.person import AccountId, PersonId, PersonKind
+from gossipchat.identity.statements import NameStatement
 from gossipchat.log.entry import Entry
 from gossipchat.log.feed import REGISTERS, Author
 from gossipchat.membership.config import MembershipConfig
@@ -40,7 +57,15 @@ from gossipchat.peer import Peer
 from gossipchat.replication.config import ReplicationConfig
 from gossipchat.replication.events import FrameReceived, LinkOpened
 from gossipchat.replication.machine import Replication
-from gossipchat.types import Address, AuthorKey, EntryId, FeedId, NodeName, RoomName
+from gossipchat.types import (
+    Address,
+    AuthorKey,
+    EntryId,
+    FeedId,
+    NodeName,
+    Reference,
+    RoomName,
+)
 from gossipchat.wire import memberlist
 from gossipchat.wire.frames import Batches, FeedRanges, Have, decode_frame, encode_frame
 from gossipchat.wire.serf import encode_tags
@@ -76,7 +101,7 @@ class Target:
             replication,
             Chat(
                 author,
-                messages.AuthorIntroduction(ME),
+                AuthorIntroduction(ME),
                 ChatConfig(),
                 chat.StoredChat(),
                 os.urandom,
@@ -101,6 +126,8 @@ class Target:
                         waiting.append(chat.KeysLoaded())
                     case chat.Reread():
                         waiting.append(chat.RereadDone((), remaining=None))
+                    case StartTimer(key, 0):
+                        waiting.append(TimerFired(key))
                     case Notify(HandlingFailed(exc=exc)):
                         raise exc
 
@@ -114,9 +141,12 @@ def flooder_key(number: int) -> Ed25519PrivateKey:
 
 
 def signed(
-    writer: Author, *bodies: Body, after: tuple[EntryId, ...] = ()
+    writer: Author, *contents: Body, after: tuple[EntryId, ...] = ()
 ) -> FrameReceived:
-    entries = [Entry(WALL_MS << 16, WALL_MS, after, *body) for body in bodies]
+    entries = [
+        Entry(hlc=WALL_MS << 16, wall_ms=WALL_MS, after=after, kind=kind, body=body)
+        for kind, body in contents
+    ]
     return FrameReceived(LINK, Batches((writer.compose(entries).encoded,)))
 
 
@@ -129,30 +159,76 @@ def wide(number: object, length: int) -> str:
     return f"{number}🙂".ljust(length, "x")
 
 
-def room_entries(kind: str) -> Flood:
-    """Return a flood that uses a new room and a new nick for every entry."""
+def some_person() -> PersonId:
+    return PersonId(os.urandom(16).hex())
+
+
+def some_target() -> Reference:
+    return Reference(EntryId(AuthorKey(os.urandom(32)), 1, 1), hlc=1)
+
+
+def mode_changes(text: str) -> bodies.ModeChanges:
+    ban = bodies.ModeChange(mode="b", is_set=True, value=text[:200])
+    voice = bodies.ModeChange(mode="v", is_set=True, person=some_person())
+    return bodies.ModeChanges(changes=(ban, voice))
+
+
+ROOM_BODIES: dict[str, Callable[[str], bodies.SendableBody]] = {
+    "say": lambda text: bodies.Say(text=text, mentions={text[:32]: some_person()}),
+    "emote": lambda text: bodies.Emote(text=text),
+    "notice": lambda text: bodies.Notice(text=text),
+    "topic": lambda text: bodies.Topic(text=text),
+    "tagmsg": lambda text: bodies.TagsOnly(),
+    "edit": lambda text: bodies.Edit(target=some_target(), text=text),
+    "react": lambda text: bodies.Reaction(target=some_target(), emoji=text[:32]),
+    "redact": lambda text: bodies.Redaction(target=some_target()),
+    "hide": lambda text: bodies.Hide(target=some_target(), reason=text),
+    "mode": mode_changes,
+    "invite": lambda text: bodies.Invitation(person=some_person()),
+    "kick": lambda text: bodies.Kick(person=some_person(), reason=text),
+    "archive": lambda text: bodies.Archive(is_archived=True),
+}
+"""Builds a body of each kind from a unique text."""
+
+
+def room_entries(body_kind: str, entry_kind: str = EntryKind.MESSAGE) -> Flood:
+    """Return a flood that uses a new room for every entry."""
 
     def flood(target: Target, step: int) -> Iterator[object]:
-        bodies = []
+        entries = []
         for index in range(8):
             unique = f"{step}-{index}"
-            user = f"x={bytes(32).hex()}/{wide(unique, 300)}"
-            body = messages.MessageBody(
-                nick=wide(unique, 32),
-                room=wide(unique, 64),
-                text=f"+b:{wide(unique, 300)} +m" if kind == "mode" else user,
-                target=(bytes(32), step, 1 + index),
-            )
-            bodies.append((kind, msgpack.encode(body)))
-        yield signed(target.writers[step % FLOODERS], *bodies)
+            body = ROOM_BODIES[body_kind](wide(unique, 300))
+            payload = MessagePayload(body=body, room=wide(unique, 64))
+            entries.append((entry_kind, msgpack.encode(payload)))
+        yield signed(target.writers[step % FLOODERS], *entries)
 
     return flood
+
+
+def new_people(target: Target, step: int) -> Iterator[object]:
+    """Name new people, and send a message from each of them."""
+    for index in range(4):
+        account = AccountId(os.urandom(16).hex())
+        statement = NameStatement(
+            account=account,
+            number=1,
+            handle=f"p{step}-{index}字".ljust(32, "x"),
+            name=wide(step, 64),
+            kind=PersonKind.ACCOUNT,
+        )
+        payload = MessagePayload(account=account, body=bodies.TagsOnly(), room="#a")
+        yield signed(
+            target.writers[step % FLOODERS],
+            (EntryKind.PERSON, statement.encode()),
+            (EntryKind.MESSAGE, msgpack.encode(payload)),
+        )
 
 
 def new_feeds(target: Target, step: int) -> Iterator[object]:
     """Introduce new authors, each with a feed that has several gaps."""
     writer = Author(Ed25519PrivateKey.generate(), epoch=step)
-    introduction = {"name": wide(step, 512), "nick": wide(step, 32)}
+    introduction = {"name": wide(step, 512)}
     yield signed(writer, ("open", msgpack.encode(introduction)))
     for _ in range(4):
         signed(writer, ("x", b""))
@@ -167,10 +243,10 @@ def missing_dependencies(target: Target, step: int) -> Iterator[object]:
 def direct_messages(target: Target, step: int) -> Iterator[object]:
     writer = target.writers[step % FLOODERS]
     cipher = NodeCipher(writer, os.urandom)
-    for index in range(4):
-        body = messages.MessageBody(nick=wide((step, index), 32), text="hi")
-        encrypted = cipher.encrypt(target.key, msgpack.encode(body))
-        yield signed(writer, (messages.PRIVATE, encrypted))
+    for _ in range(4):
+        payload = MessagePayload(body=bodies.Say(text="hi"), to=some_person())
+        encrypted = cipher.encrypt(msgpack.encode(payload), [target.key])
+        yield signed(writer, (EntryKind.DIRECT_MESSAGE, encrypted))
 
 
 def private_rooms(*, invites_us: bool) -> Flood:
@@ -181,25 +257,26 @@ def private_rooms(*, invites_us: bool) -> Flood:
         key = writer.feed.author
         room = key + step.to_bytes(16)
         invitee = target.key if invites_us else key
-        note = msgpack.encode(SeatNote(nick="x", name=f"&{step}"))
+        note = msgpack.encode(SeatNote(name=f"&{step}"))
         _, envelope = NodeCipher(writer, os.urandom).make_envelope(
             room, [invitee], note
         )
-        found = encode_change(writer, RoomChange(room, key, "found", 1, key))
+        change = partial(RoomChange, room=room, author=key)
+        found = encode_change(writer, change(act=Act.FOUND, hlc=1, to=key))
         seat = change_id(found)
         spans = tuple(HeldSpan(epoch, 1000, 2000, b"tip") for epoch in range(300, 350))
         changes = (
-            RoomChange(room, key, "invite", 2, invitee, seat, note=envelope),
-            RoomChange(room, key, "remove", 3, bytes(32), seat, spans=spans),
+            change(act=Act.INVITE, hlc=2, to=invitee, by=seat, note=envelope),
+            change(act=Act.REMOVE, hlc=3, to=bytes(32), by=seat, spans=spans),
         )
         room_key = msgpack.encode(RoomKey(room, seat, envelope))
         yield signed(
             writer,
-            *((messages.ROOM_CHANGE, encode_change(writer, item)) for item in changes),
-            (messages.ROOM_CHANGE, found),
-            (messages.ROOM_KEY, room_key),
-            (messages.ROOM_WELCOME, room_key),
-            (messages.ROOM_MESSAGE, bytes(100)),
+            *((EntryKind.ROOM_CHANGE, encode_change(writer, item)) for item in changes),
+            (EntryKind.ROOM_CHANGE, found),
+            (EntryKind.ROOM_KEY, room_key),
+            (EntryKind.ROOM_WELCOME, room_key),
+            (EntryKind.ROOM_MESSAGE, bytes(100)),
         )
 
     return flood
@@ -212,15 +289,18 @@ def members_with_users(target: Target, step: int) -> Iterator[object]:
     meta = encode_tags({IDENTITY_TAG: identity_tag(key, name, b"")})
     yield packet(alive(name, meta=meta, address=SOURCE))
     profiles = (
-        chat.Profile(
-            account=str(index),
-            nick=f"u{step}-{index}",
-            rooms=tuple(RoomName(f"#{step}-{index}-{room}") for room in range(20)),
+        Profile(
+            account=AccountId(str(index)),
+            state=SessionState(
+                rooms=tuple(RoomName(f"#{step}-{index}-{room}") for room in range(20))
+            ),
         )
         for index in range(4)
     )
     writer = Author(key, epoch=1).for_register(REGISTERS[0], first=2)
-    yield signed(writer, *(("user", msgpack.encode(item)) for item in profiles))
+    yield signed(
+        writer, *((EntryKind.PRESENCE, msgpack.encode(item)) for item in profiles)
+    )
 
 
 def ordinary_members(target: Target, step: int) -> Iterator[object]:
@@ -243,8 +323,9 @@ def invented_inventory(target: Target, step: int) -> Iterator[object]:
 
 
 FLOODS: dict[str, Flood] = {
-    **{kind: room_entries(kind) for kind in messages.ROOM_KINDS},
-    "unknown-kind": room_entries("x-new"),
+    **{kind: room_entries(kind) for kind in ROOM_BODIES},
+    "unknown-kind": room_entries("say", entry_kind="x-new"),
+    "new-people": new_people,
     "new-feeds": new_feeds,
     "missing-dependencies": missing_dependencies,
     "direct-messages": direct_messages,
@@ -255,6 +336,10 @@ FLOODS: dict[str, Flood] = {
     "ordinary-members": ordinary_members,
     "invented-inventory": invented_inventory,
 }
+
+
+def test_every_kind_of_message_has_a_flood() -> None:
+    assert set(ROOM_BODIES) == set(bodies.MessageKind) - {bodies.MessageKind.VOID}
 
 
 @pytest.mark.parametrize("kind", FLOODS)

@@ -49,7 +49,7 @@ class FakeStateMachine:
         self.name = NodeName("local")
         self.local_key = LOCAL_KEY
         self.member_list: list[Member] = []
-        self.directory = SimpleNamespace(has_chat=lambda key: key == BENS_KEY)
+        self.people = SimpleNamespace(knows_device=lambda key: key == BENS_KEY)
 
     def handle(self, event: object, now: object) -> Sequence[object]:
         self.received.append(event)
