@@ -9,16 +9,21 @@ import pytest
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
-from gossipchat.chat.events import Kicked
+from gossipchat.chat.bodies import Say
+from gossipchat.chat.conversation import PublicRoom
+from gossipchat.chat.events import SendRequest
+from gossipchat.chat.presence_types import Kicked
 from gossipchat.effects import BackfillRequest, Gap, MemberForgotten
+from gossipchat.identity.person import PersonId
 from gossipchat.membership.events import Member, MemberChanged, Status
-from gossipchat.node.chat_node import (
+from gossipchat.node.chat_node import ChatNode
+from gossipchat.node.conversations import MIN_REFRESH_INTERVAL
+from gossipchat.node.member import FEEDS_PER_TURN, Change
+from gossipchat.node.messages import (
     BACKFILL_STALL_TIMEOUT,
     BACKFILL_TIMEOUT,
     POLL_INTERVAL,
-    ChatNode,
 )
-from gossipchat.node.member import FEEDS_PER_TURN, Change
 from gossipchat.node.settings import NodeSettings
 from gossipchat.node.status import (
     STATUS_POLL_INTERVAL,
@@ -27,8 +32,10 @@ from gossipchat.node.status import (
 )
 from gossipchat.types import Address, AuthorKey, FeedId, NodeName, RoomName
 from tests.unit.node.builders import Reactor, logging_failures, outcome
+from tests.unit.store.builders import make_author, make_entry, stored_batch
 
-LOBBY = RoomName("#lobby")
+LOBBY = PublicRoom(RoomName("#lobby"))
+BOB = PersonId("b" * 32)
 FEED = FeedId(AuthorKey(b"a" * 32), 7)
 OTHER_FEED = FeedId(AuthorKey(b"b" * 32), 7)
 
@@ -46,14 +53,14 @@ class MockedNode(ChatNode):
     peer: Any
     driver: Any
 
-    def __init__(self, data_dir: Path = Path("/nowhere"), nick: str = "amy") -> None:
+    def __init__(self, data_dir: Path) -> None:
         self.clock = Reactor()
         self.read_count = 0
         self.gaps: list[Gap] = []
         self.fed: list[Any] = []
         self.emitted: list[Any] = []
         super().__init__(
-            NodeSettings(data_dir, nick=nick),
+            NodeSettings(data_dir, nick="amy"),
             self.clock,
             on_event=self.emitted.append,
             on_crash=pytest.fail,
@@ -68,12 +75,12 @@ class MockedNode(ChatNode):
         self.peer.replication = MagicMock(gaps=lambda: self.gaps, limit_reached=False)
         self.peer.membership.state.members.live_count = 1
         self.peer.routing = MagicMock(is_relayed=False, relay_names=tuple)
-        self.peer.chat.presence.validate_session = lambda session: session
+        self.peer.chat.presence.validate_session = lambda _, session: session
         self.driver = MagicMock(feed=self.fed.append, counts=Counter())
         self.store = MagicMock(
             failure="", counts={}, excess_bytes=0, read=self._run_query
         )
-        self._open_chat(MagicMock())
+        self._open_chat(MagicMock(last_n=0))
         self.fed.clear()
 
     def emit(self, event: object) -> None:
@@ -83,7 +90,7 @@ class MockedNode(ChatNode):
     def request_page(self, *gaps: Gap) -> list[Any]:
         """Request a page of history that has the given gaps."""
         self.gaps = list(gaps)
-        return outcome(self.history("#lobby", before=None, limit=50, all_kinds=False))
+        return outcome(self.view(BOB).history(LOBBY))
 
     def poll_with_gaps(self, *gaps: Gap) -> None:
         """Replace the gaps, and let the node check on them once."""
@@ -92,43 +99,48 @@ class MockedNode(ChatNode):
 
     def _run_query(self, query: Any, on_result: Any) -> None:
         self.read_count += 1
-        reader = MagicMock(history=lambda *_: [], gaps_in=lambda *_: self.gaps)
+        reader = MagicMock(history=lambda *_, **__: [], gaps_in=lambda *_: self.gaps)
         reader.find_by_token = lambda _, token: {"stored": "stored id"}.get(token)
         on_result(query(reader))
 
 
-def test_concurrent_sends_with_the_same_token_share_one_write() -> None:
+@pytest.fixture
+def node(tmp_path: Path) -> MockedNode:
+    return MockedNode(tmp_path)
+
+
+def test_concurrent_sends_with_the_same_token_share_one_write(node: MockedNode) -> None:
     """If the write fails, the token can be used again to retry the send."""
-    node = MockedNode()
     writes = [Deferred[Any](), Deferred[Any]()]
     node.driver.request.side_effect = writes
 
     for write, result in zip(writes, (Failure(OSError()), "new id"), strict=True):
         results: list[object] = []
         for token in ("stored", "new", "new"):
-            sent = node.say("#lobby", "hello", kind="say", nick=None, token=token)
-            sent.addBoth(results.append)
+            request = SendRequest(object(), BOB, LOBBY, Say(text="hello"), token)
+            node.message_service.send_once(request).addBoth(results.append)
         write.callback(result)
         assert results == ["stored id", result, result]
 
 
-def test_session_that_ends_during_a_kick_does_not_undo_the_kick() -> None:
+def test_session_that_ends_during_a_kick_does_not_undo_the_kick(
+    node: MockedNode,
+) -> None:
     """
     Frontends see the kick message before the node gets the ``Kicked`` event. If one
     ends a session in between, it publishes a state that still includes the room.
     """
-    node = MockedNode()
-    node.login("bob", account=None).join(LOBBY)
-    node.login("bob", account=None).end()
+    node.people.go_online(BOB).join(LOBBY)
+    node.people.go_online(BOB).end()
 
-    node.emit(Kicked("bob", LOBBY))
+    node.emit(Kicked(BOB, LOBBY.name))
 
     assert [session.rooms for session in node.fed[-1].sessions] == [()]
 
 
-def test_history_page_without_gaps_takes_one_query_and_no_backfill() -> None:
-    node = MockedNode()
-
+def test_history_page_without_gaps_takes_one_query_and_no_backfill(
+    node: MockedNode,
+) -> None:
     assert node.request_page() == [[]]
     assert node.read_count == 1
     assert node.fed == []
@@ -142,9 +154,9 @@ def test_history_page_without_gaps_takes_one_query_and_no_backfill() -> None:
     ],
 )
 def test_history_waits_for_its_initial_gaps_but_not_for_newer_ones(
+    node: MockedNode,
     newer_gaps: tuple[Gap, ...],
 ) -> None:
-    node = MockedNode()
     initial_gap = Gap(FEED, 1, 200)
     smaller_gap = Gap(FEED, 1, 100)
 
@@ -168,9 +180,8 @@ def test_history_waits_for_its_initial_gaps_but_not_for_newer_ones(
     ],
 )
 def test_history_returns_an_incomplete_page_when_backfill_times_out(
-    entries_per_poll: int, timeout: float
+    node: MockedNode, entries_per_poll: int, timeout: float
 ) -> None:
-    node = MockedNode()
     page = node.request_page(Gap(FEED, 1, 200))
 
     for poll in range(round(timeout / POLL_INTERVAL) + 1):
@@ -180,9 +191,10 @@ def test_history_returns_an_incomplete_page_when_backfill_times_out(
     assert not node.clock.getDelayedCalls()
 
 
-def test_status_counts_missing_entries_over_several_reactor_turns() -> None:
+def test_status_counts_missing_entries_over_several_reactor_turns(
+    node: MockedNode,
+) -> None:
     """Examining 3,000 feeds in a single turn blocks the reactor for 20 ms."""
-    node = MockedNode()
     feeds = [FEED] * (2 * FEEDS_PER_TURN + 1)
     replication = node.peer.replication
     replication.offered_feeds.return_value = feeds
@@ -196,8 +208,7 @@ def test_status_counts_missing_entries_over_several_reactor_turns() -> None:
     assert results[0].behind == {FEED.author: len(feeds)}
 
 
-def test_status_lists_dead_members_and_blocked_authors() -> None:
-    node = MockedNode()
+def test_status_lists_dead_members_and_blocked_authors(node: MockedNode) -> None:
     node.peer.membership.statuses = lambda: {"zoe": Status.DEAD, "amy": Status.DEAD}
     node.peer.replication.blocked_authors = [node.key]
 
@@ -208,8 +219,9 @@ def test_status_lists_dead_members_and_blocked_authors() -> None:
     assert "too many copies of this node" in status.warnings[0].text
 
 
-def test_status_reports_what_retention_deleted_and_cannot_delete() -> None:
-    node = MockedNode()
+def test_status_reports_what_retention_deleted_and_cannot_delete(
+    node: MockedNode,
+) -> None:
     store: Any = node.store
     store.counts = {"deleted.age": 3, "deleted.size": 7}
     store.excess_bytes = 5 << 20
@@ -222,8 +234,9 @@ def test_status_reports_what_retention_deleted_and_cannot_delete() -> None:
     assert "exceed max_bytes by 5 MiB" in excess
 
 
-def test_status_watcher_gets_the_current_status_and_then_only_changes() -> None:
-    node = MockedNode()
+def test_status_watcher_gets_the_current_status_and_then_only_changes(
+    node: MockedNode,
+) -> None:
     first: list[NodeStatus] = []
     second: list[NodeStatus] = []
 
@@ -258,9 +271,8 @@ def test_status_watcher_gets_the_current_status_and_then_only_changes() -> None:
     ],
 )
 def test_each_member_change_is_reported_once_and_suspicions_are_not_reported(
-    updates: str, expected_changes: str
+    node: MockedNode, updates: str, expected_changes: str
 ) -> None:
-    node = MockedNode()
     name = NodeName("bob")
 
     for update in updates.split():
@@ -281,32 +293,24 @@ def test_each_member_change_is_reported_once_and_suspicions_are_not_reported(
     assert changes == expected_changes.split()
 
 
-def test_nick_change_survives_restarts_until_the_configured_nick_changes(
-    tmp_path: Path,
+def test_burst_of_messages_causes_one_recount_and_none_without_watchers(
+    node: MockedNode,
 ) -> None:
-    MockedNode(tmp_path, nick="anna").rename("ann")
+    (message,) = stored_batch(make_author().compose([make_entry()])).messages
+    view = node.view(BOB)
+    node.emit(message)
+    node.clock.advance(MIN_REFRESH_INTERVAL)
+    assert node.read_count == 0
 
-    assert MockedNode(tmp_path, nick="anna").nick == "ann"
-    assert MockedNode(tmp_path, nick="bert").nick == "bert"
+    view.watch_conversations(lambda state: None)
+    for _ in range(1000):
+        node.emit(message)
+    node.clock.pump([MIN_REFRESH_INTERVAL] * 3)
 
-
-@pytest.mark.parametrize(
-    ("content", "expected_nick"),
-    [
-        ('{"in_place_of": "anna"}', "anna"),
-        ('{"in_place_of": "anna", "nick": "an", "future_field": 1}', "an"),
-    ],
-)
-def test_nick_file_may_have_missing_or_unknown_fields(
-    tmp_path: Path, content: str, expected_nick: str
-) -> None:
-    (tmp_path / "nick.json").write_text(content)
-
-    assert MockedNode(tmp_path, nick="anna").nick == expected_nick
+    assert node.read_count == 1
 
 
-def test_close_continues_after_failing_to_release_a_resource() -> None:
-    node = MockedNode()
+def test_close_continues_after_failing_to_release_a_resource(node: MockedNode) -> None:
     closed: list[str] = []
     node._closers += [lambda: closed.append("port"), Path("/nowhere").rmdir]
 

@@ -1,0 +1,474 @@
+"""Tests for what each person on a real node can read, do, and sees as unread."""
+
+from collections.abc import Awaitable, Callable
+from inspect import getmembers, isawaitable, isfunction
+from pathlib import Path
+from typing import Any
+
+from gossipchat.chat.bodies import Archive, Invitation, Kick, Redaction, Say, Topic
+from gossipchat.chat.conversation import Conversation, PrivateRoom, PublicRoom
+from gossipchat.chat.message import ChatMessage
+from gossipchat.errors import RefusedError, UsageError
+from gossipchat.identity.person import PersonKind
+from gossipchat.node.chat_node import ChatNode
+from gossipchat.node.conversations import ConversationState
+from gossipchat.node.person_view import PersonView
+from gossipchat.types import EntryId, Reference, RoomName
+from tests.integration.nodes import NodeTestCase
+from tests.integration.support import wait_until
+
+LOBBY = PublicRoom(RoomName("#lobby"))
+LOGS = PublicRoom(RoomName("#logs"))
+
+
+def owner_of(node: ChatNode) -> PersonView:
+    return node.view(node.people.owner)
+
+
+def add_person(
+    node: ChatNode, handle: str, kind: PersonKind = PersonKind.ACCOUNT
+) -> PersonView:
+    return node.view(node.people.create(kind, handle).id)
+
+
+async def say(view: PersonView, conversation: Conversation, text: str) -> EntryId:
+    return await view.send(conversation, Say(text=text))
+
+
+async def state_of(view: PersonView, conversation: Conversation) -> ConversationState:
+    states = await view.conversations()
+    return next(state for state in states if state.conversation == conversation)
+
+
+class Sidebar:
+    """A client's list of conversations, which changes only when the node says so."""
+
+    def __init__(self, view: PersonView) -> None:
+        self.states: dict[Conversation, ConversationState] = {}
+        view.watch_conversations(self._update)
+
+    async def shows(self, conversation: Conversation, **expected: object) -> None:
+        """Wait until a conversation's state has the given values."""
+
+        def actual() -> dict[str, object]:
+            state = self.states.get(conversation)
+            return {name: getattr(state, name, None) for name in expected}
+
+        try:
+            await wait_until(lambda: actual() == expected)
+        except AssertionError:
+            raise AssertionError(f"expected {expected}, got {actual()}") from None
+
+    def _update(self, state: ConversationState) -> None:
+        self.states[state.conversation] = state
+
+
+class ViewTestCase(NodeTestCase):
+    async def start_node(
+        self, name: str = "anna", *args: str, data_dir: Path | None = None
+    ) -> ChatNode:
+        return (await self.start_service(name, *args, data_dir=data_dir)).node
+
+    async def start_pair(self) -> tuple[ChatNode, ChatNode]:
+        """Start the nodes of Anna and Bert, and wait until each knows the other."""
+        anna = await self.start_node("anna")
+        bert = await self.start_node("bert", f"--seed={anna.address}")
+        await wait_until(lambda: anna.people.find("bert") and bert.people.find("anna"))
+        return anna, bert
+
+
+class CountTests(ViewTestCase):
+    async def test_mention_is_cleared_by_a_deletion_an_edit_or_a_moderator(
+        self,
+    ) -> None:
+        annas_node, berts_node = await self.start_pair()
+        anna = owner_of(annas_node)
+        bert = owner_of(berts_node)
+        await anna.send(LOBBY, anna.parse_modes(LOBBY, "+o anna"))
+        sidebar = Sidebar(anna)
+
+        sent = await say(bert, LOBBY, "anna: sorry, wrong window")
+        await sidebar.shows(LOBBY, unread=1, mentions=1, is_joined=True)
+        await bert.delete(sent)
+        await sidebar.shows(LOBBY, unread=0, mentions=0, is_joined=False)
+
+        sent = await say(bert, LOBBY, "@anna look")
+        await sidebar.shows(LOBBY, unread=1, mentions=1)
+        await bert.edit(sent, "look")
+        await sidebar.shows(LOBBY, unread=1, mentions=0)
+        await bert.edit(sent, "look, @anna")
+        await sidebar.shows(LOBBY, unread=1, mentions=1)
+        await anna.delete(sent)
+        await sidebar.shows(LOBBY, unread=0, mentions=0)
+
+        sent = await say(bert, bert.conversation("@anna"), "psst")
+        await sidebar.shows(anna.direct(bert.id), name="@bert", mentions=1)
+        await bert.delete(sent)
+        await sidebar.shows(anna.direct(bert.id), unread=0, mentions=0)
+
+    async def test_mute_follows_the_person_and_not_the_nick(self) -> None:
+        annas_node, berts_node = await self.start_pair()
+        anna = owner_of(annas_node)
+        bert = owner_of(berts_node)
+        direct = anna.direct(bert.id)
+        sidebar = Sidebar(anna)
+        received: list[ChatMessage] = []
+        anna.watch_messages(received.append)
+        await anna.mute(bert.id)
+
+        berts_node.people.rename(bert.id, "bert_lunch")
+        await say(bert, LOBBY, "anna: it is me again")
+        await say(bert, direct, "hello?")
+        await say(add_person(berts_node, "bert"), LOBBY, "anna: I am another Bert")
+
+        await wait_until(lambda: len(received) == 3)
+        self.assertEqual(list(map(anna.is_muted, received)), [True, True, False])
+        self.assertEqual(list(map(anna.is_mention, received)), [False, False, True])
+        await sidebar.shows(LOBBY, unread=1, mentions=1)
+        await sidebar.shows(direct, name="@bert_lunch", is_muted=True, unread=0)
+
+        await anna.unmute(bert.id)
+        await sidebar.shows(LOBBY, unread=2, mentions=2)
+        await sidebar.shows(direct, is_joined=True, unread=1)
+
+    async def test_read_marker_is_per_person_and_only_moves_forward(self) -> None:
+        node = await self.start_node()
+        anna = owner_of(node)
+        bert = add_person(node, "bert")
+        cara = add_person(node, "cara")
+        sidebar = Sidebar(anna)
+        for text in ("anna: one", "two", "three"):
+            await say(bert, LOBBY, text)
+        first, _, last = await anna.history(LOBBY)
+
+        self.assertEqual(await anna.mark_read(LOBBY, first.n), first.n)
+        await sidebar.shows(LOBBY, unread=2, mentions=0, read_until_ms=first.wall_ms)
+        self.assertEqual(await anna.mark_read(LOBBY, 2**70), last.n)
+        self.assertEqual(await anna.mark_read(LOBBY, first.n), last.n)
+        await say(bert, LOBBY, "four")
+        await sidebar.shows(LOBBY, unread=1)
+
+        self.assertEqual((await state_of(cara, LOBBY)).unread, 4)
+        await cara.mark_read_until(LOBBY, last.wall_ms + 60_000)
+        self.assertEqual((await state_of(cara, LOBBY)).unread, 0)
+        self.assertEqual(cara.read_until_ms(LOBBY), last.wall_ms + 60_000)
+
+    async def test_closed_conversation_returns_only_for_a_new_mention(self) -> None:
+        node = await self.start_node()
+        anna = owner_of(node)
+        bert = add_person(node, "bert")
+        direct = anna.direct(bert.id)
+        sidebar = Sidebar(anna)
+        await anna.open(LOBBY)
+        await sidebar.shows(LOBBY, is_joined=True, newest=0)
+
+        for conversation in (LOBBY, direct):
+            await say(bert, conversation, "anna: before")
+            await anna.close(conversation)
+            await sidebar.shows(conversation, is_joined=False, unread=1)
+        await say(bert, LOBBY, "no mention")
+        await sidebar.shows(LOBBY, is_joined=False, unread=2)
+
+        for conversation in (LOBBY, direct):
+            await say(bert, conversation, "anna: after")
+            await sidebar.shows(conversation, is_joined=True)
+
+    async def test_muted_or_archived_room_has_no_counts(self) -> None:
+        node = await self.start_node()
+        anna = owner_of(node)
+        bert = add_person(node, "bert")
+        sidebar = Sidebar(anna)
+        await anna.open(LOGS)
+        await bert.send(LOGS, Topic(text="noise"))
+        await say(bert, LOGS, "@here")
+
+        await anna.mute(LOGS)
+        await sidebar.shows(LOGS, is_muted=True, unread=0, mentions=0, topic="noise")
+        await anna.unmute(LOGS)
+        await bert.send(LOGS, Archive(is_archived=True))
+        await sidebar.shows(LOGS, is_archived=True, is_joined=False, mentions=0)
+        await bert.send(LOGS, Archive(is_archived=False))
+        await sidebar.shows(LOGS, is_archived=False, is_joined=True, mentions=1)
+
+    async def test_counts_follow_retention(self) -> None:
+        config = self.make_directory() / "config.toml"
+        config.write_text("[store]\nmax_age = 2\ntrim_interval = 0.1\n")
+        node = await self.start_node("anna", f"--config={config}")
+        updates: list[ConversationState] = []
+        owner_of(node).watch_conversations(updates.append)
+
+        await say(add_person(node, "bert"), LOBBY, "anna: soon gone")
+
+        await wait_until(lambda: updates and updates[-1].is_gone)
+        self.assertEqual([state.mentions for state in updates], [1, 0])
+
+
+class IdentityTests(ViewTestCase):
+    async def test_person_keeps_everything_after_a_rename_and_a_restart(self) -> None:
+        data_dir = self.make_directory()
+        service = await self.start_service("anna", data_dir=data_dir)
+        anna = owner_of(service.node)
+        bert = add_person(service.node, "bert")
+        bot = add_person(service.node, "cron", PersonKind.BOT)
+        direct = anna.direct(bert.id)
+        room = await anna.create_private_room("plans")
+        own = await say(anna, LOBBY, "written before")
+        await say(bert, LOBBY, "read")
+        await anna.mark_read(LOBBY)
+        await anna.open(LOGS)
+        await anna.mute(bot.id)
+        await say(bot, LOBBY, "anna: muted")
+        await say(bert, LOBBY, "anna: unread")
+        await say(bert, direct, "psst")
+        before = await anna.conversations()
+        counts = {state.conversation: state.mentions for state in before}
+        self.assertEqual(counts, {LOBBY: 1, LOGS: 0, room: 0, direct: 1})
+
+        service.node.people.rename(anna.id, "ann")
+        self.assertEqual(await anna.conversations(), before)
+        await service.stopService()
+        node = await self.start_node(data_dir=data_dir)
+
+        ann = node.view(anna.id)
+        self.assertEqual(ann.person.nick, "ann")
+        self.assertEqual(await ann.conversations(), before)
+        self.assertEqual(ann.muted(), [bot.id])
+        await ann.edit(own, "edited after")
+        found = await ann.search("from:ann in:lobby aft", None, 9)
+        self.assertEqual([(each.id, each.edited) for each in found], [(own, True)])
+
+        successor = add_person(node, "anna")
+        with self.raises(RefusedError, "was sent by ann;"):
+            await successor.edit(own, "mine now")
+        with self.raises(RefusedError, "was sent by ann;"):
+            await successor.delete(own)
+        self.assertEqual((await state_of(successor, LOBBY)).mentions, 0)
+
+    async def test_idempotency_token_belongs_to_one_person(self) -> None:
+        node = await self.start_node()
+        anna = owner_of(node)
+        bert = add_person(node, "bert")
+
+        first = await anna.send(LOBBY, Say(text="hers"), token="t")
+        retry = await anna.send(LOBBY, Say(text="hers"), token="t")
+        await bert.send(LOBBY, Say(text="his"), token="t")
+
+        self.assertEqual(retry, first)
+        texts = [message.text for message in await anna.history(LOBBY)]
+        self.assertEqual(texts, ["hers", "his"])
+
+    async def test_withdrawing_a_repeated_reaction_leaves_other_peoples(self) -> None:
+        node = await self.start_node()
+        anna = owner_of(node)
+        bert = add_person(node, "bert")
+        sent = await say(anna, LOBBY, "lunch?")
+        for view in (anna, anna, bert):
+            await view.react(sent, "👍")
+
+        withdrawal = await anna.unreact(sent, "👍", token="t")
+
+        (message,) = await anna.history(LOBBY)
+        self.assertEqual(message.reactions, (("👍", (bert.id,)),))
+        self.assertEqual(await anna.unreact(sent, "👍", token="t"), withdrawal)
+        with self.raises(RefusedError, "have not reacted"):
+            await anna.unreact(sent, "👍")
+
+    async def test_send_cannot_bypass_the_check_of_who_may_delete(self) -> None:
+        """Deletions are authorized per node, so only the view tells accounts apart."""
+        node = await self.start_node()
+        await say(owner_of(node), LOBBY, "mine")
+        (message,) = await owner_of(node).history(LOBBY)
+        forged = Redaction(target=Reference(message.id, message.hlc))
+
+        with self.raises(UsageError, "cannot be sent directly"):
+            await add_person(node, "bert").send(LOBBY, forged)
+
+
+Call = Callable[[], object]
+
+TAKE_NO_DATA_FROM_THE_NODE = {
+    "name_of",
+    "can_read",
+    "is_person_muted",
+    "is_muted",
+    "is_mention",
+}
+"""The members of ``PersonView`` that only describe their argument or the person."""
+
+
+def calls_about(
+    view: PersonView, conversation: Any, target: EntryId
+) -> dict[str, Call]:
+    """Return a call of each method that takes a conversation or a message."""
+    return {
+        "conversation": lambda: view.conversation(conversation.id),
+        "send": lambda: view.send(conversation, Say(text="hello")),
+        "edit": lambda: view.edit(target, "changed"),
+        "react": lambda: view.react(target, "+"),
+        "unreact": lambda: view.unreact(target, "+"),
+        "delete": lambda: view.delete(target),
+        "receipt": lambda: view.receipt(target),
+        "messages": lambda: view.messages(conversation, None, 9),
+        "history": lambda: view.history(conversation),
+        "span": lambda: view.span(conversation, None, None, 9, True, None),
+        "search": lambda: view.search(f"in:{conversation.id} secret", None, 9),
+        "topic": lambda: view.topic(conversation),
+        "rules": lambda: view.rules(conversation),
+        "is_operator": lambda: view.is_operator(conversation),
+        "parse_modes": lambda: view.parse_modes(conversation, "+m"),
+        "recreate_private_room": lambda: view.recreate_private_room(conversation, []),
+        "join_private_room": lambda: view.join_private_room(conversation),
+        "leave_private_room": lambda: view.leave_private_room(conversation),
+        "open": lambda: view.open(conversation),
+        "close": lambda: view.close(conversation),
+        "mark_read": lambda: view.mark_read(conversation),
+        "mark_read_until": lambda: view.mark_read_until(conversation, 1),
+        "read_until_ms": lambda: view.read_until_ms(conversation),
+        "mute": lambda: view.mute(conversation),
+        "unmute": lambda: view.unmute(conversation),
+    }
+
+
+def other_calls(view: PersonView, target: EntryId) -> dict[str, Call]:
+    """Return a call of each remaining method."""
+    return {
+        "direct": lambda: view.direct(view.id),
+        "message": lambda: view.message(target),
+        "rooms": view.rooms,
+        "invitations": view.invitations,
+        "create_private_room": lambda: view.create_private_room("new"),
+        "private_rooms": view.private_rooms,
+        "private_room": lambda: view.private_room(PrivateRoom(RoomName("&x"))),
+        "conversations": view.conversations,
+        "muted": view.muted,
+        "watch_messages": lambda: view.watch_messages(print),
+        "watch_receipts": lambda: view.watch_receipts(print),
+        "watch_private_rooms": lambda: view.watch_private_rooms(print),
+        "watch_conversations": lambda: view.watch_conversations(print),
+        "watch_muted_people": lambda: view.watch_muted_people(print),
+    }
+
+
+async def calls_that_succeed(calls: dict[str, Call]) -> list[str]:
+    succeeded = []
+    for name, call in calls.items():
+        try:
+            result = call()
+            if isawaitable(result):
+                await result
+        except RefusedError:
+            continue
+        succeeded.append(name)
+    return succeeded
+
+
+class Eavesdropper:
+    """Collect everything that a person is told about, or can list."""
+
+    def __init__(self, view: PersonView) -> None:
+        self.view = view
+        self._events: list[object] = []
+        view.watch_messages(self._events.append)
+        view.watch_conversations(self._events.append)
+        view.watch_private_rooms(self._events.append)
+
+    async def findings(self, *targets: EntryId) -> list[object]:
+        view = self.view
+        messages = [await view.message(target) for target in targets]
+        return [
+            *self._events,
+            *filter(None, messages),
+            *await view.messages(None, None, 99),
+            *await view.search("secret", None, 99),
+            *await view.conversations(),
+            *await view.rooms(),
+            *view.private_rooms(),
+        ]
+
+
+class AccessTests(ViewTestCase):
+    async def test_namesake_reads_nothing_that_was_meant_for_a_remote_person(
+        self,
+    ) -> None:
+        """
+        A guest and then an account on Anna's node take the nick that Bert gave up.
+
+        If messages were selected by nick, they could read both sides.
+        """
+        annas_node, berts_node = await self.start_pair()
+        anna = owner_of(annas_node)
+        bert = owner_of(berts_node)
+        direct = anna.direct(bert.id)
+        await say(bert, direct, "secret from bert")
+        berts_node.people.rename(bert.id, "bert_away")
+        await wait_until(lambda: annas_node.people.find("bert_away"))
+
+        for kind in (PersonKind.GUEST, PersonKind.ACCOUNT):
+            namesake = Eavesdropper(add_person(annas_node, "bert", kind))
+            sent = await say(anna, direct, "secret from anna")
+
+            self.assertEqual(await namesake.findings(sent), [])
+            with_anna = namesake.view.conversation("@anna")
+            self.assertEqual(await namesake.view.history(with_anna), [])
+            annas_node.people.remove(namesake.view.id)
+        self.assertEqual(len(await anna.history(direct)), 3)
+
+    async def test_not_even_the_owner_reads_the_conversations_of_accounts(self) -> None:
+        node = await self.start_node()
+        bert = add_person(node, "bert")
+        cara = add_person(node, "cara")
+        outsiders = [
+            Eavesdropper(owner_of(node)),
+            Eavesdropper(add_person(node, "eve")),
+        ]
+        room = await bert.create_private_room("secret")
+
+        for conversation in (room, bert.direct(cara.id), bert.direct(bert.id)):
+            sent = await say(bert, conversation, "secret for @anna and @eve")
+            for outsider in outsiders:
+                calls = calls_about(outsider.view, conversation, sent)
+                self.assertEqual(await calls_that_succeed(calls), [])
+                self.assertEqual(await outsider.findings(sent), [])
+        self.assertEqual(len(await bert.search("secret", None, 9)), 3)
+
+    async def test_kicked_member_loses_a_private_room(self) -> None:
+        node = await self.start_node()
+        anna = owner_of(node)
+        bert = add_person(node, "bert")
+        sidebar = Sidebar(bert)
+        room = await anna.create_private_room("plans")
+        await anna.send(room, Invitation(person=bert.id))
+        await bert.join_private_room(room)
+        await say(anna, room, "welcome")
+        await sidebar.shows(room, is_joined=True, unread=1)
+
+        await anna.send(room, Kick(person=bert.id))
+
+        await sidebar.shows(room, is_gone=True)
+        eavesdropper = Eavesdropper(bert)
+        sent = await say(anna, room, "secret")
+        self.assertEqual(await eavesdropper.findings(sent), [])
+
+    async def test_every_call_fails_once_the_person_is_removed(self) -> None:
+        node = await self.start_node()
+        bert = add_person(node, "bert")
+        sent = await say(bert, LOBBY, "hello")
+        await bert.mute(LOBBY)
+        events: list[object] = []
+        bert.watch_messages(events.append)
+        unfinished: Awaitable[object] = bert.history(LOBBY)
+
+        node.people.remove(bert.id)
+
+        with self.raises(RefusedError, "has been removed"):
+            await unfinished
+        calls = calls_about(bert, LOBBY, sent) | other_calls(bert, sent)
+        self.assertEqual(await calls_that_succeed(calls), [])
+        await say(owner_of(node), LOBBY, "after")
+        self.assertEqual(events, [])
+        self.assertRaises(RefusedError, node.view, bert.id)
+        self.assertEqual(list((node.settings.data / "conversations").iterdir()), [])
+
+        methods = {name for name, _ in getmembers(PersonView, isfunction)}
+        public = {name for name in methods if not name.startswith("_")}
+        self.assertEqual(public - TAKE_NO_DATA_FROM_THE_NODE, set(calls))
