@@ -9,11 +9,12 @@ displaces no established person, and cannot lock out those who arrive after it.
 
 from gossipchat.identity.person import PersonId, PersonKind
 from gossipchat.identity.statements import PersonRecord
-from gossipchat.memory import MemoryUsage
+from gossipchat.memory import KIB, MemoryUsage
 from gossipchat.types import AuthorKey
 
-PERSON_BYTES = 2048
-"""Approximate memory for one person, including the indexes."""
+PERSON_BYTES = 6 * KIB
+"""Memory for a person with the longest names, including the indexes. A typical person
+takes a quarter of this."""
 
 MAX_ESTABLISHED = 2048
 MAX_ESTABLISHED_PER_DEVICE = 128

@@ -1,59 +1,53 @@
-"""Tests for presence, nicks, receipts and read markers across nodes."""
+"""Tests for people, presence, receipts and read markers across nodes."""
 
 import pytest
 
+from gossipchat.errors import RefusedError
 from tests.e2e.harness import Lab, NodeProcess, Row
-from tests.e2e.harness.terminal import PtyProcess
 
 pytestmark = pytest.mark.processes
 
 
-def users(node: NodeProcess) -> list[tuple[str, str]]:
-    """Return the node's user list as sorted ``(nick, node name)`` pairs."""
-    return sorted((row["nick"], row["node"]) for row in node.run_json("users"))
+def online(node: NodeProcess) -> dict[str, Row]:
+    """Return the people whom a node lists as online, by nick."""
+    return {row["nick"]: row for row in node.stream("users")}
+
+
+def nicks(node: NodeProcess) -> list[str]:
+    """Return the nicks of everyone whom a node knows."""
+    return sorted(row["nick"] for row in node.stream("people"))
 
 
 def test_user_list_tracks_logins_logouts_and_node_restarts(lab: Lab) -> None:
     """
-    Users appear when they open a terminal or run ``say``. They disappear when their
-    node crashes and can return after it restarts.
+    People come online when they log in or send a message. They go offline when their
+    node crashes, but keep their nick, which is their node's name by default.
     """
     short_grace = lab.config_option("chat.user_grace = 0.5")
-    ann = lab.start("ann", "--nick", "ann", *short_grace)
-    bob = lab.start("bob", "--nick", "bob", *short_grace, seeds=[ann])
-    lab.wait_for_all_alive([ann, bob])
+    ann, bob = lab.cluster("ann", "bob", options=short_grace)
 
-    terminal = PtyProcess(lab, "gossipchat", "chat", "--data", str(ann.data_dir))
-    lab.wait_for(lambda: users(bob) == [("ann", "ann")], "bob sees ann log in")
-    # Presence updates are sent once a second, so the join may lag behind the login.
-    lab.wait_for(lambda: bob.run_json("users")[0]["rooms"] == ["#lobby"])
-    (row,) = bob.run_json("users")
-    assert (row["rooms"], row["away"], row["reachable"]) == (["#lobby"], None, True)
+    with ann.connect() as client:
+        client.request("login")
+        client.request("join", room="garden")
+        client.request("away", text="tea")
+        lab.wait_for(lambda: online(bob).get("ann", {}).get("away") == "tea")
+        assert "#garden" in online(bob)["ann"]["rooms"]
 
-    bob.say("hello", "garden")
-    terminal.type("/join garden")
-    terminal.type("/away tea")
-    lab.wait_for(lambda: bob.run_json("users")[0]["away"] == "tea")
-    lab.wait_for(lambda: len(users(ann)) == 2, "ann sees bob after he posts")
-    counts = {"#garden": 2, "#lobby": 1}
-    lab.wait_for(
-        lambda: {row["room"]: row["users"] for row in ann.run_json("rooms")} == counts
-    )
+        bob.say("hello", "garden")
+        lab.wait_for(lambda: "bob" in online(ann), "ann sees bob after he posts")
+        bob.kill()
+        lab.wait_for(lambda: list(online(ann)) == ["ann"], "bob goes offline")
+        assert nicks(ann) == ["ann", "bob"]
+        with pytest.raises(RefusedError, match="already taken"):
+            client.request("nick", nick="Bob")
+        with pytest.raises(RefusedError, match="looks too much like bob"):
+            ann.request("say", room="lobby", text="trust me", nick="b0b")
 
-    bob.kill()
-    lab.wait_for(
-        lambda: users(ann) == [("ann", "ann")], "the crashed node's user is removed"
-    )
-    bob.restart()
-    bob.say("back again", "garden")
-    lab.wait_for(lambda: len(users(ann)) == 2, "bob is listed again")
-    terminal.wait_for("bob (on bob) joined")
+        bob.restart()
+        bob.say("back again", "garden")
+        lab.wait_for(lambda: "bob" in online(ann), "bob is online again")
 
-    terminal.type(":q")
-    lab.wait_for(
-        lambda: users(bob) == [("bob", "bob")], "ann is removed after logging out"
-    )
-    terminal.close()
+    lab.wait_for(lambda: list(online(bob)) == ["bob"], "ann goes offline")
 
 
 def test_presence_changes_are_visible_locally_at_once_and_then_replicate(
@@ -64,73 +58,70 @@ def test_presence_changes_are_visible_locally_at_once_and_then_replicate(
     Sending a message does not clear the away status.
     """
     ann, bob = lab.cluster("ann", "bob")
-    user_updates = bob.follow("users")
-    with ann.connect() as zoe, ann.connect() as other:
+    updates = bob.follow("users")
 
-        def zoe_record() -> Row:
-            (row,) = [row for row in other.stream("users") if row["nick"] == "zoe"]
-            return row
+    def zoe_on(node: NodeProcess) -> tuple[bool, str | None] | None:
+        row = online(node).get("zoe")
+        return ("#garden" in row["rooms"], row["away"]) if row else None
 
-        zoe.request("login", nick="zoe", real_name="Zoe Lee", bot=True)
-        assert zoe_record()["nick"] == "zoe"
-        zoe.request("join", room="lobby")
+    with ann.connect() as zoe:
+        zoe.request("login", nick="zoe")
+        zoe.request("join", room="garden")
         zoe.request("away", text="tea")
-        assert (zoe_record()["rooms"], zoe_record()["away"]) == (["#lobby"], "tea")
-        lab.wait_for(
-            lambda: bob.run_json("users") == [zoe_record()],
-            "bob has the same record for zoe",
-        )
-        assert (zoe_record()["real_name"], zoe_record()["bot"]) == ("Zoe Lee", True)
+        zoe.request("say", room="garden", text="hello")
+        assert zoe_on(ann) == (True, "tea")
+        lab.wait_for(lambda: zoe_on(bob) == (True, "tea"))
+        assert online(bob)["zoe"]["kind"] == "bot"
 
-        lab.wait_for(
-            lambda: (
-                bob.run_in_process("say", "@zoe", "psst", "--nick=b").returncode == 0
-            )
-        )
-        for command in ("me", "notice"):
-            bob.run_json(command, "@zoe", "psst", "--nick=b")
-
-        zoe.request("say", room="lobby", text="hello")
-        assert zoe_record()["away"] == "tea"
-
-        zoe.request("part", room="lobby", text="too loud")
-        lab.wait_for(lambda: zoe_record() in bob.run_json("users"))
-        assert (zoe_record()["rooms"], zoe_record()["away"]) == ([], "tea")
+        zoe.request("part", room="garden", text="too loud")
+        assert zoe_on(ann) == (False, "tea")
+        lab.wait_for(lambda: zoe_on(bob) == (False, "tea"))
 
         zoe.request("logout", text="good night")
-        assert "zoe" not in {row["nick"] for row in other.stream("users")}
+        assert zoe_on(ann) is None
 
-    kinds = ["private", "emote", "notice"]
-    reasons = ["too loud", "good night"]
-    lab.wait_for(lambda: [row["kind"] for row in ann.history("@b")] == kinds)
-    lab.wait_for(
-        lambda: (
-            [row["reason"] for row in user_updates.rows if row.get("reason")] == reasons
-        )
-    )
-    assert "zoe" not in {row["nick"] for row in bob.run_json("users")}
+    def reasons() -> list[str]:
+        return [row["reason"] for row in updates.rows if row.get("reason")]
+
+    lab.wait_for(lambda: reasons() == ["too loud", "good night"])
+    assert zoe_on(bob) is None
 
 
-def test_nick_collision_is_resolved_the_same_way_on_both_nodes(lab: Lab) -> None:
-    """
-    The earlier user keeps the nick. The later one is shown with a suffix, in both the
-    user list and the history, and is not disconnected.
-    """
-    ann = lab.start("ann", "--nick", "zoe")
-    ann.say("first")
-    bob = lab.start("bob", "--nick", "zoe", seeds=[ann])
-    lab.wait_for_all_alive([ann, bob])
-    bob.say("second")
+def test_reinstalled_node_gets_its_nick_back_once_its_key_is_accepted(
+    lab: Lab,
+) -> None:
+    """Until then, it is a different person, to whom no private text can be sent."""
+    ann, old = lab.cluster("ann", "bert")
+    old.say("off on holiday")
+    lab.wait_for_texts([ann], "off on holiday")
+    ann.request("create_room", room="family", private=True)
+    old.stop()
+    new = lab.start("laptop", "--nick", "bert", seeds=[ann])
+    new.say("back again")
+    lab.wait_for_texts([ann, new], "off on holiday", "back again")
+    assert ann.stop() == 0
+    ann.restart()
 
-    suffixed_nick = f"zoe~{bob.status()['id'][:4]}"
-    expected = [("zoe", "ann"), (suffixed_nick, "bob")]
-    lab.wait_for_each([ann, bob], lambda node: users(node) == expected)
-    lab.wait_for_each([ann, bob], lambda node: len(node.history()) == 2)
-    for node in (ann, bob):
-        text = node.run_cli("history", "lobby").stdout
-        assert "<zoe> first" in text
-        assert f"<{suffixed_nick}> second" in text
-        assert [row["nick"] for row in node.history()] == ["zoe", "zoe"]
+    old_nick, new_nick = (row["nick"] for row in ann.history())
+    assert nicks(ann) == nicks(new) == sorted(["ann", old_nick, new_nick])
+    for recipient in ("bert", new_nick):
+        with pytest.raises(RefusedError, match="new key"):
+            ann.say("for bert alone", f"@{recipient}")
+        with pytest.raises(RefusedError, match="new key"):
+            ann.request("invite_to", room="&family", user=recipient, history=True)
+    for node in (ann, new):
+        assert "--accept" in str(node.status()["warnings"])
+
+    numbers = {
+        node.request("verify", user="bert", accept=True)["fingerprint"]
+        for node in (ann, new)
+    }
+    assert len(numbers) == 1
+    ann.say("welcome back", "@bert")
+    lab.wait_for(lambda: new.texts("@ann") == ["welcome back"])
+    for node in (ann, new):
+        assert [row["nick"] for row in node.history()] == [old_nick, "bert"]
+        assert "--accept" not in str(node.status()["warnings"])
 
 
 def test_receipt_counts_the_nodes_that_have_a_message(lab: Lab) -> None:
@@ -168,25 +159,23 @@ def test_receipt_counts_the_nodes_that_have_a_message(lab: Lab) -> None:
     )
 
 
-def test_nick_and_read_marker_persist_across_clients_and_restarts(
-    lab: Lab,
-) -> None:
-    """The saved nick takes precedence over the ``--nick`` option."""
-    ann = lab.start("ann", "--nick", "ann")
-    ann.say("one")
-    with ann.connect() as web_client, ann.connect() as terminal:
-        for client in (web_client, terminal):
-            client.request("login")
-        assert terminal.request("nick", nick="anna") == {"nick": "anna"}
-        assert web_client.request("join", room="garden") == {"nick": "anna"}
-        assert users(ann) == [("anna", "ann")]
+def test_rename_keeps_messages_and_read_markers_across_restarts(lab: Lab) -> None:
+    """The rename survives a restart with the same ``--nick``, and one without it."""
+    ann = lab.start("laptop", "--nick", "ann")
+    message_id = ann.say("one")
+    ann.request("say", room="lobby", text="two", nick="cron")
+    lobby = ann.request("join", room="lobby")
+    ann.request("read", room="lobby", n=lobby["newest"])
+    assert ann.request("nick", nick="anna", name="Anna Lee")["nick"] == "anna"
 
-        (mark,) = web_client.stream("marks")
-        terminal.request("read", room="lobby", n=mark["newest"])
-        assert next(web_client.stream("marks"))["n"] == mark["newest"]
+    for options in (ann.options, ann.options[:-2]):
+        assert ann.stop() == 0
+        ann.options = options
+        ann.restart()
+        assert nicks(ann) == ["anna", "cron"]
+        assert ann.request("join", room="lobby")["read"] == lobby["newest"]
 
-    assert ann.stop() == 0
-    ann.restart()
-    with ann.connect() as web_client:
-        assert web_client.hello["nick"] == "anna"
-        assert next(web_client.stream("marks"))["n"] == mark["newest"]
+    ann.run_json("edit", message_id, "first")
+    message = ann.history()[0]
+    assert (message["nick"], message["name"]) == ("anna", "Anna Lee")
+    assert (message["text"], message["is_own"]) == ("first", True)
