@@ -2,12 +2,13 @@
 Generate floods of log entries, of every kind and in several shapes.
 
 The entries are well formed and correctly signed and encrypted, because a node discards
-anything else cheaply. ``BODY_GENERATORS`` needs an item for each kind of entry.
+anything else cheaply. ``FLOODS`` needs an item for each kind of entry and of message.
 """
 
 import time
 from collections.abc import Callable, Iterator, Sequence
 from enum import Enum, auto
+from functools import partial
 from hashlib import sha256
 from itertools import count
 from random import Random
@@ -17,21 +18,47 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from msgspec import msgpack
 from msgspec.structs import replace
 
-from gossipchat.chat import messages
+from gossipchat.chat import bodies
+from gossipchat.chat.bodies import (
+    MAX_MENTIONS,
+    MAX_MODE_CHANGES,
+    MessageKind,
+    SendableBody,
+)
 from gossipchat.chat.encryption import Envelope, MessageCipher, NodeCipher, RoomKey
-from gossipchat.chat.events import Profile
-from gossipchat.chat.messages import AuthorIntroduction, BroadcastBody, MessageBody
-from gossipchat.chat.private_rooms import RoomWelcome, SeatNote
-from gossipchat.chat.room_members import HeldSpan, RoomChange, change_id, encode_change
+from gossipchat.chat.entries import (
+    MAX_TEXT_BYTES,
+    AuthorIntroduction,
+    BroadcastPayload,
+    EntryKind,
+    MessagePayload,
+)
+from gossipchat.chat.known_room import RoomWelcome, SeatNote
+from gossipchat.chat.presence_types import Profile, SessionState
+from gossipchat.chat.room_members import (
+    Act,
+    HeldSpan,
+    RoomChange,
+    change_id,
+    encode_change,
+)
+from gossipchat.identity.person import OWNER, AccountId, PersonId, PersonKind, person_id
+from gossipchat.identity.statements import NameStatement
 from gossipchat.log.batch import MAX_BATCH_ENTRIES, Batch
 from gossipchat.log.clock import COUNTER_BITS, MAX_FUTURE_MS
-from gossipchat.log.entry import MAX_AFTER, Entry
+from gossipchat.log.entry import (
+    DELETION_KEY_BYTES,
+    MAX_AFTER,
+    SALT_BYTES,
+    Entry,
+    lock_of,
+)
 from gossipchat.log.feed import REGISTER_ENTRIES, REGISTERS, Author
-from gossipchat.types import AuthorKey, EntryId, NodeName, RoomName
+from gossipchat.types import AuthorKey, EntryId, NodeName, Reference, RoomName
 from tests.e2e.hostile.values import costly_text
 
 LARGE_BODY_BYTES = 30_000
-LARGE_ENTRIES_PER_BATCH = 8
+LARGE_ENTRIES_PER_BATCH = 6
 
 SMALL_ENTRY_COST = 400
 """Bytes of a flood's volume that a small entry uses up. This is roughly what it costs
@@ -61,14 +88,25 @@ class Shape(Enum):
     """Entries that depend on entries that will never arrive."""
     FORKS = auto()
     """Many different continuations of one feed."""
+    ERASED = auto()
+    """Full batches of entries whose bodies are already erased."""
+    DELETED = auto()
+    """Large entries that share one lock, and deletions that erase them."""
+
+
+class FloodKind(NamedTuple):
+    """What a flood consists of."""
+
+    entry_kind: str
+    generate_body: Callable[["Attacker", int], bytes]
+    """Returns a body of about the given size."""
 
 
 class Target(NamedTuple):
     """The node under attack."""
 
     key: AuthorKey
-    nick: str
-    message_ids: Sequence[EntryId]
+    messages: Sequence[Reference]
     """Honest messages, which the attackers try to edit and delete."""
 
 
@@ -93,6 +131,8 @@ class Attacker:
         self._cipher = NodeCipher(self._author, rng.randbytes)
         self._register_seqs = count(2, REGISTER_ENTRIES)
         self._welcomes: list[Envelope] = []
+        self._accounts = [OWNER]
+        self._deletion_key = rng.randbytes(DELETION_KEY_BYTES)
 
     def introduce(self) -> Batch:
         """
@@ -101,8 +141,8 @@ class Attacker:
         The batch creates a private room and invites the target. A node can ignore much
         of the traffic in private rooms that it has nothing to do with.
         """
-        introduction = AuthorIntroduction(name=self.name, nick=self.name)
-        entries = [self._entry(messages.INTRODUCTION, msgpack.encode(introduction))]
+        introduction = AuthorIntroduction(name=self.name)
+        entries = [self._entry(EntryKind.INTRODUCTION, msgpack.encode(introduction))]
 
         room_id = self.key + self.rng.randbytes(16)
         self._welcomes = [self._new_welcome(room_id) for _ in range(4)]
@@ -110,11 +150,11 @@ class Attacker:
         self._room = PrivateRoom(
             id=room_id, founder_seat=change_id(found), target_seat=change_id(invite)
         )
-        entries.append(self._entry(messages.ROOM_CHANGE, found))
-        entries.append(self._entry(messages.ROOM_CHANGE, invite))
+        entries.append(self._entry(EntryKind.ROOM_CHANGE, found))
+        entries.append(self._entry(EntryKind.ROOM_CHANGE, invite))
 
         secret, room_key = self._new_room_key()
-        entries.append(self._entry(messages.ROOM_KEY, msgpack.encode(room_key)))
+        entries.append(self._entry(EntryKind.ROOM_KEY, msgpack.encode(room_key)))
         key_id = EntryId(*self._author.feed, len(entries))
         self._room_cipher = MessageCipher(secret, key_id, room_key)
         return self._author.compose(entries)
@@ -122,7 +162,7 @@ class Attacker:
     def flood(self, kind: str, shape: Shape, volume: int) -> Iterator[Batch]:
         """Generate batches of one kind of entry that cost about ``volume`` bytes."""
         while volume > 0:
-            if kind == messages.PROFILE:
+            if kind == EntryKind.PRESENCE:
                 batch = self._register_batch()
             else:
                 batch = self._log_batch(kind, shape, volume)
@@ -143,6 +183,14 @@ class Attacker:
             entry_count = min(volume // SMALL_ENTRY_COST + 1, MAX_BATCH_ENTRIES // 2)
             return self._author.compose(self._entries(kind, count=entry_count, size=1))
 
+        if shape is Shape.ERASED:
+            entry_count = min(volume // SMALL_ENTRY_COST + 1, MAX_BATCH_ENTRIES)
+            return self._author.compose(
+                [self._erased(kind) for _ in range(entry_count)]
+            )
+        return self._large_batch(kind, shape, volume)
+
+    def _large_batch(self, kind: str, shape: Shape, volume: int) -> Batch:
         entry_count = min(volume // LARGE_BODY_BYTES + 1, LARGE_ENTRIES_PER_BATCH)
         entries = self._entries(kind, count=entry_count, size=LARGE_BODY_BYTES)
         if shape is Shape.FUTURE:
@@ -151,18 +199,44 @@ class Attacker:
         if shape is Shape.WAITING:
             missing = tuple(sorted(self._invented_id() for _ in range(MAX_AFTER)))
             entries = [replace(entry, after=missing) for entry in entries]
+        if shape is Shape.DELETED:
+            entries = self._with_deletions(entries)
         return self._author.compose(entries)
+
+    def _with_deletions(self, entries: list[Entry]) -> list[Entry]:
+        """Lock entries like edits, and add deletions of the previous ones and more."""
+        previous_key = self._deletion_key
+        self._deletion_key = self.rng.randbytes(DELETION_KEY_BYTES)
+        locked = [
+            replace(self._locked(entry, self._deletion_key), target=self._own_id())
+            for entry in entries
+        ]
+        invented_keys = [self.rng.randbytes(DELETION_KEY_BYTES) for _ in range(50)]
+        deletions = [
+            replace(self._entry(UNKNOWN_KIND, b""), target=self._own_id(), deletes=key)
+            for key in (previous_key, *invented_keys)
+        ]
+        return locked + deletions
+
+    def _erased(self, kind: str) -> Entry:
+        key = self.rng.randbytes(DELETION_KEY_BYTES)
+        return self._locked(self._entry(FLOODS[kind].entry_kind, b""), key).erase(key)
+
+    def _locked(self, entry: Entry, key: bytes) -> Entry:
+        return replace(entry, lock=lock_of(key), salt=self.rng.randbytes(SALT_BYTES))
 
     def _register_batch(self) -> Batch:
         writer = self._author.for_register(
             epoch=self.rng.choice(REGISTERS), first=next(self._register_seqs)
         )
-        entries = self._entries(messages.PROFILE, count=REGISTER_ENTRIES, size=200)
+        entries = self._entries(EntryKind.PRESENCE, count=REGISTER_ENTRIES, size=200)
         return writer.compose(entries)
 
     def _entries(self, kind: str, *, count: int, size: int) -> list[Entry]:
-        generate_body = BODY_GENERATORS[kind]
-        return [self._entry(kind, generate_body(self, size)) for _ in range(count)]
+        entry_kind, generate_body = FLOODS[kind]
+        return [
+            self._entry(entry_kind, generate_body(self, size)) for _ in range(count)
+        ]
 
     def _entry(self, kind: str, body: bytes) -> Entry:
         wall_ms = time.time_ns() // 1_000_000
@@ -179,70 +253,60 @@ class Attacker:
         """Return an introduction with a name that has not been used before."""
         name = self._word(min(size, 256))
         padding = self._word(size // 2)
-        return msgpack.encode(
-            AuthorIntroduction(name=name, nick=self._word(), program=padding)
+        return msgpack.encode(AuthorIntroduction(name=name, program=padding))
+
+    def name_statement(self, size: int) -> bytes:
+        """Return the name of a new person, or a new name for an earlier one."""
+        if self.rng.random() < 0.8:
+            self._accounts.append(AccountId(self._word()))
+        account = self._accounts[-1]
+        other_kinds = [PersonKind.ACCOUNT, PersonKind.BOT, PersonKind.GUEST]
+        statement = NameStatement(
+            account=account,
+            number=self.rng.randrange(1, 1000),
+            # Attackers share some handles, so that the node has clashes to resolve.
+            handle=self.rng.choice(["mallory", f"m{self._word()}"]),
+            name=self._word(min(size, 24)),
+            kind=PersonKind.OWNER if account == OWNER else self.rng.choice(other_kinds),
         )
+        return statement.encode()
 
     def profile(self, size: int) -> bytes:
-        """Return the profile of a new user who is in many rooms."""
+        """Return the profile of a new person who is in many rooms."""
         rooms = [SHARED_ROOM, *(f"#{self._word(4)}" for _ in range(30))]
+        state = SessionState(
+            rooms=tuple(map(RoomName, rooms)), away=costly_text(self.rng, size)
+        )
         profile = Profile(
-            account=self._word(),
-            nick=self._word(),
-            rooms=tuple(map(RoomName, rooms)),
-            away=costly_text(self.rng, size),
-            real=costly_text(self.rng, size),
+            account=self._account(), state=state, reason=costly_text(self.rng, size)
         )
         return msgpack.encode(profile)
 
-    def message(self, size: int) -> bytes:
-        """Return a message from a new nick, in the shared room or in a new room."""
-        return msgpack.encode(self._message(size))
-
-    def reference(self, size: int) -> bytes:
-        """Return a message that targets an honest, own or nonexistent message."""
-        own = EntryId(*self._author.feed, self.rng.randint(1, self._author.next_seq))
-        honest = self.rng.choice(self.target.message_ids)
-        target = self.rng.choice([own, honest, self._invented_id()])
-        return msgpack.encode(replace(self._message(size), target=target))
-
-    def hide(self, size: int) -> bytes:
-        """
-        Return a moderator's request to hide a message of an attacker.
-
-        Modified software can moderate any public room, which the threat model accepts.
-        Hiding or banning honest users would therefore prove nothing.
-        """
-        return msgpack.encode(replace(self._message(size), target=self._invented_id()))
-
-    def mode_change(self, size: int) -> bytes:
-        """Return as many new bans and operators as fit."""
-        words = []
-        for _ in range(size // 200 + 1):
-            words.append(f"+b:{self._word(40)}!*@*")
-            words.append(f"+o:{self._invented_user()}")
-        return msgpack.encode(replace(self._message(1), text=" ".join(words)))
-
-    def invite_or_kick(self, size: int) -> bytes:
-        """Return an invitation or kick for a new user, with a long reason."""
-        text = f"{self._invented_user()} {costly_text(self.rng, size)}"
-        return msgpack.encode(replace(self._message(1), text=text))
+    def message(self, size: int, kind: MessageKind = MessageKind.SAY) -> bytes:
+        """Return a message in the shared room or in a new room."""
+        # The threat model accepts that modified software can archive any public room.
+        rooms = [f"#{self._word()}"]
+        if kind is not MessageKind.ARCHIVE:
+            rooms.append(SHARED_ROOM)
+        payload = replace(self._payload(kind, size), room=self.rng.choice(rooms))
+        return msgpack.encode(payload)
 
     def broadcast(self, size: int) -> bytes:
         """Return a library broadcast with a new topic."""
         payload = self.rng.randbytes(size)
-        return msgpack.encode(BroadcastBody(topic=self._word(), payload=payload))
+        return msgpack.encode(BroadcastPayload(topic=self._word(), payload=payload))
 
     def direct_message(self, size: int) -> bytes:
         """Return a direct message that opens a new conversation with the target."""
-        text = costly_text(self.rng, size // 2)
-        body = MessageBody(nick=self._word(), text=text, peer=self.target.nick)
-        return self._cipher.encrypt(self.target.key, msgpack.encode(body))
+        recipient = person_id(self.target.key, OWNER)
+        payload = replace(self._payload(MessageKind.SAY, size), to=recipient)
+        return self._cipher.encrypt(msgpack.encode(payload), [self.target.key])
 
     def room_message(self, size: int) -> bytes:
         """Return a message in the private room that the target is invited to."""
-        body = MessageBody(nick=self._word(), text=costly_text(self.rng, size))
-        return self._room_cipher.encrypt(msgpack.encode(body), self.rng.randbytes(12))
+        payload = replace(self._payload(MessageKind.SAY, size), account=OWNER)
+        plaintext = msgpack.encode(payload)
+        return self._room_cipher.encrypt(plaintext, self.rng.randbytes(12))
 
     def room_key(self, size: int) -> bytes:
         """Return a new key, for the attacker's private room or for an unknown one."""
@@ -271,7 +335,7 @@ class Attacker:
         change = RoomChange(
             room=self.rng.choice([self._room.id, self.rng.randbytes(48)]),
             author=self.key,
-            act=self.rng.choice(["invite", "remove", "op"]),
+            act=self.rng.choice([Act.INVITE, Act.REMOVE, Act.OP]),
             hlc=_current_hlc(),
             to=self.rng.choice([self.target.key, self.rng.randbytes(32)]),
             by=self._room.founder_seat,
@@ -281,20 +345,73 @@ class Attacker:
 
     # --- Helpers ----------------------------------------------------------------------
 
-    def _message(self, size: int) -> MessageBody:
-        return MessageBody(
-            room=self.rng.choice([SHARED_ROOM, f"#{self._word()}"]),
-            nick=self._word(),
-            text=costly_text(self.rng, size),
-        )
+    def _payload(self, kind: MessageKind, size: int) -> MessagePayload:
+        tags = f"+x={self._word(size // 16)}"
+        body = self._body(kind, self._text(size))
+        return MessagePayload(account=self._account(), body=body, tags=tags)
+
+    def _body(self, kind: MessageKind, text: str) -> SendableBody:
+        """Return a body. Hiding or banning honest people would prove nothing."""
+        target = self._reference()
+        stranger = self._invented_person()
+        mentions = {
+            f"m{number}": self._invented_person()
+            for number in range(min(len(text) // 100, MAX_MENTIONS))
+        }
+        every_body: list[SendableBody] = [
+            bodies.Say(text=text, mentions=mentions),
+            bodies.Emote(text=text, mentions=mentions),
+            bodies.Notice(text=text, mentions=mentions),
+            bodies.Topic(text=text),
+            bodies.TagsOnly(),
+            bodies.Edit(target=target, text=text, mentions=mentions),
+            bodies.Reaction(target=target, emoji=self._word()),
+            bodies.Redaction(target=target),
+            bodies.Hide(target=Reference(self._invented_id()), reason=text),
+            bodies.ModeChanges(changes=self._mode_changes(len(text) // 200 + 1)),
+            bodies.Invitation(person=stranger),
+            bodies.Kick(person=stranger, reason=text),
+            bodies.Archive(is_archived=True),
+        ]
+        (body,) = (body for body in every_body if body.kind is kind)
+        return body
+
+    def _text(self, size: int) -> str:
+        """Return costly text, some of which is also as hard as possible to parse."""
+        text = costly_text(self.rng, size)
+        if self.rng.random() < 0.2:
+            text = "> *a* `b` @m1 [c](http://d.example) \x02e\n" * (size // 40) + text
+        return text.encode()[: min(size + 3, MAX_TEXT_BYTES)].decode(errors="ignore")
+
+    def _mode_changes(self, pairs: int) -> tuple[bodies.ModeChange, ...]:
+        changes = []
+        for _ in range(min(pairs, MAX_MODE_CHANGES // 2)):
+            mask = f"{self._word(40)}!*@*"
+            changes += [
+                bodies.ModeChange(mode="b", is_set=True, value=mask),
+                bodies.ModeChange(
+                    mode="o", is_set=True, person=self._invented_person()
+                ),
+            ]
+        return tuple(changes)
+
+    def _reference(self) -> Reference:
+        """Return a reference to an honest, own or nonexistent message."""
+        honest = self.rng.choice(self.target.messages)
+        own = Reference(self._own_id())
+        return self.rng.choice([honest, own, Reference(self._invented_id())])
+
+    def _account(self) -> AccountId:
+        """Return an account that has been named, or a new one."""
+        return self.rng.choice([self._accounts[-1], AccountId(self._word())])
 
     def _create_private_room(self, room_id: bytes) -> tuple[bytes, bytes]:
         """Return the changes that create a room and invite the target to it."""
-        note = SeatNote(nick=self.target.nick, name=f"&{self._word()}")
+        note = SeatNote(name=f"&{self._word()}")
         found = RoomChange(
             room=room_id,
             author=self.key,
-            act="found",
+            act=Act.FOUND,
             hlc=_current_hlc(),
             to=self.key,
             note=self._envelope(room_id, note),
@@ -302,7 +419,7 @@ class Attacker:
         signed_found = encode_change(self._author, found)
         invite = replace(
             found,
-            act="invite",
+            act=Act.INVITE,
             to=self.target.key,
             by=change_id(signed_found),
             welcomes=tuple(sha256(welcome.box).digest() for welcome in self._welcomes),
@@ -310,7 +427,7 @@ class Attacker:
         return signed_found, encode_change(self._author, invite)
 
     def _new_room_key(self, pad: int = 1) -> tuple[bytes, RoomKey]:
-        note = msgpack.encode(SeatNote(nick=self.name))
+        note = msgpack.encode(SeatNote())
         secret, envelope = self._cipher.make_envelope(
             self._room.id, [self.target.key], note, pad
         )
@@ -332,8 +449,11 @@ class Attacker:
     def _invented_id(self) -> EntryId:
         return EntryId(self.key, self.rng.getrandbits(60), 1)
 
-    def _invented_user(self) -> str:
-        return f"{self._word()}={self._word(32)}/{self._word()}"
+    def _own_id(self) -> EntryId:
+        return self._author.feed.entry(self.rng.randint(1, self._author.next_seq))
+
+    def _invented_person(self) -> PersonId:
+        return PersonId(self._word(16))
 
     def _word(self, random_bytes: int = 8) -> str:
         return self.rng.randbytes(random_bytes).hex()
@@ -343,27 +463,30 @@ def _current_hlc() -> int:
     return (time.time_ns() << COUNTER_BITS) // 1_000_000
 
 
-BODY_GENERATORS: dict[str, Callable[[Attacker, int], bytes]] = {
-    "open": Attacker.introduction,
-    "user": Attacker.profile,
-    "say": Attacker.message,
-    "emote": Attacker.message,
-    "notice": Attacker.message,
-    "topic": Attacker.message,
-    "tagmsg": Attacker.message,
-    "edit": Attacker.reference,
-    "redact": Attacker.reference,
-    "react": Attacker.reference,
-    "hide": Attacker.hide,
-    "mode": Attacker.mode_change,
-    "invite": Attacker.invite_or_kick,
-    "kick": Attacker.invite_or_kick,
-    "x-cast": Attacker.broadcast,
-    "private": Attacker.direct_message,
-    "sealed": Attacker.room_message,
-    "room-key": Attacker.room_key,
-    "room-welcome": Attacker.room_welcome,
-    "room-change": Attacker.room_change,
+_ENTRY_GENERATORS: dict[str, Callable[[Attacker, int], bytes]] = {
+    EntryKind.INTRODUCTION: Attacker.introduction,
+    EntryKind.PERSON: Attacker.name_statement,
+    EntryKind.PRESENCE: Attacker.profile,
+    EntryKind.BROADCAST: Attacker.broadcast,
+    EntryKind.DIRECT_MESSAGE: Attacker.direct_message,
+    EntryKind.ROOM_MESSAGE: Attacker.room_message,
+    EntryKind.ROOM_KEY: Attacker.room_key,
+    EntryKind.ROOM_WELCOME: Attacker.room_welcome,
+    EntryKind.ROOM_CHANGE: Attacker.room_change,
     UNKNOWN_KIND: Attacker.message,
 }
-"""For each kind of entry, a function that returns a body of about the given size."""
+
+FLOODS: dict[str, FloodKind] = {
+    **{
+        str(kind): FloodKind(str(kind), generate_body)
+        for kind, generate_body in _ENTRY_GENERATORS.items()
+    },
+    **{
+        kind.value: FloodKind(
+            EntryKind.MESSAGE.value, partial(Attacker.message, kind=kind)
+        )
+        for kind in MessageKind
+        if kind is not MessageKind.VOID
+    },
+}
+"""Every flood by name: one for each kind of public message, and each other entry."""

@@ -17,14 +17,14 @@ from pathlib import Path
 
 import pytest
 
-from gossipchat.chat.messages import ENTRY_KINDS
+from gossipchat.chat.entries import EntryKind
 from gossipchat.log.batch import Batch
-from gossipchat.types import EntryId
+from gossipchat.types import EntryId, Reference
 from gossipchat.wire.keyring import format_key
 from tests.e2e.faults.attackers import in_background
 from tests.e2e.harness import Follower, Lab, NodeProcess
 from tests.e2e.hostile.entries import (
-    BODY_GENERATORS,
+    FLOODS,
     SHARED_ROOM,
     UNKNOWN_KIND,
     Attacker,
@@ -55,8 +55,10 @@ Flood = Callable[[Attacker], Iterator[Batch]]
 
 
 def test_every_kind_of_entry_has_a_flood() -> None:
-    """If this fails, add a generator for the new kind to ``BODY_GENERATORS``."""
-    assert BODY_GENERATORS.keys() == ENTRY_KINDS | {UNKNOWN_KIND}
+    """If this fails, add a generator for the new kind to ``FLOODS``."""
+    flooded = {flood.entry_kind for flood in FLOODS.values()}
+
+    assert flooded == {*EntryKind, UNKNOWN_KIND}
 
 
 @pytest.mark.processes
@@ -77,7 +79,7 @@ def test_node_withstands_a_prolonged_flood_of_every_kind(
 
 
 @pytest.mark.soak
-@pytest.mark.parametrize("kind", BODY_GENERATORS)
+@pytest.mark.parametrize("kind", FLOODS)
 def test_node_withstands_50_identities_that_all_flood_one_kind(
     lab: Lab, kind: str
 ) -> None:
@@ -95,7 +97,7 @@ def every_kind(volume_per_kind: int) -> Flood:
     """Return a flood in which each attacker sends each kind in a random shape."""
 
     def flood(attacker: Attacker) -> Iterator[Batch]:
-        for kind in attacker.rng.sample(list(BODY_GENERATORS), len(BODY_GENERATORS)):
+        for kind in attacker.rng.sample(list(FLOODS), len(FLOODS)):
             shape = attacker.rng.choice(list(Shape))
             yield from attacker.flood(kind, shape, volume_per_kind)
 
@@ -185,7 +187,7 @@ def check_memory(node: NodeProcess, when: str) -> None:
 def read_everything(node: NodeProcess) -> None:
     """Make the requests with which a client starts, so that their cost counts too."""
     with node.connect() as client:
-        for request in ("members", "users", "rooms", "private_rooms", "marks"):
+        for request in ("members", "people", "rooms", "private_rooms", "conversations"):
             list(client.stream(request))
         list(client.stream("tail", last=1000))
         list(client.stream("search", words="x"))
@@ -198,7 +200,9 @@ class HonestTeam:
         self._lab = lab
         lab.install_key(format_key(CLUSTER_KEY), "anna", "ben")
         limit = lab.config_option(f"store.max_bytes = {MAX_BYTES}\nchat.say_rate = 0")
-        self.anna = lab.start("anna", "--nick", "anna", "--irc", "tcp:0", *limit)
+        self.anna = lab.start(
+            "anna", "--nick", "anna", "--irc", "tcp:0", "--irc-guests", *limit
+        )
         self.ben = lab.start(
             "ben", "--nick", "ben", *lab.no_rate_limit(), seeds=[self.anna]
         )
@@ -209,13 +213,11 @@ class HonestTeam:
         for node in self._nodes:
             self._say(node, SHARED_ROOM, "hello")
         lab.wait_for_each(self._nodes, lambda node: len(node.texts()) == 2)
-        self.anna.run_json("room", PRIVATE_ROOM, "--private")
-        self.anna.run_json("invite-to", PRIVATE_ROOM, "ben")
-        self.anna.run_json("room", MODERATED_ROOM)
-        self.anna.run_json("mode", MODERATED_ROOM, "+b", "troll!*@*")
-        lab.wait_for(
-            lambda: self.ben.run_in_process("room", PRIVATE_ROOM, "--json").rows
-        )
+        self.anna.request("create_room", room=PRIVATE_ROOM, private=True)
+        self.anna.request("invite_to", room=PRIVATE_ROOM, user="ben")
+        self.anna.request("create_room", room=MODERATED_ROOM)
+        self.anna.request("mode", room=MODERATED_ROOM, text="+b troll!*@*")
+        lab.wait_for(lambda: self.ben.stream("private_rooms"))
         for node in self._nodes:
             self._write_history(node)
         self.chat("before the attack")
@@ -224,7 +226,7 @@ class HonestTeam:
     def target(self) -> Target:
         """Return what an attacker can learn about Anna's node."""
         ids = [EntryId.parse(id) for id in self._sent[SHARED_ROOM]]
-        return Target(key=ids[0].author, nick="anna", message_ids=ids)
+        return Target(key=ids[0].author, messages=list(map(Reference, ids)))
 
     def chat(self, text: str) -> None:
         """Have both users send a public, a private and a direct message."""
@@ -239,9 +241,13 @@ class HonestTeam:
         self._lab.wait_for_each(
             self._sent, self._is_intact, "every honest message is intact", timeout=120
         )
-        (room,) = self.anna.run_json("room", PRIVATE_ROOM)
+        (room,) = [
+            room
+            for room in self.anna.stream("private_rooms")
+            if room["room"] == PRIVATE_ROOM
+        ]
         assert sorted(member["nick"] for member in room["members"]) == ["anna", "ben"]
-        assert "troll!*@*" in str(self.anna.run_json("mode", MODERATED_ROOM))
+        assert "troll!*@*" in str(self.anna.request("mode", room=MODERATED_ROOM))
 
     def check_shown_once(self, tail: Follower) -> None:
         """Check that a client has seen each honest message in the shared room once."""
@@ -284,7 +290,7 @@ def current_texts(node: NodeProcess, room: str, ids: Container[str]) -> dict[str
             before = page[0]["id"]
             for row in page:
                 if row["id"] in ids:
-                    texts[row["id"]] = row.get("edited") or row["text"]
+                    texts[row["id"]] = row["text"]
     return texts
 
 
