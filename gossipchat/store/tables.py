@@ -408,8 +408,11 @@ class LogTables:
         self, request: events.Reread, step_end: int
     ) -> events.Reread | None:
         """Return the request for the batches after ``step_end``, if there are any."""
+        # A batch can start at MAX_SEQ, and SQLite cannot represent the next number.
+        if request.last is None or step_end >= request.last:
+            return None
         (next_first,) = self._select_signed_batches(
-            "min(first)", request.feed, step_end + 1, request.last or 0
+            "min(first)", request.feed, step_end + 1, request.last
         ).fetchone()
         return replace(request, first=next_first) if next_first else None
 
