@@ -2,10 +2,10 @@
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
-from gossipchat.chat.events import Effect, ReceiptChanged, ReceiptRequest
+from gossipchat.chat.events import Effect, ReceiptChanged, ReceiptRequest, SendRequest
 from gossipchat.effects import MemberForgotten, MemberIdentified, RequestCompleted
 from gossipchat.log.feed import Author
-from gossipchat.types import EntryId, FeedId, NodeName
+from gossipchat.types import FeedId, NodeName
 from gossipchat.wire.datagrams import DatagramMessage, ReceiptDatagram, SendDatagram
 from tests.unit.chat.builders import (
     ADDRESS,
@@ -13,19 +13,30 @@ from tests.unit.chat.builders import (
     key_of,
     next_batch,
     of_type,
+    owner_of,
     say,
 )
 
-SIGNING = [Ed25519PrivateKey.from_private_bytes(bytes([n]) * 32) for n in range(80)]
-KEYS = list(map(key_of, SIGNING))
+SIGNING_KEYS = [
+    Ed25519PrivateKey.from_private_bytes(bytes([n]) * 32) for n in range(80)
+]
+KEYS = list(map(key_of, SIGNING_KEYS))
 LOCAL_FEED = FeedId(KEYS[0], 7)
 
 
 def node_in_cluster(members: int, local: int = 0) -> FakeChatNode:
     """Start a node in a cluster whose members are named by number."""
-    node = FakeChatNode(SIGNING[local], name=str(local), say_rate=0, signing_interval=0)
-    node.feed(*(member(n) for n in range(members)[:: -1 if local else 1]))
+    node = FakeChatNode(
+        SIGNING_KEYS[local], name=str(local), say_rate=0, signing_interval=0
+    )
+    numbers = range(members)
+    # The members' order must not matter, so the other nodes learn of them in reverse.
+    node.feed(*map(member, reversed(numbers) if local else numbers))
     return node
+
+
+def send(text: str) -> SendRequest:
+    return say(text, sender=owner_of(SIGNING_KEYS[0]))
 
 
 def member(number: int, **status: bool) -> MemberIdentified:
@@ -37,7 +48,7 @@ def receipt_from(number: int, end: int, feed: FeedId = LOCAL_FEED) -> DatagramMe
 
 
 def sent_to(effects: list[Effect]) -> list[int]:
-    return [KEYS.index(send.to) for send in of_type(SendDatagram, effects)]
+    return [KEYS.index(datagram.to) for datagram in of_type(SendDatagram, effects)]
 
 
 def receipts(node: FakeChatNode) -> list[str]:
@@ -56,25 +67,26 @@ def receipts(node: FakeChatNode) -> list[str]:
 
 
 def test_first_receipt_is_sent_promptly_and_later_ones_once_a_second() -> None:
-    node, authors, sent = (
-        node_in_cluster(3),
-        [Author(key, 9) for key in SIGNING[1:3]],
-        {},
-    )
-    for eighth in range(24):
-        node.receive(
-            *(next_batch(author, "hi") for author in authors[: 1 + eighth // 3])
-        )
-        if to := sent_to(node.feed(after=0.125)):
-            sent[node.now] = to
+    node = node_in_cluster(3)
+    authors = [Author(key, 9) for key in SIGNING_KEYS[1:3]]
+    sent = {}
+
+    for step in range(24):
+        active = authors[:1] if step < 3 else authors
+        node.receive(*(next_batch(author, "hi") for author in active))
+        recipients = sent_to(node.feed(after=0.125))
+        if recipients:
+            sent[node.now] = recipients
+
     assert sent == {0.125: [1], 0.5: [2], 1.125: [1, 2], 2.125: [1, 2]}
-    assert sent_to(node.feed(after=2)) == [1, 2] and not node.timers
+    assert sent_to(node.feed(after=2)) == [1, 2]
+    assert not node.timers
 
 
 def test_member_is_counted_once_and_only_if_its_receipt_covers_the_entry() -> None:
     node = node_in_cluster(3)
     node.feed(
-        say("hi"),
+        send("hi"),
         receipt_from(1, 1),
         receipt_from(2, 9, FeedId(KEYS[1], 7)),
         *2 * [receipt_from(2, 9)],
@@ -90,55 +102,51 @@ def test_live_members_that_have_not_confirmed_are_queried_for_30_seconds() -> No
     a receipt for it anyway.
     """
     node = node_in_cluster(4)
-    node.feed(say("one"), receipt_from(1, 2), member(3, reachable=False))
-    node.feed(say("two"), after=1.5)
+    node.feed(send("one"), receipt_from(1, 2), member(3, reachable=False))
+    node.feed(send("two"), after=1.5)
     assert sent_to(node.feed(after=0.5)) == [2]
-    assert sent_to(node.feed(after=60)) == 14 * [1, 2] and not node.timers
+    assert sent_to(node.feed(after=60)) == 14 * [1, 2]
+    assert not node.timers
 
 
 def test_total_includes_dead_members_but_not_members_that_left() -> None:
-    node, dead, left = (
-        node_in_cluster(3),
-        member(2, reachable=False),
-        member(2, left=True),
-    )
+    node = node_in_cluster(3)
+    dead = member(2, reachable=False)
+    left = member(2, left=True)
     for change in (dead, left, MemberForgotten(NodeName("1")), member(2)):
-        node.feed(change, say("hi"))
+        node.feed(change, send("hi"))
     assert receipts(node) == ["0/3", "0/2", "0/2"]
 
 
 def test_receipt_request_queries_unresponsive_members_three_times() -> None:
-    node, feed = node_in_cluster(3), FeedId(KEYS[1], 9)
-    request = ReceiptRequest("who", EntryId(*feed, 1))
-    assert sent_to(node.feed(request, receipt_from(1, 1, feed))) == [
-        1,
-        2,
-    ] and not receipts(node)
+    node = node_in_cluster(3)
+    feed = FeedId(KEYS[1], 9)
+    request = ReceiptRequest("who", feed.entry(1))
+
+    assert sent_to(node.feed(request, receipt_from(1, 1, feed))) == [1, 2]
+    assert not receipts(node)
     assert sent_to(node.feed(after=2)) == [2, 2]
     node.held.add(request.id)
     node.feed(request, receipt_from(1, 1, feed), receipt_from(2, 0, feed))
-    assert receipts(node) == ["1/3", "1 0/3"] and node.feed(after=2) == []
+    assert receipts(node) == ["1/3", "1 0/3"]
+    assert node.feed(after=2) == []
 
 
 def test_all_nodes_of_a_large_cluster_agree_on_which_64_members_send_receipts() -> None:
-    queried = sent_to(
-        node_in_cluster(80).feed(ReceiptRequest(1, EntryId(*LOCAL_FEED, 1)))
-    )
+    queried = sent_to(node_in_cluster(80).feed(ReceiptRequest(1, LOCAL_FEED.entry(1))))
     reporters = [
         n
         for n in range(1, 80)
         if node_in_cluster(80, n).chat.receipts.handle_persisted([LOCAL_FEED])
     ]
-    assert sorted(queried) == reporters and len(reporters) == 64
+    assert sorted(queried) == reporters
+    assert len(reporters) == 64
 
 
 def test_receipt_tallies_and_pending_requests_are_bounded() -> None:
     node = node_in_cluster(2)
     for number in range(70):
-        last = node.feed(say("hi"), ReceiptRequest(number, EntryId(*LOCAL_FEED, 1)))[-1]
-    assert (
-        len(node.chat.receipts.tallies)
-        == len(node.chat.receipts.pending_requests)
-        == 64
-    )
+        last = node.feed(send("hi"), ReceiptRequest(number, LOCAL_FEED.entry(1)))[-1]
+    assert len(node.chat.receipts.tallies) == 64
+    assert len(node.chat.receipts.pending_requests) == 64
     assert "too many receipt requests" in str(last)

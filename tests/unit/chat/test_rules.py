@@ -6,186 +6,342 @@ from random import Random
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from msgspec.structs import replace
+from msgspec import msgpack
 
-from gossipchat.chat import rules as modes
-from gossipchat.chat.events import ChatMessage, Kicked, User
-from gossipchat.chat.rules import RoomRules, Rules, RuleSubject
-from gossipchat.chat.users import UserId, format_user
-from gossipchat.errors import UsageError
-from gossipchat.types import AuthorKey, EntryId
-from tests.unit.chat.builders import LOBBY, FakeChatNode, login, say
+from gossipchat.chat.bodies import (
+    MAX_MODE_CHANGES,
+    Archive,
+    Invitation,
+    Kick,
+    ModeChange,
+    ModeChanges,
+    RuleChange,
+)
+from gossipchat.chat.conversation import PublicRoom
+from gossipchat.chat.decoding import decode_payload
+from gossipchat.chat.entries import MessagePayload
+from gossipchat.chat.masks import full_mask, matches
+from gossipchat.chat.message import ChatMessage
+from gossipchat.chat.modes import (
+    describe_rule_change,
+    format_mode_changes,
+    parse_mode_changes,
+)
+from gossipchat.chat.presence_types import Kicked, SessionsChanged, SessionState
+from gossipchat.chat.rules import (
+    LIST_MODES,
+    MAX_MASKS,
+    MODES,
+    NO_RULES,
+    RoomRules,
+    Rules,
+    RuleSubject,
+)
+from gossipchat.effects import Notify
+from gossipchat.errors import RefusedError, UsageError
+from gossipchat.identity.people import People
+from gossipchat.identity.person import AccountId, PersonKind
+from gossipchat.types import AuthorKey, EntryId, RoomName
+from tests.unit.store.room_nodes import Node, play, sync
 
-ANN, BEN = (UserId(AuthorKey(bytes([n]) * 32), nick) for n, nick in enumerate("ab", 1))
-ANNA = RuleSubject(ANN, "anna!a@laptop.01010101")
+LOBBY = PublicRoom(RoomName("#lobby"))
+AUTHOR = AuthorKey(bytes(32))
+
+PEOPLE = People(AUTHOR)
+ANN = PEOPLE.create(AccountId("a"), PersonKind.ACCOUNT, "ann").id
+BEN = PEOPLE.create(AccountId("b"), PersonKind.ACCOUNT, "ben").id
+ANN_ON_LAPTOP = RuleSubject(id=ANN, mask="ann!a@laptop.01010101")
 
 
-def entry(hlc: int, text: str, kind: str = "mode") -> ChatMessage:
-    """Build a rule entry with the given hybrid timestamp."""
-    id = EntryId(AuthorKey(bytes(32)), 1, hlc)
-    return ChatMessage(0, id, LOBBY, "op", kind, text, hlc * 1000, 0, False, hlc=hlc)
+def modes(command: str) -> ModeChanges:
+    return parse_mode_changes(command, PEOPLE, NO_RULES)
 
 
-def rules(*texts: str) -> RoomRules:
-    """Return the rules that result from a sequence of ``mode`` entries."""
-    return Rules([entry(n, text) for n, text in enumerate(texts, 1)]).for_room(LOBBY)
-
-
-def state(room_rules: RoomRules) -> tuple[object, ...]:
-    """Return everything that a frontend can see of a room's rules."""
-    masks = [[mask.value for mask in room_rules.masks(mode)] for mode in "beI"]
-    return (
-        room_rules.flags,
-        room_rules.value("k"),
-        room_rules.value("l"),
-        masks,
-        room_rules.ranks(ANN),
-        room_rules.ranks(BEN),
+def message(hlc: int, body: RuleChange, author: AuthorKey = AUTHOR) -> ChatMessage:
+    """Build a rule change in the lobby with the given hybrid timestamp."""
+    return ChatMessage(
+        id=EntryId(author=author, epoch=1, seq=hlc),
+        hlc=hlc,
+        wall_ms=hlc * 1000,
+        conversation=LOBBY,
+        sender=ANN,
+        body=body,
     )
 
 
-TEXTS = st.sampled_from(
+def rules_after(*bodies: RuleChange) -> RoomRules:
+    messages = [message(hlc, body) for hlc, body in enumerate(bodies, 1)]
+    return Rules(messages).for_room(LOBBY.name)
+
+
+def visible_state(rules: RoomRules) -> dict[str, object]:
+    """Return everything that a frontend can see of a room's rules."""
+    return {
+        "flags": rules.flags,
+        "values": [rules.value("k"), rules.value("l")],
+        "lists": [rules.masks(mode) for mode in LIST_MODES],
+        "ranks": [rules.operators, rules.voiced],
+        "is_invited": rules.is_invited(BEN),
+        "is_archived": rules.is_archived,
+    }
+
+
+# --- Merging --------------------------------------------------------------------------
+
+MODE_COMMANDS = (
+    *("+m", "-m", "+tn", "-n", "+k sesame", "+k other", "-k", "+l 5", "-l"),
+    *("+b x", "-b x", "+b-t y", "+e z", "-e Z", "+b ben", "-b ben"),
+    *("+o ann", "-o ann", "+v ann", "-v ann", "+o-o ann ben"),
+)
+RULE_CHANGES = st.sampled_from(
     [
-        *("+m", "-m", "+t +n", "-n", "+k:sesame", "+k:other", "-k", "+l:5", "-l"),
-        *("+b:x!*@*", "-b:x!*@*", "+b:y!*@* -t", "+e:z!*@*", "-e:Z!*@*"),
-        *(f"{sign}{mode}:{format_user('a', ANN)}" for sign in "+-" for mode in "ov"),
-        f"+o:{format_user('a', ANN)} -o:{format_user('b', BEN)}",
+        *map(modes, MODE_COMMANDS),
+        Invitation(person=BEN),
+        Kick(person=BEN),
+        Archive(is_archived=True),
+        Archive(is_archived=False),
     ]
+)
+ARBITRARY_CHANGES = st.builds(
+    ModeChange,
+    mode=st.sampled_from([*MODES, "", "im", "archived", "invited"]),
+    is_set=st.booleans(),
+    value=st.sampled_from(["", "5", "\u0663", "a b", "a\r\nb", "{}"])
+    | st.just("x" * 500),
+    person=st.sampled_from([None, BEN]),
 )
 
 
-@given(st.lists(TEXTS, max_size=12), st.randoms(use_true_random=False))
+@given(st.lists(RULE_CHANGES, max_size=12), st.randoms(use_true_random=False))
 def test_rules_are_the_same_for_any_arrival_order(
-    texts: list[str], random: Random
+    bodies: list[RuleChange], rng: Random
 ) -> None:
     """Order independence lets the two sides of a partition merge their rules."""
-    entries = [entry(n, text) for n, text in enumerate(texts, 1)]
-    shuffled = Rules(random.sample(entries, len(entries)))
-    assert state(shuffled.for_room(LOBBY)) == state(rules(*texts))
+    messages = [message(hlc, body) for hlc, body in enumerate(bodies, 1)]
+    rng.shuffle(messages)
+
+    shuffled = Rules(messages).for_room(LOBBY.name)
+
+    assert visible_state(shuffled) == visible_state(rules_after(*bodies))
 
 
-@given(st.text(max_size=60))
-def test_arbitrary_rule_text_never_raises(text: str) -> None:
-    for kind in ("mode", "invite", "kick"):
-        Rules([entry(1, text, kind)])
+@given(st.lists(ARBITRARY_CHANGES, max_size=4))
+def test_malformed_mode_changes_are_ignored(changes: list[ModeChange]) -> None:
+    body = ModeChanges(changes=tuple(changes))
+
+    rules = rules_after(body)
+
+    assert rules.mode_blocking_join(ANN_ON_LAPTOP, None, 0) in ("", *"bikl")
+    assert not rules.is_archived
+    assert not rules.is_invited(BEN)
+    assert format_mode_changes(changes, PEOPLE).isprintable()
+    assert describe_rule_change(body, PEOPLE).isprintable()
 
 
-def test_masks_match_and_expand_as_on_irc() -> None:
-    for mask in ("*!*@*", "ANNA!*@*", "ann?!*@*.01010101"):
-        assert modes.matches(mask, ANNA.mask)
-    assert not any(modes.matches(mask, ANNA.mask) for mask in ("ann!*@*", ""))
-    assert modes.matches("*", "") and not modes.matches("*a*a*a*a*a*b", "a" * 200)
-    typed = "bert", "*@evil", "a!b@c"
-    assert [*map(modes.full_mask, typed)] == ["bert!*@*", "*!*@evil", "a!b@c"]
+def test_invitation_overrides_a_ban_until_the_person_is_kicked() -> None:
+    invited = [modes("+bi *!*@*"), Invitation(person=ANN)]
+    kicked = [*invited, Kick(person=ANN)]
 
-
-def test_invitation_overrides_a_ban_until_the_user_is_kicked() -> None:
-    invited = Rules([entry(1, "+b:*!*@* +i"), entry(2, ANN.to_token("a"), "invite")])
-    assert invited.for_room(LOBBY).mode_blocking_join(ANNA, None, 0) == ""
-    invited.add(entry(3, f"{format_user('anna', ANN)} enough", "kick"))
-    assert invited.for_room(LOBBY).mode_blocking_join(ANNA, None, 0) == "b"
+    assert rules_after(*invited).mode_blocking_join(ANN_ON_LAPTOP, None, 0) == ""
+    assert rules_after(*kicked).mode_blocking_join(ANN_ON_LAPTOP, None, 0) == "b"
 
 
 def test_joining_requires_the_room_key_and_a_free_slot() -> None:
-    closed = rules("+k:sesame +l:2")
-    assert closed.mode_blocking_join(ANNA, "millet", 0) == "k"
-    assert closed.mode_blocking_join(ANNA, "sesame", 2) == "l"
-    assert closed.mode_blocking_join(ANNA, "sesame", 1) == ""
+    rules = rules_after(modes("+kl sesame 2"))
 
-
-def test_mode_command_is_split_into_changes_or_rejected_if_malformed() -> None:
-    changes = modes.parse_mode_command("+mb-o *!*@evil bert")
-    assert list(map(str, changes)) == ["+m", "+b:*!*@evil", "-o:bert"]
-    assert not modes.parse_mode_entry("+b +k: +l:x +l:\u0663 -o m +x +mm")
-    assert modes.parse_mode_entry(" ".join(map(str, changes[:2]))) == changes[:2]
-    for invalid in ("+x", "+o", "+b"):
-        with pytest.raises(UsageError):
-            modes.parse_mode_command(invalid)
-
-
-def test_nick_containing_an_equals_sign_is_parsed_in_kicks_and_modes() -> None:
-    target = format_user("a=b", BEN)
-    assert modes.parse_target(f"{target} that is enough") == (
-        "a=b",
-        BEN,
-        "that is enough",
-    )
-    assert rules(f"+o:{target}").ranks(BEN) == "@"
-    assert modes.parse_mode_entry(f"+o:{target}")[0].display_value == "a=b"
+    assert rules.mode_blocking_join(ANN_ON_LAPTOP, "millet", 0) == "k"
+    assert rules.mode_blocking_join(ANN_ON_LAPTOP, "sesame", 2) == "l"
+    assert rules.mode_blocking_join(ANN_ON_LAPTOP, "sesame", 1) == ""
 
 
 def test_flood_of_rules_evicts_only_the_flooders_rules_even_in_the_same_room() -> None:
-    table = Rules([entry(1, f"+o:{format_user('a', ANN)} +m")])
+    table = Rules([message(1, modes("+om ann"))])
     flooder = AuthorKey(b"f" * 32)
 
     for number in range(2, 11_000):
-        flood = entry(number, f"+b:{number}!*@*")
-        table.add(replace(flood, id=flood.id._replace(author=flooder)))
+        table.add(message(number, modes(f"+b {number}"), author=flooder))
 
     assert table.budget.usage().largest == flooder
-    assert table.for_room(LOBBY).ranks(ANN) == "@"
-    assert table.for_room(LOBBY).has("m")
+    assert table.for_room(LOBBY.name).operators == [ANN]
+    assert table.for_room(LOBBY.name).has("m")
 
 
-def test_one_entry_changes_a_limited_number_of_rules() -> None:
-    many = rules(" ".join(f"+b:{n}!*@*" for n in range(1000)))
-    assert len(many.masks("b")) == modes.MAX_CHANGES_PER_ENTRY
+def test_one_message_changes_a_limited_number_of_rules() -> None:
+    too_many = modes("+m").changes * (MAX_MODE_CHANGES + 1)
+    payload = MessagePayload(body=ModeChanges(changes=too_many), room=LOBBY.name)
+
+    assert decode_payload(msgpack.encode(payload)) is None
     with pytest.raises(UsageError, match="too many mode changes"):
-        modes.parse_mode_command("+" + "m" * (modes.MAX_CHANGES_PER_ENTRY + 1))
+        modes("+" + "m" * len(too_many))
+
+
+def test_number_of_masks_checked_is_bounded() -> None:
+    """Every message is checked against the masks, and any node can add more."""
+    rules = rules_after(*(modes(f"+b {number}") for number in range(10 * MAX_MASKS)))
+
+    assert len(rules.masks("b")) == 2 * MAX_MASKS
+
+
+# --- Masks and mode commands ----------------------------------------------------------
+
+
+def test_masks_match_and_expand_as_on_irc() -> None:
+    for mask in ("*!*@*", "ANN!*@*", "an?!*@*.01010101"):
+        assert matches(mask, ANN_ON_LAPTOP.mask)
+    for mask in ("an!*@*", ""):
+        assert not matches(mask, ANN_ON_LAPTOP.mask)
+    assert not matches("*a*a*a*a*a*b", "a" * 200)
+    assert full_mask("bert") == "bert!*@*"
+    assert full_mask("*@evil") == "*!*@evil"
+    assert full_mask("a!b@c") == "a!b@c"
 
 
 @given(st.text("ab*?", max_size=8), st.text("abA", max_size=8))
 def test_masks_match_like_shell_patterns_but_ignore_case(mask: str, text: str) -> None:
-    assert modes.matches(mask, text) == fnmatchcase(text.lower(), mask)
+    assert matches(mask, text) == fnmatchcase(text.lower(), mask)
 
 
-def test_number_of_masks_checked_is_bounded() -> None:
-    """
-    Every message is checked against the masks, so their number must be limited.
+def test_mode_command_refers_to_known_people_by_id() -> None:
+    assert modes("+mbb-o *!*@evil BEN!*@* ann").changes == (
+        ModeChange(mode="m", is_set=True),
+        ModeChange(mode="b", is_set=True, value="*!*@evil"),
+        ModeChange(mode="b", is_set=True, person=BEN),
+        ModeChange(mode="o", is_set=False, person=ANN),
+    )
 
-    A malicious node can set any number of masks.
-    """
-    many = rules(*(f"+b:{n}!*@*" for n in range(10 * modes.MAX_MASKS)))
-    assert len(many.masks("b")) == 2 * modes.MAX_MASKS
+
+@pytest.mark.parametrize("command", ["", "+x", "+o", "+b", "+l many", "+o nobody"])
+def test_invalid_mode_command_is_rejected(command: str) -> None:
+    with pytest.raises(UsageError):
+        modes(command)
+
+
+@pytest.mark.parametrize(
+    ("command", "description"),
+    [
+        ("+o-m ben", "made ben an operator, turned off moderation"),
+        ("+bb ben!*@* *!*@evil", "banned ben, banned *!*@evil"),
+        ("+kl sesame 5", "set a room key, limited the room to 5 people"),
+    ],
+)
+def test_mode_changes_are_formatted_as_a_command_and_as_a_sentence(
+    command: str, description: str
+) -> None:
+    body = modes(command)
+
+    assert format_mode_changes(body.changes, PEOPLE) == command
+    assert describe_rule_change(body, PEOPLE) == description
 
 
 # --- Enforcement ----------------------------------------------------------------------
 
 
+def node_with_lobby() -> Node:
+    """
+    Start Ann's node, where she is the operator of a lobby that has mode ``+n``.
+
+    Ann and Ben are in the lobby. Eve has an account, but no session.
+    """
+    node = Node("ann")
+    node.add_account("eve")
+    for person in (node.owner, node.add_account("ben")):
+        session = SessionState(rooms=(LOBBY.name,))
+        node.feed(SessionsChanged(person=person, sessions=[session]))
+    node.perform("mode", "+no ann", LOBBY)
+    return node
+
+
 @pytest.mark.parametrize(
-    ("steps", "reason"),
+    ("setup", "step", "reason"),
     [
-        ("ben mode +m", "not an operator"),
-        ("ben mode +o ben", "not an operator"),
-        ("ann mode +t; ben topic news", "not an operator"),
-        ("ann mode +m; ben say hello", "(+m)"),
-        ("ann mode +mv ben; ben say hello", ""),
-        ("ann kick ben; ben say hello", "(+n)"),
-        # Anyone can claim a room that has no operator in it.
-        ("ann kick ann; ben mode +m", "give yourself mode +o"),
-        ("ann kick ann; ben mode +o ben; ben mode +m", ""),
-        # A sender who is not logged in must be allowed to join.
-        ("eve say hello; ann mode +b eve; eve say hello", "banned"),
-        ("ann mode +be eve *@node.*; eve say hello", ""),
+        ("", "ben mode +m", "not an operator"),
+        ("", "ben mode +o ben", "not an operator"),
+        ("", "ben archive", "not an operator"),
+        ("ann mode +t", "ben topic news", "not an operator"),
+        ("ann mode +m", "ben say hello", r"\(\+m\)"),
+        ("ann kick ben", "ben say hello", r"\(\+n\)"),
+        ("ann kick ann", "ben mode +m", r"give yourself mode \+o"),
+        ("eve say hello; ann mode +b eve", "eve say hello", "banned"),
+        ("ann mode +b eve", "eve invite eve", "not an operator"),
+        ("ann mode +b ben; ben rename benny", "benny say hello", "banned"),
+        ("ann rename anna; ben rename ann", "ann mode +m", "not an operator"),
+        ("ann mode +b ben; ann kick ann", "ben archive", "banned"),
+        ("ann archive", "ann say hello", "#lobby is archived"),
+        ("ann archive", "ben restore", "not an operator"),
     ],
 )
-def test_room_rules_are_enforced_and_only_operators_can_change_them(
-    steps: str, reason: str
+def test_action_that_breaks_a_rule_is_refused(
+    setup: str, step: str, reason: str
 ) -> None:
-    node = FakeChatNode()
-    node.feed(login("ann", LOBBY), login("ben", LOBBY), say("+no ann", "mode"))
-    commands = (step.split(" ", 2) for step in steps.split("; "))
-    *before, last = (
-        node.rejection(text, kind, nick=nick) for nick, kind, text in commands
-    )
-    assert not any(before) and (reason in last if reason else not last)
+    node = node_with_lobby()
+    play(setup, node, room=LOBBY)
+
+    with pytest.raises(RefusedError, match=reason):
+        play(step, node, room=LOBBY)
 
 
-def test_kicked_user_is_removed_from_the_room() -> None:
-    node = FakeChatNode()
-    node.feed(login("ben", LOBBY), say("+o ann", "mode"), say("ben bye", "kick"))
-    assert node.messages[-1].text.endswith("/ben bye")
-    assert node.notifications(Kicked) == [Kicked("ben", LOBBY)]
-    assert [(user.rooms, user.reason) for user in node.notifications(User)[1:]] == [
-        ((), "bye")
-    ]
+@pytest.mark.parametrize(
+    "script",
+    [
+        "ann mode +mv ben; ben rename benny; benny say hello",
+        "ann rename anna; anna mode +m; anna say hello",
+        "ann kick ann; ben mode +o ben; ben mode +m; ben say hello",
+        "ann mode +be eve *@ann.*; eve say hello",
+        "ann mode +b ben; ben rename benny; ann mode -b benny; benny say hello",
+        "ann mode +b ben; ben rename benny; eve rename ben; ben say hello",
+        "ann mode +b zed; ben rename zed; ann mode -b zed; zed say hello",
+        "ann archive; ann restore; ben say hello",
+    ],
+)
+def test_actions_within_the_rules_are_carried_out(script: str) -> None:
+    node = node_with_lobby()
+
+    play(script, node, room=LOBBY)
+
+    assert node.texts(LOBBY) == ["hello"]
+
+
+def test_anyone_can_archive_a_mistyped_room_for_everyone() -> None:
+    ann = Node("ann")
+    bob = Node("bob")
+    typo = PublicRoom(RoomName("#lobyy"))
+
+    play("ann say oops; sync; bob archive", ann, bob, room=typo)
+    sync(ann, bob)
+    ann.start()
+
+    assert ann.chat.moderation.rules(typo).is_archived
+
+
+def test_banned_guest_cannot_return_under_the_same_nick() -> None:
+    node = node_with_lobby()
+    first_visit = node.add_account("troll", PersonKind.GUEST)
+    node.perform("mode", "+b troll", LOBBY)
+    node.remove_account(first_visit)
+
+    second_visit = node.add_account("troll", PersonKind.GUEST)
+
+    with pytest.raises(RefusedError, match="banned"):
+        node.chat.moderation.check_join(second_visit, LOBBY, key=None)
+
+
+def test_removed_account_cannot_use_its_rank() -> None:
+    node = node_with_lobby()
+    ben = node.person("ben")
+    node.perform("mode", "+o ben", LOBBY)
+
+    node.remove_account(ben)
+
+    with pytest.raises(RefusedError, match="no account"):
+        node.perform("mode", "+m", LOBBY, sender=ben)
+
+
+def test_kicked_person_is_removed_from_the_room() -> None:
+    node = node_with_lobby()
+    ben = node.person("ben")
+
+    node.perform("kick", "ben bye", LOBBY)
+
+    assert Notify(Kicked(person=ben, room=LOBBY.name)) in node.effects
+    present = node.chat.presence.in_room(LOBBY.name)
+    assert [presence.person for presence in present] == [node.owner]

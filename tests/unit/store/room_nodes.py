@@ -1,0 +1,369 @@
+"""
+Nodes that run chat and replication on real tables, but without a network.
+
+Tests pass batches between the nodes explicitly, which gives them control of the order.
+"""
+
+import os
+import sqlite3
+from collections import deque
+from collections.abc import Iterable
+from itertools import count
+from pathlib import Path
+from random import Random
+from typing import Any
+
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+from msgspec import msgpack
+from msgspec.structs import replace
+
+from gossipchat import effects
+from gossipchat.chat import bodies, events
+from gossipchat.chat.config import ChatConfig
+from gossipchat.chat.conversation import PrivateRoom, Room
+from gossipchat.chat.entries import (
+    AuthorIntroduction,
+    EntryDraft,
+    EntryKind,
+    MessagePayload,
+)
+from gossipchat.chat.machine import Chat
+from gossipchat.chat.message import ChatMessage
+from gossipchat.chat.modes import parse_mode_changes
+from gossipchat.chat.presence_types import PeopleEdited
+from gossipchat.chat.room_access import RoomAccess
+from gossipchat.chat.room_members import Act, RoomChange, encode_change
+from gossipchat.chat.room_view import PrivateRoomView, RoomMember
+from gossipchat.errors import RefusedError
+from gossipchat.identity.person import AccountId, PersonId, PersonKind
+from gossipchat.identity.statements import PersistPeople
+from gossipchat.log.batch import Batch
+from gossipchat.log.entry import Entry
+from gossipchat.log.feed import Author
+from gossipchat.replication.config import ReplicationConfig
+from gossipchat.replication.events import Load, Loaded, Salvaged
+from gossipchat.replication.machine import Replication
+from gossipchat.store import startup
+from gossipchat.store.config import StoreConfig
+from gossipchat.store.database import SCHEMA
+from gossipchat.store.reader import Reader
+from gossipchat.store.room_records import load_keys, load_room
+from gossipchat.store.tables import LogTables, write_fact
+from gossipchat.types import AuthorKey, RoomName
+
+WALL = 1_790_000_000_000
+ROOM = PrivateRoom(RoomName("&family"))
+CONFIG = ChatConfig(say_rate=0, signing_interval=0, causal_wait=0, speaker_linger=0)
+
+TICKS = count(1)
+"""The source of times, in milliseconds after ``WALL``, and of epochs."""
+
+
+def backdated(draft: EntryDraft) -> Entry:
+    """Build an entry that is dated before all honest ones."""
+    return Entry(hlc=1, wall_ms=WALL, after=(), kind=draft.kind, body=draft.body)
+
+
+class Node:
+    """
+    The node of one person.
+
+    Args:
+        handle: The owner's handle.
+        seed: Determines the node's key. By default, the handle does.
+        clock_offset_ms: How far the wall clock is ahead.
+
+    Attributes:
+        effects: Every event and effect so far, in order.
+        is_disk_full: Whether writes fail.
+        runs_rereads: Whether rereads are carried out.
+    """
+
+    def __init__(self, handle: str, seed: str = "", clock_offset_ms: int = 0) -> None:
+        self.handle = handle
+        private_bytes = (seed or handle).encode().ljust(32)
+        self.signing_key = Ed25519PrivateKey.from_private_bytes(private_bytes)
+        self.key = AuthorKey(self.signing_key.public_key().public_bytes_raw())
+        self.database = sqlite3.connect(":memory:", isolation_level=None)
+        self.database.executescript(SCHEMA)
+        self.reader = Reader(self.database, Path())
+        self.tables = LogTables(self.database, 1, self.key)
+        self.effects: list[Any] = []
+        self.is_disk_full = False
+        self.clock_offset_ms = clock_offset_ms
+        self.start()
+
+    def __del__(self) -> None:
+        self.database.close()
+
+    # --- Running the state machines ---------------------------------------------------
+
+    def start(self) -> None:
+        """Restart as if after a crash, keeping nothing but the database."""
+        self.runs_rereads = True
+        state = startup.read_state(self.database, WALL, 0, self.key)
+        self.author = Author(self.signing_key, next(TICKS))
+        self.log = Replication(
+            self.key, ReplicationConfig(), Random(1), state.feeds, self.author
+        )
+        introduction = AuthorIntroduction(name=self.handle)
+        self.chat = Chat(
+            self.author, introduction, CONFIG, state, os.urandom, log=self.log
+        )
+        self.feed(effects.Started())
+
+    def feed(self, *first: Any) -> None:
+        """Handle events, and then all of the effects and events that they lead to."""
+        waiting = deque(first)
+        while waiting:
+            self.effects.append(waiting.popleft())
+            waiting += self._carry_out(self.effects[-1])
+
+    def _carry_out(self, item: Any) -> Iterable[Any]:
+        match item:
+            case events.Persist() | events.Reread():
+                return self._write(item)
+            case events.LoadRoom():
+                return [load_room(self.database, item)]
+            case events.LoadKeys():
+                return [load_keys(self.database, item)]
+            case events.RememberRoom() | events.RereadsFinished() | PersistPeople():
+                write_fact(self.database, item)
+            case effects.Rename():
+                self.tables.rename(item)
+            case Load() | effects.Publish() | effects.BatchesPersisted() | Salvaged():
+                return self._replicate(item)
+            case effects.StartTimer(key, 0):
+                return [effects.TimerFired(key)]
+            case effects.Notify(effects.HandlingFailed(_, exc)):
+                raise exc
+        tick = next(TICKS)
+        wall_ms = WALL + tick + self.clock_offset_ms
+        return self.chat.handle(item, effects.Moment(tick / 1000, wall_ms))
+
+    def _write(self, request: events.Persist | events.Reread) -> list[events.Event]:
+        if isinstance(request, events.Reread):
+            return [self.tables.reread(request)] if self.runs_rereads else []
+        if self.is_disk_full:
+            return [events.PersistFailed(request.number, "the disk is full")]
+        return [self.tables.put(request)]
+
+    def _replicate(self, item: Any) -> Iterable[Any]:
+        match item:
+            case Load(link, feed, first, last, max_bytes):
+                batches = tuple(self.reader.batches(feed, first, last, max_bytes))
+                item = Loaded(link, feed, first, last, batches)
+        return self.log.handle(item, 0)
+
+    def receive(self, batches: Iterable[Batch]) -> None:
+        """Receive batches from other nodes, one at a time."""
+        for batch in batches:
+            self.feed(Salvaged((batch.encoded,)))
+
+    def trim(self) -> None:
+        """Let retention delete every batch, then restart the node."""
+        self.tables.retention.expire(StoreConfig(max_age=86_400), 2 * WALL)
+        self.tables.clear_caches()
+        assert self.batches() == []
+        self.start()
+
+    # --- People -----------------------------------------------------------------------
+
+    @property
+    def owner(self) -> PersonId:
+        return self.chat.people.owner
+
+    def person(self, nick: str) -> PersonId:
+        return self.chat.people.resolve(nick).id
+
+    def add_account(
+        self, handle: str, kind: PersonKind = PersonKind.ACCOUNT
+    ) -> PersonId:
+        person = self.chat.people.create(AccountId(os.urandom(8).hex()), kind, handle)
+        self.feed(PeopleEdited())
+        return person.id
+
+    def remove_account(self, person: PersonId) -> None:
+        self.chat.people.remove(person)
+        self.feed(PeopleEdited())
+
+    def rename(self, person: PersonId, handle: str) -> None:
+        self.chat.people.rename(person, handle)
+        self.feed(PeopleEdited())
+
+    # --- Requests ---------------------------------------------------------------------
+
+    def request(
+        self,
+        action: str,
+        text: str = "",
+        room: Room = ROOM,
+        sender: PersonId | None = None,
+    ) -> events.WriteRequest:
+        """Build the request for an action such as ``kick``, by default the owner's."""
+        id = object()
+        sender = sender or self.owner
+        private_room = PrivateRoom(room.name)
+        match action:
+            case "found":
+                return events.CreateRoomRequest(id, sender, room.name)
+            case "join":
+                return events.JoinRoomRequest(id, sender, private_room)
+            case "leave":
+                return events.LeaveRoomRequest(id, sender, private_room)
+        return events.SendRequest(id, sender, room, self._body(action, text, room))
+
+    def _body(self, action: str, text: str, room: Room) -> bodies.SendableBody:
+        nick, _, rest = text.partition(" ")
+        match action:
+            case "say":
+                return bodies.Say(text=text)
+            case "topic":
+                return bodies.Topic(text=text)
+            case "mode":
+                rules = self.chat.moderation.rules(room)
+                return parse_mode_changes(text, self.chat.people, rules)
+            case "invite":
+                return bodies.Invitation(
+                    person=self.person(nick), shares_history=rest == "history"
+                )
+            case "kick":
+                return bodies.Kick(person=self.person(nick), reason=rest)
+            case "archive" | "restore":
+                return bodies.Archive(is_archived=action == "archive")
+        raise ValueError(f"unknown action {action!r}")
+
+    def perform(
+        self,
+        action: str,
+        text: str = "",
+        room: Room = ROOM,
+        sender: PersonId | None = None,
+    ) -> None:
+        """Carry out an action, or raise RefusedError if it is rejected."""
+        request = self.request(action, text, room, sender)
+        start = len(self.effects)
+        self.feed(request)
+        (response,) = (
+            effect
+            for effect in self.effects[start:]
+            if isinstance(effect, effects.RequestCompleted | effects.RequestRejected)
+            and effect.request_id is request.request_id
+        )
+        if isinstance(response, effects.RequestRejected):
+            raise RefusedError(response.reason)
+
+    # --- What a modified node could write ---------------------------------------------
+
+    def forge(self, *drafts: EntryDraft) -> Batch:
+        """Sign a backdated batch, without storing it."""
+        return self.author.compose(list(map(backdated, drafts)))
+
+    def sign_change(self, change: RoomChange) -> EntryDraft:
+        return EntryDraft(EntryKind.ROOM_CHANGE, encode_change(self.author, change))
+
+    def change(self, act: Act, to: bytes, **overrides: Any) -> EntryDraft:
+        """Sign a change to ``ROOM``, whether or not the owner may make it."""
+        room, seat = self.access.require_member(ROOM, self.owner)
+        change = RoomChange(
+            room=room.id,
+            author=self.key,
+            act=act,
+            hlc=1,
+            to=to,
+            by=seat.id,
+            rank=min(seat.ranks, default=b""),
+        )
+        return self.sign_change(replace(change, **overrides))
+
+    def encrypted(self, text: str, action: str = "say") -> list[EntryDraft]:
+        """Encrypt a message for ``ROOM``, preceded by a new key if one is needed."""
+        payload = MessagePayload(body=self._body(action, text, ROOM))
+        id = self.author.feed.entry(self.author.next_seq)
+        actions = self.chat.room_actions
+        return actions.encrypt(ROOM, self.owner, msgpack.encode(payload), id)
+
+    # --- What the node knows ----------------------------------------------------------
+
+    @property
+    def access(self) -> RoomAccess:
+        return self.chat.room_actions.access
+
+    @property
+    def seat(self) -> bytes:
+        """The ID of the owner's seat in ``ROOM``."""
+        _, seat = self.access.require_member(ROOM, self.owner)
+        return seat.id
+
+    def batches(self) -> list[Batch]:
+        rows = self.database.execute("SELECT encoded FROM runs ORDER BY n")
+        return [Batch.parse(encoded) for (encoded,) in rows]
+
+    def messages(
+        self, kind: bodies.MessageKind, room: Room = ROOM
+    ) -> list[ChatMessage]:
+        return self.reader.history(
+            room, after=None, before=None, limit=5000, from_oldest=False, kinds=[kind]
+        )
+
+    def texts(self, room: Room = ROOM) -> list[str]:
+        return [message.text for message in self.messages(bodies.MessageKind.SAY, room)]
+
+    def delivered_texts(self) -> list[str]:
+        """Return the texts that were delivered to clients, in order."""
+        return [
+            message.text
+            for effect in self.effects
+            if isinstance(effect, events.Deliver)
+            for message in effect.messages
+            if isinstance(message.body, bodies.Say)
+        ]
+
+    def view(self) -> PrivateRoomView:
+        view = self.access.view(ROOM, self.owner)
+        assert view is not None
+        return view
+
+    def nicks(self, members: Iterable[RoomMember]) -> str:
+        """Return the nicks of some members, sorted and separated by spaces."""
+        people = (self.chat.people.get(member.person) for member in members)
+        return " ".join(sorted(person.nick for person in people))
+
+    def members(self) -> str:
+        return self.nicks(self.view().members)
+
+
+def sync(*nodes: Node) -> None:
+    """Exchange all batches, including those that the nodes write in response."""
+    for _ in range(2):
+        batches = dict.fromkeys(batch for node in nodes for batch in node.batches())
+        for node in nodes:
+            node.receive(batches)
+
+
+def play(script: str, *nodes: Node, room: Room = ROOM) -> None:
+    """
+    Run steps such as ``ann kick bob``, which are separated by semicolons.
+
+    A step starts with the current handle of a person on one of the nodes. The step
+    ``sync`` exchanges all batches, and ``ann rename anna`` changes a handle.
+    """
+    for step in filter(None, script.split("; ")):
+        if step == "sync":
+            sync(*nodes)
+            continue
+        handle, _, command = step.partition(" ")
+        action, _, text = command.partition(" ")
+        node, person = _find_local(handle, nodes)
+        if action == "rename":
+            node.rename(person, text)
+        else:
+            node.perform(action, text, room, sender=person)
+
+
+def _find_local(handle: str, nodes: Iterable[Node]) -> tuple[Node, PersonId]:
+    for node in nodes:
+        person = node.chat.people.find_local(handle)
+        if person is not None:
+            return node, person.id
+    raise LookupError(f"none of the nodes has a person named {handle}")
