@@ -80,7 +80,7 @@ def test_invited_person_sees_the_inviter_and_can_join_or_decline() -> None:
 
 
 def test_invitation_shares_history_only_on_request() -> None:
-    """The room's rules are shared with every invited person, with or without history."""
+    """Every invited person gets the rules of the room, with or without history."""
     *_, dan, eve = nodes = family("ann say before; ann mode +m; sync")
     play("bob invite dan; bob invite eve history; sync; ann say after; sync", *nodes)
     assert dan.texts() == ["after"]
