@@ -34,16 +34,8 @@ def parse(command_line: str = "", config: str = "") -> NodeSettings:
     return cast(NodeSettings, options.settings)
 
 
-@pytest.mark.parametrize(
-    ("login_name", "expected_nick"),
-    [("al", "al"), ("A " + "x" * 50, "A" + "x" * 31), (" ", "user")],
-)
-def test_defaults_are_valid_whatever_the_login_name(
-    monkeypatch: pytest.MonkeyPatch, login_name: str, expected_nick: str
-) -> None:
-    monkeypatch.setenv("LOGNAME", login_name)
-
-    assert parse() == NodeSettings(Path("/data/gossipchat"), nick=expected_nick)
+def test_defaults_describe_the_main_node_and_leave_its_nick_unchanged() -> None:
+    assert parse() == NodeSettings(Path("/data/gossipchat"), is_main_node=True)
     assert parse().listen == ("127.0.0.1", 7946)
 
 

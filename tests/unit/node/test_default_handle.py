@@ -2,7 +2,7 @@
 
 import pytest
 
-from gossipchat.node.default_handle import default_handle
+from gossipchat.node.default_handle import default_handle, personal_login
 from gossipchat.types import AuthorKey
 
 KEY = AuthorKey(b"\x1a\x2b" * 16)
@@ -31,3 +31,14 @@ def test_only_the_main_node_of_a_personal_login_takes_the_login_name(
         key=KEY,
     )
     assert handle == expected
+
+
+@pytest.mark.parametrize(
+    ("login", "expected"),
+    [("al", "al"), ("A " + "x" * 50, "A" + "x" * 31), (" ", None), ("root", None)],
+)
+def test_login_name_is_cleaned_and_is_ignored_if_many_hosts_have_it(
+    monkeypatch: pytest.MonkeyPatch, login: str, expected: str | None
+) -> None:
+    monkeypatch.setenv("LOGNAME", login)
+    assert personal_login() == expected
