@@ -27,12 +27,11 @@ AuthorKey = NewType("AuthorKey", bytes)
 """A node's identity: its 32-byte Ed25519 public key, displayed as 64 hex digits."""
 
 RoomName = NewType("RoomName", str)
-"""The canonical name of a conversation. It starts with ``#`` for a public room, ``&``
-for a private room or ``@`` for a direct message. See ``conversation_name``."""
+"""The canonical name of a room. It starts with ``#`` for a public room or ``&`` for a
+private room. See ``any_room_name``."""
 
 MAX_ROOM_CHARACTERS = 64
 MAX_NEW_PRIVATE_ROOM_CHARACTERS = 48
-MAX_DIRECT_NAME_CHARACTERS = 200
 MAX_EPOCH = 2**64 - 1
 MAX_PORT = 65535
 
@@ -289,18 +288,6 @@ def _escape_if_invisible(character: str) -> str:
 # --- Conversation names ---------------------------------------------------------------
 
 
-def conversation_name(text: str) -> RoomName:
-    """
-    Return the canonical name of a public room, private room or direct message.
-
-    Raises:
-        UsageError: The name is invalid.
-    """
-    if text.startswith("@"):
-        return direct_conversation_name(text)
-    return any_room_name(text)
-
-
 # Cached because every message names its room, and few rooms are active at a time.
 @lru_cache(maxsize=1024)
 def room_name(text: str) -> RoomName:
@@ -364,29 +351,6 @@ def new_private_room_name(text: str) -> RoomName:
             f" {MAX_NEW_PRIVATE_ROOM_CHARACTERS} characters and cannot contain ~"
         )
     return name
-
-
-def direct_conversation_name(text: str) -> RoomName:
-    """
-    Return the canonical name of a direct message: ``@bob`` or ``@bob@node``.
-
-    The name is normalized like a room name, but it can contain spaces and commas
-    because node names can.
-
-    Raises:
-        UsageError: The name is empty or too long, or contains an invisible character.
-    """
-    name = _normalize(text.removeprefix("@"))
-    if not 1 <= len(name) <= MAX_DIRECT_NAME_CHARACTERS:
-        raise UsageError(
-            f"invalid recipient {text!r}: expected @NICK, @NODE or @NICK@NODE"
-        )
-    if escape_invisible(name) != name:
-        raise UsageError(
-            f"invalid recipient '{escape_invisible(text)}':"
-            " a name cannot contain invisible characters"
-        )
-    return RoomName("@" + name)
 
 
 def _normalize(name: str) -> str:

@@ -2,11 +2,11 @@
 
 import pytest
 
-from gossipchat.chat.messages import clean_nick, validate_nick, validate_text
+from gossipchat.chat.validation import validate_text
 from gossipchat.errors import UsageError
+from gossipchat.identity.handles import suggest_handle, validate_handle
 from gossipchat.types import (
     BoundedDict,
-    conversation_name,
     escape_invisible,
     room_name,
     split_host_port,
@@ -23,14 +23,12 @@ def test_invisible_character_is_rejected_in_names_and_escaped_in_the_error(
     character: str,
 ) -> None:
     """Otherwise two different users or rooms could look the same."""
-    for validate in (validate_nick, room_name, conversation_name):
+    for validate in (validate_handle, room_name):
         with pytest.raises(UsageError, match="invisible") as exc_info:
             validate(f"boss{character}")
         assert character not in str(exc_info.value)
-    with pytest.raises(UsageError, match="invisible"):
-        conversation_name(f"@boss{character}")
 
-    assert clean_nick(f"bo{character}ss{character}") == "boss"
+    assert suggest_handle(f"bo{character}ss{character}") == "boss"
     escape = character.encode("unicode_escape").decode()
     assert escape_invisible(f"a b{character}") == f"a b{escape}"
 
@@ -49,13 +47,8 @@ def test_joiners_and_variation_selectors_are_preserved_in_messages(text: str) ->
 @pytest.mark.parametrize("name", ["Zoë", "анна", "山田", "สมชาย", "🦊", "\U0001fae8"])
 def test_names_can_use_any_script_and_emoji(name: str) -> None:
     """The last emoji is newer than the Unicode database of Python 3.11."""
-    assert validate_nick(name) == name
+    assert validate_handle(name) == name
     assert room_name(name) == "#" + name.casefold()
-
-
-def test_direct_message_can_be_addressed_to_a_node_name_with_spaces() -> None:
-    assert conversation_name("@Carl's laptop") == "@carl's laptop"
-    assert conversation_name("@carl@Carl's laptop, old") == "@carl@carl's laptop, old"
 
 
 def test_full_bounded_dict_evicts_the_item_that_was_put_least_recently() -> None:
