@@ -1,7 +1,6 @@
 """Tests for the IRC and metrics frontends on real sockets, with a fake node."""
 
 import contextlib
-import json
 import socket
 import ssl
 from contextlib import ExitStack, closing
@@ -191,7 +190,7 @@ class IrcOverTlsTests(FrontendTestCase):
 
 
 class WebStrangerTests(FrontendTestCase):
-    """The tests connect through an external address, so that they need the token."""
+    """The tests connect through an external address, like another device."""
 
     def setUp(self) -> None:
         super().setUp()
@@ -200,46 +199,49 @@ class WebStrangerTests(FrontendTestCase):
         self.start(WebFrontend(self.node, endpoint, self.data_dir, reactor))
 
     def open_socket(self) -> WebSocketClient:
-        """Open a WebSocket and read the request for the token. This blocks."""
-        client = WebSocketClient(self.port_of("web"), address=self.address)
+        """Open a WebSocket without signing in. This blocks."""
+        client = WebSocketClient(self.port_of("web"), address=self.address, tls=True)
         self.addCleanup(client.close)
-        assert client.receive()["key"] == "wanted"
         return client
+
+    async def create_token(self) -> str:
+        owner = self.node.people.owner
+        return await self.node.accounts.create_browser_token(owner, "test")
 
     def sign_in(self, token: str) -> tuple[WebSocketClient, Any]:
         client = self.open_socket()
-        client.send(json.dumps({"key": token}))
-        return client, client.receive()
+        return client, client.sign_in(token=token)
 
     def exchange(self, request: bytes) -> bytes:
-        with self.connect("web", self.address) as client:
+        connection = self.connect("web", self.address)
+        with unverified_context().wrap_socket(connection) as client:
             client.sendall(request)
             return read_until_closed(client)
 
     async def test_strangers_neither_displace_nor_lock_out_a_user(self) -> None:
         """The strangers share the user's address, hold sockets and guess tokens."""
+        token = await self.create_token()
 
         def run() -> None:
-            early_tab, _ = self.sign_in(self.node.web_token)
+            early_tab, _ = self.sign_in(token)
             for _ in range(WEB_LIMITS.anonymous + 10):
                 self.open_socket()
             for number in range(30):
-                assert "error" in self.sign_in(f"guess{number}")[1]
+                assert "refused" in self.sign_in(f"guess{number}")[1]
 
-            assert self.sign_in(self.node.web_token)[1]["name"] == "alice"
+            assert self.sign_in(token)[1]["name"] == "alice"
             assert "ok" in early_tab.request("version")
 
         await deferToThread(run)
 
     async def test_stranger_cannot_send_much_over_a_websocket(self) -> None:
+        token = await self.create_token()
+
         def run() -> None:
             client = self.open_socket()
             # Trial gives a module-level name `suppress` a meaning of its own.
-            with contextlib.suppress(ConnectionError):
-                for _ in range(10):
-                    client.send("x" * 1000)
-                client.send(json.dumps({"key": self.node.web_token}))
-                assert client.receive() is None
+            with contextlib.suppress(OSError):
+                assert client.sign_in(token=token, link="x" * 10_000) is None
 
         await deferToThread(run)
 
@@ -252,7 +254,7 @@ class WebStrangerTests(FrontendTestCase):
 
     async def test_invalid_request_is_rejected_without_logging_an_error(self) -> None:
         """Trial fails a test that logs an error."""
-        upgrade = b"Upgrade: websocket\r\nOrigin: http://a\r\n"
+        upgrade = b"Upgrade: websocket\r\nOrigin: https://a\r\n"
         for headers in (
             b"Host: a\r\nContent-Length: " + b"9" * 5000 + b"\r\n",
             b"Host: a\r\n" + upgrade,

@@ -9,6 +9,9 @@ import shutil
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import ExitStack, contextmanager
 from functools import partial
+from pathlib import Path
+from tempfile import mkdtemp
+from urllib.parse import urlsplit
 
 import pytest
 from selenium import webdriver
@@ -18,6 +21,7 @@ from selenium.webdriver.common.by import By
 from selenium.webdriver.common.keys import Keys
 from selenium.webdriver.remote.webelement import WebElement
 
+from gossipchat.api import schema
 from tests.e2e.harness.node import NodeProcess
 
 DRIVER = shutil.which("chromedriver")
@@ -48,8 +52,7 @@ class Browser:
     def __init__(self, node: NodeProcess, arguments: Iterable[str] = ()) -> None:
         assert CHROMIUM and DRIVER
         self.node = node
-        self.home = node.lab.home / f"browser-{node.name}"
-        self.home.mkdir()
+        self.home = Path(mkdtemp(prefix=f"browser-{node.name}-", dir=node.lab.home))
 
         # The wrapper script starts Chromium in the node's network namespace.
         wrapper = self.home / "chromium"
@@ -66,10 +69,23 @@ class Browser:
         self.driver = webdriver.Chrome(options, Service(DRIVER))
 
     def open(self) -> None:
-        """Open the URL that the node reports for its web UI, and wait for the page."""
-        (status,) = self.node.run_json("status")
-        self.driver.get(status["frontends"]["web"])
-        self.wait_for(lambda: self.composer, "the web UI has loaded")
+        """Open the web UI's bare URL with an existing session, and wait for it."""
+        self.driver.get(self.url)
+        self.wait_until_loaded()
+
+    def sign_in(self) -> None:
+        """Open a sign-in link for the node's owner, as ``gossipchat web`` does."""
+        self.driver.get(f"{self.url}#{urlsplit(sign_in_link(self.node)).fragment}")
+        self.wait_until_loaded()
+
+    def wait_until_loaded(self) -> None:
+        self.wait_for(lambda: self.texts(".cluster tr"), "the web UI has loaded")
+
+    @property
+    def url(self) -> str:
+        """The address of the web UI on the node's own host."""
+        with self.node.connect() as client:
+            return client.request(schema.StatusRequest()).frontends["web"]
 
     def wait_for(self, condition: Callable[[], object], description: str) -> None:
         """Wait for a condition, retrying if an element has not been rendered yet."""
@@ -99,7 +115,7 @@ class Browser:
     @property
     def messages(self) -> list[str]:
         """The text of each message in the open conversation, from top to bottom."""
-        return self.texts(".line .said > p")
+        return self.texts(".line .text")
 
     @property
     def status_text(self) -> str:
@@ -109,6 +125,23 @@ class Browser:
     def click(self, selector: str) -> None:
         """Click the first element that matches a CSS selector."""
         self.driver.find_element(By.CSS_SELECTOR, selector).click()
+
+    def click_button(self, label: str) -> None:
+        """Wait for the first button with this text, and click it."""
+        path = f"//button[normalize-space()='{label}']"
+
+        def click() -> bool:
+            self.driver.find_element(By.XPATH, path).click()
+            return True
+
+        self.wait_for(click, f"{label!r} can be clicked")
+
+    def wait_for_text(self, words: str, selector: str = "body") -> None:
+        """Wait until an element that matches a CSS selector contains some words."""
+        self.wait_for(
+            lambda: any(words in text for text in self.texts(selector)),
+            f"{selector} shows {words!r}",
+        )
 
     def type(self, selector: str, text: str) -> None:
         """Wait for an element that matches a CSS selector, and type into it."""
@@ -141,6 +174,12 @@ class Browser:
         return [error for error in errors if "WebSocket connection to" not in error]
 
 
+def sign_in_link(node: NodeProcess, account: str | None = None) -> str:
+    """Create a one-time link for a node's owner or for one of its accounts."""
+    with node.connect() as client:
+        return client.request(schema.LinkRequest(account=account)).url
+
+
 def wait_for_all_browsers(
     browsers: Iterable[Browser],
     condition: Callable[[Browser], object],
@@ -153,7 +192,7 @@ def wait_for_all_browsers(
 
 @contextmanager
 def open_browsers(
-    *nodes: NodeProcess, arguments: Iterable[str] = ()
+    *nodes: NodeProcess, arguments: Iterable[str] = (), sign_in: bool = True
 ) -> Iterator[list[Browser]]:
     """Open each node's web UI in its own browser, and close the browsers on exit."""
     if CHROMIUM is None or DRIVER is None:
@@ -163,6 +202,7 @@ def open_browsers(
         for node in nodes:
             browser = Browser(node, arguments)
             cleanup.callback(browser.driver.quit)
-            browser.open()
+            if sign_in:
+                browser.sign_in()
             browsers.append(browser)
         yield browsers

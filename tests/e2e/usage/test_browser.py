@@ -5,12 +5,14 @@ from functools import partial
 import pytest
 from selenium.webdriver.common.keys import Keys
 
+from gossipchat.api import schema
 from gossipchat.wire.memberlist import OUR_VSN
 from tests.e2e.harness import Lab, NodeProcess
 from tests.e2e.harness.browser import (
     WEB_UI_OPTIONS,
     Browser,
     open_browsers,
+    sign_in_link,
     wait_for_all_browsers,
 )
 from tests.e2e.harness.namespaces import OPEN, NamespaceLab
@@ -108,7 +110,7 @@ def test_web_ui_reports_crash_freeze_and_partition_and_histories_converge(
 
 def test_untrusted_input_is_always_rendered_as_plain_text(lab: Lab) -> None:
     """HTML is injected into messages, nicks, room names, topics, tags and more."""
-    anna = lab.start("anna", *WEB_UI_OPTIONS)
+    anna = lab.start("anna", "--nick", "anna", *WEB_UI_OPTIONS)
     evil = lab.start("<b>evil", "--tag", f"role={XSS_PAYLOAD}", seeds=[anna])
     lab.wait_for_all_alive([anna, evil])
     hostile_texts = [
@@ -131,11 +133,14 @@ def test_untrusted_input_is_always_rendered_as_plain_text(lab: Lab) -> None:
             lambda: XSS_PAYLOAD in ui.texts(".cluster p.soft")[0], "the member's tag"
         )
         with evil.connect() as client:
-            client.request("login", nick="<img>", real_name=XSS_PAYLOAD)
-            client.request("away", text=XSS_PAYLOAD + BIDI_SPOOF)
-            message_id = client.request("say", room="@anna", text="psst")["id"]
-            client.request("edit", target=message_id, text=XSS_PAYLOAD + BIDI_SPOOF)
-            client.request("react", target=message_id, text="<img>")
+            client.request(schema.LoginRequest(nick="<img>"))
+            client.request(schema.NickRequest(name=XSS_PAYLOAD))
+            client.request(schema.AwayRequest(text=XSS_PAYLOAD + BIDI_SPOOF))
+            message_id = client.request(schema.SayRequest(room="@anna", text="psst")).id
+            client.request(
+                schema.EditRequest(target=message_id, text=XSS_PAYLOAD + BIDI_SPOOF)
+            )
+            client.request(schema.ReactRequest(target=message_id, text="<img>"))
             ui.wait_for(lambda: ui.texts(".rooms .hot"), "an unread direct message")
             ui.press(Keys.ALT, "a")
             ui.wait_for(lambda: ui.texts(".reactions") == ["<img> 1"], "the reaction")
@@ -163,7 +168,7 @@ def test_untrusted_input_is_always_rendered_as_plain_text(lab: Lab) -> None:
 def test_query_command_opens_a_direct_message_conversation(lab: Lab) -> None:
     anna = lab.start("anna", *WEB_UI_OPTIONS)
     with open_browsers(anna) as (ui,), anna.connect() as client:
-        client.request("login", nick="ben")
+        client.request(schema.LoginRequest(nick="ben"))
         ui.say("/query ben")
         ui.wait_for(lambda: "ben" in ui.driver.title, "the conversation")
         ui.say("psst")
@@ -176,8 +181,8 @@ def test_web_ui_state_survives_a_reload(lab: Lab) -> None:
     with open_browsers(anna) as (ui,), anna.connect() as client:
 
         def has_read_mark() -> bool:
-            marks = {mark["room"]: mark["n"] for mark in client.stream("marks")}
-            return bool(marks.get("#garden"))
+            conversations = client.stream(schema.ConversationsRequest())
+            return "#garden" in [row.name for row in conversations if row.read]
 
         ui.say("/join garden")
         ui.wait_for(lambda: "#garden" in ui.driver.title, "#garden is open")
@@ -199,7 +204,9 @@ def test_long_history_can_be_scrolled_and_searched(lab: Lab) -> None:
     with anna.connect() as client:
         for n in range(600):
             client.request(
-                "say", room="lobby", text=f"message {n}", nick=f"user{n % 40}"
+                schema.SayRequest(
+                    room="lobby", text=f"message {n}", nick=f"user{n % 40}"
+                )
             )
     with open_browsers(anna) as (ui,):
         ui.wait_for(
@@ -248,7 +255,7 @@ def test_muting_a_spammer_reveals_the_other_messages(
     anna.say("before")
     with anna.connect() as client:
         for _ in range(450):
-            client.request("say", room="lobby", text="spam", nick="mallory")
+            client.request(schema.SayRequest(room="lobby", text="spam", nick="mallory"))
     anna.say("after")
     with open_browsers(anna) as (ui,):
         ui.wait_for(lambda: "spam" in ui.messages, "the flood")
@@ -283,8 +290,8 @@ def test_message_actions_work_with_the_keyboard_alone(lab: Lab) -> None:
     """
     A message is edited, reacted to and deleted without using the mouse.
 
-    The test also checks that an invalid /join creates no room, and that an unknown
-    command stays in the composer.
+    The test also checks that an invalid /join creates no room, and returns to the
+    composer.
     """
     anna = lab.start("anna", *WEB_UI_OPTIONS)
     with open_browsers(anna) as (ui,):
@@ -306,43 +313,156 @@ def test_message_actions_work_with_the_keyboard_alone(lab: Lab) -> None:
             lambda: ui.texts(".problem") and "#lobby" in ui.driver.title, "an error"
         )
         assert ui.texts(".rooms bdi") == ["#lobby"]
-        ui.say("/etc is full")
-        assert ui.composer.get_attribute("value") == "/etc is full"
+        assert ui.composer.get_attribute("value") == "/join no such room"
         assert not ui.console_errors()
 
 
-def test_phone_logs_in_with_a_link_that_expires_when_the_node_restarts(
+def test_phone_signs_in_over_https_and_is_signed_out_from_the_laptop(
     wired: NamespaceLab,
 ) -> None:
     """
-    A remote page without TLS is not a secure context, so some browser APIs are missing.
-    A message that arrives while another tab covers the chat must stay unread.
+    Both sessions survive a restart of the node. A message that arrives while another
+    tab covers the phone's chat must stay unread.
     """
+    wired.add_default_route("anna")
     anna = wired.start("anna", *OPEN, "--web", "tcp:8080:interface=0.0.0.0")
-    assert "without encryption" in anna.output()
-    with open_browsers(anna) as (ui,):
+    accept_certificate = ("--ignore-certificate-errors",)
+    with open_browsers(anna, anna, arguments=accept_certificate, sign_in=False) as uis:
+        laptop, phone = uis
+        phone.resize(360, 640)
+        phone.driver.get(f"http://{wired.host_of('anna')}:8080/")
+        phone.wait_for_text("gossipchat web --link")
+        assert phone.driver.current_url.startswith("https://")
 
-        def open_login_link() -> None:
-            with anna.connect() as client:
-                link = client.request("link")["url"]
-            ui.driver.get(link.replace("127.0.0.1", wired.host_of("anna")))
-            ui.wait_for(lambda: ui.composer, "the web UI has loaded")
-
-        ui.resize(360, 640)
-        open_login_link()
-        ui.say("x" * 200)
-        ui.wait_for(lambda: ui.texts(".more"), "the message is sent")
-        assert ui.driver.execute_script("return document.body.scrollWidth") == 360
-        ui.click(".tabs button:nth-child(2)")
-        ui.wait_for(lambda: ui.texts(".show-rooms"), "the Rooms tab")
+        phone.driver.get(sign_in_link(anna))
+        phone.wait_until_loaded()
+        phone.say("x" * 200)
+        phone.wait_for(lambda: phone.texts(".more"), "the message is sent")
+        assert phone.driver.execute_script("return document.body.scrollWidth") == 360
+        phone.click(".tabs button:nth-child(2)")
+        phone.wait_for(lambda: phone.texts(".show-rooms"), "the Rooms tab")
         anna.run_json("say", "lobby", "lab: look", "--nick", "ben")
-        ui.wait_for(lambda: ui.texts(".hot") == ["1"], "an unread mention")
+        phone.wait_for(lambda: phone.texts(".hot") == ["1"], "an unread mention")
+
+        laptop.sign_in()
         anna.stop()
         anna.restart()
-        ui.wait_for(
-            lambda: "no longer valid" in ui.texts("body")[0], "the expiry notice"
+        anna.say("back again")
+        wait_for_all_browsers(uis, lambda ui: "back again" in ui.messages, "news")
+
+        laptop.click(".self")
+        laptop.wait_for(lambda: len(laptop.texts(".sessions li")) == 2, "two sessions")
+        laptop.click_button("Sign out")
+        phone.wait_for_text("You have been signed out")
+        assert phone.driver.execute_script("return localStorage.length") == 0
+        laptop.wait_for(lambda: len(laptop.texts(".sessions li")) == 1, "one session")
+        assert "this browser" in laptop.texts(".sessions li")[0]
+
+
+def test_colleague_gets_an_account_and_loses_access_when_it_is_removed(
+    lab: Lab,
+) -> None:
+    anna = lab.start("anna", "--nick", "anna", "--irc", "tcp:0", *WEB_UI_OPTIONS)
+    anna.run_json("say", "@anna", "for the owner only", "--nick", "bot")
+    with open_browsers(anna, anna, sign_in=False) as (owner, cara):
+        owner.sign_in()
+        owner.click(".self")
+        owner.type("[name=handle]", "cara\n")
+        owner.wait_for_text("Send this link to cara")
+        link_field = owner.driver.find_element("css selector", "input[readonly]")
+        cara.driver.get(str(link_field.get_property("value")))
+        cara.wait_for_text("anna runs this node and can read your messages")
+        cara.say("/search owner")
+        cara.wait_for_text("0 messages found")
+        cara.press(Keys.ESCAPE)
+
+        cara.click_button("cara ▾")
+        cara.click_button("Generate a password")
+        cara.wait_for(lambda: cara.texts(".irc code"), "the IRC password")
+        irc_port = anna.status()["frontends"]["irc"].rpartition(":")[2]
+        assert cara.texts(".irc dd")[1] == irc_port
+        assert not cara.texts(".accounts")
+
+        owner.click_button("Remove")
+        owner.driver.switch_to.alert.accept()
+        cara.wait_for_text("You have been signed out")
+        assert not owner.console_errors() + cara.console_errors()
+
+
+def test_formatting_and_links_are_rendered_from_the_nodes_spans(lab: Lab) -> None:
+    """IRC's control codes do not break a mention or a search."""
+    anna = lab.start("anna", "--nick", "anna", *WEB_UI_OPTIONS)
+    texts = (
+        "\x02anna\x02: \x0304de\x03ploy **now**",
+        "```sh\nmake  *all*\n```\n> quoted\n\n1. one\n2. `two`",
+        "请看https://a.example/x。 (https://b.example/y_(z)), «https://c.example/»",
+        "[https://bank.example](https://evil.example/)",
+    )
+    with anna.connect() as client:
+        for text in texts:
+            client.request(schema.SayRequest(room="#lobby", text=text, nick="ben"))
+    with open_browsers(anna) as (ui,):
+        ui.wait_for(lambda: len(ui.messages) == len(texts), "all messages")
+        assert ui.texts(".call .text") == ["anna: deploy now"]
+        assert ui.texts(".text strong") == ["anna", "now"]
+        assert ui.texts(".text pre") == ["make  *all*"]
+        assert ui.texts(".text blockquote, .text li") == ["quoted", "one", "two"]
+        links = ui.driver.execute_script("return [...document.links].map(String)")
+        assert links[:3] == [
+            "https://a.example/x",
+            "https://b.example/y_(z)",
+            "https://c.example/",
+        ]
+        assert "https://evil.example/" in ui.messages[3]
+
+        ui.say("/search deplo from:ben")
+        ui.wait_for(lambda: ui.texts(".finder mark"), "a marked match")
+        assert not ui.console_errors()
+
+
+def test_two_tabs_follow_deletions_edits_mutes_and_renames(lab: Lab) -> None:
+    """The badge of a mention goes away with the mention, however that happens."""
+    anna = lab.start("anna", "--nick", "anna", *WEB_UI_OPTIONS)
+    with open_browsers(anna, anna) as tabs, anna.connect() as ben:
+        first = tabs[0]
+
+        def wait_for_badges(*badges: str) -> None:
+            wait_for_all_browsers(
+                tabs, lambda ui: ui.texts(".hot") == list(badges), f"badges {badges}"
+            )
+
+        def mention() -> str:
+            sent = ben.request(schema.SayRequest(room="#ops", text="anna: look"))
+            wait_for_badges("1")
+            return sent.id
+
+        ben.request(schema.LoginRequest(nick="ben"))
+        ben.request(schema.SayRequest(room="#lobby", text="hello"))
+        ben.request(schema.RedactRequest(target=mention()))
+        wait_for_badges()
+        ben.request(schema.EditRequest(target=mention(), text="never mind"))
+        wait_for_badges()
+
+        mention()
+        first.say("/mute @ben")
+        wait_for_badges()
+        wait_for_all_browsers(tabs, lambda ui: not ui.messages, "ben is hidden")
+        ben.request(schema.NickRequest(nick="benno"))
+        first.say("/unmute @benno")
+        wait_for_badges("1")
+        ben.request(schema.NickRequest(nick="bennet"))
+        wait_for_all_browsers(
+            tabs, lambda ui: ui.texts(".line .nick") == ["bennet"], "the new nick"
         )
-        open_login_link()
+
+        ben.request(schema.LogoutRequest())
+        first.wait_for_text("bennet\noffline", ".rooms li")
+        first.press(Keys.ALT, "a")
+        wait_for_badges()
+        first.say("/archive")
+        wait_for_all_browsers(
+            tabs, lambda ui: "#ops" not in ui.texts(".rooms bdi"), "#ops is archived"
+        )
 
 
 class DefaultOptionsNode(NodeProcess):
@@ -383,7 +503,7 @@ def test_second_device_joins_with_an_invite_code(wired: NamespaceLab) -> None:
             lambda: len(second.texts(".rooms li")) == 2, "the other user is listed"
         )
         second.click(".rooms ul:last-of-type button")
-        second.wait_for(lambda: "@lab@" in second.driver.title, "their conversation")
+        second.wait_for(lambda: "@lab~" in second.driver.title, "their conversation")
         second.say("psst")
         first.wait_for(lambda: first.texts(".hot"), "an unread direct message")
         first.press(Keys.ALT, "a")

@@ -3,9 +3,9 @@
 from collections.abc import Iterator
 
 import pytest
-from selenium.webdriver.common.by import By
 from selenium.webdriver.common.keys import Keys
 
+from gossipchat.api import schema
 from tests.e2e.harness import Lab
 from tests.e2e.harness.browser import WEB_UI_OPTIONS, Browser, open_browsers
 
@@ -33,8 +33,20 @@ def fill(ui: Browser, text: str) -> None:
     ui.driver.execute_script(script, text)
 
 
-def click_button(ui: Browser, label: str) -> None:
-    ui.driver.find_element(By.XPATH, f"//main//button[text()='{label}']").click()
+def wait_for_draft(ui: Browser, text: str) -> None:
+    ui.wait_for(lambda: draft(ui) == text, f"the draft is {text!r}")
+
+
+def enter_at_once(ui: Browser, *texts: str) -> None:
+    """Type and enter several texts before the node can respond to the first one."""
+    script = """
+        const box = document.querySelector("textarea");
+        for (const text of arguments) {
+          box.value = text;
+          box.dispatchEvent(new KeyboardEvent("keydown", { key: "Enter" }));
+        }
+    """
+    ui.driver.execute_script(script, *texts)
 
 
 def wait_for_problem(ui: Browser, words: str) -> None:
@@ -47,7 +59,7 @@ def wait_for_conversation(ui: Browser, name: str) -> None:
 
 def test_text_meant_for_another_conversation_is_never_posted(ui: Browser) -> None:
     with ui.node.connect() as ben:
-        ben.request("login", nick="ben")
+        ben.request(schema.LoginRequest(nick="ben"))
         ui.wait_for(lambda: "ben" in ui.texts(".rooms")[0], "Ben is listed")
         for text in (
             " /mgs ben psst",
@@ -61,11 +73,12 @@ def test_text_meant_for_another_conversation_is_never_posted(ui: Browser) -> Non
         ):
             fill(ui, text)
             ui.composer.send_keys(Keys.ENTER)
-            assert draft(ui) == text
+            wait_for_draft(ui, text)
 
         fill(ui, "\n\ufeff /msg ben one")
         ui.composer.send_keys(Keys.ENTER)
         ui.wait_for(lambda: ui.node.texts("@ben") == ["one"], "the direct message")
+        wait_for_conversation(ui, "@ben")
 
         # Enter follows the shortcut before the browser has had time to render.
         fill(ui, "psst")
@@ -81,6 +94,7 @@ def test_text_meant_for_another_conversation_is_never_posted(ui: Browser) -> Non
             fill(ui, "")
             ui.say("/join a,b")
             wait_for_problem(ui, "invalid room name")
+            fill(ui, "")
             ui.say(text)
             wait_for_problem(ui, "still in #lobby")
 
@@ -92,22 +106,39 @@ def test_text_meant_for_another_conversation_is_never_posted(ui: Browser) -> Non
         assert ui.node.texts() == ["/etc is full", *ordinary]
 
 
+@pytest.mark.parametrize("command", ["/query ben", "/query nobody"])
+def test_text_typed_before_a_switch_has_finished_is_held_back(
+    ui: Browser, command: str
+) -> None:
+    with ui.node.connect() as ben:
+        ben.request(schema.LoginRequest(nick="ben"))
+    enter_at_once(ui, command, "psst", "the password is 4711")
+    ui.wait_for(lambda: "@ben" in ui.driver.title or draft(ui), "the response")
+
+    ui.click_button("#lobby")
+
+    ui.wait_for(lambda: len(ui.texts(".refused")) == 2, "both texts are held back")
+    assert ui.node.texts() == []
+
+
 def test_refused_message_stays_in_its_conversation_until_it_is_retried(
     ui: Browser,
 ) -> None:
+    """The refusal arrives when the user has already started the next message."""
+    ui.node.freeze()
     ui.say("/msg ben psst")
+    ui.composer.send_keys("next")
+    ui.node.thaw()
     ui.wait_for(lambda: ui.texts(".refused"), "the refusal")
-    assert draft(ui) == ""
-    ui.say("/join lobby")
+    assert draft(ui) == "next"
     ui.open()
-    ui.wait_for(lambda: "ben" in ui.texts(".rooms")[0], "the conversation is listed")
 
     with ui.node.connect() as ben:
-        ben.request("login", nick="ben")
-        ui.say("/query ben")
+        ben.request(schema.LoginRequest(nick="ben"))
         ui.wait_for(lambda: ui.texts(".refused"), "the refusal survives the reload")
-        click_button(ui, "Retry")
+        ui.click_button("Retry")
         ui.wait_for(lambda: ui.node.texts("@ben") == ["psst"], "the direct message")
+        wait_for_conversation(ui, "@ben")
 
     # The same applies to a private room that the user is no longer a member of.
     ui.node.run_json("room", "&club", "--private")
@@ -116,8 +147,7 @@ def test_refused_message_stays_in_its_conversation_until_it_is_retried(
     ui.composer.send_keys("for the club")
     ui.node.run_json("room", "&club", "--leave")
     ui.composer.send_keys(Keys.ENTER)
-    ui.wait_for(lambda: ui.texts(".refused"), "the second refusal")
-    click_button(ui, "Edit")
+    ui.wait_for(lambda: ui.texts(".problem"), "the second refusal")
     assert draft(ui) == "for the club"
     assert "&club" in ui.driver.title
     assert ui.node.texts() == []
@@ -137,6 +167,7 @@ def test_drafts_and_edits_survive_every_way_of_leaving_them(ui: Browser) -> None
     ui.press(Keys.ENTER)
     wait_for_conversation(ui, "#ops")
     ui.say("/join lobby")
+    wait_for_conversation(ui, "#lobby")
     ui.open()
     assert draft(ui) == "helo world"
 
@@ -147,7 +178,7 @@ def test_drafts_and_edits_survive_every_way_of_leaving_them(ui: Browser) -> None
     ui.wait_for(lambda: ui.messages == ["hello world"], "the edit")
 
     ui.composer.send_keys("half a")
-    click_button(ui, "Topic")
+    ui.click_button("Topic")
     assert draft(ui) == "half a"
 
     first_tab = ui.driver.current_window_handle
@@ -164,7 +195,7 @@ def test_unfinished_edit_follows_the_recipients_nick_change(
 ) -> None:
     ben = lab.start("desk", "--nick", "ben", seeds=[ui.node])
     with ben.connect() as client:
-        client.request("login")
+        client.request(schema.LoginRequest())
         ui.wait_for(lambda: "ben" in ui.texts(".rooms")[0], "Ben is listed")
         ben.say("good morning")
         ui.wait_for(lambda: ui.messages == ["good morning"], "Ben's node is known")
@@ -174,7 +205,7 @@ def test_unfinished_edit_follows_the_recipients_nick_change(
         )
         ui.composer.send_keys(Keys.UP, " wor")
 
-        client.request("nick", nick="benno")
+        client.request(schema.NickRequest(nick="benno"))
         wait_for_conversation(ui, "benno")
         ui.composer.send_keys("ld", Keys.ENTER)
 

@@ -1,16 +1,20 @@
-"""Tests that pages from other origins cannot access a node's web UI."""
+"""Tests that other origins and other local users cannot get into a node's web UI."""
 
+import re
 import threading
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from http.server import BaseHTTPRequestHandler, HTTPServer
 
 import pytest
 
 from tests.e2e.harness import Lab
 from tests.e2e.harness.browser import WEB_UI_OPTIONS, open_browsers
+from tests.e2e.harness.terminal import PtyProcess
 
 pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("browser")]
+
+SIGN_IN_LINK = re.compile(r"http://\S+/#(\S+)")
 
 CROSS_ORIGIN_ATTEMPTS = """
 const [url, done] = arguments;
@@ -107,3 +111,48 @@ def test_browser_blocks_assigning_a_string_to_inner_html(lab: Lab) -> None:
             catch (error) { return error.name; }
         """
         assert browser.driver.execute_script(script) == "TypeError"
+
+
+def test_link_is_printed_to_a_terminal_but_never_to_a_log(lab: Lab) -> None:
+    logged = lab.start("anna", *WEB_UI_OPTIONS)
+    logged.stop()
+    assert not SIGN_IN_LINK.search(logged.output())
+
+    with closing(PtyProcess(lab, *logged.command())) as terminal:
+        terminal.wait_for("/#")
+        link = SIGN_IN_LINK.search(terminal.text)
+        assert link is not None
+        with open_browsers(logged, sign_in=False) as (browser,):
+            browser.driver.get(link[0])
+            browser.wait_until_loaded()
+            assert link[1] not in browser.driver.current_url
+
+
+def test_web_command_signs_in_without_a_secret_on_the_command_line(lab: Lab) -> None:
+    """Other users can read the command lines of ``xdg-open`` and of the browser."""
+    anna = lab.start("anna", *WEB_UI_OPTIONS)
+    opener = lab.home / "xdg-open"
+    opener.write_text('#!/bin/sh\nprintf %s "$*" > "$HOME/opened"\n')
+    opener.chmod(0o700)
+    variables = ("DISPLAY=:0", f"PATH={lab.home}:{lab.environment()['PATH']}")
+
+    result = lab.run("env", *variables, "gossipchat", "web", f"--data={anna.data_dir}")
+
+    assert result.returncode == 0
+    (page,) = anna.data_dir.glob("*.html")
+    assert page.stat().st_mode & 0o777 == 0o600
+    assert (lab.home / "opened").read_text() == page.as_uri()
+    with open_browsers(anna, sign_in=False) as (browser,):
+        browser.driver.get(page.as_uri())
+        browser.wait_until_loaded()
+
+
+def test_node_without_a_key_warns_that_local_users_can_join(lab: Lab) -> None:
+    warning = "other users of this computer can join"
+    anna = lab.start("anna")
+    assert warning in anna.output()
+
+    anna.stop()
+    assert anna.run_in_process("keygen", "--write").returncode == 0
+    anna.restart()
+    assert warning not in anna.output()

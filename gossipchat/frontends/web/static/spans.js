@@ -5,7 +5,7 @@
  */
 
 import { html } from "./preact.js";
-import { plain } from "./words.js";
+import { nameOf, plain } from "./words.js";
 
 const ELEMENTS = {
   bold: "strong",
@@ -57,7 +57,7 @@ function renderLink({ url, children }, content) {
   const href = normalized(url);
   if (!href || !LINK_PROTOCOLS.includes(new URL(href).protocol)) return content;
   const text = textOf(children);
-  const isBare = ["", "http://", "https://", "mailto:"].some((scheme) => normalized(scheme + text) === href);
+  const isBare = nameOf(text) === text && ["", "http://", "https://", "mailto:"].some((scheme) => normalized(scheme + text) === href);
   const link = html`<a href=${href} target="_blank" rel="noreferrer">${content}</a>`;
   return isBare ? link : [link, html`<span class="soft"> (${href})</span>`];
 }

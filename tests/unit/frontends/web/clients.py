@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import socket
+import ssl
 from collections.abc import Callable
 from contextlib import closing
 from http.client import HTTPConnection, HTTPResponse
@@ -26,7 +27,11 @@ T = TypeVar("T")
 
 
 def fetch(
-    port: int, path: str = "/", method: str = "GET", **headers: str
+    port: int,
+    path: str = "/",
+    method: str = "GET",
+    address: str = "127.0.0.1",
+    **headers: str,
 ) -> Deferred[tuple[HTTPResponse, str]]:
     """
     Make an HTTP request in a thread, and return the response and its body.
@@ -36,7 +41,7 @@ def fetch(
     http_headers = {name.replace("_", "-"): value for name, value in headers.items()}
 
     def request() -> tuple[HTTPResponse, str]:
-        with closing(HTTPConnection("127.0.0.1", port, timeout=20)) as connection:
+        with closing(HTTPConnection(address, port, timeout=20)) as connection:
             connection.request(method, path, headers=http_headers)
             response = connection.getresponse()
             return response, response.read().decode("utf-8", "replace")
@@ -54,6 +59,8 @@ class WebSocketClient:
             it is empty.
         host: The ``Host`` header, which defaults to the address and port.
         address: The IP address to connect to.
+        tls: Whether to use HTTPS, without verifying the certificate.
+        token: A session token to sign in with. The response is left to be received.
     """
 
     def __init__(
@@ -62,12 +69,19 @@ class WebSocketClient:
         origin: str | None = None,
         host: str | None = None,
         address: str = "127.0.0.1",
+        tls: bool = False,
+        token: str | None = None,
     ) -> None:
         host = host or f"{address}:{port}"
         if origin is None:
-            origin = f"http://{host}"
+            origin = f"https://{host}" if tls else f"http://{host}"
         headers = [(b"Origin", origin.encode())] if origin else []
         self.socket = socket.create_connection((address, port), timeout=20)
+        if tls:
+            context = ssl.create_default_context()
+            context.check_hostname = False
+            context.verify_mode = ssl.CERT_NONE
+            self.socket = context.wrap_socket(self.socket)
         self._connection = WSConnection(ConnectionType.CLIENT)
         self._events: list[Event] = []
         self.rejection = ""
@@ -81,6 +95,13 @@ class WebSocketClient:
             self.rejection = f"{response.status_code} {body.data.decode()}".strip()
         else:
             assert isinstance(response, AcceptConnection)
+            if token is not None:
+                self.send(json.dumps({"token": token}))
+
+    def sign_in(self, **secrets: str) -> Any:
+        """Send a link's secret or a token, and return the next message."""
+        self.send(json.dumps(secrets))
+        return self.receive()
 
     def send(self, text: str) -> None:
         """Send a text message."""

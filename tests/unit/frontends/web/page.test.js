@@ -8,6 +8,7 @@ import test from "node:test";
 
 import { layout, ring } from "./layout.js";
 import { Cluster, updateText } from "./members.js";
+import { renderSpans, textOf, truncate } from "./spans.js";
 import { Chat } from "./state.js";
 import * as words from "./words.js";
 
@@ -19,9 +20,9 @@ const at = (seconds) => new Date(NOON + seconds * 1000).toISOString();
 /** Create the chat state of a user who has opened an empty #lobby. */
 function chatInLobby() {
   const chat = new Chat();
-  chat.me = { name: "anna", id: ME, nick: "anna" };
+  chat.me = { name: "anna", person: ME, nick: "anna" };
   const lobby = chat.room("#lobby");
-  Object.assign(lobby, { joined: true, isRequested: true, atStart: true });
+  Object.assign(lobby, { isRequested: true, atStart: true });
   return { chat, lobby };
 }
 
@@ -29,9 +30,9 @@ function chatInLobby() {
 function makeMessage(n, more = {}) {
   const { author = OTHER, second = n } = more;
   return {
-    ...{ n, id: `${author}/1/${n}`, author, seq: n, room: "#lobby", kind: "say" },
-    ...{ nick: author === ME ? "anna" : "bert", text: `line ${n}`, late: false },
-    ...{ time: at(second), arrived: at(n), order: String(second).padStart(9, "0") },
+    ...{ n, id: `${author}/1/${n}`, sender: author, conversation: "#lobby", room: "#lobby" },
+    ...{ kind: "say", is_own: author === ME, text: `line ${n}`, late: false },
+    ...{ time: at(second), arrived: at(n), sort_key: String(second).padStart(9, "0") },
     ...more,
   };
 }
@@ -68,9 +69,8 @@ test("history pages merge without gaps or duplicates, up to a size limit", () =>
 
 test("old messages are evicted while the user follows a busy room", () => {
   const { chat, lobby } = chatInLobby();
-  for (let n = 1; n <= 5000; n += 1) chat.receiveMessage(makeMessage(n), lobby);
+  for (let n = 1; n <= 5000; n += 1) chat.receiveMessage(makeMessage(n));
   assert.ok(lobby.messages.length <= 600);
-  assert.equal(lobby.unread, 0);
 });
 
 test("new messages do not evict the ones that the user has scrolled up to", () => {
@@ -79,13 +79,12 @@ test("new messages do not evict the ones that the user has scrolled up to", () =
   lobby.scrollPosition = { key: "somewhere", offset: 0 };
   for (let n = 2; n <= 5000; n += 1) chat.receiveMessage(makeMessage(n));
   assert.equal(lobby.messages[0].n, 1);
-  assert.equal(lobby.below, 4999);
   assert.ok(lobby.messages.length <= 800 && !lobby.atEnd);
 });
 
 test("a pending message keeps its row when the node confirms it", () => {
   const { chat, lobby } = chatInLobby();
-  const pending = { token: "t1", room: "#lobby", text: "hi", time: NOON, isSent: true };
+  const pending = { token: "t1", room: "#lobby", text: "hi", time: NOON, isSent: true, arrivals: new Set() };
   chat.outbox.push(pending);
   const written = chat.rows(lobby, []).at(-1);
   assert.deepEqual([written.kind, written.key], ["written", "t1"]);
@@ -99,7 +98,7 @@ test("a pending message keeps its row when the node confirms it", () => {
 
 test("identical text sent from another window does not replace a pending message", () => {
   const { chat, lobby } = chatInLobby();
-  const pending = { token: "t1", room: "#lobby", text: "ok", time: NOON, isSent: true };
+  const pending = { token: "t1", room: "#lobby", text: "ok", time: NOON, isSent: true, arrivals: new Set() };
   chat.outbox.push(pending);
   chat.receiveMessage(makeMessage(1, { author: ME, text: "ok" }));
   chat.written(pending, `${ME}/1/2`);
@@ -108,28 +107,22 @@ test("identical text sent from another window does not replace a pending message
   assert.deepEqual(kinds(chat, lobby), ["day", "line", "line"]);
 });
 
-test("read marks from another frontend clear the unread counts", () => {
+test("a deletion is not undone by a page that was read before it", () => {
   const { chat, lobby } = chatInLobby();
-  chat.marked({ room: "#lobby", n: 3, unread: 2, newest: 5 });
-  chat.marked({ room: "@bert", n: 0, unread: 1, newest: 4 });
-  chat.receiveMessage(makeMessage(6));
-  assert.deepEqual([lobby.unread, chat.mentionCount], [3, 1]);
-  chat.marked({ room: "#lobby", n: 5 });
-  assert.equal(lobby.unread, 3);
-  chat.marked({ room: "#lobby", n: 6 });
-  chat.marked({ room: "@bert", n: 4 });
-  assert.deepEqual([lobby.unread, chat.mentionCount, chat.waiting], [0, 0, []]);
+  lobby.fetching = Symbol();
+  const updated = makeMessage(1, { text: "", redacted: true });
+  chat.receiveMessage(makeMessage(2, { kind: "redact", target: updated.id, updated }));
+  lobby.addPage([makeMessage(1)], "all", true);
+  assert.deepEqual(texts(lobby), [""]);
 });
 
-test("only mentions and direct messages from other, unmuted users notify", () => {
-  const { chat } = chatInLobby();
-  const notifies = (text, more) =>
-    Boolean(chat.receiveMessage(makeMessage(chat.newest + 1, { text, ...more })).mentioned);
-  assert.ok(notifies("Anna, are you there?"));
-  assert.ok(notifies("hi", { room: "@bert", kind: "private" }));
-  assert.ok(!notifies("annabel is here"));
-  assert.ok(!notifies("anna!", { muted: "@bert" }));
-  assert.ok(!notifies("anna!", { author: ME }));
+test("a muted room shows its messages, except those of muted people", () => {
+  const { chat, lobby } = chatInLobby();
+  lobby.is_muted = true;
+  chat.personChanged({ id: "spammer", is_muted: true });
+  chat.receiveMessage(makeMessage(1, { is_muted: true }));
+  chat.receiveMessage(makeMessage(2, { is_muted: true, author: "spammer" }));
+  assert.deepEqual(texts(lobby), ["line 1"]);
 });
 
 test("the unread divider precedes the first unread message that is not late", () => {
@@ -213,56 +206,39 @@ test("bidirectional overrides and invisible characters are escaped", () => {
   assert.equal(words.plain("👩‍👩‍👧 日本語 שלום"), "👩‍👩‍👧 日本語 שלום");
 });
 
-test("only http and https URLs become links, without trailing punctuation", () => {
-  const hrefs = (text) => words.withLinks(text).flatMap((part) => part.href ?? []);
-  assert.deepEqual(hrefs("see https://a.example/x_(y), or (http://b.example/z)."), [
-    "https://a.example/x_(y)",
-    "http://b.example/z",
-  ]);
-  assert.deepEqual(hrefs("javascript:alert(1) data:text/html,x ftp://c https://"), []);
-  const text = 'a <b> https://a.example/?q=1&r="2" z';
-  const joined = words.withLinks(text).map((part) => part.href ?? part);
-  assert.equal(joined.join(""), text);
+const text = (content) => ({ type: "text", text: content });
+const link = (url, label) => ({ type: "link", url, children: [text(label)] });
+
+/** Describe rendered spans as markup without attributes. */
+function markup(node) {
+  if (Array.isArray(node)) return node.map(markup).join("");
+  return node?.type ? `<${node.type}>${markup(node.props.children)}</${node.type}>` : node;
+}
+
+test("a link shows its URL unless its text is the URL", () => {
+  const render = (url, label) => markup(renderSpans([link(url, label)]));
+  assert.equal(render("http://www.a.example", "www.a.example"), "<a>www.a.example</a>");
+  assert.equal(render("https://b.example", "https://a.example"), "<a>https://a.example</a><span> (https://b.example/)</span>");
+  assert.match(render("https://a.example\u200b@b.example", "https://a.example\u200b@b.example"), /<span>/);
+  assert.equal(render("javascript:alert(1)", "click"), "click");
 });
 
-test("room names are casefolded and normalized the same way as on the node", () => {
-  const { chat } = chatInLobby();
-  const typed = ["Straße", "#ΟΔΟΣ", "ırmak", "Cafe\u0301"];
-  const names = typed.map((text) => chat.named(text));
-  assert.deepEqual(names, ["#strasse", "#οδοσ", "#ırmak", "#caf\u00e9"]);
+test("a span of an unknown type shows its content", () => {
+  const spans = [{ type: "spoiler", children: [text("a")] }, { type: "math", text: "b" }];
+  assert.equal(markup(renderSpans(spans)), "ab");
 });
 
-test("two users with the same nick get separate conversations", () => {
-  const { chat } = chatInLobby();
-  chat.userChanged({ id: OTHER, nick: "Bob", node: "desk" });
-  assert.equal(chat.named("@bob@desk"), "@bob");
-  chat.userChanged({ id: "cccc", nick: "bob~cccc", node: "pi", conversation: "@bob@pi" });
-  const names = ["@bob@desk", "@bob~cccc", "@bob"].map((text) => chat.named(text));
-  assert.deepEqual(names, ["@bob@desk", "@bob@pi", "@bob"]);
-});
-
-test("mentions that arrived while the web UI was closed are counted", () => {
-  const { chat } = chatInLobby();
-  const found = ["anna: old", "anna: new", "annals"].map((text, n) => makeMessage(n + 1, { text }));
-  chat.marked({ room: "#lobby", n: 1, unread: 2, newest: 3 }, found);
-  assert.equal(chat.mentionCount, 1);
-});
-
-test("a link ends at the first invisible character", () => {
-  for (const hidden of ["\u200f", "\u200b", "\u202e"]) {
-    const [link] = words.withLinks(words.plain(`https://a.example${hidden}@b.example`));
-    assert.equal(link.href, "https://a.example");
-  }
-});
-
-test("an unread message counts once, whether it arrives before or after the node's count", () => {
-  const { chat, lobby } = chatInLobby();
-  chat.receiveMessage(makeMessage(2));
-  chat.marked({ room: "#lobby", n: 1, unread: 0, newest: 1 });
-  assert.equal(lobby.unread, 1);
-  chat.marked({ room: "#lobby", n: 1, unread: 2, newest: 3 });
-  chat.receiveMessage(makeMessage(3));
-  assert.equal(lobby.unread, 2);
+test("long messages are truncated by characters, lines and list items", () => {
+  const limits = { characters: 10, lines: 3 };
+  const preview = (...spans) => {
+    const result = truncate(spans, limits);
+    return textOf(result.spans) + (result.isTruncated ? "…" : "");
+  };
+  const item = { type: "item", children: [text("x")] };
+  assert.equal(preview(text("a\nb\nc")), "a\nb\nc");
+  assert.equal(preview(text("a\nb\nc\nd")), "a\nb\nc…");
+  assert.equal(preview(text("12345"), { type: "bold", children: [text("678901")] }), "1234567890…");
+  assert.equal(preview({ type: "list", children: Array(99).fill(item) }), "x  x…");
 });
 
 test("times are local, and dates include the year unless it is the current one", () => {
@@ -270,23 +246,4 @@ test("times are local, and dates include the year unless it is the current one",
   assert.equal(words.clock(then), "09:05");
   assert.equal(words.day(then, then), "Sunday 6 July");
   assert.equal(words.day(then, NOON), "Sunday 6 July 2025");
-});
-
-test("a direct message conversation is renamed only when its own peer changes nick", () => {
-  const { chat } = chatInLobby();
-  const setNick = (id, nick, account = "bert") => chat.userChanged({ id, account, nick });
-  const say = (n, room) => chat.receiveMessage(makeMessage(n, { room, peer: OTHER }));
-  const waiting = () => chat.waiting.map(({ name, unread }) => `${name} ${unread}`);
-  say(1, "@bert");
-  for (const nick of ["bert", "eve"]) setNick("e".repeat(64), nick);
-  assert.deepEqual(waiting(), ["@bert 1"]);
-  setNick(OTHER, "bert");
-  say(2, "@bertie"); // The message arrives before the nick change.
-  assert.deepEqual(setNick(OTHER, "Bertie"), { from: "@bert", to: "@bertie" });
-  say(3, "@bert");
-  chat.marked({ room: "@bert", n: 0, unread: 2, newest: 3 });
-  assert.deepEqual(waiting(), ["@bertie 3"]);
-  setNick(OTHER, "bert", "another");
-  say(4, "@bert");
-  assert.deepEqual(waiting(), ["@bertie 3", "@bert 1"]);
 });

@@ -2,42 +2,39 @@
 
 from __future__ import annotations
 
-import json
-import os
 import socket
 import subprocess
 import sys
 from collections.abc import AsyncIterator
+from contextlib import ExitStack, closing
 from pathlib import Path
 from typing import Any
 
 import pytest
 import pytest_twisted
 from twisted.internet import reactor
+from twisted.internet.defer import Deferred
 from twisted.internet.protocol import Protocol
 from twisted.internet.task import deferLater
 from twisted.internet.threads import deferToThread
 from twisted.logger import capturedLogs, formatEvent
 
-from gossipchat.api.requests import OWNER_WEB_REQUESTS, WEB_REQUESTS
 from gossipchat.errors import RefusedError
 from gossipchat.frontends.web.server import WEB_LIMITS, IrcHandoff, WebFrontend
 from gossipchat.frontends.web.site import INVALID_ORIGIN
-from gossipchat.frontends.web.websocket import (
-    INVALID_LINK,
-    SIGN_IN_REQUIRED,
-    TOO_MANY_TABS,
-)
+from gossipchat.frontends.web.user_agent import describe_browser
+from gossipchat.frontends.web.websocket import MAX_TABS_PER_ACCOUNT
+from gossipchat.identity.person import PersonId
 from gossipchat.net.addresses import source_address_for
 from tests.fakes import FakeNode
-from tests.unit.api.builders import InMemoryClient
 from tests.unit.frontends.web.clients import WebSocketClient, fetch, with_websocket
-
-TOKEN_PROMPT = {"key": "wanted", "text": SIGN_IN_REQUIRED}
 
 
 class WebServer:
     """A fake node with a web frontend that serves a minimal set of files."""
+
+    token: str
+    """The session token of the node's owner."""
 
     def __init__(self, data_dir: Path) -> None:
         self.node = FakeNode()
@@ -49,7 +46,10 @@ class WebServer:
         self.frontend = self.make_frontend("tcp:0")
 
     def make_frontend(
-        self, endpoint: str | None, irc: IrcHandoff | None = None
+        self,
+        endpoint: str | None,
+        irc: IrcHandoff | None = None,
+        public_url: str | None = None,
     ) -> WebFrontend:
         """Create an additional frontend for the node, without starting it."""
         return WebFrontend(
@@ -60,6 +60,7 @@ class WebServer:
             wall_ms=lambda: self.node.wall_ms,
             static=self._static_dir,
             irc=irc,
+            public_url=public_url,
         )
 
     @property
@@ -67,13 +68,18 @@ class WebServer:
         """The port of the frontend that was started most recently."""
         return int(self.node.frontends["web"].strip("/").rpartition(":")[2])
 
-    async def follow_messages(self) -> WebSocketClient:
+    async def create_token(self, person: PersonId) -> str:
+        return await self.node.accounts.create_browser_token(person, "test")
+
+    async def follow_messages(self, token: str | None = None) -> WebSocketClient:
         """Connect a client, and wait until it is subscribed to new messages."""
-        client = await deferToThread(WebSocketClient, self.port)
+        client = await deferToThread(
+            WebSocketClient, self.port, token=token or self.token
+        )
         await deferToThread(client.receive)
         await deferToThread(client.send, '{"v":1,"id":1,"do":"tail","follow":true}')
-        while self.node.watchers == 0:
-            await deferLater(reactor, 0.01)
+        # Requests are handled in order.
+        await deferToThread(client.request, "version", 2)
         return client
 
 
@@ -81,6 +87,7 @@ class WebServer:
 async def web(tmp_path: Path) -> AsyncIterator[WebServer]:
     """A web frontend that listens on a free port."""
     server = WebServer(tmp_path)
+    server.token = await server.create_token(server.node.people.owner)
     server.frontend.startService()
     yield server
     await server.frontend.stopService()
@@ -121,67 +128,166 @@ async def test_websocket_requires_an_origin_that_matches_the_host(
         assert rejection == f"403 {INVALID_ORIGIN}"
 
     greeting = await with_websocket(
-        port, WebSocketClient.receive, host="localhost:9999"
+        port, WebSocketClient.receive, host="localhost:9999", token=web.token
     )
     assert greeting["nick"] == "alice"
 
 
-SIGN_IN_AS_NOBODY = """
-import encodings.idna, json, os, sys
-from tests.unit.frontends.web.clients import WebSocketClient
+@pytest.mark.parametrize(
+    "first_message",
+    [
+        '{"v":1,"id":1,"do":"status"}',
+        "{}",
+        '{"token":"wrong"}',
+        '{"token":1}',
+        "[" * 999,
+    ],
+    ids=["request", "empty", "wrong token", "wrong type", "not JSON"],
+)
+async def test_local_client_gets_no_response_until_it_has_signed_in(
+    web: WebServer, first_message: str
+) -> None:
+    """The client runs as the node's own OS user, and gets only one try."""
 
-os.setuid(65534)
-for token in ("wrong", sys.argv[2]):
-    client = WebSocketClient(int(sys.argv[1]))
-    prompt = client.receive()
-    client.send(json.dumps({"v": 1, "id": 1, "do": "status"}))
-    client.send(json.dumps({"key": token}))
-    print(json.dumps([prompt, client.receive()]))
-"""
+    def try_twice(client: WebSocketClient) -> list[Any]:
+        client.send(first_message)
+        return [client.sign_in(token=web.token), client.receive()]
 
+    messages = await with_websocket(web.port, try_twice)
 
-@pytest.mark.skipif(os.getuid() != 0, reason="switching users requires root")
-async def test_other_os_user_must_send_the_token(web: WebServer) -> None:
-    """A request that is sent before the token gets no response."""
-    command = [
-        sys.executable,
-        "-c",
-        SIGN_IN_AS_NOBODY,
-        str(web.port),
-        web.node.web_token,
-    ]
-
-    output = await deferToThread(subprocess.check_output, command)
-
-    with_wrong_token, with_right_token = map(json.loads, output.splitlines())
-    assert with_wrong_token[0] == with_right_token[0] == TOKEN_PROMPT
-    assert with_wrong_token[1]["error"]["text"] == INVALID_LINK
-    assert with_right_token[1]["name"] == "alice"
+    assert messages == [{"refused": "sign_in_required"}, None]
 
 
-async def test_remote_client_may_use_any_host_name_but_must_send_the_token(
+async def test_link_works_only_once(web: WebServer) -> None:
+    carl = await web.node.accounts.add("carl")
+    link = web.node.accounts.create_sign_in_link(carl.id)
+
+    def sign_in(**secrets: str) -> Deferred[Any]:
+        return with_websocket(web.port, lambda client: client.sign_in(**secrets))
+
+    token = (await sign_in(link=link))["token"]
+
+    assert await sign_in(link=link) == {"refused": "invalid_link"}
+    # The browser that used the link can open it again from its history.
+    greeting = await sign_in(link=link, token=token)
+    assert greeting["person"] == carl.id
+    assert not greeting["is_owner"]
+
+
+async def test_new_link_does_not_add_a_session_for_a_signed_in_browser(
     web: WebServer,
 ) -> None:
+    accounts = web.node.accounts
+    link = accounts.create_sign_in_link(web.node.people.owner)
+
+    await with_websocket(
+        web.port, lambda client: client.sign_in(link=link, token=web.token)
+    )
+
+    assert len(accounts.sessions()) == 1
+    assert accounts.redeem_link(link) is None
+
+
+@pytest.mark.parametrize("how", ["revoke", "remove"])
+async def test_ending_a_session_disconnects_the_tab_and_drops_its_queued_requests(
+    web: WebServer, how: str
+) -> None:
+    accounts = web.node.accounts
+    carl = await accounts.add("carl")
+    token = await web.create_token(carl.id)
+    client = await web.follow_messages(token)
+    (session,) = accounts.sessions(carl.id)
+
+    # The reactor does not run between this request and the end of the session.
+    client.send('{"v":1,"id":3,"do":"say","room":"lobby","text":"still here"}')
+    ending = (
+        accounts.revoke(session.id) if how == "revoke" else accounts.remove(carl.id)
+    )
+    web.node.receive_message("lobby", "bob", "not for carl")
+    await ending
+
+    assert await deferToThread(client.receive) == {"refused": "signed_out"}
+    assert await deferToThread(client.receive) is None
+    client.close()
+    assert carl.id not in {message.sender for message in web.node.stored_messages}
+    response = await with_websocket(web.port, WebSocketClient.receive, token=token)
+    assert response == {"refused": "sign_in_required"}
+
+
+@pytest_twisted.async_yield_fixture
+async def lan_address(web: WebServer) -> AsyncIterator[str]:
+    """Serve the web UI on every interface, and return a non-loopback address."""
     address = source_address_for("192.0.2.1")
     if address is None:
         pytest.skip("this host has only loopback addresses")
     frontend = web.make_frontend("tcp:0:interface=0.0.0.0")
     frontend.startService()
-    assert web.node.frontends["web"] == f"http://127.0.0.1:{web.port}/"
-
-    first_message = await with_websocket(
-        web.port, WebSocketClient.receive, address=address, host="somewhere.example"
-    )
-
-    assert first_message == TOKEN_PROMPT
+    yield address
     await frontend.stopService()
 
 
-async def test_sign_in_link_has_the_token_in_its_fragment(web: WebServer) -> None:
-    """Browsers do not include the fragment in HTTP requests."""
-    (response,) = InMemoryClient(web.node).request(1, "link")
+async def test_remote_client_is_redirected_to_https(
+    web: WebServer, lan_address: str
+) -> None:
+    for path in ("/", "/socket"):
+        response, _ = await fetch(web.port, path, address=lan_address, host="desk:8080")
+        assert response.status == 307
+        assert response.headers["location"] == "https://desk:8080/"
 
-    assert response["ok"]["url"] == f"http://127.0.0.1:{web.port}/#{web.node.web_token}"
+
+async def test_one_port_serves_http_locally_and_https_to_other_devices(
+    web: WebServer, lan_address: str
+) -> None:
+    assert web.node.frontends["web"] == f"http://127.0.0.1:{web.port}/"
+    assert web.node.web_url == f"https://{lan_address}:{web.port}/"
+    assert (web.data_dir / "web.pem").stat().st_mode & 0o777 == 0o600
+
+    remote = {"address": lan_address, "host": "desk.example", "tls": True}
+    for options in ({}, remote):
+        greeting = await with_websocket(
+            web.port, WebSocketClient.receive, token=web.token, **options
+        )
+        assert greeting["nick"] == "alice"
+
+
+async def test_invalid_certificate_is_reported_at_startup(web: WebServer) -> None:
+    (web.data_dir / "web.pem").write_text("not a certificate")
+    frontend = web.make_frontend("tcp:0:interface=0.0.0.0")
+
+    with pytest.raises(RefusedError, match="cannot load the web UI's certificate"):
+        frontend.startService()
+
+    await frontend.stopService()
+
+
+@pytest.mark.parametrize("host", ["chat.example", None])
+async def test_reverse_proxy_may_pass_on_or_replace_the_host_header(
+    web: WebServer, host: str | None
+) -> None:
+    frontend = web.make_frontend("tcp:0", public_url="https://chat.example/")
+    frontend.startService()
+
+    def rejection(origin: str) -> Deferred[str]:
+        return with_websocket(
+            web.port, lambda client: client.rejection, host=host, origin=origin
+        )
+
+    assert web.node.web_url == "https://chat.example/"
+    assert await rejection("https://chat.example") == ""
+    assert await rejection("https://evil.example") == f"403 {INVALID_ORIGIN}"
+    await frontend.stopService()
+
+
+@pytest.mark.parametrize(
+    ("user_agent", "label"),
+    [
+        (b"Mozilla/5.0 (Linux; Android 15) Chrome/140 Safari/537", "Chrome on Android"),
+        (b"Mozilla/5.0 (iPhone; like Mac OS X) Safari/604.1", "Safari on iPhone"),
+        (b"\xff\x1b[2J", "Browser"),
+    ],
+)
+def test_session_is_labeled_with_its_browser(user_agent: bytes, label: str) -> None:
+    assert describe_browser(user_agent) == label
 
 
 async def test_paths_and_tokens_are_never_logged(web: WebServer) -> None:
@@ -189,7 +295,7 @@ async def test_paths_and_tokens_are_never_logged(web: WebServer) -> None:
     with capturedLogs() as events:
         await fetch(port, "/top-secret")
         await fetch(port, "/socket?top-secret", upgrade="websocket")
-        await with_websocket(port, lambda client: client.send('{"key": "top-secret"}'))
+        await with_websocket(port, lambda client: client.send('{"link": "top-secret"}'))
         await with_websocket(
             port, lambda client: client.socket.sendall(b"\xfftop-secret")
         )
@@ -272,7 +378,9 @@ async def test_websocket_carries_concurrent_api_requests(web: WebServer) -> None
         messages = [client.request("say", 2, room="a", text="hé"), client.receive()]
         return [greeting, *sorted(messages, key=lambda message: message["id"])]
 
-    greeting, event, response = await with_websocket(web.port, follow_and_send)
+    greeting, event, response = await with_websocket(
+        web.port, follow_and_send, token=web.token
+    )
 
     assert greeting["name"] == "alice"
     assert greeting["v"] == 1
@@ -280,17 +388,15 @@ async def test_websocket_carries_concurrent_api_requests(web: WebServer) -> None
     assert event["item"]["id"] == response["ok"]["id"]
 
 
-@pytest.mark.parametrize("name", ["keys", "leave", "tags", "event", "query", "link"])
+@pytest.mark.parametrize("name", ["keys", "leave", "tags", "event", "query"])
 async def test_administrative_request_is_refused_over_the_websocket(
     web: WebServer, name: str
 ) -> None:
-    assert name not in WEB_REQUESTS | OWNER_WEB_REQUESTS
-
     def send_request(client: WebSocketClient) -> Any:
         client.receive()
         return client.request(name)
 
-    response = await with_websocket(web.port, send_request)
+    response = await with_websocket(web.port, send_request, token=web.token)
 
     assert response["error"]["kind"] == "refused"
     assert not web.node.has_left
@@ -306,7 +412,7 @@ async def test_connection_is_aborted_partway_through_a_terabyte_frame(
             client.socket.sendall(bytes(65536))
 
     with pytest.raises(ConnectionError):
-        await with_websocket(web.port, send_huge_frame)
+        await with_websocket(web.port, send_huge_frame, token=web.token)
 
 
 async def test_invalid_frame_closes_only_its_own_connection(web: WebServer) -> None:
@@ -315,9 +421,9 @@ async def test_invalid_frame_closes_only_its_own_connection(web: WebServer) -> N
         client.socket.sendall(b"\xff" * 100)
         return client.receive()
 
-    assert await with_websocket(web.port, send_garbage) is None
+    assert await with_websocket(web.port, send_garbage, token=web.token) is None
 
-    greeting = await with_websocket(web.port, WebSocketClient.receive)
+    greeting = await with_websocket(web.port, WebSocketClient.receive, token=web.token)
     assert greeting["v"] == 1
 
 
@@ -359,19 +465,28 @@ async def test_slow_client_uses_little_buffer_space_and_misses_no_messages(
     client.close()
 
 
-async def test_tab_beyond_the_limit_is_told_to_close_another(web: WebServer) -> None:
+@pytest.mark.parametrize("is_owner", [True, False])
+async def test_tab_beyond_the_limit_is_told_to_close_another(
+    web: WebServer, is_owner: bool
+) -> None:
+    """An account has a lower limit, so that it cannot lock the owner out."""
+    carl = await web.node.accounts.add("carl")
+    token = web.token if is_owner else await web.create_token(carl.id)
+    limit = WEB_LIMITS.authenticated if is_owner else MAX_TABS_PER_ACCOUNT
+
     def exceed_limit() -> list[Any]:
-        count = WEB_LIMITS.authenticated + 1
-        clients = [WebSocketClient(web.port) for _ in range(count)]
-        first_messages = [client.receive() for client in clients]
-        for client in clients:
-            client.close()
-        return first_messages
+        with ExitStack() as tabs:
+            return [
+                tabs.enter_context(closing(WebSocketClient(web.port))).sign_in(
+                    token=token
+                )
+                for _ in range(limit + 1)
+            ]
 
     *greetings, refusal = await deferToThread(exceed_limit)
 
     assert all(greeting["name"] == "alice" for greeting in greetings)
-    assert refusal["error"]["text"] == TOO_MANY_TABS
+    assert refusal == {"refused": "too_many_tabs"}
 
 
 async def test_request_for_irc_path_is_handed_off_with_the_bytes_already_read(

@@ -1,0 +1,285 @@
+"""Tests for accounts, passwords, sign-in links and sessions."""
+
+from pathlib import Path
+
+import pytest
+from twisted.internet.defer import maybeDeferred
+from twisted.logger import capturedLogs
+
+from gossipchat.errors import HandleTakenError, RefusedError, StoreError, UsageError
+from gossipchat.identity.person import PersonId, PersonKind
+from gossipchat.node.accounts import (
+    CREDENTIALS_FILE,
+    LINK_LIFETIME_MS,
+    MAX_LINKS,
+    MAX_SESSIONS,
+    Accounts,
+    Login,
+    SessionKind,
+)
+from tests.fakes import FakeNode
+
+
+class Host:
+    """A node's people, and accounts that can be reloaded from disk."""
+
+    def __init__(self, data_dir: Path) -> None:
+        self.data_dir = data_dir
+        self.people = FakeNode().people
+        self.owner = self.people.owner
+        self.wall_ms = 1_000_000
+        self.restart()
+
+    def restart(self) -> None:
+        self.accounts = Accounts(
+            self.data_dir, self.people, maybeDeferred, lambda: self.wall_ms
+        )
+
+    async def sign_in_browser(self, person: PersonId) -> tuple[str, Login]:
+        token = await self.accounts.create_browser_token(person, "Firefox")
+        login = self.accounts.check_token(token, SessionKind.BROWSER)
+        assert login is not None
+        return token, login
+
+    async def sign_in_irc(self, handle: str, password: str) -> Login:
+        login = await self.accounts.check_password(handle, password)
+        assert login is not None
+        return login
+
+    def connect(self, login: Login) -> list[str]:
+        """Open a connection, and return a list that records when it is ended."""
+        events: list[str] = []
+        self.accounts.open_session(login, lambda: events.append("ended"))
+        return events
+
+    def accepts(self, token: str) -> bool:
+        return self.accounts.check_token(token, SessionKind.BROWSER) is not None
+
+
+@pytest.fixture
+def host(tmp_path: Path) -> Host:
+    return Host(tmp_path)
+
+
+def test_link_expires(host: Host) -> None:
+    first, second = (host.accounts.create_sign_in_link(host.owner) for _ in range(2))
+
+    host.wall_ms += LINK_LIFETIME_MS - 1
+    assert host.accounts.redeem_link(first) == host.owner
+    host.wall_ms += 1
+    assert host.accounts.redeem_link(second) is None
+
+
+async def test_many_links_displace_only_the_same_persons_links(host: Host) -> None:
+    carl = await host.accounts.add("carl")
+    owners_link = host.accounts.create_sign_in_link(host.owner)
+
+    links = [host.accounts.create_sign_in_link(carl.id) for _ in range(MAX_LINKS + 1)]
+
+    redeemed = [host.accounts.redeem_link(link) for link in links]
+    assert redeemed == [None] + [carl.id] * MAX_LINKS
+    assert host.accounts.redeem_link(owners_link) == host.owner
+
+
+@pytest.mark.parametrize("kind", [PersonKind.BOT, PersonKind.GUEST])
+def test_bots_and_guests_cannot_sign_in(host: Host, kind: PersonKind) -> None:
+    person = host.people.create(kind, "visitor")
+
+    with pytest.raises(RefusedError, match="has no account"):
+        host.accounts.create_sign_in_link(person.id)
+
+
+async def test_sessions_and_revocations_survive_a_restart(host: Host) -> None:
+    laptop, _ = await host.sign_in_browser(host.owner)
+    phone, phone_login = await host.sign_in_browser(host.owner)
+    await host.accounts.revoke(phone_login.session)
+
+    host.restart()
+
+    assert host.accepts(laptop)
+    assert not host.accepts(phone)
+
+
+async def test_secrets_are_stored_only_as_hashes_in_a_private_file(host: Host) -> None:
+    carl = await host.accounts.add("carl", "correct horse")
+    secrets = [
+        "correct horse",
+        host.accounts.create_sign_in_link(carl.id),
+        await host.accounts.create_browser_token(carl.id, "phone"),
+        await host.accounts.create_irc_password(carl.id, "irssi"),
+    ]
+
+    (path,) = host.data_dir.iterdir()
+    assert path.stat().st_mode & 0o777 == 0o600
+    assert not [secret for secret in secrets if secret in path.read_text()]
+
+
+async def test_token_works_only_for_its_own_kind_of_client(host: Host) -> None:
+    """An IRC password is stored in plain configuration files, and has fewer rights."""
+    browser_token, _ = await host.sign_in_browser(host.owner)
+    irc_password = await host.accounts.create_irc_password(host.owner, "irssi")
+
+    assert not host.accepts(irc_password)
+    assert await host.accounts.check_password("alice", browser_token) is None
+    assert (await host.sign_in_irc("any-name", irc_password)).person == host.owner
+
+
+async def test_wrong_credentials_are_rejected(host: Host) -> None:
+    await host.accounts.add("carl", "secret")
+    await host.accounts.add("dora")
+
+    attempts = [("carl", "Secret"), ("carl", "\ud800"), ("dora", ""), ("eve", "secret")]
+    for handle, password in attempts:
+        assert await host.accounts.check_password(handle, password) is None
+
+
+async def test_invalid_account_is_not_created(host: Host) -> None:
+    with pytest.raises(UsageError, match="password"):
+        await host.accounts.add("carl", "")
+    with pytest.raises(HandleTakenError):
+        await host.accounts.add("ALICE")
+
+    assert host.accounts.all() == []
+
+
+async def test_password_works_with_the_old_and_new_handle_after_a_rename(
+    host: Host,
+) -> None:
+    carl = await host.accounts.add("carl", "secret")
+    host.people.rename(carl.id, handle="carlos")
+
+    for handle in ("Carl", "carlos"):
+        assert (await host.sign_in_irc(handle, "secret")).person == carl.id
+
+
+async def test_removing_an_account_ends_every_way_of_signing_in(host: Host) -> None:
+    """A new account with the same handle inherits nothing."""
+    accounts = host.accounts
+    carl = await accounts.add("carl", "secret")
+    link = accounts.create_sign_in_link(carl.id)
+    token, browser_login = await host.sign_in_browser(carl.id)
+    irc_password = await accounts.create_irc_password(carl.id, "irssi")
+    logins = [await host.sign_in_irc("carl", word) for word in ("secret", irc_password)]
+    connections = [host.connect(login) for login in (browser_login, *logins)]
+
+    await accounts.remove(carl.id)
+    namesake = await accounts.add("carl")
+
+    assert connections == [["ended"]] * 3
+    assert namesake.id != carl.id
+    assert accounts.sessions() == []
+    assert accounts.redeem_link(link) is None
+    assert not host.accepts(token)
+    for password in ("secret", irc_password):
+        assert await accounts.check_password("carl", password) is None
+
+
+async def test_owner_cannot_be_removed(host: Host) -> None:
+    with pytest.raises(RefusedError):
+        await host.accounts.remove(host.owner)
+
+
+async def test_login_that_was_checked_before_a_revocation_cannot_open_a_session(
+    host: Host,
+) -> None:
+    """An IRC client can wait between authenticating and finishing its registration."""
+    carl = await host.accounts.add("carl", "old")
+    with_password = await host.sign_in_irc("carl", "old")
+    _, with_token = await host.sign_in_browser(carl.id)
+
+    await host.accounts.set_password(carl.id, "new")
+    await host.accounts.revoke(with_token.session)
+
+    for login in (with_password, with_token):
+        with pytest.raises(RefusedError, match="signed out"):
+            host.connect(login)
+
+
+async def test_new_password_disconnects_only_clients_that_used_the_old_one(
+    host: Host,
+) -> None:
+    carl = await host.accounts.add("carl", "old")
+    irc_client = host.connect(await host.sign_in_irc("carl", "old"))
+    browser = host.connect((await host.sign_in_browser(carl.id))[1])
+
+    await host.accounts.set_password(carl.id, "new")
+
+    assert irc_client == ["ended"]
+    assert browser == []
+
+
+async def test_password_session_is_listed_only_while_it_is_connected(
+    host: Host,
+) -> None:
+    carl = await host.accounts.add("carl", "secret")
+    login = await host.sign_in_irc("carl", "secret")
+
+    close = host.accounts.open_session(login, lambda: None, label="irssi\x1b")
+    assert [session.label for session in host.accounts.sessions(carl.id)] == ["irssi"]
+    close()
+    assert host.accounts.sessions(carl.id) == []
+
+
+async def test_revoking_a_session_cancels_the_links_that_it_may_have_created(
+    host: Host,
+) -> None:
+    _, phone = await host.sign_in_browser(host.owner)
+    link = host.accounts.create_sign_in_link(host.owner)
+
+    await host.accounts.revoke(phone.session)
+
+    assert host.accounts.redeem_link(link) is None
+
+
+async def test_account_cannot_revoke_someone_elses_session(host: Host) -> None:
+    carl = await host.accounts.add("carl")
+    token, login = await host.sign_in_browser(host.owner)
+
+    with pytest.raises(RefusedError, match="no session"):
+        await host.accounts.revoke(login.session, person=carl.id)
+
+    assert host.accepts(token)
+
+
+async def test_session_beyond_the_limit_replaces_an_idle_one_of_the_same_kind(
+    host: Host,
+) -> None:
+    irc_password = await host.accounts.create_irc_password(host.owner, "irssi")
+    connected, login = await host.sign_in_browser(host.owner)
+    host.connect(login)
+    idle, _ = await host.sign_in_browser(host.owner)
+
+    for _ in range(MAX_SESSIONS - 1):
+        host.wall_ms += 1
+        await host.sign_in_browser(host.owner)
+
+    assert host.accepts(connected)
+    assert not host.accepts(idle)
+    await host.sign_in_irc("alice", irc_password)
+
+
+async def test_failing_disk_prevents_neither_signing_in_nor_signing_out(
+    host: Host,
+) -> None:
+    (host.data_dir / CREDENTIALS_FILE).mkdir()
+
+    with capturedLogs() as events:
+        token, login = await host.sign_in_browser(host.owner)
+    with pytest.raises(StoreError):
+        await host.accounts.revoke(login.session)
+
+    assert len(events) == 1
+    assert not host.accepts(token)
+
+
+@pytest.mark.parametrize("content", ["{", "[]", '{"version": 2}'])
+def test_unreadable_credentials_are_reported_and_left_alone(
+    host: Host, content: str
+) -> None:
+    path = host.data_dir / CREDENTIALS_FILE
+    path.write_text(content)
+
+    with pytest.raises(StoreError, match="move it aside"):
+        host.restart()
+
+    assert path.read_text() == content
