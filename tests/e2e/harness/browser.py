@@ -85,7 +85,7 @@ class Browser:
     def url(self) -> str:
         """The address of the web UI on the node's own host."""
         with self.node.connect() as client:
-            return client.request(schema.StatusRequest()).frontends["web"]
+            return client.typed.request(schema.StatusRequest()).frontends["web"]
 
     def wait_for(self, condition: Callable[[], object], description: str) -> None:
         """Wait for a condition, retrying if an element has not been rendered yet."""
@@ -177,7 +177,7 @@ class Browser:
 def sign_in_link(node: NodeProcess, account: str | None = None) -> str:
     """Create a one-time link for a node's owner or for one of its accounts."""
     with node.connect() as client:
-        return client.request(schema.LinkRequest(account=account)).url
+        return client.typed.request(schema.LinkRequest(account=account)).url
 
 
 def wait_for_all_browsers(

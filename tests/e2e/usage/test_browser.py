@@ -5,7 +5,6 @@ from functools import partial
 import pytest
 from selenium.webdriver.common.keys import Keys
 
-from gossipchat.api import schema
 from gossipchat.wire.memberlist import OUR_VSN
 from tests.e2e.harness import Lab, NodeProcess
 from tests.e2e.harness.browser import (
@@ -133,14 +132,12 @@ def test_untrusted_input_is_always_rendered_as_plain_text(lab: Lab) -> None:
             lambda: XSS_PAYLOAD in ui.texts(".cluster p.soft")[0], "the member's tag"
         )
         with evil.connect() as client:
-            client.request(schema.LoginRequest(nick="<img>"))
-            client.request(schema.NickRequest(name=XSS_PAYLOAD))
-            client.request(schema.AwayRequest(text=XSS_PAYLOAD + BIDI_SPOOF))
-            message_id = client.request(schema.SayRequest(room="@anna", text="psst")).id
-            client.request(
-                schema.EditRequest(target=message_id, text=XSS_PAYLOAD + BIDI_SPOOF)
-            )
-            client.request(schema.ReactRequest(target=message_id, text="<img>"))
+            client.request("login", nick="<img>")
+            client.request("nick", name=XSS_PAYLOAD)
+            client.request("away", text=XSS_PAYLOAD + BIDI_SPOOF)
+            message_id = client.request("say", room="@anna", text="psst")["id"]
+            client.request("edit", target=message_id, text=XSS_PAYLOAD + BIDI_SPOOF)
+            client.request("react", target=message_id, text="<img>")
             ui.wait_for(lambda: ui.texts(".rooms .hot"), "an unread direct message")
             ui.press(Keys.ALT, "a")
             ui.wait_for(lambda: ui.texts(".reactions") == ["<img> 1"], "the reaction")
@@ -168,7 +165,7 @@ def test_untrusted_input_is_always_rendered_as_plain_text(lab: Lab) -> None:
 def test_query_command_opens_a_direct_message_conversation(lab: Lab) -> None:
     anna = lab.start("anna", *WEB_UI_OPTIONS)
     with open_browsers(anna) as (ui,), anna.connect() as client:
-        client.request(schema.LoginRequest(nick="ben"))
+        client.request("login", nick="ben")
         ui.say("/query ben")
         ui.wait_for(lambda: "ben" in ui.driver.title, "the conversation")
         ui.say("psst")
@@ -181,8 +178,8 @@ def test_web_ui_state_survives_a_reload(lab: Lab) -> None:
     with open_browsers(anna) as (ui,), anna.connect() as client:
 
         def has_read_mark() -> bool:
-            conversations = client.stream(schema.ConversationsRequest())
-            return "#garden" in [row.name for row in conversations if row.read]
+            conversations = client.stream("conversations")
+            return "#garden" in [row["name"] for row in conversations if row["read"]]
 
         ui.say("/join garden")
         ui.wait_for(lambda: "#garden" in ui.driver.title, "#garden is open")
@@ -204,9 +201,7 @@ def test_long_history_can_be_scrolled_and_searched(lab: Lab) -> None:
     with anna.connect() as client:
         for n in range(600):
             client.request(
-                schema.SayRequest(
-                    room="lobby", text=f"message {n}", nick=f"user{n % 40}"
-                )
+                "say", room="lobby", text=f"message {n}", nick=f"user{n % 40}"
             )
     with open_browsers(anna) as (ui,):
         ui.wait_for(
@@ -255,7 +250,7 @@ def test_muting_a_spammer_reveals_the_other_messages(
     anna.say("before")
     with anna.connect() as client:
         for _ in range(450):
-            client.request(schema.SayRequest(room="lobby", text="spam", nick="mallory"))
+            client.request("say", room="lobby", text="spam", nick="mallory")
     anna.say("after")
     with open_browsers(anna) as (ui,):
         ui.wait_for(lambda: "spam" in ui.messages, "the flood")
@@ -400,7 +395,7 @@ def test_formatting_and_links_are_rendered_from_the_nodes_spans(lab: Lab) -> Non
     )
     with anna.connect() as client:
         for text in texts:
-            client.request(schema.SayRequest(room="#lobby", text=text, nick="ben"))
+            client.request("say", room="#lobby", text=text, nick="ben")
     with open_browsers(anna) as (ui,):
         ui.wait_for(lambda: len(ui.messages) == len(texts), "all messages")
         assert ui.texts(".call .text") == ["anna: deploy now"]
@@ -432,30 +427,30 @@ def test_two_tabs_follow_deletions_edits_mutes_and_renames(lab: Lab) -> None:
             )
 
         def mention() -> str:
-            sent = ben.request(schema.SayRequest(room="#ops", text="anna: look"))
+            sent = ben.request("say", room="#ops", text="anna: look")
             wait_for_badges("1")
-            return sent.id
+            return str(sent["id"])
 
-        ben.request(schema.LoginRequest(nick="ben"))
-        ben.request(schema.SayRequest(room="#lobby", text="hello"))
-        ben.request(schema.RedactRequest(target=mention()))
+        ben.request("login", nick="ben")
+        ben.request("say", room="#lobby", text="hello")
+        ben.request("redact", target=mention())
         wait_for_badges()
-        ben.request(schema.EditRequest(target=mention(), text="never mind"))
+        ben.request("edit", target=mention(), text="never mind")
         wait_for_badges()
 
         mention()
         first.say("/mute @ben")
         wait_for_badges()
         wait_for_all_browsers(tabs, lambda ui: not ui.messages, "ben is hidden")
-        ben.request(schema.NickRequest(nick="benno"))
+        ben.request("nick", nick="benno")
         first.say("/unmute @benno")
         wait_for_badges("1")
-        ben.request(schema.NickRequest(nick="bennet"))
+        ben.request("nick", nick="bennet")
         wait_for_all_browsers(
             tabs, lambda ui: ui.texts(".line .nick") == ["bennet"], "the new nick"
         )
 
-        ben.request(schema.LogoutRequest())
+        ben.request("logout")
         first.wait_for_text("bennet\noffline", ".rooms li")
         first.press(Keys.ALT, "a")
         wait_for_badges()

@@ -5,7 +5,6 @@ from collections.abc import Iterator
 import pytest
 from selenium.webdriver.common.keys import Keys
 
-from gossipchat.api import schema
 from tests.e2e.harness import Lab
 from tests.e2e.harness.browser import WEB_UI_OPTIONS, Browser, open_browsers
 
@@ -59,7 +58,7 @@ def wait_for_conversation(ui: Browser, name: str) -> None:
 
 def test_text_meant_for_another_conversation_is_never_posted(ui: Browser) -> None:
     with ui.node.connect() as ben:
-        ben.request(schema.LoginRequest(nick="ben"))
+        ben.request("login", nick="ben")
         ui.wait_for(lambda: "ben" in ui.texts(".rooms")[0], "Ben is listed")
         for text in (
             " /mgs ben psst",
@@ -111,7 +110,7 @@ def test_text_typed_before_a_switch_has_finished_is_held_back(
     ui: Browser, command: str
 ) -> None:
     with ui.node.connect() as ben:
-        ben.request(schema.LoginRequest(nick="ben"))
+        ben.request("login", nick="ben")
     enter_at_once(ui, command, "psst", "the password is 4711")
     ui.wait_for(lambda: "@ben" in ui.driver.title or draft(ui), "the response")
 
@@ -134,7 +133,7 @@ def test_refused_message_stays_in_its_conversation_until_it_is_retried(
     ui.open()
 
     with ui.node.connect() as ben:
-        ben.request(schema.LoginRequest(nick="ben"))
+        ben.request("login", nick="ben")
         ui.wait_for(lambda: ui.texts(".refused"), "the refusal survives the reload")
         ui.click_button("Retry")
         ui.wait_for(lambda: ui.node.texts("@ben") == ["psst"], "the direct message")
@@ -195,7 +194,7 @@ def test_unfinished_edit_follows_the_recipients_nick_change(
 ) -> None:
     ben = lab.start("desk", "--nick", "ben", seeds=[ui.node])
     with ben.connect() as client:
-        client.request(schema.LoginRequest())
+        client.request("login")
         ui.wait_for(lambda: "ben" in ui.texts(".rooms")[0], "Ben is listed")
         ben.say("good morning")
         ui.wait_for(lambda: ui.messages == ["good morning"], "Ben's node is known")
@@ -205,7 +204,7 @@ def test_unfinished_edit_follows_the_recipients_nick_change(
         )
         ui.composer.send_keys(Keys.UP, " wor")
 
-        client.request(schema.NickRequest(nick="benno"))
+        client.request("nick", nick="benno")
         wait_for_conversation(ui, "benno")
         ui.composer.send_keys("ld", Keys.ENTER)
 
