@@ -7,7 +7,7 @@
  */
 
 import { Account, SignInPage } from "./account.js";
-import { BrowserStorage, Credentials, isWindowActive, listen, notify } from "./browser.js";
+import { BrowserStorage, Credentials, isWindowActive, listen, notify, withdrawNotification } from "./browser.js";
 import { LOBBY, RoomView } from "./chat.js";
 import { ClusterView } from "./cluster.js";
 import { ACTIONS, Help, isAvailable } from "./commands.js";
@@ -130,6 +130,10 @@ class App {
 
   receiveMessage(message) {
     const room = this.chat.receiveMessage(message);
+    if (message.updated?.redacted) {
+      this.speaker.forgetEdit(room, message.updated);
+      withdrawNotification(room, message.updated);
+    }
     const isNewRoom = !room.is_listed && !room.isInDirectory;
     if (isNewRoom || message.summary) this.listRoomsSoon();
     const shouldAlert = message.is_mention && !message.late && !message.target;

@@ -65,11 +65,17 @@ export function notify(app, message, room) {
   if (!app.storage.load("notify")) return;
   const where = room.kind === "direct" ? "" : ` in ${nameOf(message.room)}`;
   const body = plain(textOf(message.spans));
-  const notification = new Notification(nameOf(message.nick) + where, { body, tag: room.id });
+  const notification = new Notification(nameOf(message.nick) + where, { body, tag: room.id, data: message.id });
+  room.notification = notification;
   notification.onclick = () => {
     window.focus();
     app.go(room);
   };
+}
+
+/** Remove the notification of a deleted message, which would still show its text. */
+export function withdrawNotification(room, message) {
+  if (room.notification?.data === message.id) room.notification.close();
 }
 
 /** Handle a change to the "notify" or "sound" checkbox. */

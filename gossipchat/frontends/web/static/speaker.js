@@ -73,6 +73,14 @@ export class Speaker {
     this.edit(null);
   }
 
+  /** Discard the unfinished edit of a deleted message, which has a copy of its text. */
+  forgetEdit(room, { id }) {
+    const { storage } = this.app;
+    storage.store(`edit ${id}`, null);
+    if (this.editing?.id === id) this.edit(null);
+    if (storage.load(`editing ${room.id}`)?.id === id) storage.store(`editing ${room.id}`, null);
+  }
+
   /** Put `text` in the message box. Returns false if the box is in use. */
   begin(text) {
     const { app } = this;
