@@ -16,6 +16,7 @@ from twisted.python.failure import Failure
 from gossipchat.chat.events import PrivateRoomChanged as PrivateRoomChanged
 from gossipchat.chat.events import Receipt as Receipt
 from gossipchat.chat.events import ReceiptChanged as ReceiptChanged
+from gossipchat.chat.markup import parse_markup as parse_markup
 from gossipchat.chat.masks import host_of as host_of
 from gossipchat.chat.masks import login_of as login_of
 from gossipchat.chat.masks import matches as matches

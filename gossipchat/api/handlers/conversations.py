@@ -1,7 +1,7 @@
 """Handle the requests about rooms and a person's list of conversations."""
 
 from collections.abc import Iterable
-from functools import partial
+from functools import lru_cache, partial
 
 from twisted.internet.defer import Deferred
 
@@ -27,6 +27,7 @@ from gossipchat.chat.conversation import (
     Room,
     parse_room,
 )
+from gossipchat.chat.spans import Spans, Text
 from gossipchat.errors import RefusedError, UsageError
 from gossipchat.identity.person import PersonId
 from gossipchat.node.api import (
@@ -35,6 +36,7 @@ from gossipchat.node.api import (
     RoomMember,
     RoomState,
     mode_argument,
+    parse_markup,
 )
 from gossipchat.types import new_private_room_name
 
@@ -134,6 +136,14 @@ def _mute_list(caller: Caller) -> schema.MuteList:
     return schema.MuteList(muted=tuple(sorted(names)))
 
 
+# Cached because a conversation is described again whenever its counts change.
+@lru_cache(maxsize=256)
+def _parse_topic(topic: str) -> Spans:
+    if not topic:
+        return ()
+    return parse_markup(topic, mentions={}) or (Text(topic),)
+
+
 def _conversation_info(
     reader: PersonId, state: ConversationState
 ) -> schema.ConversationInfo:
@@ -147,6 +157,7 @@ def _conversation_info(
         kind=_KINDS[type(conversation)],
         person=other,
         topic=state.topic,
+        topic_spans=_parse_topic(state.topic),
         is_listed=not state.is_gone,
         is_joined=state.is_joined,
         is_muted=state.is_muted,

@@ -14,6 +14,7 @@ from gossipchat.api.schema.base import (
 )
 from gossipchat.api.schema.messages import WriteRequest
 from gossipchat.chat.conversation import ConversationId
+from gossipchat.chat.spans import Spans
 from gossipchat.identity.person import PersonId
 
 
@@ -35,6 +36,8 @@ class ConversationInfo(Result, frozen=True, kw_only=True):
     person: PersonId | None = None
     """The other person in a direct conversation."""
     topic: str = ""
+    topic_spans: Spans = ()
+    """The parsed topic, which is what a client displays."""
     is_listed: bool = True
     """False if the conversation has left the list, so that clients remove it."""
     is_joined: bool = True

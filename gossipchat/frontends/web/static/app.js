@@ -123,9 +123,9 @@ class App {
     const { chat } = this;
     this.storage = new BrowserStorage(chat.me.person);
     this.speaker.restore();
-    this.show(chat.rooms.get(this.storage.load("room")) ?? chat.room(LOBBY));
-    const isNewcomer = !chat.sections.rooms.some(({ kind }) => kind === "public");
-    if (isNewcomer) this.request("join", { room: LOBBY });
+    const lastOpen = chat.rooms.get(this.storage.load("room"));
+    if (lastOpen) this.show(lastOpen);
+    else this.go(chat.room(LOBBY));
   }
 
   receiveMessage(message) {

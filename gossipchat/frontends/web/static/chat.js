@@ -31,7 +31,7 @@ export function RoomView({ app, room }) {
   const isMuted = Boolean(person ? person.is_muted : room.is_muted);
   const mute = () => app.request(isMuted ? "unmute" : "mute", { room: person ? `@${person.id}` : id });
   const canLeave = room.is_listed && room.is_joined && room.kind === "public" && id !== LOBBY;
-  const aboutRoom = topic_spans ? renderSpans(topic_spans) : plain(topic);
+  const aboutRoom = room.is_listed && topic_spans ? renderSpans(topic_spans) : plain(topic);
   return html`
     <main class="chat" aria-label=${`Chat in ${nameOf(name)}`}>
       <div class="head">
@@ -249,7 +249,7 @@ class Message extends Pure {
     return [
       kind === "emote" && `${nick} `,
       renderSpans(shown.spans),
-      shown.isTruncated && button("… Show all", () => this.setState({ isExpanded: true })),
+      shown.isTruncated && ["… ", button("Show all", () => this.setState({ isExpanded: true }))],
     ];
   }
 }

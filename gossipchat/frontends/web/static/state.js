@@ -211,6 +211,7 @@ export class Chat {
     const room = this.room(pending.room);
     const hasArrived = pending.arrivals.has(id) || room.messages.some((message) => message.id === id);
     pending.id = id;
+    pending.isHidden = false; // A match by text may have been another window.
     if (!id || hasArrived || !room.atEnd || !room.isRequested) this.remove(pending);
   }
 
