@@ -1,0 +1,69 @@
+"""Tests for deleting messages through a person's view, with the real chat and store."""
+
+from typing import TypeVar
+
+import pytest
+from twisted.internet.defer import Deferred
+from twisted.trial.unittest import SynchronousTestCase
+
+from gossipchat.chat.bodies import Redaction, Say
+from gossipchat.chat.conversation import PublicRoom
+from gossipchat.errors import RefusedError, UsageError
+from gossipchat.identity.person import PersonKind
+from gossipchat.log.entry import MAX_SEQ
+from gossipchat.types import EntryId, Reference, RoomName
+from tests.fakes import FakeNode
+
+T = TypeVar("T")
+
+LOBBY = PublicRoom(RoomName("#lobby"))
+
+
+def result_of(deferred: Deferred[T]) -> T:
+    result: T = SynchronousTestCase().successResultOf(deferred)
+    return result
+
+
+def assert_refused(deferred: Deferred[EntryId]) -> None:
+    SynchronousTestCase().failureResultOf(deferred, RefusedError, UsageError)
+
+
+def is_erased(node: FakeNode, message_id: EntryId) -> bool:
+    seq = message_id.seq
+    (batch,) = node.store.reader.batches(message_id.feed, seq, seq, MAX_SEQ)
+    return batch.entries()[seq - batch.first].is_erased
+
+
+@pytest.fixture
+def node() -> FakeNode:
+    return FakeNode()
+
+
+def test_sender_can_erase_a_message_that_an_operator_has_only_hidden(
+    node: FakeNode,
+) -> None:
+    result_of(node.owner.create_room("#lobby"))
+    bert = node.remote("bert")
+    message_id = bert.send(LOBBY, Say(text="hunter2")).id
+    result_of(node.owner.delete(message_id))
+    assert not is_erased(node, message_id)
+
+    result_of(bert.view.delete(message_id))
+
+    assert is_erased(node, message_id)
+    assert_refused(bert.view.delete(message_id))
+
+
+def test_account_cannot_erase_the_message_of_another_account_on_its_node(
+    node: FakeNode,
+) -> None:
+    """Both people's deletion keys come from the same device."""
+    message_id = result_of(node.owner.send(LOBBY, Say(text="mine")))
+    message = result_of(node.owner.message(message_id))
+    assert message is not None
+    cara = node.view(node.people.create(PersonKind.ACCOUNT, "cara").id)
+
+    assert_refused(cara.delete(message_id))
+    assert_refused(cara.send(LOBBY, Redaction(target=Reference(message_id, message.hlc))))
+
+    assert not is_erased(node, message_id)
