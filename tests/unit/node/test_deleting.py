@@ -64,6 +64,8 @@ def test_account_cannot_erase_the_message_of_another_account_on_its_node(
     cara = node.view(node.people.create(PersonKind.ACCOUNT, "cara").id)
 
     assert_refused(cara.delete(message_id))
-    assert_refused(cara.send(LOBBY, Redaction(target=Reference(message_id, message.hlc))))
+    assert_refused(
+        cara.send(LOBBY, Redaction(target=Reference(message_id, message.hlc)))
+    )
 
     assert not is_erased(node, message_id)
