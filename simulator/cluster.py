@@ -27,6 +27,7 @@ from gossipchat.chat.config import ChatConfig
 from gossipchat.chat.conversation import Conversation, PublicRoom
 from gossipchat.chat.entries import AuthorIntroduction
 from gossipchat.chat.machine import Chat
+from gossipchat.chat.message import ChatMessage
 from gossipchat.effects import (
     Count,
     HandlingFailed,
@@ -132,7 +133,7 @@ class Observer(Protocol):
         """Observe the start of a node's process."""
 
     def messages_delivered(
-        self, node: SimulatedNode, messages: tuple[chat.ChatMessage, ...]
+        self, node: SimulatedNode, messages: tuple[ChatMessage, ...]
     ) -> None:
         """Observe the delivery of messages to a node's users."""
 
@@ -594,7 +595,7 @@ class SimulatedNode(Process):
         self.cloned_author: Author | None = None
         self.has_left = False
 
-        self.delivered: list[chat.ChatMessage] = []
+        self.delivered: list[ChatMessage] = []
         self.sent_ids: dict[Hashable, EntryId] = {}
         self.refusals: dict[Hashable, str] = {}
         self.responses: list[RequestCompleted | membership.QueryReplyReceived] = []

@@ -135,9 +135,9 @@ def conversation_from_id(conversation_id: str) -> Conversation:
     try:
         conversation = parse_conversation(conversation_id)
     except UsageError:
-        raise DecodeError("a stored room name is invalid") from None
+        raise DecodeError("conversations.name", conversation_id, "a room") from None
     if isinstance(conversation, str):
-        raise DecodeError("a stored conversation ID is invalid")
+        raise DecodeError("conversations.name", conversation_id, "a conversation ID")
     return conversation
 
 
@@ -152,4 +152,4 @@ def _decode(decoder: msgpack.Decoder[Any], encoded: bytes) -> Any:
     try:
         return decoder.decode(encoded)
     except (ValueError, RecursionError):
-        raise DecodeError("a stored message is invalid") from None
+        raise DecodeError("entries", len(encoded), "a valid body or spans") from None

@@ -130,7 +130,7 @@ def _routed_packet(attacker: Attacker, address: Address) -> frames.Routed:
 
 def _inventory(attacker: Attacker) -> tuple[FeedRanges, ...]:
     """List all of the honest feeds, and as many invented feeds with gaps as fit."""
-    honest_feeds = sorted({id.feed for id in attacker.target.message_ids})
+    honest_feeds = sorted({message.id.feed for message in attacker.target.messages})
     listed = [FeedRanges.of(feed, ((1, 2**63 - 1),)) for feed in honest_feeds]
     with_gaps = tuple((10 * low, 10 * low + 2) for low in range(1, frames.MAX_RANGES))
     while len(listed) < frames.MAX_FEEDS_PER_FRAME:

@@ -6,7 +6,7 @@ import pytest
 from twisted.internet.defer import Deferred
 from twisted.trial.unittest import SynchronousTestCase
 
-from gossipchat.chat.bodies import Redaction, Say
+from gossipchat.chat.bodies import ModeChange, ModeChanges, Redaction, Say
 from gossipchat.chat.conversation import PublicRoom
 from gossipchat.errors import RefusedError, UsageError
 from gossipchat.identity.person import PersonKind
@@ -42,7 +42,8 @@ def node() -> FakeNode:
 def test_sender_can_erase_a_message_that_an_operator_has_only_hidden(
     node: FakeNode,
 ) -> None:
-    result_of(node.owner.create_room("#lobby"))
+    become_operator = ModeChange(mode="o", is_set=True, person=node.owner.id)
+    result_of(node.owner.send(LOBBY, ModeChanges(changes=(become_operator,))))
     bert = node.remote("bert")
     message_id = bert.send(LOBBY, Say(text="hunter2")).id
     result_of(node.owner.delete(message_id))

@@ -137,7 +137,7 @@ class Node:
         return True
 
     def messages(self) -> dict[str, EntryId]:
-        stored = self._reader.messages(room=None, since=0, limit=10**6)
+        stored = self._reader.messages(scope=None, since=0, limit=10**6)
         ids_by_text = {message.text: message.id for message in stored}
         assert len(set(ids_by_text.values())) == len(stored), "an ID is not unique"
         return ids_by_text
