@@ -61,6 +61,9 @@ class RegisterLog:
     def with_current_feed(self, batch: Batch) -> Batch:
         return batch
 
+    def signed_feed(self, feed: FeedId) -> FeedId:
+        return feed
+
     def feeds_of(self, signed: FeedId) -> Sequence[Feed]:
         return ()
 
