@@ -111,18 +111,21 @@ export class Account extends RequestDialog {
     `;
   }
 
-  irc({ host, port, tls, username, password }) {
+  irc({ host, port, tls, fingerprint, nick, username, password, is_local_only, text }) {
     const generate = button("Generate a password", () => this.createIrcPassword());
     return html`
       <dl class="irc">
-        <dt>Server</dt><dd>${host}${isLoopback(host) && html` <small>(on the node's computer)</small>`}</dd>
+        <dt>Server</dt><dd>${host}${is_local_only && html` <small>(only from the node's computer)</small>`}</dd>
         <dt>Port</dt><dd>${port}</dd>
         <dt>TLS</dt><dd>${tls ? "On" : "Off"}</dd>
-        <dt>Login method</dt><dd>SASL PLAIN, or server password</dd>
-        <dt>Nick and user name</dt><dd><bdi>${nameOf(username)}</bdi></dd>
+        ${fingerprint && html`<dt>Fingerprint</dt><dd><code>${fingerprint}</code></dd>`}
+        <dt>Login method</dt><dd>SASL PLAIN</dd>
+        <dt>Nick</dt><dd><bdi>${nameOf(nick)}</bdi></dd>
+        <dt>User name</dt><dd><bdi>${nameOf(username)}</bdi></dd>
         <dt>Password</dt>
         <dd>${password ? html`<code>${password}</code> <small>(shown only once)</small>` : generate}</dd>
       </dl>
+      <details><summary>As text, with commands for WeeChat and Irssi</summary><pre>${plain(text)}</pre></details>
     `;
   }
 
