@@ -64,8 +64,10 @@ class InlineTransport:
         else:
             function(*args)
 
-    def in_thread(self, function: Callable[..., Any], *args: object) -> Deferred[Any]:
-        return execute(function, *args)
+    def in_thread(
+        self, function: Callable[..., Any], *args: object, **kwargs: object
+    ) -> Deferred[Any]:
+        return execute(function, *args, **kwargs)
 
     def drain_udp(self) -> None:
         pass

@@ -20,7 +20,7 @@ export function ClusterView({ app }) {
   const { members, status } = cluster;
   const message = app.shownMessage;
   const receipt = message && chat.receiptOf(message);
-  const whose = message && chat.isMine(message) ? "your" : "the";
+  const whose = message?.is_own ? "your" : "the";
   const isEverywhere = receipt?.members > 1 && receipt.have.length >= receipt.members;
   const legend = isEverywhere
     ? "Delivered to everyone"
@@ -39,7 +39,7 @@ export function ClusterView({ app }) {
       <${Table} ...${{ app, cluster, receipt }} />
       <p class="foot">
         ${members.size === 1 && "No one else has joined yet. "}
-        ${button("Invite someone", () => app.set({ dialog: "invite" }))}
+        ${chat.me.is_owner && button("Invite someone", () => app.set({ dialog: "invite" }))}
       </p>
     </aside>
   `;
