@@ -73,6 +73,10 @@ MAX_PAGE_BYTES = 4 * 1024 * 1024
 MESSAGES_PER_STEP = 128
 """Number of a page's messages that are in memory before they can be elided."""
 
+MAX_SCANNED_FOR_TIME = 10_000
+"""Number of a conversation's latest messages that ``last_arrival`` examines. Wall times
+have no index, and an IRC client can ask for any time."""
+
 MAX_EMOJI = 32
 """Maximum number of different reactions that are reported for a message."""
 
@@ -407,8 +411,13 @@ class Reader:
                 _MAX_INTEGER if limit is None else min(max(limit, 0), _MAX_INTEGER)
             )
         row = self.database.execute(
-            f"SELECT n, wall FROM entries WHERE {in_conversation} AND n <= :n"
-            f" AND wall <= :wall AND {kind_in(HISTORY_KINDS)} ORDER BY n DESC LIMIT 1",
+            f"""
+            SELECT n, wall FROM (
+                SELECT n, wall FROM entries
+                WHERE {in_conversation} AND n <= :n AND {kind_in(HISTORY_KINDS)}
+                ORDER BY n DESC LIMIT {MAX_SCANNED_FOR_TIME}
+            ) WHERE wall <= :wall LIMIT 1
+            """,
             parameters,
         ).fetchone()
         return row or (0, None)

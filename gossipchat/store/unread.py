@@ -14,6 +14,7 @@ from collections.abc import Iterator
 from itertools import islice
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from gossipchat.chat.bodies import Edit, MessageKind, Written
 from gossipchat.chat.conversation import Conversation, DirectConversation
@@ -69,16 +70,16 @@ def count_unread(
         reader: The reader to query.
         query: What to count.
         newest: The arrival number of the conversation's last message.
-        previous: An earlier result. If it is for the same query, the messages that it
+        previous: An earlier result. Unless the mutes have changed, the messages that it
             skipped are not examined again. A muted bot may have sent a million.
     """
     if newest <= query.read_marker:
         return Unread(query=query, newest=newest)
-    if previous is not None and previous.query != query:
+    if previous is not None and not _can_resume(previous.query, query):
         previous = None
     messages = _find_unread(reader, query, newest, previous)
     if previous is not None and len(messages) < len(previous.messages) == MAX_COUNT:
-        # A deletion has made room for a message that the last count never reached.
+        # A deletion may have made room for a message that the last count never reached.
         messages = _find_unread(reader, query, newest, previous=None)
 
     if isinstance(query.conversation, DirectConversation) or not messages:
@@ -100,6 +101,11 @@ def is_mention(message: ChatMessage, person: PersonId) -> bool:
     return person in mentioned_people(spans) or mentions_here(spans)
 
 
+def _can_resume(previous: UnreadQuery, query: UnreadQuery) -> bool:
+    has_only_read_more = replace(previous, read_marker=query.read_marker) == query
+    return has_only_read_more and previous.read_marker <= query.read_marker
+
+
 def _find_unread(
     reader: Reader, query: UnreadQuery, newest: int, previous: Unread | None
 ) -> tuple[int, ...]:
@@ -115,7 +121,8 @@ def _find_unread(
     )
     found = list(islice(_still_visible(reader, arrivals), MAX_COUNT))
     if previous is not None:
-        known = _select_by_arrival(reader, previous.messages)
+        still_unread = tuple(n for n in previous.messages if n > query.read_marker)
+        known = _select_by_arrival(reader, still_unread)
         found += islice(_still_visible(reader, known), MAX_COUNT - len(found))
     return tuple(message.n for message in found)
 

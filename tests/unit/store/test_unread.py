@@ -145,14 +145,16 @@ def test_resumed_counts_match_the_messages_in_any_order_of_arrival(
     rng.shuffle(batches)
     unread = None
 
-    for batch in batches:
+    for position, batch in enumerate(batches):
         store.put(batch)
-        unread = count(store, previous=unread)
+        query = replace(QUERY, read_marker=position // 3)
+        unread = count(store, query, previous=unread)
 
         expected = [
             message
             for message in reversed(store.messages())
             if isinstance(message.body, Written)
+            and message.n > query.read_marker
             and not message.redacted
             and message.sender != BOT_ID
         ]
