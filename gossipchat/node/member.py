@@ -20,7 +20,7 @@ from twisted.internet.task import deferLater
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
-from gossipchat.chat.events import ChatMessage
+from gossipchat.chat.message import ChatMessage
 from gossipchat.effects import (
     LeaveRequest,
     MemberForgotten,

@@ -120,6 +120,10 @@ class PeopleService:
         """Return the presence of everyone who is online."""
         return self._chat.presence.all()
 
+    def has_sessions(self) -> bool:
+        """Return whether any client of this node is online."""
+        return bool(self._sessions)
+
     def in_room(self, room: RoomName) -> list[Presence]:
         """Return the presence of everyone who is in a public room."""
         return self._chat.presence.in_room(room)

@@ -7,7 +7,7 @@ database and sockets only in ``startService``.
 
 import os
 import time
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import fields, replace
 from typing import Any
 
@@ -233,7 +233,7 @@ class NodeService(Service):
         self._has_started = True
         idle_timeout = self._process.idle_timeout
         if idle_timeout is not None:
-            idle = wait_until_idle(self._reactor, node.sessions, idle_timeout)
+            idle = wait_until_idle(self._reactor, self._is_in_use, idle_timeout)
             idle.addCallback(lambda _: self._exit())
         node.start()
         endpoints = (
@@ -339,6 +339,9 @@ class NodeService(Service):
                 await maybeDeferred(frontend.stopService)
         await self.node.close()
 
+    def _is_in_use(self) -> bool:
+        return self.node.has_chat and self.node.people.has_sessions()
+
     def _exit(self) -> None:
         if not self._is_stopping:
             self._is_stopping = True
@@ -359,10 +362,10 @@ class NodeService(Service):
 
 @deferred
 async def wait_until_idle(
-    reactor: Any, sessions: Sequence[object], seconds: int
+    reactor: Any, is_in_use: Callable[[], bool], seconds: int
 ) -> None:
-    """Wait until a list of sessions has been empty for the given number of seconds."""
+    """Wait until the node has been unused for the given number of seconds."""
     idle_seconds = 0
     while idle_seconds < max(1, seconds):
         await deferLater(reactor, 1)
-        idle_seconds = 0 if sessions else idle_seconds + 1
+        idle_seconds = 0 if is_in_use() else idle_seconds + 1

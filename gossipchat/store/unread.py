@@ -32,6 +32,10 @@ MAX_CANDIDATES = 10 * MAX_COUNT
 """Maximum number of messages that are loaded for one count. A candidate is rejected
 only if it has been hidden, or if an edit has removed the mention."""
 
+MAX_EDIT_LEAD = 1000
+"""Number of arrivals before the read marker in which edits are examined too. Backfill
+can deliver an edit before its message, and the person may read on in between."""
+
 _FROM_OTHERS = "NOT erased AND sender NOT IN (SELECT value FROM json_each(:ignored))"
 
 _UNREAD_KINDS = kind_in((MessageKind.SAY, MessageKind.EMOTE, MessageKind.NOTICE))
@@ -132,7 +136,8 @@ def _find_mentions(reader: Reader, query: UnreadQuery) -> tuple[int, ...]:
     rows = reader.database.execute(
         f"""
         SELECT n FROM entries INDEXED BY entries_by_mention
-        WHERE {in_conversation} AND n > :after AND mentions IS NOT NULL
+        WHERE {in_conversation} AND mentions IS NOT NULL
+        AND n > :after - {MAX_EDIT_LEAD} AND (n > :after OR kind = 'edit')
         AND (instr(mentions, :person) OR instr(mentions, '{EVERYONE}'))
         AND {_FROM_OTHERS} ORDER BY n DESC LIMIT {MAX_CANDIDATES}
         """,

@@ -8,7 +8,7 @@ from gossipchat.node.service import wait_until_idle
 def test_idle_timeout_restarts_whenever_a_user_is_logged_in() -> None:
     clock = Clock()
     sessions: list[str] = []
-    idle = wait_until_idle(clock, sessions, seconds=30)
+    idle = wait_until_idle(clock, lambda: bool(sessions), seconds=30)
 
     for users, seconds in [(["amy"], 100), ([], 29), (["amy"], 1), ([], 29)]:
         sessions[:] = users

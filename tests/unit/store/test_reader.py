@@ -76,6 +76,25 @@ def test_stored_message_round_trips_with_all_of_its_fields(
     assert store.messages() == [store.message(sent.id)] == [expected]
 
 
+@pytest.mark.parametrize(
+    "damage",
+    [
+        "UPDATE entries SET body = x'c1'",
+        "UPDATE entries SET spans = x'01'",
+        "UPDATE conversations SET name = '@nick'",
+        "UPDATE conversations SET name = '#a b'",
+    ],
+)
+def test_corrupt_row_is_reported_as_corruption(
+    store: BlockingStore, damage: str
+) -> None:
+    store.write("hello")
+    store.restart(damage)
+
+    with pytest.raises(StoreError, match="is corrupt"):
+        store.read(lambda reader: reader.messages(None, since=0, limit=1))
+
+
 def test_readable_scope_excludes_other_peoples_conversations(
     store: BlockingStore,
 ) -> None:
@@ -128,7 +147,7 @@ def all_messages(
         make_author(key, epoch) for key in (ANN, BOB) for epoch in (3, 2**63, 2**64 - 1)
     ]
     for _ in range(120):
-        room = pick([LOBBY, LOBBY, GARDEN]).id
+        room = pick([LOBBY.id, LOBBY.id, GARDEN.id])
         kind = pick([*HISTORY_KINDS, "react"])
         times = [pick([2**63, pick(range(2**60)) << 4]) for _ in range(pick([1, 4]))]
         store.write(

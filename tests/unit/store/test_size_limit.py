@@ -18,7 +18,7 @@ from gossipchat.chat.encryption import Envelope, RoomKey
 from gossipchat.chat.entries import AuthorIntroduction, EntryKind
 from gossipchat.chat.events import Persist, RememberRoom
 from gossipchat.chat.private_rooms import records_in
-from gossipchat.chat.room_members import RoomChange, encode_change
+from gossipchat.chat.room_members import Act, RoomChange, encode_change
 from gossipchat.effects import Rename
 from gossipchat.errors import ConfigError, StoreError
 from gossipchat.log.batch import Batch
@@ -80,7 +80,14 @@ def raw_entry(kind: str, body: bytes) -> Entry:
 
 
 def change_entry(signer: Author, room: bytes, padding: bytes = b"") -> Entry:
-    change = RoomChange(room, signer.feed.author, "remove", 1, bytes(32), rank=padding)
+    change = RoomChange(
+        room=room,
+        author=signer.feed.author,
+        act=Act.REMOVE,
+        hlc=1,
+        to=bytes(32),
+        rank=padding,
+    )
     return raw_entry(EntryKind.ROOM_CHANGE, encode_change(signer, change))
 
 
