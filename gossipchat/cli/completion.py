@@ -21,6 +21,7 @@ from click.shell_completion import (
     shell_complete,
 )
 
+from gossipchat.api import schema
 from gossipchat.client.connection import Client, connect, default_data_dir
 from gossipchat.errors import GossipChatError
 from gossipchat.types import escape_invisible
@@ -101,14 +102,14 @@ def complete_members(
 def complete_nicks(
     context: click.Context, parameter: click.Parameter, incomplete: str
 ) -> list[CompletionItem]:
-    """Suggest the nicks of the users who are online."""
+    """Suggest the nicks of all people."""
     return _complete_from_node(context, incomplete, _nicks)
 
 
 def complete_conversations(
     context: click.Context, parameter: click.Parameter, incomplete: str
 ) -> list[CompletionItem]:
-    """Suggest room names and ``@nick`` for each user who is online."""
+    """Suggest room names and ``@nick`` for each person."""
     return _complete_from_node(context, incomplete, _conversation_names)
 
 
@@ -141,16 +142,16 @@ def _complete_from_node(
 
 
 def _member_names(client: Client) -> Iterator[str]:
-    return (str(member["name"]) for member in client.stream("members"))
+    return (member.name for member in client.stream(schema.MembersRequest()))
 
 
 def _nicks(client: Client) -> Iterator[str]:
-    return (str(user["nick"]) for user in client.stream("users"))
+    return (person.nick for person in client.stream(schema.PeopleRequest()))
 
 
 def _conversation_names(client: Client) -> Iterator[str]:
-    for room in client.stream("rooms"):
-        yield str(room["room"]).removeprefix("#")  # A "#" would start a shell comment.
+    for room in client.stream(schema.RoomsRequest()):
+        yield room.room.removeprefix("#")  # A "#" would start a shell comment.
     for nick in _nicks(client):
         yield f"@{nick}"
 

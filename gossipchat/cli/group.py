@@ -6,16 +6,18 @@ import click
 
 from gossipchat import __version__
 from gossipchat.cli.commands import (
+    accounts,
     cluster,
     events,
+    export,
     keys,
     launch,
     meta,
+    people,
     reading,
     rooms,
     sending,
     status,
-    users,
 )
 from gossipchat.cli.examples import EXAMPLES
 
@@ -41,6 +43,7 @@ SECTIONS: dict[str, list[click.Command]] = {
         reading.tail,
         reading.history,
         reading.search,
+        export.export,
         reading.mute,
         reading.unmute,
     ],
@@ -51,8 +54,18 @@ SECTIONS: dict[str, list[click.Command]] = {
         rooms.mode,
         rooms.invite_to,
         rooms.kick,
+        rooms.archive,
+        rooms.unarchive,
     ],
-    "Manage users": [users.users, users.nick, users.account],
+    "Manage people and sign-ins": [
+        people.people,
+        people.users,
+        people.nick,
+        people.verify,
+        accounts.account,
+        accounts.sessions,
+        accounts.irc,
+    ],
     "Inspect the cluster": [
         status.status,
         status.members,

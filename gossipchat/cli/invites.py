@@ -9,7 +9,8 @@ from pathlib import Path
 
 import click
 
-from gossipchat.client.connection import Client, JsonObject, connect
+from gossipchat.api import schema
+from gossipchat.client.connection import Client, connect
 from gossipchat.client.formatting import escape_controls
 from gossipchat.errors import (
     NodeNotRunningError,
@@ -21,7 +22,7 @@ from gossipchat.tui.background_node import BackgroundNode
 from gossipchat.tui.main import run_chat
 
 
-def create_invite(client: Client, *, assume_yes: bool) -> JsonObject:
+def create_invite(client: Client, *, assume_yes: bool) -> schema.InviteCode:
     """
     Request an invite code, after making the node listen on the network if necessary.
 
@@ -34,15 +35,15 @@ def create_invite(client: Client, *, assume_yes: bool) -> JsonObject:
             to ask, or the node cannot be reconfigured.
     """
     try:
-        return client.request("invite")
+        return client.request(schema.InviteRequest())
     except NoReachableMemberError:
         raise  # A restart would not help.
     except RefusedError as exc:
         if not assume_yes:
             _confirm_restart(str(exc))
-    client.request("invite", open=True)
+    client.request(schema.InviteRequest(open=True))
     _wait_for_restart(client)
-    return client.request("invite")
+    return client.request(schema.InviteRequest())
 
 
 def accept_invite(
@@ -58,7 +59,7 @@ def accept_invite(
     except NodeNotRunningError:
         client = BackgroundNode(data_dir, node_options).wait_until_ready()
     with client:
-        client.request("accept", code=code)
+        client.request(schema.AcceptRequest(code=code))
         _wait_for_restart(client)
     run_chat(data_dir, (), plain=plain)
 
@@ -75,6 +76,6 @@ def _confirm_restart(explanation: str) -> None:
 def _wait_for_restart(client: Client) -> None:
     # The stream ends only when the old process closes the connection.
     with suppress(NodeStoppedError):
-        for _ in client.stream("status", follow=True):
+        for _ in client.stream(schema.WatchStatusRequest()):
             pass
     client.wait_for_node()

@@ -4,6 +4,9 @@ import json
 import re
 import sys
 
+import msgspec
+
+from gossipchat.api import schema
 from gossipchat.client.connection import JsonObject
 from gossipchat.client.terminal import write_line
 
@@ -25,10 +28,10 @@ def print_wrapped(text: str) -> None:
     write_line(sys.stdout, text)
 
 
-def print_json(item: JsonObject) -> None:
+def print_json(item: schema.Result | JsonObject) -> None:
     """Print an object as one line of JSON, in ASCII unless the output is UTF-8."""
     encoding = (sys.stdout.encoding or "").lower().replace("-", "")
-    line = json.dumps(item, ensure_ascii=encoding != "utf8")
+    line = json.dumps(msgspec.to_builtins(item), ensure_ascii=encoding != "utf8")
     print_line(UNSAFE_JSON_CHARACTERS.sub(_json_escape, line))
 
 

@@ -69,7 +69,7 @@ nick_option = click.option(
     "--nick",
     metavar="NICK",
     callback=clean_text,
-    help="The nick to act as.  [default: your nick]",
+    help="Act as a bot with this nick, instead of as yourself.",
 )
 token_option = click.option(
     "--token",

@@ -10,7 +10,8 @@ from collections import deque
 from collections.abc import Callable, Iterator
 from typing import NamedTuple
 
-from gossipchat.client.connection import Client, JsonObject, error_from_response
+from gossipchat.api import schema
+from gossipchat.client.connection import Client
 from gossipchat.errors import RateLimitError, RefusedError
 from gossipchat.types import is_blank
 
@@ -34,7 +35,7 @@ def send_lines(
     room: str,
     nick: str | None,
     check: Callable[[str], str | None],
-) -> Iterator[JsonObject]:
+) -> Iterator[schema.Sent]:
     """
     Send each line of input as a message, and yield the message IDs in order.
 
@@ -68,17 +69,17 @@ def send_lines(
             lambda line: check(line.text) is None, itertools.islice(unsent, window)
         )
         request_ids = [
-            client.send("say", room=room, text=line.text, nick=nick, chain=chain)
+            client.send(schema.SayRequest(room=room, text=line.text, nick=nick), chain)
             for line in lines
         ]
         window = min(2 * window, MAX_IN_FLIGHT)
 
         for response in client.wait_for_responses(request_ids):
-            if "error" not in response:
-                yield response["ok"]
+            error = response.error
+            if error is None:
+                yield response.result
                 unsent.popleft()
                 continue
-            error = error_from_response(response)
             if not isinstance(error, RateLimitError):
                 raise type(error)(f"line {unsent[0].number} was not sent: {error}")
             # Most of a full window would be rejected again, so start with one line.

@@ -6,17 +6,19 @@ import functools
 import sys
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any
+from typing import Any, TypeVar
 
 from msgspec import Struct
+from msgspec.structs import replace
 
+from gossipchat.api import schema
 from gossipchat.cli.output import print_json, print_wrapped
 from gossipchat.cli.parameters import data_option, json_option
 from gossipchat.client.connection import Client, JsonObject, connect
 from gossipchat.client.formatting import escape_controls
 from gossipchat.errors import NodeStoppedError
 
-ItemFilter = Callable[[JsonObject], bool]
+Item = TypeVar("Item", bound=schema.Result)
 
 
 class Session(Struct, frozen=True):
@@ -25,7 +27,9 @@ class Session(Struct, frozen=True):
     client: Client
     as_json: bool
 
-    def print_result(self, result: JsonObject, text: str | None) -> None:
+    def print_result(
+        self, result: schema.Result | JsonObject, text: str | None
+    ) -> None:
         """Print ``result`` in JSON mode, or ``text`` (if there is any) in text mode."""
         if self.as_json:
             print_json(result)
@@ -34,10 +38,9 @@ class Session(Struct, frozen=True):
 
     def print_stream(
         self,
-        request: str,
-        format_item: Callable[[JsonObject], str | None],
-        include: ItemFilter | None = None,
-        **fields: object,
+        request: schema.StreamRequest[Item],
+        format_item: Callable[[Item], str | None],
+        include: Callable[[Item], bool] | None = None,
     ) -> None:
         """
         Send a streaming request, and print each item as it arrives.
@@ -46,29 +49,29 @@ class Session(Struct, frozen=True):
         restart and then resumes.
 
         Args:
-            request: The name of the request.
+            request: The request.
             format_item: Converts an item to text, or returns None to hide it.
             include: Selects the items to print. The default is all of them.
-            **fields: The fields of the request.
         """
         while True:
             try:
-                for item in filter(include, self.client.stream(request, **fields)):
+                for item in filter(include, self.client.stream(request)):
                     self.print_result(item, format_item(item))
-                    if request == "tail":
-                        fields["since"] = item["n"]  # Resume from here after a restart.
+                    if isinstance(item, schema.Message) and _is_following(request):
+                        # Resume from here after a restart.
+                        request = replace(request, since=item.n)
                 return
             except NodeStoppedError as exc:
-                if not fields.get("follow"):
+                if not _is_following(request):
                     raise
                 print(f"gossipchat: {escape_controls(str(exc))}", file=sys.stderr)
                 self.client.wait_for_node()
 
     def print_table(
         self,
-        request: str,
-        format_table: Callable[[list[JsonObject]], list[str]],
-        include: ItemFilter | None = None,
+        request: schema.StreamRequest[Item],
+        format_table: Callable[[list[Item]], list[str]],
+        include: Callable[[Item], bool] | None = None,
     ) -> None:
         """Send a streaming request, and print all of its items as one table."""
         items = list(filter(include, self.client.stream(request)))
@@ -78,6 +81,10 @@ class Session(Struct, frozen=True):
         else:
             for line in format_table(items):
                 print_wrapped(line)
+
+
+def _is_following(request: schema.Request) -> bool:
+    return bool(getattr(request, "follow", False))
 
 
 def pass_session(function: Callable[..., None]) -> Callable[..., None]:

@@ -1,5 +1,5 @@
 """
-Format the API's JSON objects as text for people to read.
+Format the API's results as text for people to read.
 
 Most of the input comes from other members and is untrusted. Control characters are
 escaped so that they cannot manipulate the terminal, and continuation lines are indented
@@ -11,14 +11,18 @@ from __future__ import annotations
 import re
 import shlex
 import unicodedata
-from base64 import b64decode
 from bisect import bisect_right
 from collections.abc import Iterable, Mapping, Sequence
 from datetime import datetime
 from functools import lru_cache
 from itertools import accumulate
 
-from gossipchat.api.protocol import JsonObject
+from msgspec.structs import asdict
+
+from gossipchat.api import schema
+from gossipchat.chat.bodies import MessageKind
+from gossipchat.client.layout import Fragment, Style, lay_out
+from gossipchat.identity.person import PersonKind
 from gossipchat.types import escape_invisible
 
 TAB_WIDTH = 4
@@ -47,12 +51,6 @@ LOCK = "🔒"
 
 HIDDEN_TAGS = ("gc", "gc-route")
 """The Serf tags that carry a node's identity and route. They are hidden from people."""
-
-USER_ID_SUFFIX = re.compile("=[0-9a-f]{64}/[^ ]*")
-"""The user ID that follows a nick in the text of a mode change, invite or kick."""
-
-_MODE_SEPARATOR = re.compile(r"(?<=(?<!\S)[+-]\w):")
-"""The colon between a mode and its value in a log entry, as in ``+o:bert``."""
 
 _CONTROL_CATEGORIES = {"Cc", "Cs", "Zl", "Zp"}
 """Unicode categories: controls, surrogates, and line and paragraph separators."""
@@ -85,84 +83,67 @@ _MAX_GRAPHEME_LENGTH = 12
 _MIN_WRAP_COLUMNS = 4
 """The width that an indented wide character needs."""
 
-_TEXT_TEMPLATES = {
-    "say": "<{nick}> {text}",
-    "emote": "* {nick} {text}",
-    "notice": "-{nick}- {text}",
-    "private": "*{nick}* {text}",
+_TEMPLATES = {
+    MessageKind.SAY: "<{nick}> {text}",
+    MessageKind.EMOTE: "* {nick} {text}",
+    MessageKind.NOTICE: "-{nick}- {text}",
+    MessageKind.EDIT: "-- {nick} edited a message: {text}",
+    MessageKind.REACT: "-- {nick} reacted: {text}",
+    MessageKind.REDACT: "-- {nick} deleted a message",
+    MessageKind.HIDE: "-- {nick} hid a message",
 }
-"""The IRC-style format of each kind of message that people write."""
+"""The IRC-style format of each kind of message that has no ``summary``."""
+
+_MARKERS = {Style.CODE: "``", Style.STRIKETHROUGH: "~~", Style.MATCH: "«»"}
+"""The characters around text whose style matters even without colors or fonts."""
+
+_KIND_LABELS = {PersonKind.BOT: "bot", PersonKind.GUEST: "guest"}
 
 
 # --- Chat messages --------------------------------------------------------------------
 
 
-def format_message(
-    message: JsonObject, show_room: bool = False, target_summary: str | None = None
-) -> str | None:
+def format_message(message: schema.Message, show_room: bool = False) -> str | None:
     """
     Format a chat message, as in ``12:03 <nick> text``.
 
     Args:
-        message: The message object from the API.
+        message: The message.
         show_room: Whether to include the name of the room before the nick.
-        target_summary: For a reaction or redaction, a short description of the message
-            that it refers to.
 
     Returns:
         The text, or None if the message should not be displayed.
     """
-    body = _format_body(message, target_summary)
+    body = _format_body(message)
     if body is None:
         return None
-    room = ""
-    if show_room and message["room"]:
-        room = f" {escape_controls(message['room'])}"
-    return f"{format_time(message['time'])}{room} {body}{_format_annotations(message)}"
+    room = f" {escape_controls(message.room)}" if show_room else ""
+    return f"{format_time(message.time)}{room} {body}{_format_annotations(message)}"
 
 
-def _format_body(message: JsonObject, target_summary: str | None) -> str | None:
-    kind = message["kind"]
-    nick = escape_invisible(message.get("display_nick") or message["nick"])
-    text = _format_text(message.get("edited") or message["text"])
-    if kind == "edit" and (message.get("redacted") or message.get("edited")):
-        return None  # The edit has been superseded.
-    if message.get("redacted"):
-        return f"-- {nick} deleted this message"
-    if kind in _TEXT_TEMPLATES:
-        return _TEXT_TEMPLATES[kind].format(nick=nick, text=text) if text else None
-    if kind in ("edit", "redact", "hide", "react"):
-        return f"-- {nick} {_describe_amendment(kind, text, target_summary)}"
-    if kind in ("topic", "mode", "invite", "kick"):
-        return f"-- {nick} {_describe_room_change(kind, text)}"
-    if not text:
+def _format_body(message: schema.Message) -> str | None:
+    nick = escape_invisible(message.nick)
+    if message.summary:
+        return f"-- {_format_text(message.summary)}"
+    if message.redacted:
+        is_amendment = message.target is not None
+        return None if is_amendment else f"-- a message from {nick} was deleted"
+    template = _TEMPLATES.get(message.kind)
+    lines = lay_out(message.spans)
+    text = "\n".join("".join(map(_mark_fragment, line)) for line in lines)
+    if template is None or ("{text}" in template and not text):
         return None
-    if kind == "void":
-        voided_text = USER_ID_SUFFIX.sub("", text)
-        return f"-- voided because {nick} did not have permission: {voided_text}"
-    return f"-- {nick} ({escape_controls(kind)}) {text}"
+    if len(lines) > 1 and lines[0] and Style.DECORATION in lines[0][0].styles:
+        text = "\n" + text  # Align the first line of a block with the others.
+    return template.format(nick=nick, text=_format_text(text))
 
 
-def _describe_amendment(kind: str, text: str, target_summary: str | None) -> str:
-    if kind == "edit":
-        return f"edited a message: {text}"
-    if kind == "react":
-        target = f" to {target_summary}" if target_summary else ""
-        return f"reacted{target}: {text}"
-    return f"deleted {target_summary or 'a message'}"
-
-
-def _describe_room_change(kind: str, text: str) -> str:
-    if kind == "topic":
-        return f"set the topic: {text}" if text else "removed the topic"
-    if kind == "mode":
-        changes = _MODE_SEPARATOR.sub(" ", USER_ID_SUFFIX.sub("", text))
-        return f"set mode {changes}"
-    if kind == "invite":
-        return f"invited {USER_ID_SUFFIX.sub('', text)}"
-    user, _, reason = text.partition(" ")
-    kicked = f"kicked {USER_ID_SUFFIX.sub('', user)}"
-    return f"{kicked}: {reason}" if reason else kicked
+def _mark_fragment(fragment: Fragment) -> str:
+    text = fragment.text
+    for style, (start, end) in _MARKERS.items():
+        if style in fragment.styles and text:
+            text = f"{start}{text}{end}"
+    return text
 
 
 def _format_text(text: str) -> str:
@@ -192,86 +173,78 @@ def _format_line(line: str) -> str:
     return escape_controls(_PADDING.sub(INDENT, line.expandtabs(TAB_WIDTH)))
 
 
-def _format_annotations(message: JsonObject) -> str:
+def _format_annotations(message: schema.Message) -> str:
     """Format the labels and reaction counts that follow the text of a message."""
     applies = {
-        "edited": message.get("edited"),
-        "late": message["late"],
-        "from a forked log": message.get("fork"),
-        "earlier messages are missing": message.get("gap"),
+        "edited": message.edited,
+        "late": message.late,
+        "from a forked log": message.fork,
+        "earlier messages are missing": message.gap,
     }
     labels = [label for label, value in applies.items() if value]
     annotations = f" ({', '.join(labels)})" if labels else ""
-    for emoji, nicks in (message.get("reactions") or {}).items():
-        label = escape_controls(emoji[:MAX_REACTION_CHARACTERS])
-        annotations += f" [{label} {len(nicks)}]"
+    for reaction in message.reactions:
+        label = escape_controls(reaction.emoji[:MAX_REACTION_CHARACTERS])
+        annotations += f" [{label} {len(reaction.people)}]"
     return annotations
 
 
 # --- Rooms ----------------------------------------------------------------------------
 
 
-def rooms_table(rooms: list[JsonObject]) -> list[str]:
+def rooms_table(rooms: list[schema.RoomInfo]) -> list[str]:
     """Format a list of rooms as a table."""
     rows = [
         (
-            room["room"],
-            str(room["users"]),
-            format_time(room["last"]) if room["last"] else "-",
-            room["topic"],
+            room.room,
+            str(room.users),
+            format_time(room.last) if room.last else "-",
+            f"(archived) {room.topic}" if room.is_archived else room.topic,
         )
         for room in rooms
     ]
     return format_table(("ROOM", "USERS", "LAST", "TOPIC"), rows)
 
 
-def format_room_modes(modes: JsonObject) -> list[str]:
+def format_room_modes(modes: schema.RoomModes) -> list[str]:
     """Format a room's mode flags, followed by one line for each value or list."""
-    lines = [f"{escape_controls(modes['room'])} {modes['modes']}"]
-    for name, value in modes.items():
-        if name not in ("room", "modes"):
-            text = ", ".join(value) if isinstance(value, list) else str(value)
+    lines = [f"{escape_controls(modes.room)} {modes.modes}"]
+    for name, value in asdict(modes).items():
+        if value and name not in ("room", "modes"):
+            text = ", ".join(value) if isinstance(value, tuple) else value
             lines.append(f"  {name}: {escape_controls(text)}")
     return lines
 
 
-def format_room_member(member: JsonObject) -> str:
-    """
-    Format a private room's member as ``nick@node``.
-
-    If the nick is the same as the node's name, only the nick is shown.
-    """
-    nick = escape_invisible(member["nick"])
-    node = escape_invisible(member["node"])
-    return nick if nick == node else f"{nick}@{node}"
-
-
-def format_private_room(room: JsonObject, commands: Mapping[str, str]) -> list[str]:
+def format_private_room(
+    room: schema.PrivateRoomInfo, commands: Mapping[str, str]
+) -> list[str]:
     """
     Describe who can read a private room, and any action that the user should take.
 
     Args:
-        room: The private room object from the API.
+        room: The private room.
         commands: What the user must type to ``join``, ``leave``, ``invite`` and
             ``kick``. This differs between the command line and the terminal UI.
     """
-    name = escape_controls(room["room"])
-    if not room["members"]:
-        action = "left" if room["state"] == "left" else "were removed from"
+    name = escape_controls(room.room)
+    if not room.members:
+        has_left = room.state is schema.MembershipState.LEFT
+        action = "left" if has_left else "were removed from"
         return [f"You {action} {name} and can't read new messages there."]
 
     lines = [
         f"{LOCK} Only these members, and whoever runs their nodes, can read {name}:"
     ]
-    for member in room["members"]:
-        details = [format_room_member(member)]
-        if member["rank"] != "member":
-            details.append(member["rank"])
-        if not member["joined"]:
+    for member in room.members:
+        details: list[str] = [escape_invisible(member.nick)]
+        if member.rank is not schema.Rank.MEMBER:
+            details.append(member.rank)
+        if not member.joined:
             details.append("invited")
         lines.append(f"  {', '.join(details)}")
-    if room["state"] == "invited":
-        inviter = format_room_member(room["invited_by"])
+    if room.state is schema.MembershipState.INVITED and room.invited_by:
+        inviter = escape_invisible(room.invited_by.nick)
         lines.append(
             f"{inviter} invited you. Accept with {commands['join']} or decline with"
             f" {commands['leave']}"
@@ -279,14 +252,17 @@ def format_private_room(room: JsonObject, commands: Mapping[str, str]) -> list[s
     return lines + format_voided_changes(room, commands)
 
 
-def format_voided_changes(room: JsonObject, commands: Mapping[str, str]) -> list[str]:
+def format_voided_changes(
+    room: schema.PrivateRoomInfo, commands: Mapping[str, str]
+) -> list[str]:
     """List a private room's invalidated invites and removals, and how to redo them."""
     lines = []
     for action, members, command in (
-        ("invited", room["voided_invites"], commands["invite"]),
-        ("removed", room["voided_removals"], commands["kick"]),
+        ("invited", room.voided_invites, commands["invite"]),
+        ("removed", room.voided_removals, commands["kick"]),
     ):
-        for name in map(format_room_member, members):
+        for member in members:
+            name = escape_invisible(member.nick)
             lines.append(
                 f"{name} was {action} by someone who no longer had permission. To redo"
                 f" this: {command} {shlex.quote(name)}"
@@ -294,16 +270,31 @@ def format_voided_changes(room: JsonObject, commands: Mapping[str, str]) -> list
     return lines
 
 
-# --- Users ----------------------------------------------------------------------------
+# --- People ---------------------------------------------------------------------------
 
 
-def users_table(users: list[JsonObject]) -> list[str]:
-    """Format a list of users as a table."""
+def people_table(people: list[schema.PersonInfo]) -> list[str]:
+    """Format a list of people as a table."""
     rows = [
         (
-            escape_invisible(user["nick"]),
-            escape_invisible(user["node"]),
-            " ".join(user["rooms"]),
+            escape_invisible(person.nick),
+            person.name,
+            format_availability(person) or "online",
+            ", ".join(device.name or device.id[:8] for device in person.devices),
+            format_person_notes(person),
+        )
+        for person in people
+    ]
+    return format_table(("NICK", "NAME", "STATUS", "NODE", ""), rows)
+
+
+def users_table(users: list[schema.PersonInfo]) -> list[str]:
+    """Format a list of the people who are online as a table."""
+    rows = [
+        (
+            escape_invisible(user.nick),
+            escape_invisible(user.node or ""),
+            " ".join(user.rooms),
             format_availability(user),
         )
         for user in users
@@ -311,69 +302,96 @@ def users_table(users: list[JsonObject]) -> list[str]:
     return format_table(("NICK", "NODE", "ROOMS", ""), rows)
 
 
-def format_user_change(user: JsonObject) -> str:
-    """Format one update from ``users --follow``."""
-    nick = escape_invisible(user["nick"])
-    subject = f"{_time_prefix(user)}{nick} on {escape_invisible(user['node'])}"
-    if not user.get("online", True):
-        return f"{subject} went offline{format_quit_reason(user)}"
-    rooms = escape_controls(" ".join(user["rooms"])) or "no rooms"
-    availability = escape_controls(format_availability(user))
-    return f"{subject} is in {rooms} {availability}".rstrip()
+def format_person_change(person: schema.PersonInfo) -> str:
+    """Format one update from ``people --follow`` or ``users --follow``."""
+    nick = escape_invisible(person.nick)
+    if person.is_removed:
+        return f"{nick} was removed"
+    if not person.online:
+        reason = escape_controls(f" ({person.reason})") if person.reason else ""
+        return f"{nick} is offline{reason}"
+    node = escape_invisible(person.node or "")
+    rooms = escape_controls(" ".join(person.rooms)) or "no rooms"
+    availability = escape_controls(format_availability(person))
+    return f"{nick} on {node} is in {rooms} {availability}".rstrip()
 
 
-def format_quit_reason(user: JsonObject) -> str:
-    """Format a user's reason for leaving as a suffix, or return "" if there is none."""
-    return escape_controls(f" ({user['reason']})") if user.get("reason") else ""
-
-
-def format_availability(user: JsonObject) -> str:
-    """Explain why a user may not respond, as in ``away: lunch, unreachable``."""
+def format_availability(person: schema.PersonInfo) -> str:
+    """Explain why a person may not respond, as in ``away: lunch, unreachable``."""
+    if not person.online:
+        return "offline"
     reasons = []
-    if user["away"] is not None:
-        reasons.append(f"away: {user['away']}")
-    if not user["reachable"]:
+    if person.away is not None:
+        reasons.append(f"away: {person.away}")
+    if not person.reachable:
         reasons.append("unreachable")
     return ", ".join(reasons)
+
+
+def format_person_notes(person: schema.PersonInfo) -> str:
+    """List whatever is special about a person, as in ``guest, muted``."""
+    applies = {
+        "you": person.is_self,
+        _KIND_LABELS.get(person.kind, ""): person.kind in _KIND_LABELS,
+        "muted": person.is_muted,
+        "new key, not verified": person.has_changed_key,
+    }
+    return ", ".join(label for label, value in applies.items() if value)
+
+
+def sessions_table(sessions: list[schema.SessionInfo]) -> list[str]:
+    """Format a list of browsers and IRC clients as a table."""
+    rows = [
+        (
+            session.id,
+            escape_invisible(session.nick),
+            session.kind,
+            format_time(session.last_used),
+            session.label,
+        )
+        for session in sessions
+    ]
+    return format_table(("ID", "NICK", "KIND", "LAST USED", "CLIENT"), rows)
 
 
 # --- The node and the cluster ---------------------------------------------------------
 
 
-def members_table(members: list[JsonObject]) -> list[str]:
+def members_table(members: list[schema.MemberInfo]) -> list[str]:
     """Format a list of cluster members as a table."""
     rows = [
         (
-            escape_invisible(member["name"]),
-            _status_label(member["status"]),
+            escape_invisible(member.name),
+            _status_label(member.status),
             format_location(member),
-            "-" if member["rtt_ms"] is None else f"{member['rtt_ms']:.1f} ms",
-            format_tags(member["tags"]),
+            "-" if member.rtt_ms is None else f"{member.rtt_ms:.1f} ms",
+            format_tags(member.tags),
         )
         for member in members
     ]
     return format_table(("NAME", "STATUS", "ADDRESS", "RTT", "TAGS"), rows)
 
 
-def format_member_change(member: JsonObject) -> str:
+def format_member_change(member: schema.MemberInfo) -> str:
     """Format one update from ``members --follow``."""
-    name = escape_invisible(member["name"])
-    status = _status_label(member["status"])
-    location = "(relayed)" if member["relayed"] else f"at {member['address']}"
-    line = f"{_time_prefix(member)}{name} {location}: {status}"
-    tags = format_tags(member["tags"])
+    name = escape_invisible(member.name)
+    status = _status_label(member.status)
+    location = "(relayed)" if member.relayed else f"at {member.address}"
+    time = f"{format_time(member.time)} " if member.time else ""
+    line = f"{time}{name} {location}: {status}"
+    tags = format_tags(member.tags)
     return f"{line} ({escape_controls(tags)})" if tags else line
 
 
-def format_location(member: JsonObject) -> str:
+def format_location(member: schema.MemberInfo) -> str:
     """Format a member's address, and how it is reached if that is not by plain UDP."""
     # The address of a relayed member is only a name, so it would tell people nothing.
-    address = "relayed" if member["relayed"] else str(member["address"])
-    if member["status"] in ("dead", "left"):
+    address = "relayed" if member.relayed else member.address
+    if member.status in ("dead", "left"):
         return address
-    match member["route"]:
+    match member.route:
         case "relay":
-            return f"{address} via {', '.join(map(escape_invisible, member['via']))}"
+            return f"{address} via {', '.join(map(escape_invisible, member.via))}"
         case "link":
             return f"{address}, direct link"
         case "lan":
@@ -393,98 +411,98 @@ def format_tags(tags: dict[str, str]) -> str:
     return " ".join(map(escape_invisible, pairs))
 
 
-def keys_table(result: JsonObject) -> list[str]:
+def keys_table(result: schema.KeysInfo) -> list[str]:
     """Format a table of the cluster keys and how many members have each one."""
     rows = []
-    for key, count in result["keys"].items():
-        label = "primary" if key == result["primary"] else ""
-        rows.append((key, f"{count}/{result['members']}", label))
+    for key, count in result.keys.items():
+        label = "primary" if key == result.primary else ""
+        rows.append((key, f"{count}/{result.members}", label))
     return format_table(("KEY", "MEMBERS", ""), rows)
 
 
-def format_status(status: JsonObject) -> list[str]:
+def format_status(status: schema.StatusInfo) -> list[str]:
     """Format the node's status as a heading and one line per property."""
     member_counts = [
         f"{count} {_status_label(state)}"
-        for state, count in status["members"].items()
+        for state, count in status.members.items()
         if count
     ]
-    missing_count = sum(status["behind"].values())
-    disk_state = "ok" if status["store"]["ok"] else "FAILING"
-    frontends = status["frontends"]
+    missing_count = sum(status.behind.values())
+    disk_state = "ok" if status.store.ok else "FAILING"
+    frontends = status.frontends
     rows = [
-        ("id", status["id"]),
+        ("id", status.id),
         ("members", ", ".join(member_counts)),
         ("network", _format_reachability(status)),
-        ("links", str(status["links"])),
-        ("entries", f"{status['entries']} stored, {missing_count} missing"),
-        ("disk", f"{disk_state}, {_format_size(status['store']['bytes'])}"),
-        ("buffers", _format_memory(status["memory"])),
+        ("links", str(status.links)),
+        ("entries", f"{status.entries} stored, {missing_count} missing"),
+        ("disk", f"{disk_state}, {_format_size(status.store.bytes)}"),
+        ("buffers", _format_memory(status.memory)),
         ("web UI", frontends["web"]),
         ("IRC", frontends["irc"]),
     ]
     if "metrics" in frontends:
         rows.append(("metrics", frontends["metrics"]))
-    if status["proxy"]:
-        rows.append(("proxy", status["proxy"]))
-    if status["unreachable"]:
-        rows.append(("unreachable", ", ".join(status["unreachable"])))
-    if status["healthy"]:
+    if status.proxy:
+        rows.append(("proxy", status.proxy))
+    if status.unreachable:
+        rows.append(("unreachable", ", ".join(status.unreachable)))
+    if status.healthy:
         rows.append(("healthy", "no members are dead and no entries are missing"))
-    for warning in status["warnings"]:
-        prefix = f"{escape_invisible(warning['member'])}: " if warning["member"] else ""
-        rows.append(("warning", prefix + warning["text"]))
+    for warning in status.warnings:
+        prefix = f"{escape_invisible(warning.member)}: " if warning.member else ""
+        rows.append(("warning", prefix + warning.text))
 
-    uptime = _format_duration(status["uptime_s"])
-    heading = f"{escape_controls(status['name'])} has been up for {uptime}"
+    uptime = _format_duration(status.uptime_s)
+    heading = f"{escape_controls(status.name)} has been up for {uptime}"
     return [heading, *(f"{label:<12} {escape_controls(text)}" for label, text in rows)]
 
 
-def _format_reachability(status: JsonObject) -> str:
-    if status["relayed"]:
-        relays = " and ".join(map(escape_invisible, status["relays"]))
+def _format_reachability(status: schema.StatusInfo) -> str:
+    if status.relayed:
+        relays = " and ".join(map(escape_invisible, status.relays))
         return (
             f"relayed via {relays}" if relays else "relayed, but no relay is connected"
         )
-    count = status["relay_clients"]
+    count = status.relay_clients
     if not count:
         return "direct"
     return f"direct, and a relay for {count} {'member' if count == 1 else 'members'}"
 
 
-def _format_memory(budgets: JsonObject) -> str:
-    used = sum(budget["bytes"] for budget in budgets.values())
-    limit = sum(budget["limit"] for budget in budgets.values())
+def _format_memory(budgets: dict[str, schema.MemoryStatus]) -> str:
+    used = sum(budget.bytes for budget in budgets.values())
+    limit = sum(budget.limit for budget in budgets.values())
     return f"{_format_size(used)} of at most {_format_size(limit)} in memory"
 
 
-def format_health_problems(status: JsonObject) -> str:
+def format_health_problems(status: schema.StatusInfo) -> str:
     """Explain in one line why a node is not healthy."""
     problems = []
-    if not status["reachable"]:
+    if not status.reachable:
         problems.append("other members are not reaching this node")
-    if status["silent_seeds"]:
-        problems.append(f"no seed has responded ({', '.join(status['silent_seeds'])})")
+    if status.silent_seeds:
+        problems.append(f"no seed has responded ({', '.join(status.silent_seeds)})")
 
-    unreachable = status["unreachable"]
+    unreachable = status.unreachable
     if unreachable:
         names = ", ".join(map(escape_invisible, unreachable[:MAX_LISTED_MEMBERS]))
         if len(unreachable) > MAX_LISTED_MEMBERS:
             names += f" and {len(unreachable) - MAX_LISTED_MEMBERS} more"
         problems.append(f"cannot reach {names}")
 
-    missing_count = sum(status["behind"].values())
+    missing_count = sum(status.behind.values())
     if missing_count:
         problems.append(f"missing entries: {missing_count}")
-    if not status["store"]["ok"]:
+    if not status.store.ok:
         problems.append("cannot write to disk")
     return "; ".join(problems)
 
 
-def format_info(info: JsonObject) -> list[str]:
+def format_info(info: schema.NodeInfo) -> list[str]:
     """Format the result of the ``info`` request in the style of ``serf info``."""
     lines = []
-    for section, entries in info.items():
+    for section, entries in asdict(info).items():
         if isinstance(entries, dict):
             entries = [
                 f"{name} = {str(value).lower() if isinstance(value, bool) else value}"
@@ -495,31 +513,31 @@ def format_info(info: JsonObject) -> list[str]:
     return lines
 
 
-def format_log_record(record: JsonObject) -> str:
+def format_log_record(record: schema.LogRecord) -> str:
     """Format a log record in local time, as in ``2026-11-22 12:03:59 [warn] text``."""
-    local_time = datetime.fromisoformat(record["time"]).astimezone()
-    message = "\n    ".join(map(escape_controls, record["message"].split("\n")))
-    return f"{local_time:%Y-%m-%d %H:%M:%S} [{record['level']}] {message}"
+    local_time = datetime.fromisoformat(record.time).astimezone()
+    message = "\n    ".join(map(escape_controls, record.message.split("\n")))
+    return f"{local_time:%Y-%m-%d %H:%M:%S} [{record.level}] {message}"
 
 
-def format_event(event: JsonObject) -> str:
+def format_event(event: schema.EventInfo) -> str:
     """Format a user event, as in ``12:03 deploy v1.2``."""
-    name = escape_controls(event["name"])
-    payload = _format_payload(event["payload"])
-    return f"{format_time(event['time'])} {name} {payload}".rstrip()
+    name = escape_controls(event.name)
+    payload = _format_payload(event.payload)
+    return f"{format_time(event.time)} {name} {payload}".rstrip()
 
 
-def format_query_reply(reply: JsonObject) -> str:
+def format_query_reply(reply: schema.QueryReplyInfo) -> str:
     """Format a member's ack or response to a query."""
-    sender = escape_invisible(reply["from"])
-    if reply["ack"]:
+    sender = escape_invisible(reply.sender)
+    if reply.ack:
         return f"{sender} acknowledged"
-    return f"{sender}: {_format_payload(reply['payload'] or '')}"
+    return f"{sender}: {_format_payload(reply.payload or b'')}"
 
 
-def _format_payload(payload: str) -> str:
-    """Decode a base64 payload, dropping the newline that ends a handler's output."""
-    text = b64decode(payload).decode("utf-8", "backslashreplace")
+def _format_payload(payload: bytes) -> str:
+    """Decode a payload, dropping the newline that ends a handler's output."""
+    text = payload.decode("utf-8", "backslashreplace")
     return escape_controls(text.removesuffix("\n"))
 
 
@@ -660,11 +678,6 @@ def _character_width(character: str) -> int:
 
 def _widest_possible(character: str) -> int:
     return 1 if character.isascii() else 2
-
-
-def _time_prefix(item: JsonObject) -> str:
-    """Return the time of a change, or nothing for an item in the initial listing."""
-    return format_time(item["time"]) + " " if "time" in item else ""
 
 
 def _grapheme_boundary(text: str, start: int, end: int) -> int:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import click
 
+from gossipchat.api import schema
 from gossipchat.cli.completion import complete_members
 from gossipchat.cli.output import print_line
 from gossipchat.cli.parameters import parse_pairs
@@ -21,8 +22,8 @@ def join(session: Session, seeds: tuple[str, ...]) -> None:
     The default port is 7946. This makes one attempt per address, and succeeds if any of
     them responds. To retry indefinitely, start the node with --seed instead.
     """
-    result = session.client.request("join_cluster", seeds=list(seeds))
-    count = result["joined"]
+    result = session.client.request(schema.JoinClusterRequest(seeds=seeds))
+    count = result.joined
     noun = "node" if count == 1 else "nodes"
     session.print_result(result, f"Joined the cluster through {count} {noun}.")
 
@@ -35,9 +36,9 @@ def leave(session: Session) -> None:
 
     The command returns once the other members have been notified.
     """
-    session.client.request("leave")
+    session.client.request(schema.LeaveRequest())
     if not session.as_json:
-        name = escape_controls(session.client.hello["name"])
+        name = escape_controls(session.client.hello.name)
         print_line(f"{name} has left the cluster.")
 
 
@@ -46,7 +47,7 @@ def leave(session: Session) -> None:
 @pass_session
 def forget(session: Session, name: str) -> None:
     """Remove a dead member from every node's member list."""
-    session.client.request("forget", name=name)
+    session.client.request(schema.ForgetRequest(name=name))
     if not session.as_json:
         print_line(f"Removed {escape_controls(name)} from the member list.")
 
@@ -63,8 +64,8 @@ def tags(session: Session, action: str, tags: tuple[str, ...]) -> None:
     """
     if action == "set":
         new_tags = parse_pairs(tags, "`tags set` requires KEY=VALUE")
-        result = session.client.request("tags", set=new_tags)
+        result = session.client.request(schema.TagsRequest(set=new_tags))
     else:
-        result = session.client.request("tags", remove=list(tags))
-    text = escape_controls(format_tags(result["tags"]))
+        result = session.client.request(schema.TagsRequest(remove=tags))
+    text = escape_controls(format_tags(result.tags))
     session.print_result(result, text or "No tags are set.")

@@ -2,16 +2,15 @@
 
 from __future__ import annotations
 
-import base64
 from collections import Counter
 
 import click
 
+from gossipchat.api import schema
 from gossipchat.cli.completion import complete_members
 from gossipchat.cli.output import print_line
 from gossipchat.cli.parameters import follow_option, parse_pairs
 from gossipchat.cli.session import Session, pass_session
-from gossipchat.client.connection import JsonObject
 from gossipchat.client.formatting import (
     escape_controls,
     format_event,
@@ -29,7 +28,9 @@ def event(session: Session, name: str, payload: str | None) -> None:
 
     Events are not stored, so members that are offline miss them.
     """
-    result = session.client.request("event", name=name, payload=_encode(payload))
+    result = session.client.request(
+        schema.EventRequest(name=name, payload=_encode(payload))
+    )
     session.print_result(result, f"Sent event {escape_controls(name)}.")
 
 
@@ -38,7 +39,7 @@ def event(session: Session, name: str, payload: str | None) -> None:
 @pass_session
 def events(session: Session, follow: bool) -> None:
     """Show recent user events, or follow new ones."""
-    session.print_stream("events", format_event, follow=follow)
+    session.print_stream(schema.EventsRequest(follow=follow), format_event)
 
 
 @click.command()
@@ -81,25 +82,22 @@ def query(
     """
     totals: Counter[str] = Counter()
 
-    def count_and_format(reply: JsonObject) -> str:
-        totals["acks" if reply["ack"] else "responses"] += 1
+    def count_and_format(reply: schema.QueryReplyInfo) -> str:
+        totals["acks" if reply.ack else "responses"] += 1
         return format_query_reply(reply)
 
-    session.print_stream(
-        "query",
-        count_and_format,
+    request = schema.QueryRequest(
         name=name,
         payload=_encode(payload),
         timeout=timeout,
         nodes=nodes,
         tags=parse_pairs(tags, "--tag requires KEY=REGEX"),
     )
+    session.print_stream(request, count_and_format)
     if not session.as_json:
         print_line(f"{totals['acks']} acknowledged, {totals['responses']} responded")
 
 
-def _encode(payload: str | None) -> str | None:
-    """Encode a payload argument in base64, preserving bytes that are not UTF-8."""
-    if payload is None:
-        return None
-    return base64.b64encode(payload.encode("utf-8", "surrogateescape")).decode("ascii")
+def _encode(payload: str | None) -> bytes:
+    """Encode a payload argument, preserving bytes that are not UTF-8."""
+    return (payload or "").encode("utf-8", "surrogateescape")

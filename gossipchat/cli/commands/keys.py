@@ -11,10 +11,10 @@ from pathlib import Path
 
 import click
 
+from gossipchat.api import schema
 from gossipchat.cli.output import print_json, print_line
 from gossipchat.cli.parameters import data_option, json_option
 from gossipchat.cli.session import Session, pass_session
-from gossipchat.client.connection import JsonObject
 from gossipchat.client.formatting import keys_table
 from gossipchat.errors import RefusedError
 from gossipchat.types import escape_invisible
@@ -73,7 +73,8 @@ def keys(session: Session, operation: str, key: str | None) -> None:
     if key == "-":
         key = sys.stdin.readline()
 
-    result = session.client.request("keys", operation=operation, key=key)
+    request = schema.KeysRequest(operation=schema.KeyOperation(operation), key=key)
+    result = session.client.request(request)
     session.print_result(result, "\n".join(keys_table(result)))
     if operation == "install":
         print(INSTALL_WARNING, file=sys.stderr)
@@ -106,11 +107,11 @@ def _create_keyring(path: Path, key: str) -> None:
         raise RefusedError(f"cannot write {path}: {exc.strerror}") from None
 
 
-def _describe_failures(result: JsonObject) -> list[str]:
+def _describe_failures(result: schema.KeysInfo) -> list[str]:
     failures = [
-        f"{escape_invisible(name)}: {error}" for name, error in result["errors"].items()
+        f"{escape_invisible(name)}: {error}" for name, error in result.errors.items()
     ]
-    missing_count = result["members"] - result["responded"]
+    missing_count = result.members - result.responded
     if missing_count > 0:
-        failures.append(f"{missing_count} of {result['members']} did not respond")
+        failures.append(f"{missing_count} of {result.members} did not respond")
     return failures

@@ -152,7 +152,7 @@ def invite(session: Session, yes: bool) -> None:
     result = create_invite(session.client, assume_yes=yes)
     if not session.as_json and sys.stderr.isatty():
         click.echo(INVITE_INSTRUCTIONS, err=True)
-    session.print_result(result, result["code"])
+    session.print_result(result, result.code)
 
 
 @click.command(context_settings={"ignore_unknown_options": True})

@@ -6,10 +6,10 @@ from functools import partial
 
 import click
 
+from gossipchat.api import schema
 from gossipchat.cli.completion import complete_conversations
 from gossipchat.cli.parameters import clean_text, follow_option, room_argument
 from gossipchat.cli.session import Session, pass_session
-from gossipchat.client.connection import JsonObject
 from gossipchat.client.formatting import escape_controls, format_message
 
 limit_option = click.option(
@@ -50,7 +50,8 @@ def tail(session: Session, room: str | None, since: int | None, follow: bool) ->
         # Fix the starting point now, so that nothing is missed if the node restarts.
         since = session.client.latest_message_number()
     format_item = partial(format_message, show_room=room is None)
-    session.print_stream("tail", format_item, room=room, since=since, follow=follow)
+    request = schema.TailRequest(room=room, since=since, follow=follow)
+    session.print_stream(request, format_item)
 
 
 @click.command()
@@ -77,15 +78,10 @@ def history(
 
     Messages are printed oldest first, in the order that all nodes agree on.
     """
-    session.print_stream(
-        "history",
-        format_message,
-        room=room,
-        before=before,
-        limit=limit,
-        all=all_kinds,
-        display=not session.as_json,
+    request = schema.HistoryRequest(
+        room=room, before=before, limit=limit, all=all_kinds
     )
+    session.print_stream(request, format_message)
 
 
 @click.command()
@@ -103,16 +99,12 @@ def search(session: Session, words: str, room: str | None, limit: int) -> None:
     """
     Search for messages.
 
-    This prints the latest messages that contain all of the WORDS, oldest first.
+    This prints the latest messages that contain all of the WORDS, oldest first. A word
+    also matches longer words that start with it. To narrow the search, add from:NICK
+    or in:ROOM.
     """
-    session.print_stream(
-        "search",
-        partial(format_message, show_room=room is None),
-        words=words,
-        room=room,
-        limit=limit,
-        display=not session.as_json,
-    )
+    request = schema.SearchRequest(words=words, room=room, limit=limit)
+    session.print_stream(request, partial(format_message, show_room=room is None))
 
 
 @click.command()
@@ -120,21 +112,22 @@ def search(session: Session, words: str, room: str | None, limit: int) -> None:
 @pass_session
 def mute(session: Session, room: str) -> None:
     """
-    Mute a room or a user.
+    Mute a room or a person.
 
-    Muted messages are hidden in the terminal UI, but they are still stored.
+    Muted messages do not count as unread or alert you, but they are still stored. A
+    person stays muted if they change their nick.
     """
-    _print_muted(session, session.client.request("mute", room=room))
+    _print_muted(session, session.client.request(schema.MuteRequest(room=room)))
 
 
 @click.command()
 @conversation_argument
 @pass_session
 def unmute(session: Session, room: str) -> None:
-    """Unmute a room or a user."""
-    _print_muted(session, session.client.request("unmute", room=room))
+    """Unmute a room or a person."""
+    _print_muted(session, session.client.request(schema.UnmuteRequest(room=room)))
 
 
-def _print_muted(session: Session, result: JsonObject) -> None:
-    names = ", ".join(map(escape_controls, result["muted"]))
+def _print_muted(session: Session, result: schema.MuteList) -> None:
+    names = ", ".join(map(escape_controls, result.muted))
     session.print_result(result, f"Muted: {names}" if names else "Nothing is muted.")

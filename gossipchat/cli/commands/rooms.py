@@ -6,6 +6,8 @@ import shlex
 
 import click
 
+from gossipchat.api import schema
+from gossipchat.chat.conversation import PublicRoom, parse_room
 from gossipchat.cli.completion import complete_nicks
 from gossipchat.cli.parameters import (
     clean_text,
@@ -15,11 +17,10 @@ from gossipchat.cli.parameters import (
     token_option,
 )
 from gossipchat.cli.session import Session, pass_session
-from gossipchat.client.connection import JsonObject
+from gossipchat.client.connection import Client
 from gossipchat.client.formatting import (
     escape_controls,
     format_private_room,
-    format_room_member,
     format_room_modes,
     rooms_table,
 )
@@ -30,10 +31,11 @@ user_argument = click.argument(
 
 
 @click.command()
+@click.option("--all", "include_archived", is_flag=True, help="Include archived rooms.")
 @pass_session
-def rooms(session: Session) -> None:
+def rooms(session: Session, include_archived: bool) -> None:
     """List the rooms."""
-    session.print_table("rooms", rooms_table)
+    session.print_table(schema.RoomsRequest(archived=include_archived), rooms_table)
 
 
 @click.command()
@@ -58,8 +60,10 @@ def room(
     room: str,
     nicks: tuple[str, ...],
     private: bool,
+    topic: str | None,
+    join: bool,
+    leave: bool,
     recreate: bool,
-    **fields: str | bool | None,
 ) -> None:
     """
     Create a room, or manage a private room.
@@ -71,16 +75,26 @@ def room(
         raise click.UsageError(
             "NICK arguments require --recreate; use invite-to to invite people"
         )
-    if recreate and not nicks:
-        members = session.client.request("room", room=room).get("members", [])
-        names = " ".join(shlex.quote(format_room_member(member)) for member in members)
+    if private + join + leave + recreate > 1:
         raise click.UsageError(
-            f"--recreate requires the members of the new room; choose from: {names}"
+            "choose one of --private, --join, --leave and --recreate"
         )
+    client = session.client
+    if recreate:
+        result = _recreate(client, room, nicks)
+    elif leave:
+        result = client.request(schema.LeaveRoomRequest(room=room))
+    elif join:
+        client.request(schema.JoinRequest(room=room))
+        result = client.request(schema.RoomRequest(room=room))
+    elif private or isinstance(parse_room(room), PublicRoom):
+        result = client.request(schema.CreateRoomRequest(room=room, private=private))
+    else:
+        result = client.request(schema.RoomRequest(room=room))
+    if topic is not None:
+        client.request(schema.TopicRequest(room=result.room, text=topic))
+        result = client.request(schema.RoomRequest(room=result.room))
 
-    result = session.client.request(
-        "room", room=room, private=private, recreate=nicks or None, **fields
-    )
     lines = _describe_room(result)
     if private:
         lines.append(
@@ -99,13 +113,17 @@ def room(
 @nick_option
 @token_option
 @pass_session
-def topic(session: Session, text: str, **fields: str | None) -> None:
+def topic(
+    session: Session, room: str, text: str, nick: str | None, token: str | None
+) -> None:
     """
     Set a room's topic.
 
     To remove the topic, pass "" as TEXT.
     """
-    result = session.client.request("topic", text=text, **fields)
+    result = session.client.request(
+        schema.TopicRequest(room=room, text=text, nick=nick, token=token)
+    )
     session.print_result(result, "Topic set." if text else "Topic removed.")
 
 
@@ -120,7 +138,9 @@ def mode(session: Session, room: str, modes: str, nick: str | None) -> None:
 
     MODES uses the syntax of IRC's MODE command, as in `mode lobby +mo anna`.
     """
-    result = session.client.request("mode", room=room, text=modes or None, nick=nick)
+    result = session.client.request(
+        schema.ModeRequest(room=room, text=modes or None, nick=nick)
+    )
     session.print_result(result, "\n".join(format_room_modes(result)))
 
 
@@ -130,7 +150,7 @@ def mode(session: Session, room: str, modes: str, nick: str | None) -> None:
 @click.option(
     "--history",
     is_flag=True,
-    help="In a private room, also let the user read earlier messages.",
+    help="In a private room, also let the person read earlier messages.",
 )
 @nick_option
 @pass_session
@@ -138,13 +158,13 @@ def invite_to(
     session: Session, room: str, user: str, history: bool, nick: str | None
 ) -> None:
     """
-    Invite a user to a room.
+    Invite a person to a room.
 
-    The user can then join regardless of the room's modes. In an invite-only (+i) room,
+    The person can then join regardless of the room's modes. In an invite-only (+i) room,
     only operators can invite.
     """
     result = session.client.request(
-        "invite_to", room=room, user=user, history=history, nick=nick
+        schema.InviteToRequest(room=room, user=user, history=history, nick=nick)
     )
     session.print_result(result, escape_controls(f"Invited {user} to {room}."))
 
@@ -157,18 +177,55 @@ def invite_to(
 @pass_session
 def kick(session: Session, room: str, user: str, reason: str, nick: str | None) -> None:
     """
-    Remove a user from a room.
+    Remove a person from a room.
 
     Only the room's operators can do this.
     """
     result = session.client.request(
-        "kick", room=room, user=user, text=reason, nick=nick
+        schema.KickRequest(room=room, user=user, text=reason, nick=nick)
     )
     session.print_result(result, escape_controls(f"Removed {user} from {room}."))
 
 
-def _describe_room(result: JsonObject) -> list[str]:
-    if "members" in result:
+@click.command()
+@room_argument
+@pass_session
+def archive(session: Session, room: str) -> None:
+    """
+    Archive a room.
+
+    The room leaves everyone's list and accepts no new messages. Its history can still
+    be read, searched and exported.
+    """
+    result = session.client.request(schema.ArchiveRequest(room=room))
+    session.print_result(result, f"Archived {escape_controls(room)}.")
+
+
+@click.command()
+@room_argument
+@pass_session
+def unarchive(session: Session, room: str) -> None:
+    """Restore an archived room."""
+    result = session.client.request(schema.ArchiveRequest(room=room, archived=False))
+    session.print_result(result, f"Restored {escape_controls(room)}.")
+
+
+def _recreate(client: Client, room: str, nicks: tuple[str, ...]) -> schema.RoomDetails:
+    if nicks:
+        return client.request(schema.RecreateRoomRequest(room=room, members=nicks))
+    private = client.request(schema.RoomRequest(room=room)).private
+    if private is None:
+        raise click.UsageError(
+            f"{room} is not a private room"
+        )
+    names = " ".join(shlex.quote(member.nick) for member in private.members)
+    raise click.UsageError(
+        f"--recreate requires the members of the new room; choose from: {names}"
+    )
+
+
+def _describe_room(result: schema.RoomDetails) -> list[str]:
+    if result.private is not None:
         name = _quoted_name(result)
         commands = {
             "join": f"gossipchat room {name} --join",
@@ -176,15 +233,18 @@ def _describe_room(result: JsonObject) -> list[str]:
             "invite": f"gossipchat invite-to {name}",
             "kick": f"gossipchat kick {name}",
         }
-        lines = format_private_room(result, commands)
+        lines = format_private_room(result.private, commands)
     else:
-        name = escape_controls(result["room"])
+        name = escape_controls(result.room)
         lines = [f"{name} is public. Anyone in the cluster can read it."]
-    if result["topic"]:
-        lines.append(f"Topic: {escape_controls(result['topic'])}")
+    if result.is_archived:
+        command = f"gossipchat unarchive {_quoted_name(result)}"
+        lines.append(f"It is archived. To restore it: {command}")
+    if result.topic:
+        lines.append(f"Topic: {escape_controls(result.topic)}")
     return lines
 
 
-def _quoted_name(result: JsonObject) -> str:
+def _quoted_name(result: schema.RoomDetails) -> str:
     """Return the room's name in a form that can be pasted into a shell."""
-    return shlex.quote(escape_controls(result["room"]))
+    return shlex.quote(escape_controls(result.room))

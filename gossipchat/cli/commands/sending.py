@@ -7,6 +7,8 @@ from functools import partial
 
 import click
 
+from gossipchat.api import schema
+from gossipchat.api.schema.messages import TextRequest
 from gossipchat.cli.output import print_json, print_wrapped
 from gossipchat.cli.parameters import (
     clean_text,
@@ -18,7 +20,7 @@ from gossipchat.cli.parameters import (
 from gossipchat.cli.pipe import send_lines
 from gossipchat.cli.session import Session, pass_session
 from gossipchat.client.formatting import escape_controls
-from gossipchat.client.slash import DIRECT_MESSAGE_COMMANDS, starts_with_command
+from gossipchat.api.slash.lookalikes import DIRECT_MESSAGE_COMMANDS, starts_with_command
 from gossipchat.errors import UsageError
 from gossipchat.types import escape_invisible, room_name
 
@@ -46,7 +48,7 @@ def say(
     verbatim: bool,
 ) -> None:
     """
-    Send a message to a room or a user.
+    Send a message to a room or a person.
 
     ROOM is a room name, or @NICK for a direct message. The command returns once the
     message is on disk. With --json, it prints the message's ID.
@@ -55,7 +57,8 @@ def say(
     the rate limit allows.
     """
     if text != "-":
-        _send(session, "say", room, text, verbatim=verbatim, nick=nick, token=token)
+        request = schema.SayRequest(room=room, text=text, nick=nick, token=token)
+        _send(session, request, verbatim=verbatim)
     elif token is not None:
         raise click.UsageError("--token cannot be used when reading standard input")
     else:
@@ -70,10 +73,16 @@ def say(
 @verbatim_option
 @pass_session
 def me(
-    session: Session, room: str, text: str, verbatim: bool, **fields: str | None
+    session: Session,
+    room: str,
+    text: str,
+    nick: str | None,
+    token: str | None,
+    verbatim: bool,
 ) -> None:
     """Send an action, such as "* anna waves"."""
-    _send(session, "me", room, text, verbatim=verbatim, **fields)
+    request = schema.MeRequest(room=room, text=text, nick=nick, token=token)
+    _send(session, request, verbatim=verbatim)
 
 
 @click.command()
@@ -84,10 +93,16 @@ def me(
 @verbatim_option
 @pass_session
 def notice(
-    session: Session, room: str, text: str, verbatim: bool, **fields: str | None
+    session: Session,
+    room: str,
+    text: str,
+    nick: str | None,
+    token: str | None,
+    verbatim: bool,
 ) -> None:
     """Send an automated notice that expects no reply."""
-    _send(session, "notice", room, text, verbatim=verbatim, **fields)
+    request = schema.NoticeRequest(room=room, text=text, nick=nick, token=token)
+    _send(session, request, verbatim=verbatim)
 
 
 @click.command()
@@ -96,13 +111,16 @@ def notice(
 @nick_option
 @token_option
 @pass_session
-def edit(session: Session, **fields: str | None) -> None:
+def edit(
+    session: Session, target: str, text: str, nick: str | None, token: str | None
+) -> None:
     """
     Edit one of your messages.
 
     To find a message's ID, run `gossipchat history ROOM --json`.
     """
-    session.print_result(session.client.request("edit", **fields), "Message edited.")
+    request = schema.EditRequest(target=target, text=text, nick=nick, token=token)
+    session.print_result(session.client.request(request), "Message edited.")
 
 
 @click.command()
@@ -110,14 +128,16 @@ def edit(session: Session, **fields: str | None) -> None:
 @nick_option
 @token_option
 @pass_session
-def redact(session: Session, **fields: str | None) -> None:
+def redact(session: Session, target: str, nick: str | None, token: str | None) -> None:
     """
     Delete one of your messages or reactions.
 
-    The message is hidden on every node, but it remains in the replicated logs. To find
-    a message's ID, run `gossipchat history ROOM --json`.
+    Every node erases the message and its edits. A room's operator can also use this to
+    hide someone else's message, which is not erased. To find a message's ID, run
+    `gossipchat history ROOM --json`.
     """
-    session.print_result(session.client.request("redact", **fields), "Deleted.")
+    request = schema.RedactRequest(target=target, nick=nick, token=token)
+    session.print_result(session.client.request(request), "Deleted.")
 
 
 @click.command()
@@ -126,13 +146,16 @@ def redact(session: Session, **fields: str | None) -> None:
 @nick_option
 @token_option
 @pass_session
-def react(session: Session, **fields: str | None) -> None:
+def react(
+    session: Session, target: str, text: str, nick: str | None, token: str | None
+) -> None:
     """
     React to a message with an emoji.
 
     To find a message's ID, run `gossipchat history ROOM --json`.
     """
-    session.print_result(session.client.request("react", **fields), "Reaction added.")
+    request = schema.ReactRequest(target=target, text=text, nick=nick, token=token)
+    session.print_result(session.client.request(request), "Reaction added.")
 
 
 @click.command()
@@ -144,30 +167,22 @@ def receipt(session: Session, target: str) -> None:
 
     A member is listed if it reports that it has written the message to disk.
     """
-    result = session.client.request("receipt", target=target)
-    text = f"Delivered to {len(result['have'])} of {result['of']}"
-    if result["members"] > result["of"]:
-        text += f" (a sample of the {result['members']} members)"
-    if result["have"]:
-        text += f": {', '.join(map(escape_invisible, result['have']))}"
+    result = session.client.request(schema.ReceiptRequest(target=target))
+    text = f"Delivered to {len(result.have)} of {result.of}"
+    if result.members > result.of:
+        text += f" (a sample of the {result.members} members)"
+    if result.have:
+        text += f": {', '.join(map(escape_invisible, result.have))}"
     session.print_result(result, text)
 
 
-def _send(
-    session: Session,
-    request: str,
-    room: str,
-    text: str,
-    *,
-    verbatim: bool,
-    **fields: str | None,
-) -> None:
-    _reject_name_of_person(session, room)
-    problem = _check_text(text, verbatim=verbatim)
+def _send(session: Session, request: TextRequest, *, verbatim: bool) -> None:
+    _reject_name_of_person(session, request.room)
+    problem = _check_text(request.text, verbatim=verbatim)
     if problem is not None:
         raise UsageError(f"not sent: {problem}")
-    message_id = session.client.request(request, room=room, text=text, **fields)
-    session.print_result(message_id, f"Sent to {escape_controls(room)}.")
+    sent = session.client.request(request)
+    session.print_result(sent, f"Sent to {escape_controls(request.room)}.")
 
 
 def _send_standard_input(
@@ -214,16 +229,16 @@ def _reject_name_of_person(session: Session, room: str) -> None:
         return
     client = session.client
     # Listing everyone is slow in a large cluster, and most rooms already have messages.
-    if list(client.stream("history", room=room, limit=1)):
+    if list(client.stream(schema.HistoryRequest(room=room, limit=1))):
         return
-    names = [user["nick"].partition("~")[0] for user in client.stream("users")]
-    names += [member["name"] for member in client.stream("members")]
-    if room.partition("@")[0].partition("~")[0].casefold() not in map(
-        str.casefold, names
-    ):
+    names = [person.handle for person in client.stream(schema.PeopleRequest())]
+    names += [member.name for member in client.stream(schema.MembersRequest())]
+    name = room.partition("@")[0].partition("~")[0]
+    if name.casefold() not in map(str.casefold, names):
         return
-    if room_name(room) not in [listed["room"] for listed in client.stream("rooms")]:
+    rooms = [listed.room for listed in client.stream(schema.RoomsRequest())]
+    if room_name(room) not in rooms:
         raise UsageError(
-            f"{room} is a user or node; use @{room} for a direct message, or '#{room}'"
-            " to create a public room"
+            f"{room} is a person or a node; use @NICK for a direct message, or"
+            f" '#{room}' to create a public room"
         )

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Callable
 
 import click
 
+from gossipchat.api import schema
 from gossipchat.cli.completion import complete_members
 from gossipchat.cli.parameters import follow_option, parse_pairs
-from gossipchat.cli.session import ItemFilter, Session, pass_session
-from gossipchat.client.connection import JsonObject
+from gossipchat.cli.session import Session, pass_session
 from gossipchat.client.formatting import (
     escape_controls,
     format_health_problems,
@@ -37,12 +38,12 @@ def status(session: Session, check: bool) -> None:
 
     The exit status is 1 if no node is running.
     """
-    result = session.client.request("status")
+    result = session.client.request(schema.StatusRequest())
     if not check:
         text = None if session.as_json else "\n".join(format_status(result))
         session.print_result(result, text)
-    elif result["healthy"]:
-        session.print_result(result, f"healthy: {result['members']['alive']} alive")
+    elif result.healthy:
+        session.print_result(result, f"healthy: {result.members['alive']} alive")
     else:
         session.print_result(result, None)
         raise RefusedError(f"unhealthy: {format_health_problems(result)}")
@@ -78,17 +79,18 @@ def members(
     must match the entire value.
     """
     include = _member_filter(status, tags, name)
+    request = schema.MembersRequest(follow=follow)
     if follow:
-        session.print_stream("members", format_member_change, include, follow=True)
+        session.print_stream(request, format_member_change, include)
     else:
-        session.print_table("members", members_table, include)
+        session.print_table(request, members_table, include)
 
 
 @click.command()
 @pass_session
 def info(session: Session) -> None:
     """Show the node's event handlers, tags, clocks and queues."""
-    result = session.client.request("info")
+    result = session.client.request(schema.InfoRequest())
     session.print_result(result, "\n".join(format_info(result)))
 
 
@@ -103,7 +105,8 @@ def info(session: Session) -> None:
 @pass_session
 def monitor(session: Session, level: str) -> None:
     """Show the node's recent log and follow it."""
-    session.print_stream("monitor", format_log_record, level=level, follow=True)
+    request = schema.MonitorRequest(level=level, follow=True)
+    session.print_stream(request, format_log_record)
 
 
 @click.command()
@@ -114,9 +117,9 @@ def reachability(session: Session) -> None:
 
     The exit status is 1 if any of them does not.
     """
-    result = session.client.request("reachability")
-    acked = [escape_invisible(name) for name in result["acked"]]
-    unresponsive = [escape_invisible(name) for name in result["unresponsive"]]
+    result = session.client.request(schema.ReachabilityRequest())
+    acked = [escape_invisible(name) for name in result.acked]
+    unresponsive = [escape_invisible(name) for name in result.unresponsive]
     lines = [f"{name} responded" for name in acked]
     lines += [f"{name} did not respond" for name in unresponsive]
     session.print_result(result, "\n".join(lines))
@@ -139,14 +142,14 @@ def rtt(session: Session, a: str, b: str | None) -> None:
     A and B are member names, and B defaults to this node. The estimate is based on
     Serf's network coordinates.
     """
-    result = session.client.request("rtt", a=a, b=b)
-    route = escape_controls(f"{result['from']} to {result['to']}")
-    session.print_result(result, f"{route}: {result['ms']:.3f} ms")
+    result = session.client.request(schema.RttRequest(a=a, b=b))
+    route = escape_controls(f"{result.source} to {result.to}")
+    session.print_result(result, f"{route}: {result.ms:.3f} ms")
 
 
 def _member_filter(
     status: str | None, tags: tuple[str, ...], name: str | None
-) -> ItemFilter:
+) -> Callable[[schema.MemberInfo], bool]:
     tag_patterns = {
         key: _compile_filter("--tag", pattern)
         for key, pattern in parse_pairs(tags, "--tag requires KEY=REGEX").items()
@@ -154,14 +157,14 @@ def _member_filter(
     status_pattern = _compile_filter("--status", status)
     name_pattern = _compile_filter("--name", name)
 
-    def matches(member: JsonObject) -> bool:
-        serf_status = SERF_STATUS_NAMES.get(member["status"], member["status"])
-        if not any(map(status_pattern.fullmatch, (member["status"], serf_status))):
+    def matches(member: schema.MemberInfo) -> bool:
+        serf_status = SERF_STATUS_NAMES.get(member.status, member.status)
+        if not any(map(status_pattern.fullmatch, (member.status, serf_status))):
             return False
-        if not name_pattern.fullmatch(member["name"]):
+        if not name_pattern.fullmatch(member.name):
             return False
         return all(
-            pattern.fullmatch(member["tags"].get(key, ""))
+            pattern.fullmatch(member.tags.get(key, ""))
             for key, pattern in tag_patterns.items()
         )
 

@@ -1,0 +1,96 @@
+"""Commands that list, rename and verify people."""
+
+from __future__ import annotations
+
+import shlex
+
+import click
+
+from gossipchat.api import schema
+from gossipchat.cli.completion import complete_nicks
+from gossipchat.cli.parameters import clean_text, follow_option
+from gossipchat.cli.session import Session, pass_session
+from gossipchat.client.formatting import (
+    escape_controls,
+    format_person_change,
+    people_table,
+    users_table,
+)
+
+
+@click.command()
+@follow_option
+@pass_session
+def people(session: Session, follow: bool) -> None:
+    """List everyone, whether or not they are online."""
+    request = schema.PeopleRequest(follow=follow)
+    if follow:
+        session.print_stream(request, format_person_change)
+    else:
+        session.print_table(request, people_table)
+
+
+@click.command()
+@follow_option
+@pass_session
+def users(session: Session, follow: bool) -> None:
+    """List the people who are online, and their rooms."""
+    request = schema.UsersRequest(follow=follow)
+    if follow:
+        session.print_stream(request, format_person_change)
+    else:
+        session.print_table(request, users_table)
+
+
+@click.command()
+@click.argument("nick", required=False, callback=clean_text)
+@click.option(
+    "--name",
+    metavar="NAME",
+    callback=clean_text,
+    help='Set your display name, or remove it with "".',
+)
+@pass_session
+def nick(session: Session, nick: str | None, name: str | None) -> None:
+    """
+    Change your nick or your display name.
+
+    You keep your messages, rooms and roles. The change applies to all of your clients
+    and persists across restarts.
+    """
+    if nick is None and name is None:
+        raise click.UsageError("give a NICK, --name or both")
+    person = session.client.request(schema.NickRequest(nick=nick, name=name))
+    suffix = f" ({person.name})" if person.name else ""
+    session.print_result(person, escape_controls(f"You are now {person.nick}{suffix}."))
+
+
+@click.command()
+@click.argument("nick", callback=clean_text, shell_complete=complete_nicks)
+@click.option("--accept", is_flag=True, help="Accept that the person has a new key.")
+@pass_session
+def verify(session: Session, nick: str, accept: bool) -> None:
+    """
+    Check that a person is who they claim to be.
+
+    Compare the fingerprints with the person face to face or on the phone. If someone
+    appears with a known nick and a new key, you cannot send them direct messages or
+    invite them to private rooms until you accept that key.
+    """
+    result = session.client.request(schema.VerifyRequest(user=nick, accept=accept))
+    person = result.person
+    lines = [
+        f"Fingerprint of {person.nick}:",
+        f"  {result.fingerprint}",
+        "Your fingerprint:",
+        f"  {result.own_fingerprint}",
+    ]
+    if accept:
+        lines.append(f"You have accepted this key for {person.nick}.")
+    elif person.has_changed_key:
+        lines.append(
+            f"{person.handle} has a new key: their node was reinstalled, or someone"
+            " else has taken the name. If they see the same fingerprints, run"
+            f" `gossipchat verify {shlex.quote(person.nick)} --accept`."
+        )
+    session.print_result(result, "\n".join(map(escape_controls, lines)))
