@@ -101,7 +101,7 @@ def _conversations_to_export(
 def _all_conversations(client: Client) -> list[str]:
     rooms = client.stream(schema.RoomsRequest(archived=True))
     ids = [ConversationId(room.room) for room in rooms]
-    ids += [each.id for each in client.stream(schema.ConversationsRequest(all=True))]
+    ids += [each.id for each in client.stream(schema.ConversationsRequest())]
     return list(dict.fromkeys(ids))
 
 
