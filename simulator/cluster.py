@@ -1174,8 +1174,9 @@ def _join(
     """
     members = node.running_peer.membership.members()
     alive = {member.address for member in members if member.status is Status.ALIVE}
+    is_alone = len(alive) <= 1
+    # A node behind NAT is listed under its relayed address instead.
     alive.add(node.address)
-    is_alone = len(alive) == 1
     candidates = seeds + stored if is_alone else seeds
     for address in candidates:
         if address not in alive:

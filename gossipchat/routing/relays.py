@@ -307,13 +307,16 @@ def _rank_candidates(state: RoutingState, now: float) -> list[AuthorKey]:
         )
 
     is_cut_off = _is_cut_off(state, now)
-    candidates = [
-        member
-        for member in state.members
-        if member.can_relay
-        and (is_cut_off or member.is_live or state.has_working_link(member.key, now))
-    ]
-    return [member.key for member in sorted(candidates, key=rank)]
+
+    def is_candidate(member: KnownNode) -> bool:
+        is_working = state.has_working_link(member.key, now)
+        if member.can_relay:
+            return is_cut_off or member.is_live or is_working
+        # A relay leaves whenever it is restarted, and cannot tell us that it is back.
+        return is_cut_off and not member.address.is_relayed and not is_working
+
+    candidates = sorted(filter(is_candidate, state.members), key=rank)
+    return [member.key for member in candidates]
 
 
 def _choose_foreign_relays(state: RoutingState) -> list[AuthorKey]:

@@ -86,6 +86,21 @@ def test_homes_with_the_same_address_have_no_suspicions_and_complete_receipts(
     assert receipts == {name: set(cluster.nodes) for name in cluster.nodes}
 
 
+@seeds(3)
+def test_members_reconnect_quickly_when_their_only_relay_leaves_and_returns(
+    seed: int,
+) -> None:
+    """This happens whenever the always-on node is restarted or upgraded."""
+    cluster = start_team(seed, relay_count=1)
+
+    cluster.leave("relay0")
+    cluster.run(40)
+    cluster.start("relay0")
+
+    assert cluster.run_until(cluster.membership_converged, timeout=3)
+    assert delivers_within(cluster, 1, "bob")
+
+
 @seeds(1)
 def test_events_and_queries_of_a_relayed_member_reach_everyone(seed: int) -> None:
     cluster = start_team(seed, allows_udp=False)

@@ -88,6 +88,8 @@ NAT_SCRIPT_REGRESSIONS = (
     # A laptop lost its member list in a power failure, and had no seed.
     19,
     27,
+    # A laptop restarted while the only relay that it could reach was listed as left.
+    1798264915113,
 )
 
 
