@@ -56,6 +56,9 @@ MIN_MEMBERS_REACHED = 2
 """Number of other members that must respond to a verifier before it declares a suspect
 dead. This shows that the verifier's own network is working."""
 
+VERDICT_GOSSIP_TIME = 3.0
+"""Seconds after a verdict during which gossip can be expected to deliver it."""
+
 HELPERS_PER_ATTEMPT = 2
 """Number of members that are asked to ping the suspect on each attempt after the
 first."""
@@ -110,6 +113,30 @@ crashes."""
 
 
 # --- Suspicion timers, and events that concern all checks -----------------------------
+
+
+def handle_suspect(state: MembershipState, claim: Suspect, now: float) -> list[Effect]:
+    """
+    Handle a suspect message that arrived in a packet.
+
+    An accuser that has missed the verdict on the member, for example while it slept, is
+    sent that verdict. Nobody can confirm its suspicion, so it would otherwise wait for
+    the longest timeout.
+    """
+    member = state.members.get(claim.node)
+    if member is None or member is state.local or member.is_live:
+        return apply_suspect(state, claim, now)
+    accuser = state.members.get(claim.by)
+    # A Serf agent would accept the verdict without checking that it still holds.
+    if accuser is None or accuser is state.local or accuser.key is None:
+        return []
+    if claim.incarnation > member.incarnation or not accuser.is_live:
+        return []
+    if now - member.changed_at < VERDICT_GOSSIP_TIME:
+        return []
+    if not state.cooldowns.allows(("missed verdict", member.name), 1.0, now):
+        return []
+    return [accuser.packet(state.death_of(member))]
 
 
 def handle_suspected(

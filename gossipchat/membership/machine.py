@@ -254,7 +254,7 @@ class Membership:
             case memberlist.Alive():
                 return updates.apply_alive(state, message, now)
             case memberlist.Suspect():
-                return updates.apply_suspect(state, message, now)
+                return death.handle_suspect(state, message, now)
             case memberlist.Dead():
                 return death.handle_dead(state, message, now)
             case memberlist.UserMessage(body):

@@ -90,6 +90,8 @@ NAT_SCRIPT_REGRESSIONS = (
     27,
     # A laptop restarted while the only relay that it could reach was listed as left.
     1798264915113,
+    # A laptop slept through a verdict, and nobody could confirm its own suspicion.
+    1798264915249,
 )
 
 
