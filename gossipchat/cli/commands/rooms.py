@@ -76,9 +76,7 @@ def room(
             "NICK arguments require --recreate; use invite-to to invite people"
         )
     if private + join + leave + recreate > 1:
-        raise click.UsageError(
-            "choose one of --private, --join, --leave and --recreate"
-        )
+        raise click.UsageError("choose one of --private, --join, --leave or --recreate")
     client = session.client
     if recreate:
         result = _recreate(client, room, nicks)
@@ -215,9 +213,7 @@ def _recreate(client: Client, room: str, nicks: tuple[str, ...]) -> schema.RoomD
         return client.request(schema.RecreateRoomRequest(room=room, members=nicks))
     private = client.request(schema.RoomRequest(room=room)).private
     if private is None:
-        raise click.UsageError(
-            f"{room} is not a private room"
-        )
+        raise click.UsageError(f"{room} is not a private room")
     names = " ".join(shlex.quote(member.nick) for member in private.members)
     raise click.UsageError(
         f"--recreate requires the members of the new room; choose from: {names}"

@@ -9,6 +9,7 @@ import click
 
 from gossipchat.api import schema
 from gossipchat.api.schema.messages import TextRequest
+from gossipchat.api.slash.lookalikes import DIRECT_MESSAGE_COMMANDS, starts_with_command
 from gossipchat.cli.output import print_json, print_wrapped
 from gossipchat.cli.parameters import (
     clean_text,
@@ -20,7 +21,6 @@ from gossipchat.cli.parameters import (
 from gossipchat.cli.pipe import send_lines
 from gossipchat.cli.session import Session, pass_session
 from gossipchat.client.formatting import escape_controls
-from gossipchat.api.slash.lookalikes import DIRECT_MESSAGE_COMMANDS, starts_with_command
 from gossipchat.errors import UsageError
 from gossipchat.types import escape_invisible, room_name
 

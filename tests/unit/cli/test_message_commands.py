@@ -106,26 +106,31 @@ async def test_nick_and_token_options_are_passed_to_the_node(
 
     assert first.rows == second.rows
     (message,) = served.node.stored_messages
-    assert (message.nick, message.kind) == ("zoe", "emote")
+    assert (served.node.people.get(message.sender).nick, message.kind) == (
+        "zoe",
+        "emote",
+    )
 
 
 async def test_say_to_a_nick_sends_a_direct_message(served: ServedNode) -> None:
+    served.node.remote("bob")
+
     assert (await run_on(served, "say", "@bob", "psst")).status == 0
 
     (row,) = (await run_on(served, "tail", "--json")).rows
-    assert (row["room"], row["kind"], row["text"]) == ("@bob", "private", "psst")
+    assert (row["room"], row["kind"], row["text"]) == ("@bob", "say", "psst")
 
 
 async def test_history_shows_edits_and_deletions_in_place(served: ServedNode) -> None:
-    typo = served.node.receive_message("lobby", "al", "helo")
-    regretted = served.node.receive_message("lobby", "al", "oops")
+    (typo,) = (await run_on(served, "say", "lobby", "helo", "--json")).rows
+    (regretted,) = (await run_on(served, "say", "lobby", "oops", "--json")).rows
 
-    assert (await run_on(served, "edit", str(typo.id), "hello", "all")).status == 0
-    assert (await run_on(served, "redact", str(regretted.id))).status == 0
+    assert (await run_on(served, "edit", typo["id"], "hello", "all")).status == 0
+    assert (await run_on(served, "redact", regretted["id"])).status == 0
 
     assert (await run_on(served, "history", "lobby")).lines == [
-        "2023-11-14 22:13 <al> hello all (edited)",
-        "2023-11-14 22:13 -- al deleted this message",
+        "2023-11-14 22:13 <alice> hello all (edited)",
+        "2023-11-14 22:13 -- a message from alice was deleted",
     ]
 
 
@@ -150,16 +155,18 @@ async def test_referring_to_an_unknown_message_exits_with_status_1(
     ):
         command = await run_on(served, *args)
         assert (command.status, command.output) == (1, b"")
-        assert "unknown message" in command.error_line
+        assert "was not found" in command.error_line
 
 
 async def test_receipt_lists_the_members_that_have_the_message(
     served: ServedNode,
 ) -> None:
-    as_json = await run_on(served, "receipt", UNKNOWN_ID, "--json")
-    as_text = await run_on(served, "receipt", UNKNOWN_ID)
+    (sent,) = (await run_on(served, "say", "lobby", "hello", "--json")).rows
 
-    assert as_json.rows == [{"have": ["alice"], "of": 1, "members": 1}]
+    (receipt,) = (await run_on(served, "receipt", sent["id"], "--json")).rows
+    as_text = await run_on(served, "receipt", sent["id"])
+
+    assert (receipt["have"], receipt["of"]) == (["alice"], 1)
     assert as_text.lines == ["Delivered to 1 of 1: alice"]
 
 
@@ -170,8 +177,7 @@ async def test_tail_formats_each_kind_of_message(served: ServedNode) -> None:
     """The room is included only if the output can cover several rooms."""
     node = served.node
     node.receive_message("lobby", "bob", "hello")
-    node.receive_message("lobby", "bob", "waves", kind="emote", late=True)
-    node.receive_message("lobby", "bob", "", kind="open")
+    node.receive_message("lobby", "bob", "waves", kind="emote")
     node.receive_message("lobby", "bob", "news", kind="topic")
     node.receive_message("lobby", "bob", "two\nlines \x1b[2J")
 
@@ -180,7 +186,7 @@ async def test_tail_formats_each_kind_of_message(served: ServedNode) -> None:
 
     assert one_room.lines == [
         "2023-11-14 22:13 <bob> hello",
-        "2023-11-14 22:13 * bob waves (late)",
+        "2023-11-14 22:13 * bob waves",
         "2023-11-14 22:13 -- bob set the topic: news",
         "2023-11-14 22:13 <bob> two",
         "        lines \\x1b[2J",
@@ -198,14 +204,12 @@ async def test_tail_and_history_print_the_same_documented_fields(
 
     (message,) = tail.rows
     assert history.rows == [message]
-    fields = "n id author epoch seq room nick kind text time arrived late order"
+    fields = "id n conversation room sender nick kind text time arrived sort_key spans"
     assert set(message) == set(fields.split())
     assert message["text"] == "grüße 🌍"
     assert "grüße" in tail.lines[0], "non-ASCII text should not be escaped"
     assert ISO_TIME.fullmatch(message["time"])
     assert ISO_TIME.fullmatch(message["arrived"])
-    assert isinstance(message["epoch"], str)
-    assert isinstance(message["seq"], int)
 
 
 async def test_since_and_before_options_select_a_range_of_messages(
@@ -213,9 +217,10 @@ async def test_since_and_before_options_select_a_range_of_messages(
 ) -> None:
     for number in range(5):
         served.node.receive_message("lobby", "bob", f"{number}")
+    since = str(served.node.stored_messages[2].n)
     before = str(served.node.stored_messages[3].id)
 
-    tail = await run_on(served, "tail", "--since", "3", "--json")
+    tail = await run_on(served, "tail", "--since", since, "--json")
     page = await run_on(
         served, "history", "lobby", "--before", before, "--limit", "2", "--json"
     )
@@ -235,16 +240,20 @@ async def test_search_matches_all_words_and_can_be_limited_to_a_room(
 
     assert [row["text"] for row in two_words.rows] == ["big bad wolf"]
     assert [row["room"] for row in one_room.rows] == ["#ops"]
+    assert (await run_on(served, "search", "wo", "from:al", "in:lobby")).lines == [
+        "2023-11-14 22:13 #lobby <al> big bad «wolf»"
+    ]
 
 
 async def test_muted_messages_are_flagged_but_still_printed(served: ServedNode) -> None:
+    served.node.remote("cron")
     await run_on(served, "mute", "logs")
     assert (await run_on(served, "mute", "@cron")).lines == ["Muted: #logs, @cron"]
     served.node.receive_message("logs", "al", "one")
     served.node.receive_message("lobby", "cron", "two")
 
     tail = await run_on(served, "tail", "--json")
-    assert [row["muted"] for row in tail.rows] == ["#logs", "@cron"]
+    assert [row["is_muted"] for row in tail.rows] == [True, True]
     assert len((await run_on(served, "tail")).lines) == 2
 
     unmute = await run_on(served, "unmute", "@cron", "--json")
@@ -259,8 +268,8 @@ async def test_rooms_command_prints_the_documented_fields(served: ServedNode) ->
 
     (room,) = (await run_on(served, "rooms", "--json")).rows
 
-    assert set(room) == {"room", "users", "topic", "last"}
-    assert (await run_on(served, "rooms")).lines[1].startswith("#lobby  1")
+    assert set(room) == {"room", "kind", "users", "topic", "last", "is_archived"}
+    assert (await run_on(served, "rooms")).lines[1].endswith("news")
 
 
 async def test_setting_an_empty_topic_removes_it(served: ServedNode) -> None:
@@ -280,10 +289,40 @@ async def test_users_command_prints_the_documented_fields(served: ServedNode) ->
     (user,) = (await run_on(served, "users", "--json")).rows
     table = await run_on(served, "users")
 
-    fields = "nick node rooms away reachable id account real_name bot since"
-    assert set(user) == set(fields.split())
+    assert (user["nick"], user["node"], user["rooms"]) == ("bob", "b", ["#garden"])
     assert table.lines[1].split() == ["bob", "b", "#garden", "away:", "tea"]
 
 
 async def test_empty_list_prints_nothing_with_json(served: ServedNode) -> None:
     assert (await run_on(served, "users", "--json")).output == b""
+
+
+async def test_people_lists_offline_people_with_the_documented_fields(
+    served: ServedNode,
+) -> None:
+    served.node.remote("bob")
+    await run_on(served, "nick", "ally", "--name", "Alice Adams")
+
+    people = (await run_on(served, "people", "--json")).rows
+    table = await run_on(served, "people")
+
+    assert all(
+        {"id", "nick", "name", "online", "devices"} <= set(row) for row in people
+    )
+    assert [(row["nick"], row["name"]) for row in people] == [
+        ("ally", "Alice Adams"),
+        ("bob", ""),
+    ]
+    assert table.lines[2].split()[:2] == ["bob", "offline"]
+
+
+async def test_archived_room_is_listed_only_on_request_until_it_is_restored(
+    served: ServedNode,
+) -> None:
+    await run_on(served, "say", "lobbby", "hello")
+
+    assert (await run_on(served, "archive", "lobbby")).lines == ["Archived lobbby."]
+    assert (await run_on(served, "rooms", "--json")).rows == []
+    assert "(archived)" in (await run_on(served, "rooms", "--all")).lines[1]
+    await run_on(served, "unarchive", "lobbby")
+    assert len((await run_on(served, "rooms", "--json")).rows) == 1

@@ -6,7 +6,12 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from gossipchat.api import objects
+from gossipchat.api import schema
+from gossipchat.api.times import iso_time
+from gossipchat.chat.bodies import MessageKind
+from gossipchat.chat.conversation import ConversationId
+from gossipchat.chat.markup import parse_markup
+from gossipchat.chat.spans import Spans, Text
 from gossipchat.cli.output import UNSAFE_JSON_CHARACTERS
 from gossipchat.client.formatting import (
     MAX_MESSAGE_CHARACTERS,
@@ -18,21 +23,28 @@ from gossipchat.client.formatting import (
     format_time,
     wrap_text,
 )
+from gossipchat.identity.person import PersonId
 
 TODAY = datetime(2023, 11, 14, 23, 0, tzinfo=UTC)
 
 
-def format_text(text: str) -> str:
+def format_text(text: str, spans: Spans | None = None) -> str:
     """Format an ordinary message from Mallory with the given text."""
     formatted = format_message(
-        {
-            "nick": "mallory",
-            "kind": "say",
-            "room": "#lobby",
-            "late": False,
-            "text": text,
-            "time": "2023-11-14T22:13:20.000Z",
-        }
+        schema.Message(
+            id="id",
+            n=1,
+            conversation=ConversationId("#lobby"),
+            room="#lobby",
+            sender=PersonId("a" * 32),
+            nick="mallory",
+            kind=MessageKind.SAY,
+            text=text,
+            spans=spans or (Text(text),),
+            time="2023-11-14T22:13:20.000Z",
+            arrived="2023-11-14T22:13:20.000Z",
+            sort_key="",
+        )
     )
     assert formatted is not None
     return formatted
@@ -90,7 +102,7 @@ def test_any_timestamp_from_a_member_can_be_formatted_in_any_time_zone(
 ) -> None:
     today = TODAY.astimezone(timezone(timedelta(hours=utc_offset)))
 
-    assert ":" in format_time(objects.iso_time(wall_ms), today)
+    assert ":" in format_time(iso_time(wall_ms), today)
 
 
 @pytest.mark.parametrize("padding", [" ", "\u3000", "\u2800", "\t", ".", "日", "x "])
@@ -133,11 +145,27 @@ def test_escapes_and_tabs_do_not_make_a_message_longer_than_the_limit(
     assert formatted.endswith("more characters; use --json to see them)")
 
 
-def test_mode_change_is_displayed_in_the_notation_of_irc() -> None:
-    text = f"+m +o:bert={'ab' * 32}/bert -b:*!*@a:b"
-    message = {"nick": "anna", "kind": "mode", "text": text, "late": False, "time": ""}
+@pytest.mark.parametrize(
+    ("text", "lines"),
+    [
+        ("**a** `b` ~~c~~", ["a `b` ~c~"]),
+        ("\x02nightly\x02 \x0304failed", ["nightly failed"]),
+        ("see\n```\nif a:\n  b\n```\nok", ["see", "| if a:", "|   b", "ok"]),
+        ("> a\n> - b\n>   c\nno", ["", "> a", "> - b", ">   c", "no"]),
+        ("9. a\n10. b", ["", "9. a", "10. b"]),
+        ("https://a.example/", ["https://a.example/"]),
+        (
+            "[https://a.example/](https://b.example/)",
+            ["https://a.example/ <https://b.example/>"],
+        ),
+    ],
+)
+def test_spans_are_shown_as_plain_text_without_hiding_a_url(
+    text: str, lines: list[str]
+) -> None:
+    formatted = format_text(text, parse_markup(text, {}))
 
-    assert format_message(message) == " -- anna set mode +m +o bert -b *!*@a:b"
+    assert formatted.partition("<mallory> ")[2].split("\n" + " " * 8) == lines
 
 
 def test_long_padding_is_collapsed_but_code_indentation_is_preserved() -> None:
@@ -184,6 +212,19 @@ def test_table_columns_are_aligned_by_display_width() -> None:
 def test_location_shows_how_a_member_is_reached(
     relayed: bool, route: str, status: str, expected: str
 ) -> None:
-    member = {"address": "10.0.0.1:7946", "via": ["a", "b"], "status": status}
+    member = schema.MemberInfo(
+        name="anna",
+        id=None,
+        address="10.0.0.1:7946",
+        relayed=relayed,
+        route=route,
+        via=("a", "b"),
+        status=status,
+        incarnation=1,
+        rtt_ms=None,
+        tags={},
+        since="",
+        cause=None,
+    )
 
-    assert format_location(member | {"relayed": relayed, "route": route}) == expected
+    assert format_location(member) == expected
