@@ -123,9 +123,15 @@ def handle_suspect(state: MembershipState, claim: Suspect, now: float) -> list[E
     sent that verdict. Nobody can confirm its suspicion, so it would otherwise wait for
     the longest timeout.
     """
+    return _send_missed_verdict(state, claim, now) + apply_suspect(state, claim, now)
+
+
+def _send_missed_verdict(
+    state: MembershipState, claim: Suspect, now: float
+) -> list[Effect]:
     member = state.members.get(claim.node)
     if member is None or member is state.local or member.is_live:
-        return apply_suspect(state, claim, now)
+        return []
     accuser = state.members.get(claim.by)
     # A Serf agent would accept the verdict without checking that it still holds.
     if accuser is None or accuser is state.local or accuser.key is None:
