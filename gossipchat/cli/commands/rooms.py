@@ -158,8 +158,8 @@ def invite_to(
     """
     Invite a person to a room.
 
-    The person can then join regardless of the room's modes. In an invite-only (+i) room,
-    only operators can invite.
+    The person can then join regardless of the room's modes. In an invite-only (+i)
+    room, only operators can invite.
     """
     result = session.client.request(
         schema.InviteToRequest(room=room, user=user, history=history, nick=nick)
