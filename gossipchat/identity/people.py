@@ -255,7 +255,7 @@ class People:
         changed = [
             person
             for person in flagged[-MAX_EXAMINED_KEYS:]
-            if self._is_contender(person.id)
+            if self._needs_verifying(person.id)
         ]
         return [
             *clashes[:MAX_WARNINGS],
@@ -665,11 +665,16 @@ class People:
         is_disputed = self._records[id].has_changed_key
         return self._claims.beats(id, rival) and not is_disputed
 
-    def _is_contender(self, id: PersonId) -> bool:
-        """Return whether a person's claim is current, and has not lost to a rival."""
+    def _needs_verifying(self, id: PersonId) -> bool:
+        """Return whether to ask the user to verify a person with a changed key."""
+        if self._has_lapsed(id):
+            return False
         rival = self._claims.strongest_rival(id)
-        has_lost = rival is not None and self._holds_handle(rival.person)
-        return not has_lost and not self._has_lapsed(id)
+        if rival is None:
+            return True
+        # A reinstalled node sees its own previous key as the changed one. Accepting
+        # that key would give it the handle.
+        return rival.person != self.owner and not self._holds_handle(rival.person)
 
     def _claim_of(self, record: PersonRecord) -> Claim:
         return Claim(

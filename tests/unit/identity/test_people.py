@@ -400,7 +400,8 @@ def test_reinstalled_node_takes_its_handle_back_by_accepting_its_own_key(
     node: Node,
 ) -> None:
     node.hear(1, "anna")
-    assert "verify anna --accept" in node.people.warnings()[0]
+    (warning,) = node.people.warnings()
+    assert "verify anna --accept" in warning
 
     node.people.accept_key(node.people.resolve_for_verification("anna").id)
 
