@@ -174,7 +174,7 @@ def mode_changes(text: str) -> bodies.ModeChanges:
 
 
 ROOM_BODIES: dict[str, Callable[[str], bodies.SendableBody]] = {
-    "say": lambda text: bodies.Say(text=text, mentions={text[:32]: some_person()}),
+    "say": lambda text: bodies.Say(text=text),
     "emote": lambda text: bodies.Emote(text=text),
     "notice": lambda text: bodies.Notice(text=text),
     "topic": lambda text: bodies.Topic(text=text),
