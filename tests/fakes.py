@@ -116,13 +116,18 @@ def key_of(name: str) -> AuthorKey:
 
 
 class FakeDriver(Driver):
-    """A driver that can be made to fail the next message."""
+    """A driver that can be made to fail the next message, or to stall."""
 
     next_error: GossipChatError | None = None
+    stalled: list[Deferred[Any]] | None = None
+    """If set, requests are not carried out, and their results are added here."""
 
     def request(
         self, request: Any, on_reply: Callable[[QueryReply], None] | None = None
     ) -> Deferred[Any]:
+        if self.stalled is not None:
+            self.stalled.append(Deferred())
+            return self.stalled[-1]
         error = self.next_error
         if error is None or not isinstance(request, SendRequest):
             return super().request(request, on_reply)

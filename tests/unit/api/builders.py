@@ -15,7 +15,7 @@ from gossipchat.api.connection import ApiConnection
 from gossipchat.api.pacing import TURN_BUDGET, Pacer
 from gossipchat.api.protocol import JsonObject
 from gossipchat.api.streams import MessageTotals
-from gossipchat.types import EntryId
+from gossipchat.identity.person import PersonId
 from tests.fakes import FakeNode
 
 STEPS_PER_TURN = 64
@@ -28,25 +28,10 @@ def step_timer() -> Callable[[], float]:
     return lambda: next(steps) * TURN_BUDGET / STEPS_PER_TURN
 
 
-class StalledNode(FakeNode):
-    """A node whose sends stay in ``pending_sends`` until the test completes them."""
-
-    def __init__(self) -> None:
-        super().__init__()
-        self.pending_sends: list[Deferred[EntryId]] = []
-
-    def say(
-        self,
-        room: str,
-        text: str,
-        kind: str,
-        nick: str | None,
-        token: str | None,
-        tags: str = "",
-    ) -> Deferred[EntryId]:
-        pending: Deferred[EntryId] = Deferred()
-        self.pending_sends.append(pending)
-        return pending
+def stall_requests(node: FakeNode) -> list[Deferred[Any]]:
+    """Make a node's sends wait in the returned list until the test completes them."""
+    node.driver.stalled = []
+    return node.driver.stalled
 
 
 class FillingTransport(StringTransport):
@@ -65,13 +50,21 @@ class FillingTransport(StringTransport):
 class InMemoryClient:
     """An API client that is connected to a node through an in-memory transport."""
 
-    def __init__(self, node: FakeNode, totals: MessageTotals | None = None) -> None:
+    def __init__(
+        self,
+        node: FakeNode,
+        totals: MessageTotals | None = None,
+        person: PersonId | None = None,
+    ) -> None:
+        self._call_ids = count(1_000_000)
         self.totals = totals or MessageTotals("test")
         self.transport: Any = FillingTransport()  # type: ignore[no-untyped-call]
         self.now_ms = 1_700_000_000_000
         self.clock = Clock()
         pacer = Pacer(self.clock, step_timer())
-        self.connection = ApiConnection(node, lambda: self.now_ms, pacer, self.totals)
+        self.connection = ApiConnection(
+            node, lambda: self.now_ms, pacer, self.totals, person=person
+        )
         self.connection.makeConnection(self.transport)  # type: ignore[no-untyped-call]
         self.hello = self.receive()[0]
 
@@ -79,6 +72,30 @@ class InMemoryClient:
         """Send a request and return the responses that are available immediately."""
         request = {"v": 1, "id": request_id, "do": do, **fields}
         return self.send_raw(json.dumps(request).encode())
+
+    def call(self, do: str, **fields: object) -> JsonObject:
+        """Send a request that must succeed, and return its result."""
+        (response,) = self._responses_to(do, fields)
+        assert "ok" in response, response
+        result: JsonObject = response["ok"]
+        return result
+
+    def items_of(self, do: str, **fields: object) -> list[JsonObject]:
+        """Send a request that must succeed, and return all of its items."""
+        responses = self._responses_to(do, fields)
+        assert "end" in responses[-1], responses[-1]
+        return items(responses)
+
+    def error(self, do: str, **fields: object) -> str:
+        """Send a request that must be rejected, and return the error's text."""
+        (response,) = self._responses_to(do, fields)
+        assert response.get("error", {}).get("kind") not in (None, "internal"), response
+        return str(response["error"]["text"])
+
+    def _responses_to(self, do: str, fields: JsonObject) -> list[JsonObject]:
+        request_id = next(self._call_ids)
+        responses = self.request(request_id, do, **fields)
+        return [response for response in responses if response["id"] == request_id]
 
     def send_raw(self, line: bytes) -> list[JsonObject]:
         """Send a line unchanged, and return the responses."""

@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from gossipchat.api.requests import MAX_QUEUED_EVENTS
+from gossipchat.api.handlers.cluster import MAX_QUEUED_EVENTS
 from gossipchat.membership.events import Status
 from gossipchat.node.api import QueryReply
 from gossipchat.types import NodeName
@@ -129,28 +129,28 @@ def test_rtt_defaults_to_the_local_node_and_refuses_unknown_members() -> None:
 @pytest.mark.parametrize(
     ("request_name", "fields", "expected_text"),
     [
-        ("event", {}, "name is missing"),
+        ("event", {}, "field `name`"),
         ("event", {"name": "x", "payload": "é"}, "base64"),
-        ("event", {"name": "x", "payload": 7}, "payload must be base64"),
-        ("query", {"name": "x", "timeout": 0}, "number of seconds"),
-        ("query", {"name": "x", "timeout": True}, "number of seconds"),
-        ("query", {"name": "x", "timeout": "1"}, "number of seconds"),
-        ("query", {"name": "x", "timeout": 4000}, "at most 3600"),
-        ("query", {"name": "x", "nodes": "bob"}, "a list of member names"),
-        ("query", {"name": "x", "nodes": [""]}, "a member name"),
-        ("query", {"name": "x", "tags": ["role"]}, "an object with string values"),
-        ("keys", {}, "operation is missing"),
-        ("keys", {"operation": "melt"}, "list, install, use or remove"),
+        ("event", {"name": "x", "payload": 7}, "$.payload"),
+        ("query", {"name": "x", "timeout": 0}, "$.timeout"),
+        ("query", {"name": "x", "timeout": True}, "$.timeout"),
+        ("query", {"name": "x", "timeout": "1"}, "$.timeout"),
+        ("query", {"name": "x", "timeout": 4000}, "<= 3600"),
+        ("query", {"name": "x", "nodes": "bob"}, "$.nodes"),
+        ("query", {"name": "x", "nodes": [""]}, "$.nodes[0]"),
+        ("query", {"name": "x", "tags": ["role"]}, "Expected `object`"),
+        ("keys", {}, "field `operation`"),
+        ("keys", {"operation": "melt"}, "$.operation"),
         ("keys", {"operation": "list", "key": NEW_KEY}, "does not take a key"),
         ("keys", {"operation": "use"}, "requires a key"),
         ("keys", {"operation": "use", "key": "c2hvcnQ="}, "16, 24 or 32"),
         ("tags", {}, "at least one tag"),
-        ("tags", {"set": ["a"]}, "an object with string values"),
-        ("tags", {"set": {"a": 1}}, "set must be a string"),
-        ("tags", {"remove": "a"}, "a list of strings"),
+        ("tags", {"set": ["a"]}, "Expected `object`"),
+        ("tags", {"set": {"a": 1}}, "Expected `str`"),
+        ("tags", {"remove": "a"}, "Expected `array`"),
         ("tags", {"remove": ["\ud800"]}, "valid Unicode"),
-        ("rtt", {}, "a is missing"),
-        ("rtt", {"a": "x", "b": 7}, "b must be a member name"),
+        ("rtt", {}, "field `a`"),
+        ("rtt", {"a": "x", "b": 7}, "$.b"),
     ],
 )
 def test_invalid_field_gives_a_usage_error_that_says_what_is_expected(

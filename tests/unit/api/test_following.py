@@ -1,7 +1,8 @@
 """Tests for streams with ``follow``: ordering, cleanup and slow readers."""
 
-from typing import Any
+from collections.abc import Callable
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 from msgspec.structs import replace
@@ -9,9 +10,14 @@ from twisted.internet.defer import Deferred
 
 from gossipchat.api.connection import MAX_STREAMS
 from gossipchat.api.streams import MAX_QUEUED_MESSAGES, PAGE_SIZE, MessageTotals, Tail
-from gossipchat.chat.events import ChatMessage
+from gossipchat.chat.bodies import Edit, Say
+from gossipchat.chat.conversation import Conversation, PublicRoom
+from gossipchat.chat.message import ChatMessage
 from gossipchat.errors import StoreError
+from gossipchat.identity.person import PersonId
 from gossipchat.membership.events import Status
+from gossipchat.node.async_utils import Unsubscribe, Watchers
+from gossipchat.types import AuthorKey, EntryId, Reference, RoomName
 from tests.fakes import FakeNode
 from tests.unit.api.builders import (
     InMemoryClient,
@@ -81,7 +87,7 @@ def test_member_changes_have_a_timestamp_but_the_initial_list_does_not() -> None
     node = FakeNode()
     client = InMemoryClient(node)
     (alice,) = client.request(1, "members", follow=True)
-    assert "time" not in alice["item"]
+    assert alice["item"]["time"] is None
 
     node.update_member(FakeNode.member("bob"))
     node.update_member(FakeNode.member("bob", Status.DEAD))
@@ -112,7 +118,7 @@ def test_slow_reader_receives_every_message() -> None:
     client.request(1, "tail", follow=True)
     client.pause_reading()
 
-    sent = numbered_texts(4 * MAX_QUEUED_MESSAGES)
+    sent = numbered_texts(MAX_QUEUED_MESSAGES + PAGE_SIZE + 1)
     for text in sent:
         node.receive_message("lobby", "bob", text)
 
@@ -120,76 +126,86 @@ def test_slow_reader_receives_every_message() -> None:
     assert texts(client.resume_reading()) == sent
 
 
-def test_late_messages_and_edits_are_read_back_from_the_store() -> None:
-    """A delayed message or an edit may already have been redacted when it arrives."""
+# --- Tail, with a store whose reads the test controls ---------------------------------
 
-    class RedactingNode(FakeNode):
-        """A node whose store reports every message as redacted."""
-
-        def messages(
-            self, room: str | None, since: int | None, limit: int
-        ) -> Deferred[list[ChatMessage]]:
-            def redact(messages: list[ChatMessage]) -> list[ChatMessage]:
-                return [
-                    replace(message, text="", redacted=True) for message in messages
-                ]
-
-            return super().messages(room, since, limit).addCallback(redact)
-
-    node = RedactingNode()
-    client = InMemoryClient(node)
-    client.request(1, "tail", follow=True)
-
-    node.receive_message("lobby", "bob", "now")
-    node.receive_message("lobby", "bob", "my password", late=True)
-    node.receive_message("lobby", "bob", "my passport", kind="edit")
-
-    assert texts(client.receive()) == ["now", "", ""]
+LOBBY_MESSAGE = ChatMessage(
+    id=EntryId(author=AuthorKey(bytes(32)), epoch=1, seq=1),
+    hlc=0,
+    wall_ms=0,
+    conversation=PublicRoom(RoomName("#lobby")),
+    sender=PersonId("0" * 32),
+    body=Say(text="x"),
+)
 
 
-def test_store_error_ends_the_stream_and_unsubscribes() -> None:
-    class BrokenNode(FakeNode):
-        def messages(
-            self, room: str | None, since: int | None, limit: int
-        ) -> Deferred[list[ChatMessage]]:
-            raise StoreError("the disk has failed")
-
-    node = BrokenNode()
-
-    (response,) = InMemoryClient(node).request(1, "tail", since=0, follow=True)
-
-    assert response["error"] == {"kind": "store", "text": "the disk has failed"}
-    assert node.watchers == 0
-
-
-# --- Property test --------------------------------------------------------------------
-
-
-class SlowStoreNode(FakeNode):
-    """A node whose store reads complete only when the test allows it."""
+class SlowStore:
+    """A source of messages whose reads complete only when the test allows it."""
 
     def __init__(self) -> None:
-        super().__init__()
-        self._pending_reads: list[tuple[Deferred[list[ChatMessage]], Any]] = []
+        self.stored: list[ChatMessage] = []
+        self.watchers: Watchers[ChatMessage] = Watchers()
+        self.pending_reads: list[
+            tuple[Deferred[list[ChatMessage]], int | None, int]
+        ] = []
 
     def messages(
-        self, room: str | None, since: int | None, limit: int
+        self, conversation: Conversation | None, since: int | None, limit: int
     ) -> Deferred[list[ChatMessage]]:
         result: Deferred[list[ChatMessage]] = Deferred()
-        self._pending_reads.append((result, (room, since, limit)))
+        self.pending_reads.append((result, since, limit))
         return result
+
+    def watch_messages(self, watcher: Callable[[ChatMessage], None]) -> Unsubscribe:
+        return self.watchers.add(watcher)
 
     def complete_read(self) -> bool:
         """Run the oldest pending read now. Return False if there is none."""
-        if not self._pending_reads:
+        if not self.pending_reads:
             return False
-        result, arguments = self._pending_reads.pop(0)
-        super().messages(*arguments).chainDeferred(result)
+        result, since, limit = self.pending_reads.pop(0)
+        page = self.stored[-limit:] if since is None else self.stored[since:][:limit]
+        result.callback(page)
         return True
 
-    def receive_messages(self, count: int) -> None:
+    def receive_messages(self, count: int, like: ChatMessage = LOBBY_MESSAGE) -> None:
         for _ in range(count):
-            self.receive_message("lobby", "bob", "x")
+            self.stored.append(replace(like, n=len(self.stored) + 1))
+            self.watchers.notify(self.stored[-1])
+
+
+@pytest.mark.parametrize(
+    "message",
+    [
+        replace(LOBBY_MESSAGE, late=True),
+        replace(LOBBY_MESSAGE, body=Edit(target=Reference(LOBBY_MESSAGE.id), text="x")),
+    ],
+)
+def test_late_messages_and_edits_are_read_back_from_the_store(
+    message: ChatMessage,
+) -> None:
+    """A delayed message or an edit may already have been redacted when it arrives."""
+    store = SlowStore()
+    tail = Tail(store, MessageTotals("test"), None, since=None, last=0, follow=True)
+    tail.start(lambda: None)
+
+    store.receive_messages(1, like=message)
+    store.stored[0] = replace(store.stored[0], redacted=True)
+
+    assert tail.take_message() is None
+    store.complete_read()
+    assert tail.take_message() == store.stored[0]
+
+
+def test_store_error_ends_the_stream() -> None:
+    store = SlowStore()
+    tail = Tail(store, MessageTotals("test"), None, since=0, last=0, follow=True)
+    TailReader(tail)
+
+    store.pending_reads[0][0].errback(StoreError("the disk has failed"))
+
+    assert tail.finished
+    assert tail.failure is not None
+    assert tail.failure.type is StoreError
 
 
 class TailReader:
@@ -209,8 +225,8 @@ class TailReader:
         self._read()
 
     def _read(self) -> None:
-        while not self._is_paused and (item := self._tail.take()):
-            self.numbers.append(item["n"])
+        while not self._is_paused and (message := self._tail.take_message()):
+            self.numbers.append(message.n)
 
 
 STEPS = st.lists(
@@ -232,9 +248,9 @@ def test_tail_delivers_each_message_exactly_once_and_in_order(
     steps: list[int | str], stored_count: int, since: int | None, last: int
 ) -> None:
     """Arrivals, store reads and client pauses may be interleaved in any order."""
-    node = SlowStoreNode()
-    node.receive_messages(stored_count)
-    tail = Tail(node, MessageTotals("test"), None, since, last, follow=True)
+    store = SlowStore()
+    store.receive_messages(stored_count)
+    tail = Tail(store, MessageTotals("test"), None, since, last, follow=True)
     reader = TailReader(tail)
 
     for step in steps:
@@ -244,17 +260,17 @@ def test_tail_delivers_each_message_exactly_once_and_in_order(
             case "resume":
                 reader.resume()
             case "complete read":
-                node.complete_read()
+                store.complete_read()
             case int(count):
-                node.receive_messages(count)
+                store.receive_messages(count)
         assert tail.queued_count <= MAX_QUEUED_MESSAGES + PAGE_SIZE
     reader.resume()
-    while node.complete_read():
+    while store.complete_read():
         pass
     tail.stop()
 
-    assert node.watchers == 0
-    all_numbers = [message.n for message in node.stored_messages]
+    assert len(store.watchers) == 0
+    all_numbers = [message.n for message in store.stored]
     if since is not None:
         assert reader.numbers == [n for n in all_numbers if n > since]
     elif last == 0:

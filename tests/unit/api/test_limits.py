@@ -12,6 +12,7 @@ from gossipchat.api.streams import (
     MessageQueue,
     MessageTotals,
 )
+from gossipchat.chat.bodies import Say
 from tests.unit.api.builders import (
     STEPS_PER_TURN,
     InMemoryClient,
@@ -19,7 +20,7 @@ from tests.unit.api.builders import (
     texts,
 )
 
-LARGE_TEXTS = [f"{number} {'x' * 8000}" for number in range(300)]
+LARGE_TEXTS = [f"{number} large {'x' * 8000}" for number in range(60)]
 MESSAGE_BYTES = 8500
 
 
@@ -44,7 +45,7 @@ def test_pipelined_requests_are_answered_in_order_over_several_turns() -> None:
     ("do", "fields"),
     [
         ("history", {"room": "lobby", "limit": 1000}),
-        ("search", {"words": "x", "limit": 1000}),
+        ("search", {"words": "large", "limit": 1000}),
         ("tail", {"last": 1000}),
         ("tail", {"since": 0}),
     ],
@@ -64,23 +65,25 @@ def test_large_page_is_complete_but_is_not_held_in_memory(
     assert client.totals.size == 0
 
 
-def test_message_that_is_deleted_while_its_page_waits_is_skipped() -> None:
+def test_message_that_is_deleted_while_its_page_waits_is_sent_without_text() -> None:
     node = node_with_messages(*LARGE_TEXTS)
     client = InMemoryClient(node)
     client.transport.fills_on_next_write = True
     client.feed(request_line(1, "history", room="lobby", limit=1000))
 
-    del node.stored_messages[-2]
+    InMemoryClient(node.remote("bob").node).call(
+        "redact", target=str(node.stored_messages[-2].id)
+    )
 
-    assert texts(client.resume_reading()) == LARGE_TEXTS[:-2] + LARGE_TEXTS[-1:]
+    assert texts(client.resume_reading()) == [*LARGE_TEXTS[:-2], "", LARGE_TEXTS[-1]]
 
 
 def test_elided_message_is_read_again_although_the_queue_has_room() -> None:
     node = node_with_messages("hello")
     (stored,) = node.stored_messages
-    elided = replace(stored, text="", is_elided=True)
+    elided = replace(stored, body=Say(text=""), is_elided=True)
 
-    reading = MessageQueue(node, MessageTotals("test"), [elided]).pop()
+    reading = MessageQueue(node.owner, MessageTotals("test"), [elided]).pop()
 
     assert isinstance(reading, Deferred)
     assert reading.result == stored
@@ -105,10 +108,10 @@ def test_stalled_clients_share_one_limit_and_miss_nothing() -> None:
 
 
 def test_late_first_message_does_not_make_a_follower_replay_the_whole_store() -> None:
-    node = node_with_messages("old")
+    node = node_with_messages("older", "old")
     client = InMemoryClient(node)
     client.request(1, "tail", follow=True)
 
-    node.receive_message("lobby", "bob", "late", late=True)
+    node.receive_late_message("lobby", "bob", "late", after=node.stored_messages[0])
 
     assert texts(client.receive()) == ["late"]

@@ -10,25 +10,29 @@ from twisted.internet.testing import StringTransport
 from zope.interface import directlyProvides
 
 from gossipchat.errors import RateLimitError, RefusedError, StoreError
-from tests.fakes import FakeNode
-from tests.unit.api.builders import InMemoryClient, StalledNode, items
+from tests.fakes import FakeNode, key_of
+from tests.unit.api.builders import InMemoryClient, items, stall_requests
 
-AUTHOR = bytes(31).hex() + "01"
-"""The ID of every ``FakeNode``."""
+AUTHOR = key_of("alice").hex()
+"""The ID of a ``FakeNode`` that has the default name."""
 
 
 # --- Parsing --------------------------------------------------------------------------
 
 
 def test_greeting_identifies_the_node_and_the_api_version() -> None:
-    hello = InMemoryClient(FakeNode("alice", nick="al")).hello
+    node = FakeNode("alice", nick="al")
+
+    hello = InMemoryClient(node).hello
 
     assert hello == {
         "gossipchat": hello["gossipchat"],
         "v": 1,
         "name": "alice",
         "id": AUTHOR,
+        "person": node.people.owner,
         "nick": "al",
+        "is_owner": True,
     }
 
 
@@ -48,9 +52,9 @@ def test_greeting_identifies_the_node_and_the_api_version() -> None:
         (b'{"v":true,"id":5,"do":"status"}', 5, "v = 1"),
         (b'{"v":1,"id":5}', 5, "do"),
         (b'{"v":1,"id":5,"do":["say"]}', 5, "do"),
-        (b'{"v":1,"id":5,"do":"say","text":"x"}', 5, "room is missing"),
-        (b'{"v":1,"id":5,"do":"say","room":"lobby"}', 5, "text is missing"),
-        (b'{"v":1,"id":5,"do":"say","room":"lobby","text":7}', 5, "text must be"),
+        (b'{"v":1,"id":5,"do":"say","text":"x"}', 5, "field `room`"),
+        (b'{"v":1,"id":5,"do":"say","room":"lobby"}', 5, "field `text`"),
+        (b'{"v":1,"id":5,"do":"say","room":"lobby","text":7}', 5, "Expected `str`"),
         (b'{"v":1,"id":5,"do":"say","room":"l","text":"\\ud800"}', 5, "Unicode"),
         (b'{"v":1,"id":5,"do":"say","room":"a b","text":"x"}', 5, "space"),
         (b'{"v":1,"id":5,"do":"tail","since":-1}', 5, "since"),
@@ -63,16 +67,16 @@ def test_greeting_identifies_the_node_and_the_api_version() -> None:
             b'{"v":1,"id":5,"do":"history","room":"lobby","before":"%s/1/1","after":'
             b'"%s/1/1"}' % (b"0" * 64, b"0" * 64),
             5,
-            "not both",
+            "only one of",
         ),
         (b'{"v":1,"id":5,"do":"forget"}', 5, "name"),
         (b'{"v":1,"id":5,"do":"stop","stream":"x"}', 5, "stream"),
     ],
 )
 def test_invalid_request_gives_a_usage_error_and_keeps_the_connection_open(
-    line: bytes, request_id: int | None, expected_text: str
+    shared_node: FakeNode, line: bytes, request_id: int | None, expected_text: str
 ) -> None:
-    client = InMemoryClient(FakeNode())
+    client = InMemoryClient(shared_node)
 
     (response,) = client.send_raw(line)
 
@@ -82,9 +86,19 @@ def test_invalid_request_gives_a_usage_error_and_keeps_the_connection_open(
     assert client.request(6, "version")[0]["ok"]["v"] == 1
 
 
-@given(st.binary(max_size=300).filter(lambda line: b"\n" not in line))
-def test_arbitrary_bytes_cause_only_usage_errors(line: bytes) -> None:
-    for response in InMemoryClient(FakeNode()).send_raw(line):
+@pytest.fixture(scope="module")
+def shared_node() -> FakeNode:
+    """A node for all examples of the property tests, because creating one is slow."""
+    node = FakeNode()
+    node.receive_message("lobby", "bob", "hello")
+    return node
+
+
+@given(line=st.binary(max_size=300).filter(lambda line: b"\n" not in line))
+def test_arbitrary_bytes_cause_only_usage_errors(
+    shared_node: FakeNode, line: bytes
+) -> None:
+    for response in InMemoryClient(shared_node).send_raw(line):
         assert response["error"]["kind"] == "usage"
 
 
@@ -96,21 +110,38 @@ JSON_VALUES = st.recursive(
     ),
     max_leaves=5,
 )
-FIELD_NAMES = "room text nick token since last follow before limit all name stream"
-REQUEST_NAMES = ["say", "tail", "history", "members", "forget", "stop", "x"]
+FIELD_NAMES = (
+    "room text nick token since last follow before limit all name stream words"
+)
+REQUEST_NAMES = [
+    "say",
+    "input",
+    "join",
+    "mode",
+    "search",
+    "tail",
+    "history",
+    "members",
+    "forget",
+    "stop",
+    "x",
+]
 
 
 @given(
-    st.sampled_from(REQUEST_NAMES),
-    st.dictionaries(st.sampled_from(FIELD_NAMES.split()), JSON_VALUES, max_size=5),
+    request_name=st.sampled_from(REQUEST_NAMES),
+    fields=st.dictionaries(
+        st.sampled_from(FIELD_NAMES.split()), JSON_VALUES, max_size=5
+    ),
 )
 def test_arbitrary_field_values_never_cause_an_internal_error(
-    request_name: str, fields: dict[str, object]
+    shared_node: FakeNode, request_name: str, fields: dict[str, object]
 ) -> None:
-    node = FakeNode()
-    node.receive_message("lobby", "bob", "hello")
+    client = InMemoryClient(shared_node)
+    responses = client.request(1, request_name, **fields)
+    client.disconnect()
 
-    for response in InMemoryClient(node).request(1, request_name, **fields):
+    for response in responses:
         assert response.get("error", {}).get("kind") != "internal"
 
 
@@ -133,14 +164,15 @@ def test_say_stores_the_message_and_returns_its_id() -> None:
 
     (response,) = client.request(1, "say", room="Lobby", text="hello", nick="al")
 
-    assert response["ok"] == {
-        "id": f"{AUTHOR}/7/1",
-        "author": AUTHOR,
-        "epoch": "7",
-        "seq": 1,
-    }
     (message,) = node.stored_messages
-    assert (message.room, message.nick) == ("#lobby", "al")
+    assert response["ok"] == {
+        "id": str(message.id),
+        "author": AUTHOR,
+        "epoch": str(message.id.epoch),
+        "seq": message.id.seq,
+    }
+    assert message.conversation.id == "#lobby"
+    assert node.people.get(message.sender).nick == "al"
     assert (message.kind, message.text) == ("say", "hello")
 
 
@@ -158,11 +190,12 @@ def test_request_name_determines_the_message_kind(request_name: str, kind: str) 
 def test_say_to_a_nick_sends_a_direct_message() -> None:
     node = FakeNode()
 
-    (response,) = InMemoryClient(node).request(1, "say", room="@Bob", text="psst")
+    bob = node.remote("bob")
 
-    assert response["ok"]["seq"] == 1
-    (message,) = node.stored_messages
-    assert (message.room, message.kind) == ("@bob", "private")
+    InMemoryClient(node).call("say", room="@Bob", text="psst")
+
+    (message,) = bob.node.stored_messages
+    assert (message.conversation, message.text) == (node.owner.direct(bob.id), "psst")
 
 
 def test_repeating_a_token_sends_the_message_only_once() -> None:
@@ -178,9 +211,9 @@ def test_repeating_a_token_sends_the_message_only_once() -> None:
 
 def test_history_reflects_edits_and_redactions() -> None:
     node = FakeNode()
-    typo = str(node.receive_message("lobby", "al", "helo").id)
-    regretted = str(node.receive_message("lobby", "al", "oops").id)
     client = InMemoryClient(node)
+    typo = client.call("say", room="lobby", text="helo")["id"]
+    regretted = client.call("say", room="lobby", text="oops")["id"]
 
     responses = [
         *client.request(1, "edit", target=typo, text="hello"),
@@ -190,7 +223,7 @@ def test_history_reflects_edits_and_redactions() -> None:
 
     assert [response["ok"]["author"] for response in responses] == [AUTHOR] * 3
     edited, redacted = items(client.request(4, "history", room="lobby"))
-    assert edited["edited"] == "hello"
+    assert (edited["text"], edited["edited"]) == ("hello", True)
     assert "redacted" not in edited
     assert (redacted["text"], redacted["redacted"]) == ("", True)
     assert "edited" not in redacted
@@ -200,7 +233,7 @@ def test_malformed_target_is_a_usage_error_and_unknown_target_is_refused() -> No
     client = InMemoryClient(FakeNode())
 
     (malformed,) = client.request(1, "redact", target="12")
-    (unknown,) = client.request(2, "redact", target=f"{AUTHOR}/7/1")
+    (unknown,) = client.request(2, "redact", target=f"{AUTHOR}/7/99")
 
     assert malformed["error"]["kind"] == "usage"
     assert unknown["error"]["kind"] == "refused"
@@ -272,18 +305,21 @@ def test_leave_and_forget_are_passed_to_the_node() -> None:
 
 
 def test_slow_request_does_not_delay_later_responses() -> None:
-    node = StalledNode()
+    node = FakeNode()
+    pending_sends = stall_requests(node)
     client = InMemoryClient(node)
 
     assert client.request(1, "say", room="lobby", text="slow") == []
     assert client.request(2, "version")[0]["id"] == 2
 
-    node.pending_sends[0].errback(RefusedError("not allowed"))
+    pending_sends[0].errback(RefusedError("not allowed"))
     assert client.receive()[0]["id"] == 1
 
 
 def test_id_of_a_pending_request_cannot_be_reused() -> None:
-    client = InMemoryClient(StalledNode())
+    node = FakeNode()
+    stall_requests(node)
+    client = InMemoryClient(node)
     client.request(1, "say", room="lobby", text="slow")
 
     (response,) = client.request(1, "version")
@@ -292,21 +328,22 @@ def test_id_of_a_pending_request_cannot_be_reused() -> None:
 
 
 def test_node_stops_reading_while_512_requests_are_pending() -> None:
-    node = StalledNode()
+    node = FakeNode()
+    pending_sends = stall_requests(node)
     client = InMemoryClient(node)
     request = {"v": 1, "do": "say", "room": "lobby", "text": "x"}
     lines = [json.dumps({**request, "id": number}) + "\n" for number in range(600)]
 
     client.feed("".join(lines).encode())
     client.receive()
-    assert len(node.pending_sends) == 512
+    assert len(pending_sends) == 512
     assert client.transport.producerState == "paused"
 
-    node.pending_sends[0].errback(RefusedError("no"))
+    pending_sends[0].errback(RefusedError("no"))
     client.receive()
-    assert len(node.pending_sends) == 513
+    assert len(pending_sends) == 513
 
-    for pending in node.pending_sends:
+    for pending in pending_sends:
         if not pending.called:
             pending.errback(RefusedError("no"))
             client.receive()
@@ -341,11 +378,12 @@ def test_output_is_flushed_immediately_but_at_most_once_per_millisecond() -> Non
 
 
 def test_response_is_discarded_if_the_client_has_disconnected() -> None:
-    node = StalledNode()
+    node = FakeNode()
+    pending_sends = stall_requests(node)
     client = InMemoryClient(node)
     client.request(1, "say", room="lobby", text="slow")
     client.disconnect()
 
-    node.pending_sends[0].errback(RefusedError("too late"))
+    pending_sends[0].errback(RefusedError("too late"))
 
     assert client.receive() == []

@@ -2,7 +2,9 @@
 
 import pytest
 
+from gossipchat.api import schema
 from gossipchat.api.streams import PAGE_SIZE, Listing
+from gossipchat.api.times import iso_time
 from gossipchat.membership.events import Status
 from tests.fakes import FakeNode
 from tests.unit.api.builders import (
@@ -14,9 +16,11 @@ from tests.unit.api.builders import (
     texts,
 )
 
-MESSAGE_FIELDS = "n id author epoch seq room nick kind text time arrived late order"
+MESSAGE_FIELDS = (
+    "id n conversation room sender nick kind text time arrived sort_key spans"
+)
 MEMBER_FIELDS = (
-    "name id address relayed route via status incarnation rtt_ms tags since cause"
+    "name id address relayed route via status incarnation rtt_ms tags since cause time"
 )
 
 
@@ -30,11 +34,12 @@ def test_tail_returns_the_last_20_messages_by_default() -> None:
     assert end == {"id": 1, "end": True}
 
 
-@pytest.mark.parametrize("count", [1, PAGE_SIZE, 3 * PAGE_SIZE + 1])
+@pytest.mark.parametrize("count", [1, PAGE_SIZE, 2 * PAGE_SIZE + 1])
 def test_tail_with_since_returns_all_later_messages_across_pages(count: int) -> None:
     sent = numbered_texts(count + 2)
+    node = node_with_messages(*sent)
 
-    responses = InMemoryClient(node_with_messages(*sent)).request(1, "tail", since=2)
+    responses = InMemoryClient(node).request(1, "tail", since=node.stored_messages[1].n)
 
     assert texts(responses) == sent[2:]
     assert "end" in responses[-1]
@@ -44,14 +49,16 @@ def test_listing_renders_items_only_as_they_are_taken() -> None:
     """Rendering a thousand items in one go would block the reactor for 20 ms."""
     rendered: list[int] = []
 
-    def render(number: int) -> dict[str, object]:
+    def render(number: int) -> schema.Result:
         rendered.append(number)
-        return {"n": number}
+        return schema.SeedsJoined(joined=number)
 
     listing = Listing(lambda: range(5), render)
     listing.start(lambda: None)
 
-    assert [listing.take() for _ in range(3)] == [{"n": n} for n in range(3)]
+    assert [listing.take() for _ in range(3)] == [
+        schema.SeedsJoined(joined=number) for number in range(3)
+    ]
     assert rendered == [0, 1, 2]
 
 
@@ -69,14 +76,9 @@ def test_tail_of_one_room_excludes_stored_and_new_messages_of_other_rooms() -> N
 
 
 def test_timestamps_are_iso_8601_and_clamped_to_valid_years() -> None:
-    node = FakeNode()
-    for wall_ms in (1_700_000_000_007, -1, 2**63, -(2**63)):
-        node.wall_ms = wall_ms
-        node.receive_message("lobby", "bob", "x")
+    times_ms = (1_700_000_000_007, -1, 2**63, -(2**63))
 
-    messages = items(InMemoryClient(node).request(1, "tail"))
-
-    assert [message["time"] for message in messages] == [
+    assert [iso_time(wall_ms) for wall_ms in times_ms] == [
         "2023-11-14T22:13:20.007Z",
         "1969-12-31T23:59:59.999Z",
         "9999-12-31T23:59:59.999Z",
@@ -86,8 +88,8 @@ def test_timestamps_are_iso_8601_and_clamped_to_valid_years() -> None:
 
 def test_history_omits_reactions_unless_all_kinds_are_requested() -> None:
     node = node_with_messages(*numbered_texts(5))
-    node.receive_message("lobby", "bob", "+", kind="react")
     client = InMemoryClient(node)
+    client.call("react", target=str(node.stored_messages[0].id), text="+")
 
     assert texts(client.request(1, "history", room="lobby")) == numbered_texts(5)
     assert texts(client.request(2, "history", room="lobby", all=True))[-1] == "+"
@@ -106,11 +108,15 @@ def test_history_returns_the_page_before_a_message_id() -> None:
 def test_room_list_includes_user_count_topic_and_last_activity() -> None:
     node = node_with_messages("hello")
     node.receive_message("lobby", "amy", "news", kind="topic")
+    node.add_user("bob", "bob", "lobby")
+    node.add_user("amy", "amy", "lobby")
 
     lobby, _end = InMemoryClient(node).request(1, "rooms")
 
     assert lobby["item"] == {
         "room": "#lobby",
+        "kind": "public",
+        "is_archived": False,
         "users": 2,
         "topic": "news",
         "last": "2023-11-14T22:13:20.000Z",

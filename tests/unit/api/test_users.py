@@ -1,10 +1,6 @@
 """Tests for logging in, presence, receipts, read marks and status updates."""
 
-from msgspec.structs import replace
-
-from gossipchat.chat.events import Receipt, ReceiptChanged
 from gossipchat.membership.events import Status
-from gossipchat.types import EntryId, NodeName
 from tests.fakes import FakeNode
 from tests.unit.api.builders import InMemoryClient, items, node_with_messages
 
@@ -13,26 +9,41 @@ NOW = "2023-11-14T22:13:20.000Z"
 
 def presence(node: FakeNode) -> list[tuple[str, tuple[str, ...], str | None]]:
     """Return the nick, rooms and away message of each user who is online."""
-    return [(user.nick, user.rooms, user.away) for user in node.users()]
+    users = InMemoryClient(node).items_of("users")
+    return [(user["nick"], tuple(user["rooms"]), user["away"]) for user in users]
 
 
 def test_logged_in_user_is_online_until_the_connection_closes() -> None:
     node = FakeNode()
     client = InMemoryClient(node)
 
-    assert client.request(1, "login", nick="zoe") == [{"id": 1, "ok": {"nick": "zoe"}}]
-    client.request(2, "join", room="lobby")
-    client.request(3, "join", room="garden")
-    client.request(4, "part", room="#Lobby")
-    client.request(5, "away", text="tea")
+    assert client.call("login", nick="zoe")["kind"] == "bot"
+    client.call("join", room="lobby")
+    client.call("join", room="garden")
+    client.call("part", room="#Lobby")
+    client.call("away", text="tea")
     assert presence(node) == [("zoe", ("#garden",), "tea")]
 
-    client.request(6, "away")
-    client.request(7, "login", nick="zora")
+    client.call("away")
+    client.call("nick", nick="zora")
     assert presence(node) == [("zora", ("#garden",), None)]
 
     client.disconnect()
     assert presence(node) == []
+
+
+def test_presence_follows_the_rooms_that_any_of_a_persons_clients_has_joined() -> None:
+    node = FakeNode()
+    other_client = InMemoryClient(node)
+    other_client.call("join", room="lobby")
+    node.receive_message("ops", "bob", "a mention is not a join, @alice")
+
+    InMemoryClient(node).call("login")
+    assert presence(node) == [("alice", ("#lobby",), None)]
+
+    other_client.call("join", room="garden")
+    other_client.call("part", room="lobby")
+    assert presence(node) == [("alice", ("#garden",), None)]
 
 
 def test_users_request_reports_profiles_and_reasons_for_leaving() -> None:
@@ -40,21 +51,38 @@ def test_users_request_reports_profiles_and_reasons_for_leaving() -> None:
     follower = InMemoryClient(node)
     follower.request(1, "users", follow=True)
     zoe = InMemoryClient(node)
-    zoe.request(1, "login", nick="zoe", real_name="Zoe Lee")
-    zoe.request(2, "join", room="lobby")
-    zoe.request(3, "login", bot=True)
+    zoe.call("login", nick="zoe")
+    zoe.call("nick", name="Zoe Lee")
+    zoe.call("join", room="lobby")
 
-    (listed,) = items(zoe.request(4, "users"))
-    assert listed["real_name"] == "Zoe Lee"
-    assert listed["bot"] is True
-    assert listed["since"] == NOW
-    assert "reason" not in listed
+    (listed,) = zoe.items_of("users")
+    assert (listed["name"], listed["since"], listed["reason"]) == ("Zoe Lee", NOW, None)
 
-    zoe.request(5, "part", room="lobby", text="too loud")
-    zoe.request(6, "logout", text="good night")
+    zoe.call("part", room="lobby", text="too loud")
+    zoe.call("logout", text="good night")
     *_, parted, logged_out = items(follower.receive())
     assert (parted["online"], parted["reason"]) == (True, "too loud")
     assert (logged_out["online"], logged_out["reason"]) == (False, "good night")
+
+
+def test_people_stream_lists_offline_people_and_follows_renames_and_mutes() -> None:
+    node = FakeNode()
+    bob = node.remote("bob")
+    follower = InMemoryClient(node)
+    listed = items(follower.request(1, "people", follow=True))
+    assert [(row["nick"], row["online"]) for row in listed] == [
+        ("alice", False),
+        ("bob", False),
+    ]
+
+    InMemoryClient(node).call("mute", room="@bob")
+    bob.rename("robert")
+
+    changes = items(follower.receive())
+    assert [(row["nick"], row["is_muted"]) for row in changes] == [
+        ("bob", True),
+        ("robert", True),
+    ]
 
 
 def test_default_sender_is_the_logged_in_user_or_else_the_node_owner() -> None:
@@ -68,25 +96,19 @@ def test_default_sender_is_the_logged_in_user_or_else_the_node_owner() -> None:
     client.request(5, "logout")
     client.request(6, "say", room="lobby", text="hi")
 
-    senders = [message.nick for message in node.stored_messages]
+    senders = [message["nick"] for message in client.items_of("tail")]
     assert senders == ["alice", "zoe", "bot", "alice"]
 
 
-def test_join_part_and_away_are_refused_before_login() -> None:
+def test_away_is_refused_before_login() -> None:
+    assert "log in first" in InMemoryClient(FakeNode()).error("away", text="tea")
+
+
+def test_second_person_cannot_log_in_on_the_same_connection() -> None:
     client = InMemoryClient(FakeNode())
+    client.call("login", nick="zoe")
 
-    for request_id, request_name in enumerate(("join", "part", "away")):
-        (response,) = client.request(request_id, request_name, room="lobby")
-        assert response["error"]["kind"] == "refused"
-
-
-def test_second_account_cannot_log_in_on_the_same_connection() -> None:
-    client = InMemoryClient(FakeNode())
-    client.request(1, "login", nick="zoe", account="z")
-
-    (response,) = client.request(2, "login", nick="yan", account="y")
-
-    assert "log out first" in response["error"]["text"]
+    assert "log out first" in client.error("login", nick="yan")
 
 
 def test_slow_reader_receives_only_the_latest_state_of_each_user() -> None:
@@ -95,79 +117,53 @@ def test_slow_reader_receives_only_the_latest_state_of_each_user() -> None:
     client = InMemoryClient(node)
     (listed,) = items(client.request(1, "users", follow=True))
     assert (listed["nick"], listed["node"], listed["rooms"]) == ("bob", "b", ["#lobby"])
-    assert "time" not in listed
 
     client.pause_reading()
-    node.add_user("bob", "b", "garden")
-    node.update_user(replace(bob, here=False))
+    bob.set_presence("garden")
+    bob.go_offline()
 
     (change,) = items(client.resume_reading())
-    assert (change["online"], change["time"]) == (False, NOW)
-    client.disconnect()
-    assert node.watchers == 0
+    assert change["online"] is False
 
 
 def test_slow_reader_receives_only_the_latest_receipt_for_each_message() -> None:
     node = FakeNode()
+    others = [node.remote(nick).node for nick in ("bob", "cara")]
     client = InMemoryClient(node)
     client.request(1, "receipts")
     client.pause_reading()
 
-    message_id = EntryId(node.key, 7, 1)
-    for names in (("a",), ("a", "b")):
-        receipt = Receipt(have=tuple(map(NodeName, names)), of=3, members=3)
-        node.receipt_watchers.notify(ReceiptChanged(message_id, receipt))
+    message_id = InMemoryClient(node).call("say", room="lobby", text="hi")["id"]
+    for each in (*others, node):
+        each.clock.advance(1)
 
-    assert items(client.resume_reading()) == [
-        {"id": str(message_id), "have": ["a", "b"], "of": 3, "members": 3}
-    ]
+    (receipt,) = items(client.resume_reading())
+    assert (receipt["id"], receipt["have"]) == (message_id, ["alice", "bob", "cara"])
 
 
-def test_history_includes_the_display_nick_only_on_request() -> None:
-    """
-    History must be identical on every node, but display nicks can differ.
-
-    The ``tail`` stream always includes the display nick.
-    """
-    node = FakeNode()
-    author = node.receive_message("lobby", "bob", "hi").id.author
-    node.ambiguous_nicks.add((author, "bob"))
-    client = InMemoryClient(node)
-    display_nick = f"bob~{author.hex()[:4]}"
-
-    (from_tail,) = items(client.request(1, "tail"))
-    (by_default,) = items(client.request(2, "history", room="lobby"))
-    (on_request,) = items(client.request(3, "history", room="lobby", display=True))
-
-    assert (from_tail["nick"], from_tail["display_nick"]) == ("bob", display_nick)
-    assert "display_nick" not in by_default
-    assert on_request["display_nick"] == display_nick
-
-
-def test_read_marks_are_shared_between_clients_and_never_move_back() -> None:
+def test_read_markers_are_shared_between_clients_and_never_move_back() -> None:
     node = node_with_messages("one", "two", "three")
+    _, second, third = (message.n for message in node.stored_messages)
     terminal = InMemoryClient(node)
     browser = InMemoryClient(node)
     other_user = InMemoryClient(node)
-    other_user.request(1, "login", nick="zoe")
-    marks = items(browser.request(1, "marks", follow=True))
-    assert marks == [{"room": "#lobby", "n": 0, "unread": 3, "newest": 3}]
-    assert other_user.request(2, "marks", follow=True) != []
+    other_user.call("login", nick="zoe")
+    (lobby,) = items(browser.request(1, "conversations", follow=True))
+    assert (lobby["read"], lobby["unread"], lobby["newest"]) == (0, 3, third)
+    assert other_user.request(2, "conversations", follow=True) != []
 
-    (forward,) = terminal.request(1, "read", room="Lobby", n=2)
-    (backward,) = terminal.request(2, "read", room="lobby", n=1)
+    terminal.call("read", room="Lobby", n=second)
+    terminal.call("read", room="lobby", n=second - 1)
 
-    assert forward["ok"] == {"room": "#lobby", "n": 2}
-    assert backward["ok"]["n"] == 2
-    assert items(browser.receive()) == [{"room": "#lobby", "n": 2}]
+    (lobby,) = items(browser.receive())
+    assert (lobby["read"], lobby["unread"]) == (second, 1)
     assert other_user.receive() == []
-    assert items(browser.request(2, "marks"))[0]["unread"] == 1
 
 
 def test_status_stream_skips_intermediate_updates_for_a_slow_reader() -> None:
     node = FakeNode()
     client = InMemoryClient(node)
-    (initial,) = items(client.request(1, "status", follow=True))
+    (initial,) = items(client.request(1, "watch_status"))
     assert initial["healthy"] is True
     assert initial["linked"] == []
 

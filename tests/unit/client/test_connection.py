@@ -14,6 +14,8 @@ from twisted.internet import reactor
 from twisted.internet.defer import Deferred
 from twisted.internet.threads import deferToThread
 
+from gossipchat.api import schema
+from gossipchat.chat.spans import Text
 from gossipchat.client.connection import Client, connect, default_data_dir
 from gossipchat.errors import (
     NodeNotRunningError,
@@ -61,12 +63,12 @@ def socket_of_another_user(data_dir: Path) -> Iterator[None]:
         yield
 
 
-async def request(served: ServedNode, do: str, **fields: object) -> dict[str, object]:
+async def request(served: ServedNode, sent: schema.SingleRequest[Any]) -> Any:
     """Make a request from a thread, so that the reactor can serve it."""
 
-    def blocking_request() -> dict[str, object]:
+    def blocking_request() -> Any:
         with connect(served.data_dir) as client:
-            return client.request(do, **fields)
+            return client.request(sent)
 
     return await deferToThread(blocking_request)
 
@@ -74,28 +76,43 @@ async def request(served: ServedNode, do: str, **fields: object) -> dict[str, ob
 async def test_request_returns_the_result_without_the_envelope(
     served: ServedNode,
 ) -> None:
-    result = await request(served, "say", room="lobby", text="grüße 🌍", nick=None)
+    result = await request(served, schema.SayRequest(room="lobby", text="grüße 🌍"))
 
-    assert result["seq"] == 1
+    assert isinstance(result, schema.Sent)
+    assert result.id == str(served.node.stored_messages[0].id)
     assert served.node.stored_messages[0].text == "grüße 🌍"
 
 
 @pytest.mark.parametrize(
-    ("request_name", "fields", "error_class"),
+    ("sent", "error_class"),
     [
-        ("say", {"room": "a b", "text": "x"}, UsageError),
-        ("forget", {"name": "nobody"}, RefusedError),
-        ("dance", {}, UnsupportedError),
+        (schema.SayRequest(room="a b", text="x"), UsageError),
+        (schema.ForgetRequest(name="nobody"), RefusedError),
     ],
 )
 async def test_error_response_raises_the_matching_exception(
-    served: ServedNode,
-    request_name: str,
-    fields: dict[str, object],
-    error_class: type[Exception],
+    served: ServedNode, sent: schema.SingleRequest[Any], error_class: type[Exception]
 ) -> None:
     with pytest.raises(error_class):
-        await request(served, request_name, **fields)
+        await request(served, sent)
+
+
+@pytest.mark.parametrize(
+    ("response", "error_class", "expected_text"),
+    [
+        (b'{"id":1,"error":{"kind":"unknown","text":"old"}}', UnsupportedError, "old"),
+        (b'{"id":1,"ok":{"v":"one"}}', RefusedError, "installed version"),
+    ],
+)
+def test_response_of_another_version_raises_a_clear_error(
+    tmp_path: Path, response: bytes, error_class: type[Exception], expected_text: str
+) -> None:
+    ours, theirs = socket.socketpair()
+    with Client(ours, tmp_path) as client, theirs:
+        theirs.sendall(response + b"\n")
+
+        with pytest.raises(error_class, match=expected_text):
+            client.request(schema.VersionRequest())
 
 
 async def test_store_failure_raises_store_error_with_the_nodes_message(
@@ -104,7 +121,7 @@ async def test_store_failure_raises_store_error_with_the_nodes_message(
     served.node.next_error = StoreError("the disk is full")
 
     with pytest.raises(StoreError, match="the disk is full"):
-        await request(served, "say", room="lobby", text="x")
+        await request(served, schema.SayRequest(room="lobby", text="x"))
 
 
 async def test_closing_a_stream_early_stops_it_and_keeps_the_connection_usable(
@@ -115,10 +132,10 @@ async def test_closing_a_stream_early_stops_it_and_keeps_the_connection_usable(
 
     def read_one_message() -> None:
         with connect(served.data_dir) as client:
-            stream = client.stream("tail", since=0, follow=True)
-            assert next(stream)["n"] == 1
-            stream.close()  # type: ignore[attr-defined]
-            assert client.request("version")["v"] == 1
+            stream = client.stream(schema.TailRequest(since=0, follow=True))
+            assert next(stream).spans == (Text("x"),)
+            stream.close()
+            assert client.request(schema.VersionRequest()).v == 1
 
     await deferToThread(read_one_message)
 
@@ -134,7 +151,7 @@ async def test_responses_that_arrive_during_send_are_reported_as_buffered(
         with connect(served.data_dir) as client:
             pending = 0
             while not client.has_buffered_responses:
-                client.send("version")
+                client.send(schema.VersionRequest())
                 pending += 1
             while pending and (
                 client.has_buffered_responses or select.select([client], [], [], 20)[0]
@@ -151,11 +168,11 @@ async def test_stream_raises_an_error_when_the_node_stops(served: ServedNode) ->
 
     def follow() -> None:
         with connect(served.data_dir) as client:
-            members = client.stream("members", follow=True)
+            members = client.stream(schema.MembersRequest(follow=True))
             next(members)
             threaded_reactor.callFromThread(stream_started.callback, None)
             for _ in members:
-                client.send("version")
+                client.send(schema.VersionRequest())
 
     following = deferToThread(follow)
     await stream_started
@@ -175,7 +192,7 @@ async def test_idle_stream_raises_broken_pipe_when_the_output_is_closed(
     def follow() -> None:
         with connect(served.data_dir) as client:
             client.output_fd = write_fd
-            for _ in client.stream("tail", follow=True):
+            for _ in client.stream(schema.TailRequest(follow=True)):
                 raise AssertionError("no message was sent")
 
     following = deferToThread(follow)
@@ -235,7 +252,9 @@ def test_socket_of_a_user_who_does_not_own_the_directory_is_rejected(
 @needs_root
 def test_reconnecting_also_rejects_the_socket_of_another_user(tmp_path: Path) -> None:
     """An impostor could take over the socket while the node is restarting."""
-    with scripted_server(tmp_path, b'{"gossipchat":"0.1.0","v":1}\n'):
+    with scripted_server(
+        tmp_path, b'{"gossipchat":"0.1.0","v":1,"name":"a","id":"00"}\n'
+    ):
         client = connect(tmp_path)
     (tmp_path / "api.sock").unlink()
 
@@ -248,7 +267,7 @@ def test_reconnecting_also_rejects_the_socket_of_another_user(tmp_path: Path) ->
 
 
 def test_unknown_fields_in_the_greeting_are_ignored(tmp_path: Path) -> None:
-    greeting = b'{"gossipchat":"0.2.0","v":1,"color":"blue"}\n'
+    greeting = b'{"gossipchat":"0.2.0","v":1,"name":"a","id":"00","color":"blue"}\n'
 
     with scripted_server(tmp_path, greeting), connect(tmp_path) as client:
         assert isinstance(client, Client)

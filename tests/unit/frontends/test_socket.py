@@ -12,6 +12,7 @@ from twisted.internet.defer import Deferred, succeed
 from twisted.internet.task import deferLater
 from twisted.internet.threads import deferToThread
 
+from gossipchat.api import schema
 from gossipchat.client.connection import connect
 from gossipchat.errors import RefusedError, StoreError
 from gossipchat.frontends.socket import (
@@ -44,7 +45,7 @@ async def round_trip(served: ServedNode) -> None:
 
     def request_version() -> None:
         with connect(served.data_dir) as client:
-            client.request("version")
+            client.request(schema.VersionRequest())
 
     await deferToThread(request_version)
 
@@ -92,7 +93,7 @@ async def test_deleted_socket_is_recreated_and_existing_clients_stay_connected(
     new_client = await deferToThread(connect, served.data_dir)
     for client in (old_client, new_client):
         with client:
-            assert await deferToThread(client.request, "version")
+            assert await deferToThread(client.request, schema.VersionRequest())
 
 
 async def test_stale_socket_from_a_killed_node_is_replaced(served: ServedNode) -> None:
@@ -103,7 +104,7 @@ async def test_stale_socket_from_a_killed_node_is_replaced(served: ServedNode) -
     served.frontend.startService()
 
     with await deferToThread(connect, served.data_dir) as client:
-        assert client.hello["name"] == "alice"
+        assert client.hello.name == "alice"
 
 
 async def test_empty_file_from_an_interrupted_shutdown_is_replaced(
@@ -158,8 +159,8 @@ async def test_stopping_aborts_a_client_that_is_not_reading(served: ServedNode) 
     stuck = raw_connection(served.path)
     stuck.sendall(b'{"v":1,"id":1,"do":"tail","since":0}\n')
     await round_trip(served)
-    for _ in range(2000):
-        served.node.receive_message("lobby", "bob", "x" * 1000)
+    for _ in range(100):
+        served.node.receive_message("lobby", "bob", "x" * 20_000)
     await deferToThread(
         stuck.sendall, b'{"v":1,"id":2,"do":"tail","since":0,"follow":true}\n'
     )
@@ -183,12 +184,12 @@ async def test_half_closed_client_receives_all_responses_before_the_node_closes(
         sock.shutdown(socket.SHUT_WR)
         return read_until_closed(sock)
 
-    for _ in range(1000):
-        served.node.receive_message("lobby", "bob", "x" * 1000)
+    for _ in range(200):
+        served.node.receive_message("lobby", "bob", "x" * 5000)
 
     _greeting, *messages, end = await deferToThread(send_and_half_close)
 
-    assert [response["id"] for response in messages] == [1] * 1000
+    assert [response["id"] for response in messages] == [1] * 200
     assert end == {"id": 1, "end": True}
     assert served.node.watchers == 0
 
@@ -211,7 +212,7 @@ async def test_status_request_succeeds_at_the_connection_limit(
     def exceed_limits() -> str:
         open_connections(MAX_CONNECTIONS)
         with connect(served.data_dir) as client:
-            assert client.request("status")
+            assert client.request(schema.StatusRequest())
             open_connections(MAX_OVERFLOW_CONNECTIONS - 1)
             with pytest.raises(RefusedError) as refusal:
                 connect(served.data_dir)
@@ -227,17 +228,17 @@ async def test_status_request_succeeds_at_the_connection_limit(
 async def test_follower_sees_no_gaps_or_duplicates_while_messages_keep_arriving(
     served: ServedNode,
 ) -> None:
-    for number in range(500):
+    for number in range(250):
         served.node.receive_message("lobby", "bob", f"{number}")
 
     def follow() -> list[int]:
         with connect(served.data_dir) as client:
             numbers = []
-            for message in client.stream("tail", since=100, follow=True):
-                numbers.append(message["n"])
-                if message["n"] == 1500:
+            for message in client.stream(schema.TailRequest(since=100, follow=True)):
+                numbers.append(message.n)
+                if message.n == 400:
                     return numbers
-                client.send("say", room="lobby", text="more")
+                client.send(schema.SayRequest(room="lobby", text="more"))
         raise AssertionError("the stream ended early")
 
-    assert await deferToThread(follow) == list(range(101, 1501))
+    assert await deferToThread(follow) == list(range(101, 401))

@@ -1,0 +1,296 @@
+"""Tests for typed text: slash commands, and keeping private text private."""
+
+import pytest
+
+from gossipchat.api.protocol import JsonObject
+from gossipchat.api.slash.table import COMMANDS, COMMANDS_BY_NAME
+from gossipchat.errors import RateLimitError
+from tests.fakes import FakeNode
+from tests.unit.api.builders import InMemoryClient, stall_requests
+
+
+class Typist(InMemoryClient):
+    """A client that follows ``switch_to``, on a node where Bob is online."""
+
+    def __init__(self) -> None:
+        self.node = FakeNode()
+        self.bob = self.node.add_user("bob", "bob", "lobby")
+        super().__init__(self.node)
+        self.call("login")
+        self.room = self.call("join", room="lobby")["id"]
+
+    def type(self, text: str) -> JsonObject:
+        result = self.call("input", room=self.room, text=text)
+        self.room = result.get("switch_to", {}).get("id", self.room)
+        return result
+
+    def shown(self, text: str) -> str:
+        return "\n".join(self.type(text)["lines"])
+
+    def refused(self, text: str) -> str:
+        return self.error("input", room=self.room, text=text)
+
+    def texts(self, room: str = "#lobby") -> list[str]:
+        return [message["text"] for message in self.items_of("history", room=room)]
+
+
+@pytest.fixture
+def typist() -> Typist:
+    return Typist()
+
+
+@pytest.mark.parametrize(
+    ("typed", "sent"),
+    [
+        ("hello", "hello"),
+        ("  indented\n\n    code\n", "  indented\n\n    code"),
+        ("//etc", "/etc"),
+        ("/* comment */", "/* comment */"),
+        ("y/n or w/ help", "y/n or w/ help"),
+        ("see https://example.org/query now please", None),
+        ("msg received, thanks", None),
+        ("/say /msg bob hi", "/msg bob hi"),
+        ("/say\n  one\n/two", "  one\n/two"),
+        pytest.param("x\n" * 14_000 + "x", None, id="long paste"),
+    ],
+)
+def test_text_is_sent_as_one_message(
+    typist: Typist, typed: str, sent: str | None
+) -> None:
+    assert "sent" in typist.type(typed)
+
+    assert typist.texts() == [sent or typed]
+
+
+@pytest.mark.parametrize(
+    "typed",
+    [
+        "/mgs bob secret",
+        "/dm bob secret",
+        "/w bob secret",
+        "/msg nobody secret",
+        "/msg #lobby secret",
+        "/query #lobby secret",
+        "/msgbob secret",
+        "\\msg bob secret",
+        "\\mgs bob secret",
+        "\uff0fmsg bob secret",
+        "/ msg bob secret",
+        " ./msg bob secret",
+        "msg bob secret",
+        "\ufeffmsg @Bob secret",
+        "draft/msg bob secret",
+        "draft /query bob secret",
+        "first line\n/msg bob secret",
+        "first line\n \u200b/whatever secret",
+        "/me waves /msg bob secret",
+        "/me waves\n/msg bob secret",
+        "/topic news /msg bob secret",
+        "/topic news\nsecret",
+        "/away lunch/msg bob secret",
+        "/msg bob hi\n/msg alice secret",
+        "/usr/bin/secret",
+        pytest.param("a/b\n" * 2000 + "/msg bob secret", id="too many to check"),
+    ],
+)
+def test_mistyped_or_misplaced_command_is_never_sent(
+    typist: Typist, typed: str
+) -> None:
+    typist.refused(typed)
+
+    assert list(typist.node.stored_messages) == []
+
+
+@pytest.mark.parametrize(
+    "typed",
+    [
+        "/msg bob secret",
+        "/MSG @Bob secret",
+        "\ufeff \u00a0/msg bob secret",
+        "\n/msg bob\nsecret\n",
+        "/query bob secret",
+    ],
+)
+def test_direct_message_reaches_only_its_recipient(typist: Typist, typed: str) -> None:
+    typist.type(typed)
+
+    assert typist.texts("@bob") == ["secret"]
+    assert typist.texts("#lobby") == []
+
+
+@pytest.mark.parametrize(
+    "failed_switch",
+    [
+        "/join &unknown",
+        "/jion &family",
+        "\\join &family",
+        "/join a,b",
+        "/go nowhere",
+        "/query nobody",
+        "/query nobody secret",
+        "/msg nobody",
+        "/msg &family hello",
+        "/private #public",
+        "/recreate bob",
+        "/join #garden\nsecret",
+    ],
+)
+def test_first_message_after_a_failed_switch_is_held_back(
+    typist: Typist, failed_switch: str
+) -> None:
+    for text in ("secret", "/say secret", "/me secret"):
+        typist.refused(failed_switch)
+        assert "still in #lobby" in typist.refused(text)
+
+    typist.type("sent again")
+    assert typist.texts() == ["sent again"]
+
+
+def test_successful_switch_or_refused_direct_message_holds_nothing_back(
+    typist: Typist,
+) -> None:
+    typist.refused("/join &unknown")
+    typist.type("/join garden")
+    typist.type("/go lobby")
+    typist.node.next_error = RateLimitError("slow down", 1.0)
+    typist.refused("/msg bob hi")
+
+    assert "sent" in typist.type("hello")
+
+
+def test_text_typed_while_a_room_is_being_created_is_refused(typist: Typist) -> None:
+    stalled = stall_requests(typist.node)
+    assert typist.request(1, "input", room="#lobby", text="/private family") == []
+
+    assert "still switching" in typist.refused("secret")
+    assert len(stalled) == 1
+
+
+def test_bare_name_of_a_private_room_is_ambiguous(typist: Typist) -> None:
+    typist.type("/private family")
+
+    assert "'&family'" in typist.refused("/join family")
+    assert "'&family'" in typist.error("say", room="Family", text="secret")
+    assert "'&family'" in typist.error("say", room="family", text="secret", nick="bot")
+    assert typist.type("/join #family")["switch_to"]["kind"] == "public"
+    assert "#family or &family" in typist.refused("/go family")
+
+
+def test_command_typed_while_editing_is_refused_unless_it_was_there_before(
+    typist: Typist,
+) -> None:
+    plain = typist.type("hello")["sent"]["id"]
+    verbatim = typist.type("/say /etc is a directory")["sent"]["id"]
+
+    typist.error("input", room="#lobby", text="/msg bob secret", editing=plain)
+    typist.call("input", room="#lobby", text="/etc is a folder", editing=verbatim)
+
+    assert typist.texts() == ["hello", "/etc is a folder"]
+
+
+def test_retry_with_the_same_token_sends_once(typist: Typist) -> None:
+    for _ in range(2):
+        typist.call("input", room="#lobby", text="/msg bob hi", token="t")
+
+    assert typist.texts("@bob") == ["hi"]
+
+
+def test_edit_react_and_delete_apply_to_the_last_message(typist: Typist) -> None:
+    typist.type("one")
+    typist.type("twp")
+    typist.node.receive_message("lobby", "bob", "three")
+
+    for command in ("/edit two", "/react +", "/react ! alice"):
+        typist.type(command)
+    _, two, three = typist.items_of("history", room="#lobby")
+    assert (two["text"], two["reactions"][0]["emoji"]) == ("two", "!")
+    assert three["reactions"][0]["nicks"] == ["alice"]
+
+    typist.type("/delete")
+    typist.type("/redact")
+    assert typist.texts() == ["", "", "three"]
+    assert "no recent message" in typist.refused("/delete")
+
+
+def test_go_accepts_a_number_a_prefix_or_a_nick(typist: Typist) -> None:
+    typist.type("/join garden")
+
+    names = [
+        typist.type(f"/go {to}")["switch_to"]["name"] for to in ("2", "gar", "bob")
+    ]
+
+    assert names == ["#lobby", "#garden", "@bob"]
+
+
+def test_only_join_accepts_an_invitation_to_a_private_room(typist: Typist) -> None:
+    bob = InMemoryClient(typist.bob.node)
+    bob.call("create_room", room="club", private=True)
+    bob.call("invite_to", room="&club", user="alice")
+
+    assert "bob invited you" in typist.shown("/go &club")
+    assert "bob invited you" not in typist.shown("/join &club")
+    assert "You left &club" in typist.shown("/leave-private &club")
+
+
+def test_archived_room_leaves_the_list_until_it_is_restored(typist: Typist) -> None:
+    typist.type("/join typo")
+    typist.type("oops")
+
+    assert "/unarchive #typo" in typist.shown("/archive")
+    assert "#typo" not in typist.shown("/rooms")
+    assert "#typo" in typist.shown("/rooms archived")
+    typist.type("/unarchive #typo")
+    assert "#typo" in typist.shown("/rooms")
+
+
+@pytest.mark.parametrize(
+    ("commands", "expected"),
+    [
+        (["/topic news", "/topic"], "Topic: news"),
+        (["/topic news", '/t ""', "/topic"], "#lobby has no topic"),
+        (["/nick anna"], "known as anna"),
+        (["/name Alice Jones", "/who alice"], "alice (Alice Jones) is online"),
+        (["/away tea", "/whois alice"], "Away: tea"),
+        (["/who"], "Online in #lobby: alice, bob"),
+        (["/mode +o alice"], "operators: alice"),
+        (["/mute", "/ignore bob"], "Muted: #lobby, @bob"),
+        (["/mute bob", "/unignore bob"], "No rooms or people"),
+        (["/verify bob"], "Safety number of bob"),
+        (["/sessions"], "No browsers"),
+        (["/private a", "/invite bob history", "/who"], "bob, invited"),
+        (["/private a", "/invite bob", "/recreate bob"], "can read &a~"),
+        (["/help"], "/unarchive"),
+    ],
+)
+def test_command_shows_its_result(
+    typist: Typist, commands: list[str], expected: str
+) -> None:
+    for command in commands[:-1]:
+        typist.type(command)
+
+    assert expected in typist.shown(commands[-1])
+
+
+@pytest.mark.parametrize(
+    ("typed", "result"),
+    [
+        (":q", {"action": "quit"}),
+        ("/exit", {"action": "quit"}),
+        ("/go", {"action": "choose"}),
+        ("/search from:bob x", {"action": "search", "argument": "from:bob x"}),
+        ("/notify off", {"action": "notify", "argument": "off"}),
+        (" \n", {}),
+    ],
+)
+def test_client_action_is_passed_back(
+    typist: Typist, typed: str, result: JsonObject
+) -> None:
+    assert typist.type(typed) == result
+
+
+def test_commands_are_listed_and_no_two_share_a_name(typist: Typist) -> None:
+    listed = typist.items_of("commands")
+
+    assert [row["name"] for row in listed] == [command.name for command in COMMANDS]
+    assert sum(1 + len(row["aliases"]) for row in listed) == len(COMMANDS_BY_NAME)
+    assert typist.refused("/kick") == "usage: /kick NICK [REASON]"

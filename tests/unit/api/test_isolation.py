@@ -1,0 +1,388 @@
+"""
+Prove that no request shows a person another person's direct messages or private rooms.
+
+Vera has an account on the node, a direct conversation with Bob and a private room. An
+intruder on the same node sends every request in the request table, and every slash
+command, aimed at them. Two things must hold for each probe:
+
+- No response contains one of Vera's secrets, unless the intruder supplied it.
+- The responses are the same as for a conversation or a message that does not exist.
+"""
+
+import json
+from collections.abc import Iterator
+from dataclasses import dataclass
+from itertools import product
+
+import pytest
+
+from gossipchat.api import schema
+from gossipchat.api.dispatch import HANDLERS
+from gossipchat.api.protocol import JsonObject
+from gossipchat.api.slash.table import COMMANDS_BY_NAME
+from gossipchat.chat.conversation import DirectConversation
+from gossipchat.identity.person import PersonId, PersonKind
+from tests.fakes import FakeNode
+from tests.unit.api.builders import InMemoryClient, items
+
+SECRET_WORD = "quetzal"
+SECRET_ROOM = "&hideout"
+SECRET_EMOJI = "\N{LOBSTER}"
+
+ROOM = "<room>"
+"""In a probe, stands for each of the conversations that the intruder aims at."""
+
+MESSAGE = "<message>"
+"""In a probe, stands for each of the messages that the intruder aims at."""
+
+IN_ROOM = {"room": ROOM, "text": "hi"}
+AT_MESSAGE = {"target": MESSAGE, "text": SECRET_EMOJI}
+FOLLOW: list[JsonObject] = [{}, {"follow": True}]
+NO_FIELDS: list[JsonObject] = [{}]
+
+TYPED_INPUT: list[JsonObject] = [
+    IN_ROOM,
+    {"room": "#lobby", "text": "hi", "editing": MESSAGE},
+    *(
+        {"room": room, "text": f"{command} {arguments}"}
+        for command in dict.fromkeys(row.name for row in COMMANDS_BY_NAME.values())
+        for room, arguments in [
+            (ROOM, ""),
+            (ROOM, "vera"),
+            ("#lobby", ""),
+            ("#lobby", "vera"),
+            ("#lobby", "hideout"),
+            ("#lobby", "hid"),
+            ("#lobby", ROOM),
+        ]
+        # These take a new name, and are covered by the tests at the end.
+        if command not in ("/private", "/nick")
+        # This would make the name public, where later probes would find it.
+        and (command, arguments) != ("/topic", ROOM)
+    ),
+]
+
+PROBES: dict[str, list[JsonObject]] = {
+    "say": [
+        IN_ROOM,
+        IN_ROOM | {"nick": "vera"},
+        {"room": "#lobby", "text": "hi", "token": "t"},
+    ],
+    "me": [IN_ROOM],
+    "notice": [IN_ROOM],
+    "topic": [IN_ROOM],
+    "edit": [AT_MESSAGE, AT_MESSAGE | {"nick": "vera"}],
+    "react": [AT_MESSAGE],
+    "unreact": [AT_MESSAGE],
+    "redact": [{"target": MESSAGE}, {"target": MESSAGE, "token": "t"}],
+    "tail": [
+        {"since": 0},
+        {"last": 1000, "follow": True},
+        {"room": ROOM, "since": 0},
+        {"room": ROOM, "follow": True},
+        {"room": "@bob", "since": 0, "follow": True},
+        {"room": "@vera", "since": 0, "follow": True},
+    ],
+    "history": [
+        {"room": ROOM, "all": True},
+        {"room": ROOM, "oldest": True},
+        {"room": "@bob", "all": True},
+        {"room": "@vera", "all": True},
+        {"room": "#lobby", "before": MESSAGE},
+        {"room": "#lobby", "after": MESSAGE},
+    ],
+    "search": [
+        {"words": SECRET_WORD[:4]},
+        {"words": "from:vera"},
+        {"words": f"{SECRET_WORD[:4]} from:bob"},
+        {"words": f"{SECRET_WORD[:4]} in:{ROOM}"},
+        {"words": f"{SECRET_WORD[:4]} in:@bob"},
+        {"words": f"{SECRET_WORD[:4]} in:hideout"},
+        {"words": SECRET_WORD[:4], "room": ROOM},
+    ],
+    "receipt": [{"target": MESSAGE}],
+    "receipts": NO_FIELDS,
+    "commands": NO_FIELDS,
+    "input": TYPED_INPUT,
+    "conversations": FOLLOW,
+    "join": [{"room": ROOM}, {"room": "@bob"}, {"room": "hideout"}],
+    "part": [{"room": ROOM}],
+    "read": [{"room": ROOM, "n": 1000}],
+    "mute": [{}, {"room": ROOM}],
+    "unmute": [{"room": ROOM}],
+    "rooms": [{}, {"archived": True}],
+    "room": [{"room": ROOM}],
+    "create_room": [{"room": ROOM}, {"room": "hideout"}],
+    "recreate_room": [{"room": ROOM, "members": ["vera"]}],
+    "leave_room": [{"room": ROOM}],
+    "private_rooms": FOLLOW,
+    "mode": [
+        {"room": ROOM},
+        {"room": ROOM, "text": "+m"},
+        {"room": ROOM, "nick": "vera"},
+    ],
+    "kick": [{"room": ROOM, "user": "vera"}],
+    "invite_to": [{"room": ROOM, "user": "ivan", "history": True}],
+    "archive": [{"room": ROOM}],
+    "people": FOLLOW,
+    "users": FOLLOW,
+    "login": [{"nick": "vera"}, {}],
+    "logout": NO_FIELDS,
+    "nick": [{"nick": "vera"}, {"name": "vera"}],
+    "away": [{"text": "tea"}],
+    "verify": [{"user": "vera"}],
+    "set_password": [{"password": "", "account": "vera"}],
+    "sessions": [{}, {"account": "vera"}],
+    "revoke_session": [{"session": "0"}],
+    "link": [{"account": "vera"}],
+    "irc_settings": NO_FIELDS,
+    "accounts": NO_FIELDS,
+    "add_account": [{"account": "vera"}],
+    "remove_account": [{"account": "nobody"}],
+    "version": NO_FIELDS,
+    "stop": [{"stream": 1}],
+    "status": NO_FIELDS,
+    "watch_status": NO_FIELDS,
+    "members": FOLLOW,
+    "invite": NO_FIELDS,
+    "accept": [{"code": "x"}],
+    "info": NO_FIELDS,
+    "monitor": FOLLOW,
+    "leave": NO_FIELDS,
+    "join_cluster": [{"seeds": []}],
+    "forget": [{"name": "bob"}],
+    "event": [{"name": "x"}],
+    "events": FOLLOW,
+    "query": [{"name": "x"}],
+    "keys": [{"operation": "list"}],
+    "tags": [{"remove": ["x"]}],
+    "reachability": NO_FIELDS,
+    "rtt": [{"a": "bob"}],
+}
+"""The ways in which an intruder might use each request. A new request needs a row."""
+
+AIMING_FIELDS = {"room", "target", "before", "after", "editing"}
+"""The fields that name a conversation or a message."""
+
+
+@dataclass(frozen=True)
+class Aim:
+    """A secret conversation or message, and a similar one that does not exist."""
+
+    placeholder: str
+    real: str
+    decoy: str
+
+
+class Scene:
+    """A node on which Vera has secrets, with an account for the intruder Ivan."""
+
+    def __init__(self) -> None:
+        self.node = FakeNode()
+        self.vera = self.node.people.create(PersonKind.ACCOUNT, "vera").id
+        self.ivan = self.node.people.create(PersonKind.ACCOUNT, "ivan").id
+        self.bob = self.node.add_user("bob", "bob", "lobby")
+        self.direct = DirectConversation.between(self.vera, self.bob.id)
+        self.victim = InMemoryClient(self.node, person=self.vera)
+        self.message_ids: list[str] = []
+
+        self.node.receive_message("lobby", "bob", "hello")
+        self.victim.call("login")
+        self.victim.call(
+            "create_room", room=SECRET_ROOM, private=True, topic=SECRET_WORD
+        )
+        self.victim.call("invite_to", room=SECRET_ROOM, user="bob")
+        self.victim.call("say", room="@bob", text=SECRET_WORD, token="t")
+        self.share_secrets()
+
+    def share_secrets(self) -> None:
+        """Let Vera and Bob write, edit, react, read and mute in private."""
+        incoming = self.node.receive_message(
+            "@vera", "bob", f"{SECRET_WORD} @ivan @alice"
+        )
+        self.message_ids.append(str(incoming.id))
+        for room in (SECRET_ROOM, "@bob"):
+            text = f"{SECRET_WORD} @ivan @alice @here"
+            sent = self.victim.call("say", room=room, text=text)["id"]
+            self.message_ids.append(sent)
+            self.victim.call("edit", target=sent, text=f"{text}!")
+            self.victim.call("react", target=sent, text=SECRET_EMOJI)
+            self.victim.call("join", room=room)
+            self.victim.call("read", room=room, n=1000)
+        self.victim.call("mute", room=SECRET_ROOM)
+        self.victim.call("unmute", room=SECRET_ROOM)
+        self.victim.call("mode", room=SECRET_ROOM, text="+t")
+        self.node.clock.advance(5)
+
+    @property
+    def aims(self) -> list[Aim]:
+        nobody = DirectConversation.between(self.vera, PersonId("f" * 32))
+        aims = [
+            Aim(ROOM, SECRET_ROOM, "&nowhere"),
+            Aim(ROOM, self.direct.id, nobody.id),
+        ]
+        for message_id in self.message_ids[:3]:
+            aims.append(Aim(MESSAGE, message_id, f"{message_id}000"))
+        return aims
+
+    def secrets_in(self, responses: list[JsonObject], request: JsonObject) -> list[str]:
+        """Return the secrets in the responses, except those that the request has."""
+        text = json.dumps(responses, ensure_ascii=False)
+        supplied = json.dumps(request, ensure_ascii=False)
+        secrets = [SECRET_WORD, SECRET_ROOM, SECRET_EMOJI, self.direct.id]
+        secrets += [f'"{message_id}"' for message_id in self.message_ids]
+        return [
+            secret for secret in secrets if secret in text and secret not in supplied
+        ]
+
+    def probe(
+        self, person: PersonId, name: str, fields: JsonObject
+    ) -> list[JsonObject]:
+        """Send a request on a new connection, and collect what it returns."""
+        client = InMemoryClient(self.node, person=person)
+        responses = client.request(1, name, **fields)
+        if fields.get("follow") or name in ("receipts", "watch_status"):
+            self.share_secrets()
+        elif not responses:
+            self.node.clock.advance(5)
+        responses += client.receive()
+        client.disconnect()
+        return responses
+
+
+def fill(probe: JsonObject, placeholder: str, value: str) -> JsonObject:
+    filled: JsonObject = json.loads(json.dumps(probe).replace(placeholder, value))
+    return filled
+
+
+def aimed_probes(scene: Scene, name: str) -> Iterator[tuple[JsonObject, Aim | None]]:
+    for probe in PROBES[name]:
+        aims = [aim for aim in scene.aims if aim.placeholder in json.dumps(probe)]
+        if not aims:
+            yield probe, None
+        for aim in aims:
+            yield probe, aim
+
+
+def outcome(responses: list[JsonObject], aimed_at: str) -> str:
+    """Reduce responses to what would reveal whether the target exists."""
+    # These differ because the probe itself sends a message.
+    if responses and "sent" in responses[0].get("ok", {}):
+        return "sent"
+    return (
+        json.dumps(responses).replace(aimed_at, "<aim>").replace(aimed_at[1:], "<aim>")
+    )
+
+
+def test_every_request_has_probes_and_a_handler() -> None:
+    assert PROBES.keys() == schema.REQUESTS.keys()
+    assert HANDLERS.keys() == {spec.request_type for spec in schema.REQUESTS.values()}
+
+
+@pytest.mark.parametrize("name", schema.REQUESTS)
+def test_every_field_that_names_a_conversation_or_message_is_probed(name: str) -> None:
+    fields = set(schema.REQUESTS[name].request_type.__struct_fields__)
+    for field in fields & AIMING_FIELDS:
+        assert any(probe.get(field) in (ROOM, MESSAGE) for probe in PROBES[name])
+    assert all(probe.keys() <= fields for probe in PROBES[name])
+
+
+@pytest.mark.parametrize("name", schema.REQUESTS)
+def test_request_reveals_nothing_about_another_persons_private_conversations(
+    name: str,
+) -> None:
+    """The intruder is another account, and then the node's owner."""
+    scene = Scene()
+    intruders = (scene.ivan, scene.node.people.owner)
+
+    for person, (probe, aim) in product(intruders, aimed_probes(scene, name)):
+        fields = probe if aim is None else fill(probe, aim.placeholder, aim.real)
+        responses = scene.probe(person, name, fields)
+
+        assert scene.secrets_in(responses, fields) == [], fields
+        assert '"kind": "internal"' not in json.dumps(responses), fields
+        if aim is not None:
+            decoy = scene.probe(person, name, fill(probe, aim.placeholder, aim.decoy))
+            assert outcome(responses, aim.real) == outcome(decoy, aim.decoy), fields
+
+
+@pytest.mark.parametrize(
+    "name",
+    [
+        *("tail", "history", "search", "receipt", "receipts", "input", "conversations"),
+        *("join", "rooms", "room", "private_rooms"),
+    ],
+)
+def test_probes_do_find_the_secrets_when_vera_sends_them(name: str) -> None:
+    """Without this control, the probes could pass by looking for the wrong thing."""
+    scene = Scene()
+
+    def finds_secret(probe: JsonObject, aim: Aim | None) -> bool:
+        fields = probe if aim is None else fill(probe, aim.placeholder, aim.real)
+        responses = scene.probe(scene.vera, name, fields)
+        return bool(scene.secrets_in(responses, {} if name == "receipt" else fields))
+
+    assert any(finds_secret(probe, aim) for probe, aim in aimed_probes(scene, name))
+
+
+@pytest.mark.parametrize("intruder", ["account", "owner"])
+def test_private_activity_changes_no_count_and_wakes_no_stream(intruder: str) -> None:
+    """The intruder is mentioned in the secrets, and talks to the same people."""
+    scene = Scene()
+    person = scene.ivan if intruder == "account" else scene.node.people.owner
+    client = InMemoryClient(scene.node, person=person)
+    for room in ("#lobby", "@bob", "@vera"):
+        client.call("say", room=room, text="hello")
+    scene.node.clock.advance(60)
+    followed = ("conversations", "private_rooms", "people", "users", "tail")
+    for request_id, name in enumerate(followed):
+        client.request(request_id, name, follow=True)
+    client.request(len(followed), "receipts")
+    before = [client.items_of(name) for name in ("conversations", "rooms", "people")]
+
+    scene.share_secrets()
+
+    assert client.receive() == []
+    assert [
+        client.items_of(name) for name in ("conversations", "rooms", "people")
+    ] == before
+    assert sum(conversation["mentions"] for conversation in before[0]) == 0
+
+
+def test_taking_a_former_nick_or_room_name_gives_no_access() -> None:
+    scene = Scene()
+    scene.victim.call("nick", nick="veronica")
+    client = InMemoryClient(scene.node, person=scene.ivan)
+
+    client.call("input", room="#lobby", text="/nick vera")
+    own_room = client.call("input", room="#lobby", text="/private hideout")["switch_to"]
+
+    assert own_room["id"] != SECRET_ROOM
+    assert client.items_of("history", room=own_room["id"]) == []
+    assert client.items_of("history", room="@bob") == []
+    assert client.items_of("search", words=SECRET_WORD) == []
+
+
+def test_removed_account_can_no_longer_read_its_own_conversations() -> None:
+    scene = Scene()
+    scene.victim.request(1, "tail", follow=True)
+
+    InMemoryClient(scene.node).call("remove_account", account="vera")
+    scene.node.receive_message("lobby", "bob", "later")
+
+    assert items(scene.victim.receive()) == []
+    for name, fields in (("history", {"room": "@bob"}), ("search", {"words": "quet"})):
+        (response,) = scene.victim.request(2, name, **fields)
+        assert response["error"]["kind"] == "refused"
+
+
+def test_every_request_is_refused_below_its_level_of_access() -> None:
+    node = FakeNode()
+    account = node.people.create(PersonKind.ACCOUNT, "ivan").id
+    levels = {schema.Access.SIGNED_IN: account, schema.Access.OWNER: node.people.owner}
+
+    for level, spec in product(levels, schema.REQUESTS.values()):
+        if level < spec.access:
+            client = InMemoryClient(node, person=levels[level])
+            error = client.error(spec.name, **PROBES[spec.name][0])
+            assert error.startswith("only the"), spec.name

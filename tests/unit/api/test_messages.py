@@ -1,0 +1,95 @@
+"""Tests for what a client needs in order to only render messages."""
+
+from gossipchat.api.protocol import JsonObject
+from tests.fakes import FakeNode
+from tests.unit.api.builders import (
+    InMemoryClient,
+    items,
+    node_with_messages,
+    numbered_texts,
+)
+
+
+def apply(timeline: dict[str, JsonObject], messages: list[JsonObject]) -> None:
+    """Update a timeline by the two rules that the API reference gives."""
+    for message in messages:
+        if "target" not in message:
+            timeline[message["id"]] = message
+        elif "updated" in message:
+            timeline[message["updated"]["id"]] = message["updated"]
+
+
+def test_timeline_that_follows_tail_always_equals_history() -> None:
+    node = FakeNode()
+    bob = InMemoryClient(node.remote("bob").node)
+    alice = InMemoryClient(node)
+    follower = InMemoryClient(node)
+    follower.request(1, "tail", follow=True)
+    timeline: dict[str, JsonObject] = {}
+
+    def change(client: InMemoryClient, do: str, **fields: object) -> JsonObject:
+        """Send a request, compare the timelines, and return Bob's message."""
+        client.call(do, **fields)
+        apply(timeline, items(follower.receive()))
+        (message,) = alice.items_of("history", room="lobby")
+        assert timeline == {message["id"]: message}
+        return message
+
+    target = change(bob, "say", room="lobby", text="helo")["id"]
+    edited = change(bob, "edit", target=target, text="hello @alice")
+    assert (edited["text"], edited["is_mention"]) == ("hello @alice", True)
+    change(alice, "react", target=target, text="+")
+    (reaction,) = change(bob, "react", target=target, text="+")["reactions"]
+    assert (reaction["nicks"], reaction["is_own"]) == (["alice", "bob"], True)
+    (reaction,) = change(alice, "unreact", target=target, text="+")["reactions"]
+    assert (reaction["nicks"], reaction["is_own"]) == (["bob"], False)
+    assert "reactions" not in change(bob, "unreact", target=target, text="+")
+    deleted = change(bob, "redact", target=target)
+    assert (deleted["text"], deleted["redacted"]) == ("", True)
+    assert "is_mention" not in deleted
+
+
+def test_messages_and_mentions_show_current_nicks() -> None:
+    node = FakeNode()
+    node.receive_message("lobby", "bob", "hi @alice")
+    node.receive_message("@alice", "bob", "psst")
+    client = InMemoryClient(node)
+
+    node.remote("bob").rename("robert")
+    client.call("nick", nick="anna")
+
+    public, direct = client.items_of("tail")
+    assert public["nick"] == "robert"
+    assert public["spans"][-1] == {
+        "type": "mention",
+        "person": node.people.owner,
+        "text": "@anna",
+    }
+    assert direct["room"] == "@robert"
+
+
+def test_changes_to_a_room_come_with_a_summary() -> None:
+    node = FakeNode()
+    node.remote("bob")
+    client = InMemoryClient(node)
+
+    client.call("create_room", room="garden", topic="roses")
+    client.call("invite_to", room="garden", user="bob")
+
+    assert [message["summary"] for message in client.items_of("tail")] == [
+        "alice made alice an operator",
+        "alice changed the topic to: roses",
+        "alice invited bob",
+    ]
+
+
+def test_paging_from_the_oldest_message_returns_all_of_history() -> None:
+    client = InMemoryClient(node_with_messages(*numbered_texts(7)))
+
+    messages = page = client.items_of("history", room="lobby", oldest=True, limit=3)
+    while page:
+        page = client.items_of("history", room="lobby", after=page[-1]["id"], limit=3)
+        messages = messages + page
+
+    assert [message["text"] for message in messages] == numbered_texts(7)
+    assert messages == sorted(messages, key=lambda message: message["sort_key"])
