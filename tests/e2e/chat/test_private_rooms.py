@@ -54,14 +54,14 @@ def member_ranks(node: NodeProcess, room: str = ROOM) -> dict[str, str]:
     return {
         member["nick"]: member["rank"]
         for row in result.rows
-        for member in row["members"]
+        for member in row["private"]["members"]
     }
 
 
 def room_texts(node: NodeProcess) -> list[str]:
     """Return the current text of each message in the private room."""
     rows = node.run_in_process("history", ROOM, "--json").rows
-    return [row.get("edited") or row["text"] for row in rows if row["kind"] == "say"]
+    return [row["text"] for row in rows if row["kind"] == "say"]
 
 
 def wait_for_room_texts(lab: Lab, nodes: Sequence[NodeProcess], *texts: str) -> None:
@@ -104,7 +104,8 @@ def test_private_room_stays_confidential_through_crashes_and_partitions(
     cleo.restart()  # she can only sync from Eve, who cannot decrypt the room
     wait_for_room_texts(wired, [cleo], "secret one")
     (room,) = cleo.run_json("room", ROOM)
-    assert (room["state"], room["invited_by"]["nick"]) == ("invited", "anna")
+    assert room["private"]["state"] == "invited"
+    assert room["private"]["invited_by"]["nick"] == "anna"
     assert room["topic"] == "secret topic"
     cleo.say("secret two", ROOM)
     bert.say("secret three", ROOM)
@@ -160,15 +161,14 @@ def test_concurrent_removals_during_a_partition_both_take_effect(
     bert.say("among us", ROOM)
     wait_for_room_texts(wired, [anna, bert], "among us")
     wait_for_replication(wired, nodes)
-    assert "unaware of removal" in repr(bert.run_json("history", ROOM, "--all"))
+    rows = bert.run_json("history", ROOM, "--all")
+    assert [row["nick"] for row in rows if row["kind"] == "void"] == ["cleo"]
     for node in (cleo, dan):
         assert "among us" not in repr(node.run_json("history", ROOM, "--all"))
         assert node.run_in_process("say", ROOM, "let me in").returncode != 0
 
 
-def test_removal_is_delayed_until_the_node_has_caught_up(
-    lab: Lab,
-) -> None:
+def test_removal_is_delayed_until_the_node_has_caught_up(lab: Lab) -> None:
     """
     Removing Bert too early would invalidate those of his messages that Anna has not yet
     received.
@@ -214,9 +214,8 @@ def test_removed_member_cannot_read_a_message_sent_right_after_the_kick(
 def test_chat_commands_work_in_a_private_room(lab: Lab) -> None:
     anna, bert, cleo = start_people(lab, 3)
     assert anna.run_in_process("room", "#lobby", "--private").returncode != 0
-    assert anna.run_json("room", "ops", "--topic", "on") == [
-        {"room": "#ops", "topic": "on"}
-    ]
+    (public_room,) = anna.run_json("room", "ops", "--topic", "on")
+    assert (public_room["room"], public_room["topic"]) == ("#ops", "on")
     anna.run_json("room", "family", "--private", "--topic", "Sunday")
     assert "'&family'" in anna.run_in_process("say", "family", "a secret").stderr
     anna.say("no secret", "#family")
@@ -227,11 +226,11 @@ def test_chat_commands_work_in_a_private_room(lab: Lab) -> None:
     anna.run_json("edit", first, "apple pie")
     anna.run_json("redact", second)
     wait_for_room_texts(lab, [anna, bert], "apple pie", "")
-    assert bert.run_json("room", ROOM, "--join")[0]["state"] == "joined"
+    assert bert.run_json("room", ROOM, "--join")[0]["private"]["state"] == "joined"
     assert [row["id"] for row in bert.run_json("search", "pie")] == [first]
     bert.run_json("react", first, "👍")
     lab.wait_for(lambda: "👍" in repr(anna.history(ROOM)), "the reaction arrives")
-    receipt = [{"have": ["anna", "bert"], "of": 2, "members": 2, "room": ROOM}]
+    receipt = [{"id": first, "have": ["anna", "bert"], "of": 2, "members": 2, "room": ROOM}]
     lab.wait_for(
         lambda: anna.run_json("receipt", first) == receipt,
         "both members have the message",
@@ -256,19 +255,56 @@ def test_chat_commands_work_in_a_private_room(lab: Lab) -> None:
     assert new_room["room"] in repr(bert.run_in_process("say", ROOM, "by habit"))
 
 
-def login_with_new_account(node: NodeProcess, name: str, *commands: str) -> Irc:
-    """Create an account on the node and log in to it over IRC with SASL."""
-    add_account = ("gossipchat", "account", "add", name, "--data", str(node.data_dir))
-    assert node.lab.run(*add_account, stdin="a long password\n").returncode == 0
-    credentials = b64encode(f"\0{name}\0a long password".encode()).decode()
-    return Irc(
-        node,
-        name,
-        "CAP REQ sasl",
-        "AUTHENTICATE PLAIN",
-        f"AUTHENTICATE {credentials}",
-        *commands,
-    )
+def test_archived_room_leaves_everyones_list_until_it_is_restored(lab: Lab) -> None:
+    anna, bert = nodes = start_people(lab, 2)
+    anna.say("oops", "#lobbby")
+
+    def is_listed(node: NodeProcess) -> bool:
+        return "#lobbby" in [row["room"] for row in node.run_json("rooms")]
+
+    lab.wait_for(lambda: is_listed(bert), "bert sees the mistyped room")
+    bert.run_json("archive", "lobbby")
+    lab.wait_for_each(nodes, lambda node: not is_listed(node), "the room is archived")
+    assert "is archived" in anna.run_in_process("say", "lobbby", "again").stderr
+    assert [row["text"] for row in anna.history("#lobbby")] == ["oops"]
+
+    anna.run_json("unarchive", "lobbby")
+    lab.wait_for_each(nodes, is_listed, "the room is restored")
+
+
+def log_in(node: NodeProcess, handle: str, password: str, *commands: str) -> Irc:
+    """Log in over IRC with SASL."""
+    credentials = b64encode(f"\0{handle}\0{password}".encode()).decode()
+    sasl = ("CAP REQ sasl", "AUTHENTICATE PLAIN", f"AUTHENTICATE {credentials}")
+    return Irc(node, handle, *sasl, *commands)
+
+
+def log_in_as_owner(node: NodeProcess, *commands: str) -> Irc:
+    settings = node.request("irc_settings", new_password=True)
+    return log_in(node, node.name, settings["password"], *commands)
+
+
+def log_in_with_new_account(node: NodeProcess, handle: str, *commands: str) -> Irc:
+    password = "a long password"
+    node.request("add_account", account=handle, password=password)
+    return log_in(node, handle, password, *commands)
+
+
+def test_removed_account_can_no_longer_read_or_send_over_irc(lab: Lab) -> None:
+    (anna,) = start_people(lab, 1, "--irc", "tcp:0")
+    carl = log_in_with_new_account(anna, "carl")
+    create_room(anna)
+    anna.run_json("invite-to", ROOM, "carl")
+    carl.hears(" 366 ", "JOIN &family")
+
+    anna.run_json("account", "remove", "carl")
+    anna.say("now that carl is gone", ROOM)
+
+    with pytest.raises((AssertionError, ConnectionError)):
+        carl.send("PRIVMSG &family :still here")
+    carl.leave()
+    assert room_texts(anna) == ["now that carl is gone"]
+    assert member_ranks(anna) == {"anna": "founder"}
 
 
 def test_irc_exposes_a_private_room_only_to_the_invited_account(lab: Lab) -> None:
@@ -277,15 +313,13 @@ def test_irc_exposes_a_private_room_only_to_the_invited_account(lab: Lab) -> Non
     """
     annas_node, shared_node = start_people(lab, 2, "--irc", "tcp:0")
     request_caps = "CAP REQ :draft/chathistory draft/message-redaction message-tags"
-    anna = Irc(annas_node, "anna")
+    anna = log_in_as_owner(annas_node)
     anna.send(
         "JOIN &family", "TOPIC &family :secret topic", "PRIVMSG &family :secret 1"
     )
-    anna.send("INVITE dora@bert &family history")
-    dora, emil = (
-        login_with_new_account(shared_node, name, request_caps)
-        for name in ("dora", "emil")
-    )
+    dora = log_in_with_new_account(shared_node, "dora", request_caps)
+    emil = log_in_with_new_account(shared_node, "emil", request_caps)
+    anna.hears(" 341 ", "INVITE dora &family history")
 
     dora.hears("INVITE dora &family")
     dora.send("JOIN &family")
@@ -449,7 +483,7 @@ def test_every_frontend_retracts_voided_actions_and_offers_to_redo_them(
         node.restart()
 
     with open_browsers(cleo) as (page,), closing(Tmux(lab, cleo, (120, 30))) as screen:
-        irc = Irc(cleo, "cleo", "CAP REQ :draft/message-redaction message-tags")
+        irc = log_in_as_owner(cleo, "CAP REQ :draft/message-redaction message-tags")
         irc.send("JOIN &family")
         screen.wait_for("&family")
         screen.type("/join &family")

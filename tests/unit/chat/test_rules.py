@@ -139,8 +139,8 @@ def test_malformed_mode_changes_are_ignored(changes: list[ModeChange]) -> None:
 
 
 def test_invitation_overrides_a_ban_until_the_person_is_kicked() -> None:
-    invited = [modes("+bi *!*@*"), Invitation(person=ANN)]
-    kicked = [*invited, Kick(person=ANN)]
+    invited: list[RuleChange] = [modes("+bi *!*@*"), Invitation(person=ANN)]
+    kicked: list[RuleChange] = [*invited, Kick(person=ANN)]
 
     assert rules_after(*invited).mode_blocking_join(ANN_ON_LAPTOP, None, 0) == ""
     assert rules_after(*kicked).mode_blocking_join(ANN_ON_LAPTOP, None, 0) == "b"
