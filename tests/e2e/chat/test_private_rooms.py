@@ -230,7 +230,9 @@ def test_chat_commands_work_in_a_private_room(lab: Lab) -> None:
     assert [row["id"] for row in bert.run_json("search", "pie")] == [first]
     bert.run_json("react", first, "👍")
     lab.wait_for(lambda: "👍" in repr(anna.history(ROOM)), "the reaction arrives")
-    receipt = [{"id": first, "have": ["anna", "bert"], "of": 2, "members": 2, "room": ROOM}]
+    receipt = [
+        {"id": first, "have": ["anna", "bert"], "of": 2, "members": 2, "room": ROOM}
+    ]
     lab.wait_for(
         lambda: anna.run_json("receipt", first) == receipt,
         "both members have the message",
