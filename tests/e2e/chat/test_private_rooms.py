@@ -347,8 +347,8 @@ def test_irc_exposes_a_private_room_only_to_the_invited_account(lab: Lab) -> Non
     assert " 473 " in replies[0]
     guessed_id = ids["secret 1"]  # IDs are sequential, so Emil could guess this one
     id_replies = emil.send(f"REDACT emil {guessed_id}")
-    emil.hears(" 404 ", f"@+draft/react=x;+draft/reply={guessed_id} TAGMSG emil")
-    id_replies += [line for line in emil.heard if " 404 " in line]
+    emil.hears(" 531 ", f"@+draft/react=x;+draft/reply={guessed_id} TAGMSG emil")
+    id_replies += [line for line in emil.heard if " 531 " in line]
     assert id_replies
     assert not [line for line in id_replies if "family" in line or "anna" in line]
     assert not [line for line in replies if "secret" in line or "anna" in line]
