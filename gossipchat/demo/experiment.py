@@ -16,7 +16,8 @@ from functools import partial
 
 from msgspec import Struct
 
-from gossipchat.client.connection import Client, JsonObject, connect
+from gossipchat.api import schema
+from gossipchat.client.connection import Client, connect
 from gossipchat.demo.nodes import DemoCluster, DemoNode, ProcessState
 from gossipchat.errors import NodeStoppedError, RefusedError
 
@@ -49,19 +50,21 @@ class NodeView:
     def __init__(self, client: Client) -> None:
         self.client = client
         self.members: dict[str, str] = {}
-        self.messages: list[JsonObject] = []
+        self.messages: list[schema.Message] = []
         self.is_current = False
         """Whether the room is unchanged since its history was last requested."""
         self._arrival_times: dict[str, float] = {}
-        self._members_request = client.send("members", follow=True)
-        self._tail_request = client.send("tail", room=ROOM, since=0, follow=True)
+        self._members_request = client.send(schema.MembersRequest(follow=True))
+        self._tail_request = client.send(
+            schema.TailRequest(room=ROOM, since=0, follow=True)
+        )
         self._history_request: int | None = None
-        self._partial_history: list[JsonObject] = []
+        self._partial_history: list[schema.Message] = []
         self._request_history()
 
-    def is_new(self, message: JsonObject) -> bool:
+    def is_new(self, message: schema.Message) -> bool:
         """Return whether a message arrived recently enough to be highlighted."""
-        age = time.monotonic() - self._arrival_times[message["id"]]
+        age = time.monotonic() - self._arrival_times[message.id]
         return age < HIGHLIGHT_SECONDS
 
     def read(self) -> None:
@@ -70,15 +73,13 @@ class NodeView:
 
         Raises:
             NodeStoppedError: The node has closed the connection.
-            RefusedError: The node rejected a request.
+            GossipChatError: The node rejected a request.
         """
         for response in self.client.receive():
-            if "error" in response:
-                raise RefusedError(response["error"]["text"])
-            request_id = response.get("id")
-            item = response.get("item")
+            item = response.unwrap()
+            request_id = response.request_id
             if request_id == self._members_request and item:
-                self.members[item["name"]] = item["status"]
+                self.members[item.name] = item.status
             elif request_id == self._tail_request:
                 self._handle_room_change()
             elif request_id == self._history_request and item:
@@ -96,7 +97,7 @@ class NodeView:
         self.is_current = True
         self._partial_history = []
         self._history_request = self.client.send(
-            "history", room=ROOM, limit=MAX_MESSAGES
+            schema.HistoryRequest(room=ROOM, limit=MAX_MESSAGES)
         )
 
     def _finish_history(self) -> None:
@@ -104,7 +105,7 @@ class NodeView:
         self._history_request = None
         now = time.monotonic()
         self._arrival_times = {
-            message["id"]: self._arrival_times.get(message["id"], now)
+            message.id: self._arrival_times.get(message.id, now)
             for message in self.messages
         }
         if not self.is_current:
@@ -270,7 +271,7 @@ class Experiment:
         view = self.views.get(node.name)
         if node.is_running and view is not None:
             with suppress(NodeStoppedError):  # The next poll notices the exit.
-                view.client.send("say", room=ROOM, text=text)
+                view.client.send(schema.SayRequest(room=ROOM, text=text))
                 self.report(f"{node.name}: {text}", TimelineKind.CHAT)
 
     def _launch(self, node: DemoNode) -> None:
@@ -325,7 +326,7 @@ class Experiment:
             view = self.views.get(node.name)
             if view is None or not view.is_current:
                 return False
-            ids = [message["id"] for message in view.messages]
+            ids = [message.id for message in view.messages]
             if history_by_side.setdefault(node.side, ids) != ids:
                 return False
         return True
@@ -371,7 +372,7 @@ class Experiment:
         view = self.views.get(node.name)
         if view is None:
             return False
-        return any(message["text"] == text for message in view.messages)
+        return any(message.text == text for message in view.messages)
 
     # Observing the nodes
 

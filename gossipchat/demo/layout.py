@@ -14,7 +14,7 @@ from typing import NamedTuple
 
 import urwid
 
-from gossipchat.client.connection import JsonObject
+from gossipchat.api import schema
 from gossipchat.client.formatting import escape_controls
 from gossipchat.demo.experiment import (
     Experiment,
@@ -171,8 +171,8 @@ def _message_cells(
     return []
 
 
-def _summarize(message: JsonObject) -> str:
-    return f"{message['nick']}: {message['text'][:MAX_MESSAGE_CHARACTERS]}"
+def _summarize(message: schema.Message) -> str:
+    return f"{message.nick}: {message.text[:MAX_MESSAGE_CHARACTERS]}"
 
 
 def _join_columns(columns: Sequence[_Column], width: int, height: int) -> list[Row]:

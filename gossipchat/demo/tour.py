@@ -10,7 +10,7 @@ from __future__ import annotations
 import time
 from collections.abc import Iterator, Sequence
 
-from gossipchat.client.connection import JsonObject
+from gossipchat.api import schema
 from gossipchat.client.formatting import format_message
 from gossipchat.demo.experiment import (
     Expectation,
@@ -131,7 +131,7 @@ def _check_isolated(
     names = {node.name for node in side}
     for node in side:
         messages = _new_messages(experiment, node, old_ids)
-        outsiders = {message["nick"] for message in messages} - names
+        outsiders = {message.nick for message in messages} - names
         if outsiders:
             raise TourError(
                 f"{node.name} received messages from {join_names(sorted(outsiders))}"
@@ -148,7 +148,7 @@ def _check_histories(
     for node in experiment.nodes:
         messages = _new_messages(experiment, node, old_ids)
         history = _format_history(messages)
-        received = [(message["nick"], message["text"]) for message in messages]
+        received = [(message.nick, message.text) for message in messages]
         if sorted(received) != sorted(sent):
             raise TourError(f"{node.name} has missing or duplicate messages: {history}")
         if history != expected:
@@ -167,14 +167,14 @@ def _describe_members(experiment: Experiment, node: DemoNode) -> str:
 
 
 def _message_ids(experiment: Experiment, node: DemoNode) -> set[str]:
-    return {message["id"] for message in _view(experiment, node).messages}
+    return {message.id for message in _view(experiment, node).messages}
 
 
 def _new_messages(
     experiment: Experiment, node: DemoNode, old_ids: set[str]
-) -> list[JsonObject]:
+) -> list[schema.Message]:
     messages = _view(experiment, node).messages
-    return [message for message in messages if message["id"] not in old_ids]
+    return [message for message in messages if message.id not in old_ids]
 
 
 def _view(experiment: Experiment, node: DemoNode) -> NodeView:
@@ -184,6 +184,6 @@ def _view(experiment: Experiment, node: DemoNode) -> NodeView:
     return view
 
 
-def _format_history(messages: list[JsonObject]) -> list[str]:
+def _format_history(messages: list[schema.Message]) -> list[str]:
     """Format messages as ``gossipchat history`` prints them."""
     return [format_message(message) or "" for message in messages]

@@ -8,10 +8,8 @@ from hypothesis import strategies as st
 
 from gossipchat.api import schema
 from gossipchat.api.times import iso_time
-from gossipchat.chat.bodies import MessageKind
-from gossipchat.chat.conversation import ConversationId
 from gossipchat.chat.markup import parse_markup
-from gossipchat.chat.spans import Spans, Text
+from gossipchat.chat.spans import Spans
 from gossipchat.cli.output import UNSAFE_JSON_CHARACTERS
 from gossipchat.client.formatting import (
     MAX_MESSAGE_CHARACTERS,
@@ -23,29 +21,14 @@ from gossipchat.client.formatting import (
     format_time,
     wrap_text,
 )
-from gossipchat.identity.person import PersonId
+from tests.unit.client.builders import api_message
 
 TODAY = datetime(2023, 11, 14, 23, 0, tzinfo=UTC)
 
 
 def format_text(text: str, spans: Spans | None = None) -> str:
     """Format an ordinary message from Mallory with the given text."""
-    formatted = format_message(
-        schema.Message(
-            id="id",
-            n=1,
-            conversation=ConversationId("#lobby"),
-            room="#lobby",
-            sender=PersonId("a" * 32),
-            nick="mallory",
-            kind=MessageKind.SAY,
-            text=text,
-            spans=spans or (Text(text),),
-            time="2023-11-14T22:13:20.000Z",
-            arrived="2023-11-14T22:13:20.000Z",
-            sort_key="",
-        )
-    )
+    formatted = format_message(api_message("mallory", text, spans))
     assert formatted is not None
     return formatted
 

@@ -9,18 +9,18 @@ import urwid
 from gossipchat.demo.experiment import Experiment, TimelineEntry, TimelineKind
 from gossipchat.demo.layout import Row, render_screen
 from gossipchat.demo.nodes import NODE_NAMES, ProcessState
+from tests.unit.client.builders import api_message
 
 LONG_ENTRY = TimelineEntry(
     elapsed=1.5, text="a very long line " * 20, kind=TimelineKind.ACTION
 )
 
 WIDE_MESSAGES = [
-    {"id": str(number), "nick": "日本語", "text": "👍🏽 wide characters " * number}
-    for number in range(9)
+    api_message("日本語", "👍🏽 wide characters " * number) for number in range(9)
 ]
 
 
-WIDE_MESSAGES.append({"id": "9", "nick": "eve", "text": "a\u302e\U0001d165" * 9})
+WIDE_MESSAGES.append(api_message("eve", "a\u302e\U0001d165" * 9))
 
 
 def partitioned_experiment(node_count: int) -> Experiment:

@@ -1,0 +1,25 @@
+"""Build the API's results for tests of code that displays them."""
+
+from gossipchat.api import schema
+from gossipchat.chat.bodies import MessageKind
+from gossipchat.chat.conversation import ConversationId
+from gossipchat.chat.spans import Spans, Text
+from gossipchat.identity.person import PersonId
+
+
+def api_message(nick: str, text: str, spans: Spans | None = None) -> schema.Message:
+    """Return an ordinary message in #lobby, which is plain unless it is given spans."""
+    return schema.Message(
+        id=text,
+        n=1,
+        conversation=ConversationId("#lobby"),
+        room="#lobby",
+        sender=PersonId("a" * 32),
+        nick=nick,
+        kind=MessageKind.SAY,
+        text=text,
+        spans=spans or (Text(text),),
+        time="2023-11-14T22:13:20.000Z",
+        arrived="2023-11-14T22:13:20.000Z",
+        sort_key="",
+    )
