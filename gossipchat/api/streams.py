@@ -347,6 +347,7 @@ class MessagePage(_MessageStream):
         totals: Shared with the frontend's other streams.
         fetch: Reads the page.
         render: Converts a message to a result.
+        restore: Repeats what ``fetch`` did to a message, if it has to be read again.
     """
 
     def __init__(
@@ -355,9 +356,14 @@ class MessagePage(_MessageStream):
         totals: MessageTotals,
         fetch: Callable[[], Deferred[list[ChatMessage]]],
         render: RenderMessage,
+        restore: Callable[[ChatMessage], ChatMessage] = lambda message: message,
     ) -> None:
         super().__init__(source, totals, render)
         self._fetch = fetch
+        self._restore = restore
+
+    def _handle_reloaded(self, message: ChatMessage | None) -> None:
+        super()._handle_reloaded(None if message is None else self._restore(message))
 
     def _start(self) -> None:
         fetched: Deferred[Any] = maybeDeferred(self._fetch)

@@ -29,6 +29,8 @@ from gossipchat.chat.room_view import PrivateRoomView as PrivateRoomView
 from gossipchat.chat.room_view import RoomMember as RoomMember
 from gossipchat.chat.room_view import RoomState as RoomState
 from gossipchat.chat.rules import RoomRules as RoomRules
+from gossipchat.chat.search_query import mark_matches as mark_matches
+from gossipchat.chat.search_query import parse_query as parse_query
 from gossipchat.errors import RefusedError as RefusedError
 from gossipchat.errors import StoreError as StoreError
 from gossipchat.errors import UsageError as UsageError

@@ -30,6 +30,8 @@ from gossipchat.node.api import (
     Receipt,
     ReceiptChanged,
     Unsubscribe,
+    mark_matches,
+    parse_query,
 )
 from gossipchat.types import BoundedDict, EntryId
 
@@ -138,11 +140,13 @@ def _history(caller: Caller, request: schema.HistoryRequest) -> ItemStream:
 def _search(caller: Caller, request: schema.SearchRequest) -> ItemStream:
     view = caller.view
     conversation = _optional_conversation(caller, request.room)
+    terms = parse_query(request.words).terms
     return MessagePage(
         view,
         caller.totals,
         lambda: view.search(request.words, conversation, request.limit),
         MessageRenderer(view, caller.node.people).render,
+        restore=lambda message: mark_matches(message, terms),
     )
 
 

@@ -266,12 +266,10 @@ def aimed_probes(scene: Scene, name: str) -> Iterator[tuple[JsonObject, Aim | No
 
 def outcome(responses: list[JsonObject], aimed_at: str) -> str:
     """Reduce responses to what would reveal whether the target exists."""
-    # These differ because the probe itself sends a message.
+    # A probe that sends a message gets a new ID each time.
     if responses and "sent" in responses[0].get("ok", {}):
         return "sent"
-    return (
-        json.dumps(responses).replace(aimed_at, "<aim>").replace(aimed_at[1:], "<aim>")
-    )
+    return json.dumps(responses).replace(aimed_at.removeprefix("@"), "<aim>")
 
 
 def test_every_request_has_probes_and_a_handler() -> None:

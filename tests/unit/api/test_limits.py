@@ -16,6 +16,7 @@ from gossipchat.chat.bodies import Say
 from tests.unit.api.builders import (
     STEPS_PER_TURN,
     InMemoryClient,
+    items,
     node_with_messages,
     texts,
 )
@@ -45,7 +46,6 @@ def test_pipelined_requests_are_answered_in_order_over_several_turns() -> None:
     ("do", "fields"),
     [
         ("history", {"room": "lobby", "limit": 1000}),
-        ("search", {"words": "large", "limit": 1000}),
         ("tail", {"last": 1000}),
         ("tail", {"since": 0}),
     ],
@@ -63,6 +63,18 @@ def test_large_page_is_complete_but_is_not_held_in_memory(
     assert texts(messages) == LARGE_TEXTS
     assert end == {"id": 1, "end": True}
     assert client.totals.size == 0
+
+
+def test_search_results_that_are_read_again_keep_their_marks() -> None:
+    client = InMemoryClient(node_with_messages(*LARGE_TEXTS[:10]))
+
+    client.transport.fills_on_next_write = True
+    client.feed(request_line(1, "search", words="large"))
+    # Formatted text is charged more, so one message can nearly fill the queue.
+    assert 0 < client.totals.size < 2 * MAX_QUEUED_BYTES
+
+    results = items(client.resume_reading())
+    assert [result["spans"][1]["type"] for result in results] == ["match"] * 10
 
 
 def test_message_that_is_deleted_while_its_page_waits_is_sent_without_text() -> None:
