@@ -7,7 +7,7 @@ messages that are late or are dated too far ahead to be shown yet.
 """
 
 from collections import deque
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 
 from msgspec import Struct, field
 from msgspec.structs import replace
@@ -235,22 +235,20 @@ def index_batch(state: ChatState, stored: StoredBatch) -> None:
     """Make the messages of a persisted batch the new heads of their conversations."""
     batch = stored.batch
     entries = batch.entries()
-    for message in stored.messages:
+    for message in _in_current_feed(stored):
         if message.due_ms is None and not isinstance(message.body, Void):
             after = entries[message.id.seq - batch.first].after
-            position = position_of(_in_feed_of(batch, message))
-            state.heads.add(message.conversation.id, position, after)
+            state.heads.add(message.conversation.id, position_of(message), after)
 
 
 def messages_of(
     stored: StoredBatch, first_n: int, arrived_ms: int
 ) -> list[ChatMessage]:
     """Return a batch's visible messages. Its first entry has the number ``first_n``."""
-    batch = stored.batch
-    offset = first_n - batch.first
+    offset = first_n - stored.batch.first
     return [
-        _in_feed_of(batch, message).with_arrival(offset + message.id.seq, arrived_ms)
-        for message in stored.messages
+        message.with_arrival(offset + message.id.seq, arrived_ms)
+        for message in _in_current_feed(stored)
         if message.due_ms is None
     ]
 
@@ -264,12 +262,16 @@ def broadcasts_of(stored: StoredBatch) -> list[Broadcast]:
     ]
 
 
-def _in_feed_of(batch: Batch, message: ChatMessage) -> ChatMessage:
-    """Update a message's ID if its feed has forked since it was decoded."""
-    feed = batch.feed
-    if feed.epoch == batch.signed.epoch == message.id.epoch:
-        return message
-    return replace(message, id=feed.entry(message.id.seq), fork=feed != batch.signed)
+def _in_current_feed(stored: StoredBatch) -> Sequence[ChatMessage]:
+    """Return a batch's messages, with new IDs if its feed has forked meanwhile."""
+    feed = stored.batch.feed
+    is_branch = feed != stored.batch.signed
+    if not stored.messages or (not is_branch and stored.messages[0].id.feed == feed):
+        return stored.messages
+    return [
+        replace(message, id=feed.entry(message.id.seq), fork=is_branch)
+        for message in stored.messages
+    ]
 
 
 def _arrived_out_of_order(log: LogView, batch: Batch) -> bool:

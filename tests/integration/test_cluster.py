@@ -236,8 +236,8 @@ class MessagingTests(IntegrationTestCase):
     async def test_empty_or_oversized_broadcast_is_rejected(self) -> None:
         alice = await self.start_member("alice", chat=True, data=self.make_directory())
 
-        with self.raises(UsageError, "8192"):
-            await alice.broadcast(bytes(9000))
+        with self.raises(UsageError, "30000"):
+            await alice.broadcast(bytes(30_001))
         with self.raises(UsageError, "a payload or a topic"):
             await alice.broadcast(b"")
 
