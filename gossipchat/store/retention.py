@@ -413,10 +413,15 @@ class Retention:
             f" FROM entries {below_floor}",
             parameters,
         ).fetchone()
-        execute("DELETE FROM runs WHERE feed = :feed AND first <= :last", parameters)
+        # Entries are counted by their batches, because only messages have rows.
+        batch_lengths = execute(
+            "DELETE FROM runs WHERE feed = :feed AND first <= :last"
+            " RETURNING last - first + 1",
+            parameters,
+        )
+        step.deleted_entries += sum(length for (length,) in batch_lengths)
         for table in ("entries", "future"):
-            cursor = execute(f"DELETE FROM {table} {below_floor}", parameters)
-            step.deleted_entries += cursor.rowcount
+            execute(f"DELETE FROM {table} {below_floor}", parameters)
         execute(
             "DELETE FROM conversations WHERE id IN (SELECT value FROM json_each(?)) AND"
             " NOT EXISTS (SELECT 1 FROM entries WHERE conversation = conversations.id)",

@@ -231,15 +231,15 @@ def test_summary_has_the_latest_topic_and_the_last_message_with_text(
     store: BlockingStore,
 ) -> None:
     for room, kind, text, wall_ms in [
-        (LOBBY, "topic", "new", 9),
-        (LOBBY, "react", "+", 20),
-        (LOBBY, "topic", "old", 1),
-        (GARDEN, "topic", "once", 1),
-        (GARDEN, "topic", "", 2),
-        (GARDEN, "say", "hi", 4),
-        (DIRECT, "react", "?", 3),
+        (LOBBY.id, "topic", "new", 9),
+        (LOBBY.id, "react", "+", 20),
+        (LOBBY.id, "topic", "old", 1),
+        (GARDEN.id, "topic", "once", 1),
+        (GARDEN.id, "topic", "", 2),
+        (GARDEN.id, "say", "hi", 4),
+        (DIRECT.id, "react", "?", 3),
     ]:
-        store.write(make_entry(text, room=room.id, kind=kind, wall_ms=wall_ms))
+        store.write(make_entry(text, room=room, kind=kind, wall_ms=wall_ms))
 
     assert store.reader.conversations(scope=None) == [
         ConversationSummary(conversation=LOBBY, topic="new", newest=3, last_ms=9),

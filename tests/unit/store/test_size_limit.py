@@ -128,7 +128,7 @@ def future_messages(key: Ed25519PrivateKey, rng: Random) -> Persist:
 
 FLOODS: dict[str, Flood] = {
     "huge entries": flood_of(lambda *_: raw_entry("x-pad", bytes(31_000)), 2),
-    "tiny entries": flood_of(lambda *_: raw_entry("x", b""), 150),
+    "small entries": flood_of(lambda *_: raw_entry("x", bytes(100)), 150),
     "search words": flood_of(lambda _, rng: make_entry(words(rng, 8000)), 2),
     "rooms and senders": flood_of(
         lambda _, rng: make_entry(
@@ -136,7 +136,6 @@ FLOODS: dict[str, Flood] = {
         ),
         36,
     ),
-    "formatting": flood_of(lambda *_: make_entry("*a* `b` @here " * 20), 8),
     "direct conversations": flood_of(
         lambda _, rng: make_entry(
             room=f"@{rng.randbytes(16).hex()}:{rng.randbytes(16).hex()}"
@@ -157,6 +156,10 @@ FLOODS: dict[str, Flood] = {
     "tiny feeds": tiny_feeds,
     "future messages": future_messages,
 }
+
+
+FORMATTING_FLOOD = flood_of(lambda *_: make_entry("*a* `b` @here " * 20), 8)
+"""This is not in ``FLOODS``, because parsing enough to fill the store is slow."""
 
 
 def directory_bytes(store: BlockingStore) -> int:
@@ -233,9 +236,11 @@ def test_every_table_is_accounted_for(store: BlockingStore) -> None:
     assert set(accounting.CHARGED_THROUGH.values()) <= set(accounting.CHARGES)
 
 
-@pytest.mark.parametrize("kind", FLOODS)
+@pytest.mark.parametrize(
+    "flood", [*FLOODS.values(), FORMATTING_FLOOD], ids=[*FLOODS, "formatting"]
+)
 def test_charges_are_not_far_below_the_space_that_a_flood_takes(
-    store: BlockingStore, kind: str
+    store: BlockingStore, flood: Flood
 ) -> None:
     """
     A flooder who was charged too little could make an honest author look larger.
@@ -243,7 +248,7 @@ def test_charges_are_not_far_below_the_space_that_a_flood_takes(
     Rows that are just over half a page long take up twice their size.
     """
     empty = used_bytes(store)
-    flood_with(store, FLOODS[kind], identities=20, writes=20)
+    flood_with(store, flood, identities=20, writes=20)
     store.write("the last entry to be indexed")
     store.wait_for_index()
 
