@@ -11,7 +11,7 @@ from gossipchat.identity.person import PersonId
 MIN_SUFFIX_DIGITS = 4
 
 
-class Rank(IntEnum):
+class ClaimRank(IntEnum):
     """The strength of a claim to a handle. A lower value wins."""
 
     ADMISSION = 0
@@ -27,14 +27,14 @@ class Rank(IntEnum):
 class Claim(NamedTuple):
     """A person's claim to a handle. Instances sort with the strongest first."""
 
-    rank: Rank
+    rank: ClaimRank
     tiebreak: int
     """Decides between claims of one rank. A lower value wins."""
     person: PersonId
     handle: str
 
 
-class Claims:
+class ClaimIndex:
     """
     The claims of all known people, indexed by skeleton.
 

@@ -22,7 +22,7 @@ from gossipchat.errors import (
     short_repr,
 )
 from gossipchat.identity.capacity import MAX_LOCAL_PEOPLE, Capacity
-from gossipchat.identity.claims import MIN_SUFFIX_DIGITS, Claim, Claims, Rank
+from gossipchat.identity.claims import MIN_SUFFIX_DIGITS, Claim, ClaimIndex, ClaimRank
 from gossipchat.identity.handles import (
     ID_PATTERN,
     SUFFIX_SEPARATOR,
@@ -104,7 +104,7 @@ class People:
         self._by_nick: dict[str, PersonId] = {}
         self._local: dict[PersonId, AccountId] = {}
         self._online_guests: set[PersonId] = set()
-        self._claims = Claims()
+        self._claims = ClaimIndex()
         self._capacity = Capacity()
         self._known_as: dict[tuple[bytes, bool], list[PersonId]] = {}
         """The sorted IDs that have or had a handle, by skeleton and by being a bot."""
@@ -219,7 +219,9 @@ class People:
         """Return the person on this node who claims a handle, ignoring case."""
         wanted = casefold_handle(handle)
         for claim in self._claims.on(handle):
-            is_current = claim.person in self._local and claim.rank is not Rank.LAPSED
+            is_current = (
+                claim.person in self._local and claim.rank is not ClaimRank.LAPSED
+            )
             if is_current and casefold_handle(claim.handle) == wanted:
                 return self._people[claim.person]
         return None
@@ -493,9 +495,9 @@ class People:
             )
 
     def _stands_in_way(self, claim: Claim, statement: NameStatement) -> bool:
-        if claim.rank is Rank.LAPSED:
+        if claim.rank is ClaimRank.LAPSED:
             return False
-        if claim.rank is Rank.GUEST:
+        if claim.rank is ClaimRank.GUEST:
             return statement.kind is PersonKind.GUEST
         # The same script often runs on many nodes.
         rival_kind = self._people[claim.person].kind
@@ -684,13 +686,15 @@ class People:
             handle=record.statement.handle,
         )
 
-    def _rank_of(self, record: PersonRecord) -> Rank:
+    def _rank_of(self, record: PersonRecord) -> ClaimRank:
         statement = record.statement
         if self._has_lapsed(record.id):
-            return Rank.LAPSED
+            return ClaimRank.LAPSED
         if statement.kind is PersonKind.OWNER:
-            return Rank.RENAME if statement.is_renamed else Rank.ADMISSION
-        return Rank.GUEST if statement.kind is PersonKind.GUEST else Rank.HOSTED
+            return ClaimRank.RENAME if statement.is_renamed else ClaimRank.ADMISSION
+        return (
+            ClaimRank.GUEST if statement.kind is PersonKind.GUEST else ClaimRank.HOSTED
+        )
 
     def _has_lapsed(self, id: PersonId) -> bool:
         statement = self._records[id].statement
