@@ -88,7 +88,7 @@ async def test_members_with_follow_prints_the_list_and_then_each_change(
     await follower.wait_for_lines(3)
 
     assert [row["status"] for row in follower.rows] == ["alive", "alive", "dead"]
-    assert ["time" in row for row in follower.rows] == [False, True, True]
+    assert [bool(row["time"]) for row in follower.rows] == [False, True, True]
     assert await follower.interrupt() == 130
     assert follower.errors == b""
 
