@@ -82,7 +82,7 @@ class Color(_Span, frozen=True, tag="color"):
     children: Spans
 
 
-class Link(_Span, frozen=True, tag="link"):
+class Hyperlink(_Span, frozen=True, tag="link"):
     """A link. If its text is not the URL, clients must make the URL visible too."""
 
     url: str
@@ -125,7 +125,7 @@ class List(_Span, frozen=True, tag="list"):
 
 Leaf = Text | Code | Mention | Here | CodeBlock
 Style = Bold | Italic | Underline | Strikethrough | Color | Match
-Container = Style | Link | Quote | List | ListItem
+Container = Style | Hyperlink | Quote | List | ListItem
 Block = CodeBlock | Quote | List | ListItem
 Span = Leaf | Container
 Spans = tuple[Span, ...]
@@ -181,7 +181,7 @@ def replace_text(spans: Iterable[Span], replacement: Callable[[str], Spans]) -> 
     for span in spans:
         if isinstance(span, Text):
             result.extend(replacement(span.text))
-        elif isinstance(span, Container) and not isinstance(span, Link):
+        elif isinstance(span, Container) and not isinstance(span, Hyperlink):
             children = replace_text(span.children, replacement)
             result.append(replace(span, children=children))
         else:

@@ -157,7 +157,7 @@ def _span_html(span: spans.Span) -> str:
         inner = _spans_html(span.children)
     else:
         inner = escape(span.text)
-    if isinstance(span, spans.Link):
+    if isinstance(span, spans.Hyperlink):
         url = escape(span.url)
         return f'<a href="{url}" title="{url}" rel="noreferrer">{inner}</a>'
     if isinstance(span, spans.List):

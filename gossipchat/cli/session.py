@@ -21,7 +21,7 @@ from gossipchat.errors import NodeStoppedError
 Item = TypeVar("Item", bound=schema.Result)
 
 
-class Session(Struct, frozen=True):
+class NodeSession(Struct, frozen=True):
     """A command's connection to the node, together with its output format."""
 
     client: Client
@@ -91,7 +91,7 @@ def pass_session(function: Callable[..., None]) -> Callable[..., None]:
     """
     Decorate a command that needs a running node.
 
-    The command gains the ``--data`` and ``--json`` options, and receives a ``Session``
+    The command gains the ``--data`` and ``--json`` options, and receives a session
     as its first argument.
     """
 
@@ -99,6 +99,6 @@ def pass_session(function: Callable[..., None]) -> Callable[..., None]:
     def run_with_session(data_dir: Path, as_json: bool, **parameters: Any) -> None:
         with connect(data_dir) as client:
             client.output_fd = sys.stdout.fileno()
-            function(Session(client=client, as_json=as_json), **parameters)
+            function(NodeSession(client=client, as_json=as_json), **parameters)
 
     return data_option(json_option(run_with_session))

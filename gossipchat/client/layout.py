@@ -50,7 +50,7 @@ _STYLE_OF: dict[type, Style] = {
     spans.Strikethrough: Style.STRIKETHROUGH,
     spans.Code: Style.CODE,
     spans.CodeBlock: Style.CODE_BLOCK,
-    spans.Link: Style.LINK,
+    spans.Hyperlink: Style.LINK,
     spans.Mention: Style.MENTION,
     spans.Here: Style.MENTION,
     spans.Match: Style.MATCH,
@@ -99,7 +99,7 @@ def _lay_out_span(span: Span, style: Fragment) -> list[Line]:
         return _prefixed(lines, CODE_BLOCK_PREFIX, CODE_BLOCK_PREFIX)
     if isinstance(span, spans.Quote):
         return _prefixed(lines, QUOTE_PREFIX, QUOTE_PREFIX)
-    if isinstance(span, spans.Link) and _hides_url(span):
+    if isinstance(span, spans.Hyperlink) and _hides_url(span):
         lines[-1].append(_decoration(f" <{span.url}>"))
     return lines
 
@@ -112,7 +112,7 @@ def _lay_out_list(items: spans.List, style: Fragment) -> list[Line]:
     return lines or [[]]
 
 
-def _hides_url(link: spans.Link) -> bool:
+def _hides_url(link: spans.Hyperlink) -> bool:
     text = spans.plain_text(link.children)
     return link.url not in (text, f"https://{text}")
 

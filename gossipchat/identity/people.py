@@ -69,7 +69,7 @@ MAX_EXAMINED_KEYS = 256
 """Number of changed keys that are considered for a warning, which limits CPU time."""
 
 _KINDS_THAT_RENAME = (PersonKind.OWNER, PersonKind.ACCOUNT)
-_FINGERPRINT_DOMAIN = b"gossipchat fingerprint 1\0"
+_SAFETY_NUMBER_DOMAIN = b"gossipchat safety number 1\0"
 
 
 class Changes(NamedTuple):
@@ -226,9 +226,9 @@ class People:
                 return self._people[claim.person]
         return None
 
-    def fingerprint(self, id: PersonId) -> str:
+    def safety_number(self, id: PersonId) -> str:
         """Return a person's safety number: 40 digits that are the same on all nodes."""
-        digest = sha256(_FINGERPRINT_DOMAIN + id.encode()).digest()
+        digest = sha256(_SAFETY_NUMBER_DOMAIN + id.encode()).digest()
         digits = f"{int.from_bytes(digest) % 10**40:040d}"
         return " ".join(digits[start : start + 5] for start in range(0, 40, 5))
 

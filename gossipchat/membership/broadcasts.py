@@ -36,7 +36,7 @@ BROADCAST_BYTES = 200
 """Approximate memory for a queued message, in addition to its body."""
 
 
-class Broadcast(NamedTuple):
+class QueuedBroadcast(NamedTuple):
     """An encoded message in a gossip queue. Messages sort by sending priority."""
 
     transmits: int
@@ -67,8 +67,8 @@ class BroadcastQueue:
         self.used = 0
         self.overflows = 0
         self._limit = limit
-        self._items: list[Broadcast] = []
-        self._by_name: dict[NodeName, Broadcast] = {}
+        self._items: list[QueuedBroadcast] = []
+        self._by_name: dict[NodeName, QueuedBroadcast] = {}
         self._serial = 0
 
     def __len__(self) -> int:
@@ -83,7 +83,7 @@ class BroadcastQueue:
         """Queue a message, replacing any queued message about the same member."""
         self._serial += 1
         self.drop(about)
-        item = Broadcast(
+        item = QueuedBroadcast(
             transmits=0,
             negative_length=-len(body),
             negative_serial=-self._serial,
@@ -121,7 +121,7 @@ class BroadcastQueue:
             max_messages: The maximum number of messages to return.
             max_transmits: A message leaves the queue once it has been sent this often.
         """
-        chosen: list[Broadcast] = []
+        chosen: list[QueuedBroadcast] = []
         index = 0
         while len(chosen) < max_messages and index < len(self._items):
             item = self._items[index]
@@ -137,19 +137,19 @@ class BroadcastQueue:
         for transmits, negative_length, negative_serial, body, about in chosen:
             if transmits + 1 < max_transmits:
                 self._add(
-                    Broadcast(
+                    QueuedBroadcast(
                         transmits + 1, negative_length, negative_serial, body, about
                     )
                 )
         return [item.body for item in chosen]
 
-    def _add(self, item: Broadcast) -> None:
+    def _add(self, item: QueuedBroadcast) -> None:
         insort(self._items, item)
         self.used += BROADCAST_BYTES + len(item.body)
         if item.about is not None:
             self._by_name[item.about] = item
 
-    def _remove(self, item: Broadcast) -> None:
+    def _remove(self, item: QueuedBroadcast) -> None:
         del self._items[bisect_left(self._items, item)]
         self.used -= BROADCAST_BYTES + len(item.body)
         if item.about is not None:

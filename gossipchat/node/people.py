@@ -104,9 +104,9 @@ class PeopleService:
         """Return a person's account on this node, or None if remote or removed."""
         return self._people.local_account(id)
 
-    def fingerprint(self, id: PersonId) -> str:
+    def safety_number(self, id: PersonId) -> str:
         """Return a person's safety number."""
-        return self._people.fingerprint(id)
+        return self._people.safety_number(id)
 
     def node_name(self, device: AuthorKey) -> NodeName:
         """Return a device's member name, or the start of its key if it has none."""

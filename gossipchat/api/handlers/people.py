@@ -119,7 +119,7 @@ def away(caller: Caller, request: schema.AwayRequest) -> schema.Done:
 
 
 def verify(caller: Caller, request: schema.VerifyRequest) -> schema.Verification:
-    """Return a person's fingerprint, after accepting their key if requested."""
+    """Return a person's safety number, after accepting their key if requested."""
     people = caller.node.people
     person = people.resolve_for_verification(request.user.removeprefix("@"))
     if request.accept:
@@ -128,8 +128,8 @@ def verify(caller: Caller, request: schema.VerifyRequest) -> schema.Verification
         person = people.accept_key(person.id)
     return schema.Verification(
         person=person_info(caller, person),
-        fingerprint=people.fingerprint(person.id),
-        own_fingerprint=people.fingerprint(caller.person.id),
+        safety_number=people.safety_number(person.id),
+        own_safety_number=people.safety_number(caller.person.id),
     )
 
 

@@ -55,8 +55,8 @@ class Verification(Result, frozen=True, kw_only=True):
     """The numbers that two people compare to rule out an impostor."""
 
     person: PersonInfo
-    fingerprint: str
-    own_fingerprint: str
+    safety_number: str
+    own_safety_number: str
 
 
 class AccountInfo(Result, frozen=True, kw_only=True):
@@ -152,7 +152,7 @@ class AwayRequest(SingleRequest[Done], frozen=True, kw_only=True, tag="away"):
 class VerifyRequest(
     SingleRequest[Verification], frozen=True, kw_only=True, tag="verify"
 ):
-    """Return a person's fingerprint."""
+    """Return a person's safety number."""
 
     user: PersonRef
     accept: bool = False

@@ -95,8 +95,8 @@ def describe_verification(verification: schema.Verification) -> list[str]:
     """Show two safety numbers, and explain what to do with them."""
     person = verification.person
     lines = [
-        f"Safety number of {person.nick}: {verification.fingerprint}",
-        f"Your safety number: {verification.own_fingerprint}",
+        f"Safety number of {person.nick}: {verification.safety_number}",
+        f"Your safety number: {verification.own_safety_number}",
         f"Compare them with {person.handle} in person or on a call.",
     ]
     if person.has_changed_key:

@@ -4,7 +4,7 @@ import re
 
 from linkify_it import LinkifyIt
 
-from gossipchat.chat.spans import Link, Span, Spans, Text, replace_text
+from gossipchat.chat.spans import Hyperlink, Span, Spans, Text, replace_text
 
 MAX_URL_CHARACTERS = 2000
 
@@ -70,7 +70,7 @@ class _LinkFinder:
             shown, url = _match_url(candidate)
             if url:
                 spans.append(Text(text[position : start.start()]))
-                spans.append(Link(url=url, children=(Text(shown),)))
+                spans.append(Hyperlink(url=url, children=(Text(shown),)))
                 position = start.start() + len(shown)
         spans.append(Text(text[position:]))
         return tuple(span for span in spans if span != Text(""))

@@ -29,8 +29,8 @@ from gossipchat.chat.spans import (
     Bold,
     Code,
     CodeBlock,
+    Hyperlink,
     Italic,
-    Link,
     List,
     ListItem,
     Quote,
@@ -285,7 +285,7 @@ def _wrap(opening: Token, children: Spans) -> Span:
         url = str(opening.attrs["href"])
         if not is_safe_url(url):  # The parser accepts an empty URL without asking.
             return Text(f"[{plain_text(children)}]()")
-        return Link(url=url, children=children)
+        return Hyperlink(url=url, children=children)
     return _STYLES[opening.tag](children=children)
 
 

@@ -10,7 +10,7 @@ import click
 from gossipchat.api import schema
 from gossipchat.cli.completion import complete_nicks
 from gossipchat.cli.parameters import clean_text
-from gossipchat.cli.session import Session, pass_session
+from gossipchat.cli.session import NodeSession, pass_session
 from gossipchat.client.formatting import escape_controls, sessions_table
 
 
@@ -21,7 +21,7 @@ from gossipchat.client.formatting import escape_controls, sessions_table
     "--name", default="", callback=clean_text, help="The display name of a new account."
 )
 @pass_session
-def account(session: Session, operation: str, nick: str | None, name: str) -> None:
+def account(session: NodeSession, operation: str, nick: str | None, name: str) -> None:
     """
     Manage the accounts of other people on this node.
 
@@ -54,7 +54,7 @@ def account(session: Session, operation: str, nick: str | None, name: str) -> No
     help="List the sessions of an account instead of your own.",
 )
 @pass_session
-def sessions(session: Session, revoke: str | None, account: str | None) -> None:
+def sessions(session: NodeSession, revoke: str | None, account: str | None) -> None:
     """List or sign out your browsers and IRC clients."""
     if revoke is None:
         session.print_table(schema.SessionsRequest(account=account), sessions_table)
@@ -76,7 +76,7 @@ def sessions(session: Session, revoke: str | None, account: str | None) -> None:
     help="The name of that client in `gossipchat sessions`.",
 )
 @pass_session
-def irc(session: Session, new_password: bool, label: str) -> None:
+def irc(session: NodeSession, new_password: bool, label: str) -> None:
     """Show the settings for your IRC client."""
     request = schema.IrcSettingsRequest(new_password=new_password, label=label)
     settings = session.client.request(request)
@@ -84,7 +84,7 @@ def irc(session: Session, new_password: bool, label: str) -> None:
     session.print_result(settings, "\n".join(lines))
 
 
-def _change_account(session: Session, operation: str, nick: str, name: str) -> str:
+def _change_account(session: NodeSession, operation: str, nick: str, name: str) -> str:
     """Carry out an operation, and return a sentence that describes the result."""
     client = session.client
     if operation == "remove":

@@ -8,14 +8,14 @@ from gossipchat.api import schema
 from gossipchat.cli.completion import complete_members
 from gossipchat.cli.output import print_line
 from gossipchat.cli.parameters import parse_pairs
-from gossipchat.cli.session import Session, pass_session
+from gossipchat.cli.session import NodeSession, pass_session
 from gossipchat.client.formatting import escape_controls, format_tags
 
 
 @click.command()
 @click.argument("seeds", metavar="HOST[:PORT]...", nargs=-1, required=True)
 @pass_session
-def join(session: Session, seeds: tuple[str, ...]) -> None:
+def join(session: NodeSession, seeds: tuple[str, ...]) -> None:
     """
     Join a cluster through the node at HOST:PORT.
 
@@ -30,7 +30,7 @@ def join(session: Session, seeds: tuple[str, ...]) -> None:
 
 @click.command()
 @pass_session
-def leave(session: Session) -> None:
+def leave(session: NodeSession) -> None:
     """
     Leave the cluster and stop the node.
 
@@ -45,7 +45,7 @@ def leave(session: Session) -> None:
 @click.command()
 @click.argument("name", shell_complete=complete_members)
 @pass_session
-def forget(session: Session, name: str) -> None:
+def forget(session: NodeSession, name: str) -> None:
     """Remove a dead member from every node's member list."""
     session.client.request(schema.ForgetRequest(name=name))
     if not session.as_json:
@@ -56,7 +56,7 @@ def forget(session: Session, name: str) -> None:
 @click.argument("action", type=click.Choice(["set", "remove"]))
 @click.argument("tags", nargs=-1, required=True)
 @pass_session
-def tags(session: Session, action: str, tags: tuple[str, ...]) -> None:
+def tags(session: NodeSession, action: str, tags: tuple[str, ...]) -> None:
     """
     Change this node's tags until it restarts.
 

@@ -10,7 +10,7 @@ from gossipchat.api import schema
 from gossipchat.cli.completion import complete_members
 from gossipchat.cli.output import print_line
 from gossipchat.cli.parameters import follow_option, parse_pairs
-from gossipchat.cli.session import Session, pass_session
+from gossipchat.cli.session import NodeSession, pass_session
 from gossipchat.client.formatting import (
     escape_controls,
     format_event,
@@ -22,7 +22,7 @@ from gossipchat.client.formatting import (
 @click.argument("name")
 @click.argument("payload", required=False)
 @pass_session
-def event(session: Session, name: str, payload: str | None) -> None:
+def event(session: NodeSession, name: str, payload: str | None) -> None:
     """
     Broadcast a user event to all members.
 
@@ -37,7 +37,7 @@ def event(session: Session, name: str, payload: str | None) -> None:
 @click.command()
 @follow_option
 @pass_session
-def events(session: Session, follow: bool) -> None:
+def events(session: NodeSession, follow: bool) -> None:
     """Show recent user events, or follow new ones."""
     session.print_stream(schema.EventsRequest(follow=follow), format_event)
 
@@ -68,7 +68,7 @@ def events(session: Session, follow: bool) -> None:
 )
 @pass_session
 def query(
-    session: Session,
+    session: NodeSession,
     name: str,
     payload: str | None,
     timeout: float | None,

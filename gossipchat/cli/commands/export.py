@@ -15,7 +15,7 @@ from gossipchat.chat.conversation import ConversationId
 from gossipchat.cli.completion import complete_conversations
 from gossipchat.cli.export import ExportedConversation, as_html, as_json, read_history
 from gossipchat.cli.parameters import clean_text
-from gossipchat.cli.session import Session, pass_session
+from gossipchat.cli.session import NodeSession, pass_session
 from gossipchat.client.connection import Client
 from gossipchat.client.formatting import escape_controls
 from gossipchat.errors import RefusedError
@@ -42,7 +42,7 @@ from gossipchat.errors import RefusedError
 )
 @pass_session
 def export(
-    session: Session, room: str | None, file_format: str | None, path: Path
+    session: NodeSession, room: str | None, file_format: str | None, path: Path
 ) -> None:
     """
     Export history as JSON or as a web page.

@@ -14,7 +14,7 @@ import click
 from gossipchat.api import schema
 from gossipchat.cli.output import print_json, print_line
 from gossipchat.cli.parameters import data_option, json_option
-from gossipchat.cli.session import Session, pass_session
+from gossipchat.cli.session import NodeSession, pass_session
 from gossipchat.client.formatting import keys_table
 from gossipchat.errors import RefusedError
 from gossipchat.types import escape_invisible
@@ -56,7 +56,7 @@ def keygen(write: bool, data_dir: Path, as_json: bool) -> None:
 @click.argument("operation", type=click.Choice(["list", "install", "use", "remove"]))
 @click.argument("key", required=False)
 @pass_session
-def keys(session: Session, operation: str, key: str | None) -> None:
+def keys(session: NodeSession, operation: str, key: str | None) -> None:
     """
     List or rotate the cluster keys on all members.
 

@@ -15,7 +15,7 @@ import click
 from gossipchat.cli.completion import NodeOptionsCommand
 from gossipchat.cli.interrupts import defer_interrupts
 from gossipchat.cli.parameters import data_option
-from gossipchat.cli.session import Session, pass_session
+from gossipchat.cli.session import NodeSession, pass_session
 
 INVITE_INSTRUCTIONS = """\
 On the other host, run `gossipchat accept` and paste the invite code below.
@@ -141,7 +141,7 @@ def node(node_options: tuple[str, ...]) -> None:
     help="If necessary, restart the node to listen on the network without asking.",
 )
 @pass_session
-def invite(session: Session, yes: bool) -> None:
+def invite(session: NodeSession, yes: bool) -> None:
     """
     Print an invite code that lets another host join.
 

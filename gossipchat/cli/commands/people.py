@@ -9,7 +9,7 @@ import click
 from gossipchat.api import schema
 from gossipchat.cli.completion import complete_nicks
 from gossipchat.cli.parameters import clean_text, follow_option
-from gossipchat.cli.session import Session, pass_session
+from gossipchat.cli.session import NodeSession, pass_session
 from gossipchat.client.formatting import (
     escape_controls,
     format_person_change,
@@ -21,7 +21,7 @@ from gossipchat.client.formatting import (
 @click.command()
 @follow_option
 @pass_session
-def people(session: Session, follow: bool) -> None:
+def people(session: NodeSession, follow: bool) -> None:
     """List everyone, whether or not they are online."""
     request = schema.PeopleRequest(follow=follow)
     if follow:
@@ -33,7 +33,7 @@ def people(session: Session, follow: bool) -> None:
 @click.command()
 @follow_option
 @pass_session
-def users(session: Session, follow: bool) -> None:
+def users(session: NodeSession, follow: bool) -> None:
     """List the people who are online, and their rooms."""
     request = schema.UsersRequest(follow=follow)
     if follow:
@@ -51,7 +51,7 @@ def users(session: Session, follow: bool) -> None:
     help='Set your display name, or remove it with "".',
 )
 @pass_session
-def nick(session: Session, nick: str | None, name: str | None) -> None:
+def nick(session: NodeSession, nick: str | None, name: str | None) -> None:
     """
     Change your nick or your display name.
 
@@ -69,28 +69,28 @@ def nick(session: Session, nick: str | None, name: str | None) -> None:
 @click.argument("nick", callback=clean_text, shell_complete=complete_nicks)
 @click.option("--accept", is_flag=True, help="Accept that the person has a new key.")
 @pass_session
-def verify(session: Session, nick: str, accept: bool) -> None:
+def verify(session: NodeSession, nick: str, accept: bool) -> None:
     """
     Check that a person is who they claim to be.
 
-    Compare the fingerprints with the person face to face or on the phone. If someone
+    Compare the safety numbers with the person face to face or on the phone. If someone
     appears with a known nick and a new key, you cannot send them direct messages or
     invite them to private rooms until you accept that key.
     """
     result = session.client.request(schema.VerifyRequest(user=nick, accept=accept))
     person = result.person
     lines = [
-        f"Fingerprint of {person.nick}:",
-        f"  {result.fingerprint}",
-        "Your fingerprint:",
-        f"  {result.own_fingerprint}",
+        f"Safety number of {person.nick}:",
+        f"  {result.safety_number}",
+        "Your safety number:",
+        f"  {result.own_safety_number}",
     ]
     if accept:
         lines.append(f"You have accepted this key for {person.nick}.")
     elif person.has_changed_key:
         lines.append(
             f"{person.handle} has a new key: their node was reinstalled, or someone"
-            " else has taken the name. If they see the same fingerprints, run"
+            " else has taken the name. If they see the same numbers, run"
             f" `gossipchat verify {shlex.quote(person.nick)} --accept`."
         )
     session.print_result(result, "\n".join(map(escape_controls, lines)))

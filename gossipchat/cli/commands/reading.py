@@ -9,7 +9,7 @@ import click
 from gossipchat.api import schema
 from gossipchat.cli.completion import complete_conversations
 from gossipchat.cli.parameters import clean_text, follow_option, room_argument
-from gossipchat.cli.session import Session, pass_session
+from gossipchat.cli.session import NodeSession, pass_session
 from gossipchat.client.formatting import escape_controls, format_message
 
 limit_option = click.option(
@@ -40,7 +40,9 @@ conversation_argument = click.argument(
 )
 @follow_option
 @pass_session
-def tail(session: Session, room: str | None, since: int | None, follow: bool) -> None:
+def tail(
+    session: NodeSession, room: str | None, since: int | None, follow: bool
+) -> None:
     """
     Show messages in the order they arrived.
 
@@ -71,7 +73,7 @@ def tail(session: Session, room: str | None, since: int | None, follow: bool) ->
 )
 @pass_session
 def history(
-    session: Session, room: str, before: str | None, limit: int, all_kinds: bool
+    session: NodeSession, room: str, before: str | None, limit: int, all_kinds: bool
 ) -> None:
     """
     Show a room's message history.
@@ -95,7 +97,7 @@ def history(
 )
 @limit_option
 @pass_session
-def search(session: Session, words: str, room: str | None, limit: int) -> None:
+def search(session: NodeSession, words: str, room: str | None, limit: int) -> None:
     """
     Search for messages.
 
@@ -110,7 +112,7 @@ def search(session: Session, words: str, room: str | None, limit: int) -> None:
 @click.command()
 @conversation_argument
 @pass_session
-def mute(session: Session, room: str) -> None:
+def mute(session: NodeSession, room: str) -> None:
     """
     Mute a room or a person.
 
@@ -123,11 +125,11 @@ def mute(session: Session, room: str) -> None:
 @click.command()
 @conversation_argument
 @pass_session
-def unmute(session: Session, room: str) -> None:
+def unmute(session: NodeSession, room: str) -> None:
     """Unmute a room or a person."""
     _print_muted(session, session.client.request(schema.UnmuteRequest(room=room)))
 
 
-def _print_muted(session: Session, result: schema.MuteList) -> None:
+def _print_muted(session: NodeSession, result: schema.MuteList) -> None:
     names = ", ".join(map(escape_controls, result.muted))
     session.print_result(result, f"Muted: {names}" if names else "Nothing is muted.")

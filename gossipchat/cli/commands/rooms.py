@@ -16,7 +16,7 @@ from gossipchat.cli.parameters import (
     text_argument,
     token_option,
 )
-from gossipchat.cli.session import Session, pass_session
+from gossipchat.cli.session import NodeSession, pass_session
 from gossipchat.client.connection import Client
 from gossipchat.client.formatting import (
     escape_controls,
@@ -33,7 +33,7 @@ user_argument = click.argument(
 @click.command()
 @click.option("--all", "include_archived", is_flag=True, help="Include archived rooms.")
 @pass_session
-def rooms(session: Session, include_archived: bool) -> None:
+def rooms(session: NodeSession, include_archived: bool) -> None:
     """List the rooms."""
     session.print_table(schema.RoomsRequest(archived=include_archived), rooms_table)
 
@@ -56,7 +56,7 @@ def rooms(session: Session, include_archived: bool) -> None:
 )
 @pass_session
 def room(
-    session: Session,
+    session: NodeSession,
     room: str,
     nicks: tuple[str, ...],
     private: bool,
@@ -112,7 +112,7 @@ def room(
 @token_option
 @pass_session
 def topic(
-    session: Session, room: str, text: str, nick: str | None, token: str | None
+    session: NodeSession, room: str, text: str, nick: str | None, token: str | None
 ) -> None:
     """
     Set a room's topic.
@@ -130,7 +130,7 @@ def topic(
 @click.argument("modes", nargs=-1, callback=clean_text)
 @nick_option
 @pass_session
-def mode(session: Session, room: str, modes: str, nick: str | None) -> None:
+def mode(session: NodeSession, room: str, modes: str, nick: str | None) -> None:
     """
     Show or change a room's modes.
 
@@ -153,7 +153,7 @@ def mode(session: Session, room: str, modes: str, nick: str | None) -> None:
 @nick_option
 @pass_session
 def invite_to(
-    session: Session, room: str, user: str, history: bool, nick: str | None
+    session: NodeSession, room: str, user: str, history: bool, nick: str | None
 ) -> None:
     """
     Invite a person to a room.
@@ -173,7 +173,9 @@ def invite_to(
 @click.argument("reason", metavar="[REASON]", nargs=-1, callback=clean_text)
 @nick_option
 @pass_session
-def kick(session: Session, room: str, user: str, reason: str, nick: str | None) -> None:
+def kick(
+    session: NodeSession, room: str, user: str, reason: str, nick: str | None
+) -> None:
     """
     Remove a person from a room.
 
@@ -188,7 +190,7 @@ def kick(session: Session, room: str, user: str, reason: str, nick: str | None) 
 @click.command()
 @room_argument
 @pass_session
-def archive(session: Session, room: str) -> None:
+def archive(session: NodeSession, room: str) -> None:
     """
     Archive a room.
 
@@ -202,7 +204,7 @@ def archive(session: Session, room: str) -> None:
 @click.command()
 @room_argument
 @pass_session
-def unarchive(session: Session, room: str) -> None:
+def unarchive(session: NodeSession, room: str) -> None:
     """Restore an archived room."""
     result = session.client.request(schema.ArchiveRequest(room=room, archived=False))
     session.print_result(result, f"Restored {escape_controls(room)}.")

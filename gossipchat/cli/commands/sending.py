@@ -19,7 +19,7 @@ from gossipchat.cli.parameters import (
     token_option,
 )
 from gossipchat.cli.pipe import send_lines
-from gossipchat.cli.session import Session, pass_session
+from gossipchat.cli.session import NodeSession, pass_session
 from gossipchat.client.formatting import escape_controls
 from gossipchat.errors import UsageError
 from gossipchat.types import escape_invisible, room_name
@@ -40,7 +40,7 @@ verbatim_option = click.option(
 @verbatim_option
 @pass_session
 def say(
-    session: Session,
+    session: NodeSession,
     room: str,
     text: str,
     nick: str | None,
@@ -73,7 +73,7 @@ def say(
 @verbatim_option
 @pass_session
 def me(
-    session: Session,
+    session: NodeSession,
     room: str,
     text: str,
     nick: str | None,
@@ -93,7 +93,7 @@ def me(
 @verbatim_option
 @pass_session
 def notice(
-    session: Session,
+    session: NodeSession,
     room: str,
     text: str,
     nick: str | None,
@@ -112,7 +112,7 @@ def notice(
 @token_option
 @pass_session
 def edit(
-    session: Session, target: str, text: str, nick: str | None, token: str | None
+    session: NodeSession, target: str, text: str, nick: str | None, token: str | None
 ) -> None:
     """
     Edit one of your messages.
@@ -128,7 +128,9 @@ def edit(
 @nick_option
 @token_option
 @pass_session
-def redact(session: Session, target: str, nick: str | None, token: str | None) -> None:
+def redact(
+    session: NodeSession, target: str, nick: str | None, token: str | None
+) -> None:
     """
     Delete one of your messages or reactions.
 
@@ -147,7 +149,7 @@ def redact(session: Session, target: str, nick: str | None, token: str | None) -
 @token_option
 @pass_session
 def react(
-    session: Session, target: str, text: str, nick: str | None, token: str | None
+    session: NodeSession, target: str, text: str, nick: str | None, token: str | None
 ) -> None:
     """
     React to a message with an emoji.
@@ -161,7 +163,7 @@ def react(
 @click.command()
 @id_argument
 @pass_session
-def receipt(session: Session, target: str) -> None:
+def receipt(session: NodeSession, target: str) -> None:
     """
     Show which members have received a message.
 
@@ -176,7 +178,7 @@ def receipt(session: Session, target: str) -> None:
     session.print_result(result, text)
 
 
-def _send(session: Session, request: TextRequest, *, verbatim: bool) -> None:
+def _send(session: NodeSession, request: TextRequest, *, verbatim: bool) -> None:
     _reject_name_of_person(session, request.room)
     problem = _check_text(request.text, verbatim=verbatim)
     if problem is not None:
@@ -186,7 +188,7 @@ def _send(session: Session, request: TextRequest, *, verbatim: bool) -> None:
 
 
 def _send_standard_input(
-    session: Session, room: str, nick: str | None, *, verbatim: bool
+    session: NodeSession, room: str, nick: str | None, *, verbatim: bool
 ) -> None:
     _reject_name_of_person(session, room)
     check = partial(_check_text, verbatim=verbatim)
@@ -218,7 +220,7 @@ def _check_text(text: str, *, verbatim: bool) -> str | None:
     )
 
 
-def _reject_name_of_person(session: Session, room: str) -> None:
+def _reject_name_of_person(session: NodeSession, room: str) -> None:
     """
     Keep ``say bert secret``, which lacks the ``@``, from creating a public room #bert.
 

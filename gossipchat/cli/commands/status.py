@@ -10,7 +10,7 @@ import click
 from gossipchat.api import schema
 from gossipchat.cli.completion import complete_members
 from gossipchat.cli.parameters import follow_option, parse_pairs
-from gossipchat.cli.session import Session, pass_session
+from gossipchat.cli.session import NodeSession, pass_session
 from gossipchat.client.formatting import (
     escape_controls,
     format_health_problems,
@@ -32,7 +32,7 @@ SERF_STATUS_NAMES = {"dead": "failed"}
     "--check", is_flag=True, help="Also exit with status 1 if the node is unhealthy."
 )
 @pass_session
-def status(session: Session, check: bool) -> None:
+def status(session: NodeSession, check: bool) -> None:
     """
     Show the node's health.
 
@@ -66,7 +66,7 @@ def status(session: Session, check: bool) -> None:
 @click.option("--name", metavar="REGEX", help="Filter by name.")
 @pass_session
 def members(
-    session: Session,
+    session: NodeSession,
     follow: bool,
     status: str | None,
     tags: tuple[str, ...],
@@ -88,7 +88,7 @@ def members(
 
 @click.command()
 @pass_session
-def info(session: Session) -> None:
+def info(session: NodeSession) -> None:
     """Show the node's event handlers, tags, clocks and queues."""
     result = session.client.request(schema.InfoRequest())
     session.print_result(result, "\n".join(format_info(result)))
@@ -103,7 +103,7 @@ def info(session: Session) -> None:
     help="One of debug, info, warn or error, regardless of the node's --log-level.",
 )
 @pass_session
-def monitor(session: Session, level: str) -> None:
+def monitor(session: NodeSession, level: str) -> None:
     """Show the node's recent log and follow it."""
     request = schema.MonitorRequest(level=level, follow=True)
     session.print_stream(request, format_log_record)
@@ -111,7 +111,7 @@ def monitor(session: Session, level: str) -> None:
 
 @click.command()
 @pass_session
-def reachability(session: Session) -> None:
+def reachability(session: NodeSession) -> None:
     """
     Test whether every live member responds.
 
@@ -135,7 +135,7 @@ def reachability(session: Session) -> None:
 @click.argument("a", shell_complete=complete_members)
 @click.argument("b", required=False, shell_complete=complete_members)
 @pass_session
-def rtt(session: Session, a: str, b: str | None) -> None:
+def rtt(session: NodeSession, a: str, b: str | None) -> None:
     """
     Estimate the round-trip time between two members.
 

@@ -113,7 +113,7 @@ def test_reinstalled_node_gets_its_nick_back_once_its_key_is_accepted(
         assert "--accept" in str(node.status()["warnings"])
 
     numbers = {
-        node.request("verify", user="bert", accept=True)["fingerprint"]
+        node.request("verify", user="bert", accept=True)["safety_number"]
         for node in (ann, new)
     }
     assert len(numbers) == 1

@@ -13,8 +13,8 @@ from gossipchat.chat.spans import (
     CodeBlock,
     Color,
     Here,
+    Hyperlink,
     Italic,
-    Link,
     List,
     ListItem,
     Mention,
@@ -44,7 +44,7 @@ def parse(text: str) -> Spans:
 
 
 def urls_in(text: str) -> list[str]:
-    return [span.url for span in walk(parse(text)) if isinstance(span, Link)]
+    return [span.url for span in walk(parse(text)) if isinstance(span, Hyperlink)]
 
 
 def only(text: str) -> Spans:
@@ -59,7 +59,10 @@ def only(text: str) -> Spans:
         ("~~**a**~~", (Strikethrough((Bold(only("a")),)),)),
         ("`*a*`", (Code("*a*"),)),
         ("\\*a\\*", only("*a*")),
-        ("[docs](https://a.example/)", (Link("https://a.example/", only("docs")),)),
+        (
+            "[docs](https://a.example/)",
+            (Hyperlink("https://a.example/", only("docs")),),
+        ),
         (
             "a\n```py\n  *x*\n\ny\n```\nb",
             (Text("a"), CodeBlock("  *x*\n\ny", "py"), Text("b")),
@@ -124,7 +127,7 @@ def test_link_ends_where_a_reader_expects(before: str, path: str, after: str) ->
 
 
 def test_address_that_starts_with_www_is_a_link() -> None:
-    link = Link("https://www.example.org/a", only("www.example.org/a"))
+    link = Hyperlink("https://www.example.org/a", only("www.example.org/a"))
 
     assert parse("www.example.org/a.") == (link, Text("."))
 

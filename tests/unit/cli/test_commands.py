@@ -155,26 +155,23 @@ async def test_web_fails_if_the_web_ui_is_disabled(served: ServedNode) -> None:
     assert "the web UI is disabled" in command.error_line
 
 
-async def test_web_link_prints_the_url_with_its_token(served: ServedNode) -> None:
-    served.node.frontends["web"] = "http://127.0.0.1:8080/"
-
-    command = await run_on(served, "web", "--link")
-
-    assert command.lines == [f"http://127.0.0.1:8080/#{served.node.web_token}"]
-
-
-async def test_web_without_a_display_prints_the_url_without_its_token(
-    served: ServedNode,
+@pytest.mark.parametrize("options", [["--link"], []], ids=["link", "no display"])
+async def test_web_prints_only_a_sign_in_link_on_standard_output(
+    served: ServedNode, options: list[str]
 ) -> None:
-    served.node.frontends["web"] = "http://127.0.0.1:8080/"
+    url = "http://127.0.0.1:8080/"
+    served.node.frontends["web"] = url
+    served.node.web_url = url
     without_display = ("env", "DISPLAY=", "WAYLAND_DISPLAY=", *GOSSIPCHAT)
 
-    command = start_on(served, "web", program=without_display)
+    command = start_on(served, "web", *options, program=without_display)
 
     assert await command.ended == 0
     (line,) = command.lines
-    assert "http://127.0.0.1:8080/;" in line
-    assert served.node.web_token not in line
+    base, _, secret = line.partition("#")
+    assert base == url
+    assert len(secret) >= 20
+    assert secret.encode() not in command.errors
 
 
 # --- Startup cost ---------------------------------------------------------------------

@@ -29,7 +29,7 @@ async def bash_completions(monkeypatch: pytest.MonkeyPatch, *args: str) -> list[
         (["say", "lo"], ["lobby"]),
         (["say", "#LO"], ["lobby"]),
         (["say", "@al"], ["@alice"]),
-        (["history", "--limit", "3", ""], ["@alice", "lobby", "ops"]),
+        (["history", "--limit", "3", ""], ["@alice", "@bob", "lobby", "ops"]),
         (["forget", "Carl"], ["'Carl'\"'\"'s laptop'"]),
         (["kick", "ops", "al"], ["alice"]),
         (["forge"], ["forget"]),
@@ -48,7 +48,6 @@ async def test_bash_completes_commands_options_and_names_from_the_node(
     node.receive_message("lobby", "bob", "hello")
     node.receive_message("ops", "bob", "hello")
     node.update_member(node.member("Carl's laptop"))
-    node.login("alice", None)
     name, *rest = args
     if rest and name != "node":
         rest = ["--data", str(served.data_dir), *rest]
