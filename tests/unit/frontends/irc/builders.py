@@ -2,70 +2,54 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from base64 import b64encode
+from collections.abc import Callable
 from functools import partial
-from typing import Any
+from hashlib import sha256
+from typing import Any, TypeVar, cast
 
 from twisted.internet.address import IPv4Address, UNIXAddress
 from twisted.internet.defer import Deferred
 from twisted.internet.ssl import CertificateOptions
-from twisted.internet.task import Clock
 from twisted.internet.testing import StringTransport
+from twisted.python.failure import Failure
 
+from gossipchat.chat.bodies import MessageKind
+from gossipchat.chat.conversation import PublicRoom
 from gossipchat.frontends.admission import ConnectionSlots
 from gossipchat.frontends.irc.config import IrcSettings
 from gossipchat.frontends.irc.connection import COMMANDS, IrcConnection
 from gossipchat.frontends.irc.dispatcher import Dispatcher
 from gossipchat.frontends.irc.network import Network
 from gossipchat.frontends.irc.server import IRC_LIMITS
+from gossipchat.identity.person import AccountId, PersonId, PersonKind, person_id
+from gossipchat.identity.statements import NameStatement
 from gossipchat.node.api import (
     ChatMessage,
-    DirectConversation,
     EntryId,
-    PrivateRoom,
+    NodeName,
+    PersonView,
+    Presence,
     Unsubscribe,
 )
-from tests.fakes import FakeNode
+from gossipchat.types import room_name
+from tests.fakes import FakeNode, key_of
+from tests.inline_chat import InlineReactor
 from tests.unit.api.builders import step_timer
 
+T = TypeVar("T")
 
-class FakeReactor(Clock):
-    """A clock with a thread pool that runs its jobs synchronously, unless paused."""
+LOBBY = PublicRoom(room_name("lobby"))
 
-    def __init__(self) -> None:
-        super().__init__()
-        self._paused_jobs: list[Callable[[], None]] | None = None
 
-    def pause_threads(self) -> None:
-        """Queue the thread pool's jobs until ``resume_threads`` is called."""
-        self._paused_jobs = []
-
-    def resume_threads(self) -> None:
-        """Run the queued jobs."""
-        jobs = self._paused_jobs or []
-        self._paused_jobs = None
-        for job in jobs:
-            job()
-
-    def getThreadPool(self) -> FakeReactor:
-        return self
-
-    def callFromThread(self, function: Callable[..., Any], *args: Any) -> None:
-        function(*args)
-
-    def callInThreadWithCallback(
-        self,
-        on_result: Callable[[bool, Any], None],
-        function: Callable[..., Any],
-        *args: Any,
-    ) -> None:
-        def job() -> None:
-            on_result(True, function(*args))
-
-        if self._paused_jobs is None:
-            job()
-        else:
-            self._paused_jobs.append(job)
+def result_of(deferred: Deferred[T]) -> T:
+    """Return the result of a Deferred that has fired, or raise its exception."""
+    results: list[T | Failure] = []
+    deferred.addBoth(results.append)
+    (result,) = results
+    if isinstance(result, Failure):
+        result.raiseException()
+    return result
 
 
 class AsyncNode(FakeNode):
@@ -75,62 +59,60 @@ class AsyncNode(FakeNode):
     Like a real node, it acknowledges a write before it delivers the message.
     """
 
-    def __init__(self, reactor: FakeReactor) -> None:
-        super().__init__()
-        self._fake_reactor = reactor
-        self.next_write: Deferred[EntryId] | None = None
-        """If set, the result of the next call to ``say``."""
-        self.next_history_read: Deferred[list[ChatMessage]] | None = None
-        """If set, the result of the next call to ``span`` that reads text messages."""
-        self.private_view: PrivateRoom | None = None
-        """The result of ``private_room``, for every room and account."""
+    def __init__(self, reactor: InlineReactor) -> None:
+        self.next_write: Deferred[None] | None = None
+        """If set, the next call to a view's ``send`` waits for this."""
+        self.next_history_read: Deferred[None] | None = None
+        """If set, the result of the next read of text messages waits for this."""
+        super().__init__(reactor=reactor)
 
-    def watch(self, kind: type, watcher: Callable[[Any], None]) -> Unsubscribe:
+    def watch(self, kind: type[T], watcher: Callable[[T], None]) -> Unsubscribe:
         if kind is ChatMessage:
-            watcher = partial(self._fake_reactor.callLater, 0, watcher)  # type: ignore[assignment]
+            watcher = partial(self.clock.callLater, 0, watcher)
         return super().watch(kind, watcher)
 
-    def say(
-        self,
-        room: str,
-        text: str,
-        kind: str,
-        nick: str | None,
-        token: str | None,
-        tags: str = "",
-    ) -> Deferred[EntryId]:
-        result = self.next_write
-        self.next_write = None
-        return result or super().say(room, text, kind, nick, token, tags)
+    def view(self, person: PersonId) -> PersonView:
+        return cast(PersonView, _StallingView(self, super().view(person)))
 
-    def span(
-        self,
-        conversation: str | DirectConversation,
-        after: EntryId | int | None,
-        before: EntryId | int | None,
-        limit: int,
-        oldest: bool,
-        kinds: Sequence[str],
-    ) -> Deferred[list[ChatMessage]]:
-        result = self.next_history_read
-        if result is None or "say" not in kinds:
-            return super().span(conversation, after, before, limit, oldest, kinds)
-        self.next_history_read = None
-        return result
 
-    def private_room(self, name: str, account: str) -> PrivateRoom | None:
-        return self.private_view
+class _StallingView:
+    """A real view whose next write or read can be held up by its ``AsyncNode``."""
+
+    def __init__(self, node: AsyncNode, view: PersonView) -> None:
+        self._node = node
+        self._view = view
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._view, name)
+
+    def send(self, *args: Any, **kwargs: Any) -> Deferred[EntryId]:
+        gate = self._node.next_write
+        self._node.next_write = None
+        send = partial(self._view.send, *args, **kwargs)
+        return send() if gate is None else gate.addCallback(lambda _: send())
+
+    def span(self, *args: Any, **kwargs: Any) -> Deferred[list[ChatMessage]]:
+        reading = self._view.span(*args, **kwargs)
+        gate = self._node.next_history_read
+        if gate is None or MessageKind.SAY not in kwargs["kinds"]:
+            return reading
+        self._node.next_history_read = None
+        return gate.addCallback(lambda _: reading)
 
 
 class Server:
-    """An IRC network on a fake node. Time passes only when ``advance`` is called."""
+    """
+    An IRC network on a fake node. Time passes only when ``advance`` is called.
 
-    def __init__(self, settings: IrcSettings | None = None) -> None:
-        self.reactor = FakeReactor()
+    The keyword arguments are ``IrcSettings``. Guests are admitted by default.
+    """
+
+    def __init__(self, *, guests: bool = True, **settings: Any) -> None:
+        self.reactor = InlineReactor()
         self.node = AsyncNode(self.reactor)
         self.network = Network(
             node=self.node,
-            settings=settings or IrcSettings(server_name="irc.test"),
+            settings=IrcSettings(server_name="irc.test", guests=guests, **settings),
             state_path=None,
             reactor=self.reactor,
             wall_ms=lambda: self.node.wall_ms,
@@ -141,8 +123,8 @@ class Server:
 
     @property
     def stored_texts(self) -> list[str]:
-        """The text of every message that the node has stored."""
-        return [message.text for message in self.node.stored_messages]
+        """The text of every stored message that has one."""
+        return [message.text for message in self.node.stored_messages if message.text]
 
     def advance(self, seconds: float = 0.0) -> None:
         """Advance the clock, and run any calls that are scheduled as a result."""
@@ -165,12 +147,41 @@ class Server:
         self.advance()
 
     def register(self, nick: str, *capabilities: str) -> FakeClient:
-        """Connect and register a client, and discard the server's welcome."""
+        """Connect a guest. The server's welcome is in the client's ``welcome``."""
+        return FakeClient(self).register(nick, capabilities)
+
+    def account(self, nick: str) -> PersonView:
+        """Return the view of the local person with a nick, creating an account first."""
+        person = self.node.people.find_local(nick)
+        return self.node.view((person or result_of(self.node.accounts.add(nick))).id)
+
+    def sign_in(self, nick: str, *capabilities: str, device: str = "") -> FakeClient:
+        """Connect a client as ``account(nick)``, with a new generated password."""
+        creating = self.node.accounts.create_irc_password(self.account(nick).id, device)
         client = FakeClient(self)
-        if capabilities:
-            client.send(f"CAP REQ :{' '.join(capabilities)}")
-        client.send(f"NICK {nick}", f"USER {nick} 0 * :{nick}", "CAP END")
-        return client
+        client.send(*sasl_lines(nick, result_of(creating)))
+        return client.register(nick, capabilities, device)
+
+    def announce(self, nick: str, node: str, *rooms: str) -> Presence:
+        """Report a remote person as online. This is much cheaper than ``add_user``."""
+        account = AccountId(sha256(nick.encode()).hexdigest()[:16])
+        statement = NameStatement(
+            account=account, number=1, handle=nick, kind=PersonKind.ACCOUNT
+        )
+        people = self.node.peer.chat.people
+        people.apply(statement, EntryId(key_of(node), 1, 1))
+        people.take_changes()
+        presence = Presence(
+            person=person_id(key_of(node), account),
+            node=NodeName(node),
+            rooms=tuple(map(room_name, rooms)),
+        )
+        self.report(presence)
+        return presence
+
+    def report(self, presence: Presence) -> None:
+        """Report a change in the presence of a person from ``announce``."""
+        self.node.people.handle_event(presence)
 
     def connect(self) -> tuple[IrcConnection, StringTransport]:
         """Connect the real Twisted protocol to an in-memory transport."""
@@ -187,10 +198,10 @@ class FakeClient:
     """A client that exchanges lines with the server, and acts as its own transport."""
 
     def __init__(
-        self, server: Server, *, is_owner: bool = True, host: str = "192.0.2.1"
+        self, server: Server, *, is_secure: bool = True, host: str = "192.0.2.1"
     ) -> None:
-        self.is_owner = is_owner
-        self.is_secure = is_owner
+        self.is_secure = is_secure
+        self.welcome: list[str] = []
         self.is_send_buffer_full = False
         self._host = host
         self.is_paused = False
@@ -201,6 +212,17 @@ class FakeClient:
         self._dispatcher = Dispatcher(server.network, self, COMMANDS)
         self.state = self._dispatcher.client
         """The server's state for this client."""
+
+    def register(
+        self, nick: str, capabilities: tuple[str, ...] = (), device: str = ""
+    ) -> FakeClient:
+        """Complete registration, and store the server's response in ``welcome``."""
+        if capabilities:
+            self.send(f"CAP REQ :{' '.join(capabilities)}")
+        self.welcome = self.send(
+            f"NICK {nick}", f"USER {nick}@{device} 0 * :{nick}", "CAP END"
+        )
+        return self
 
     def send(self, *lines: str) -> list[str]:
         """Send lines to the server, let it process them, and return ``receive()``."""
@@ -255,3 +277,15 @@ class FakeClient:
 def commands(lines: list[str]) -> list[str]:
     """Return the command or numeric of each line. The lines must have no tags."""
     return [line.split(" ")[1 if line.startswith(":") else 0] for line in lines]
+
+
+def texts(lines: list[str]) -> list[str]:
+    """Return the text of each PRIVMSG."""
+    parts = [line.partition(" PRIVMSG ") for line in lines]
+    return [rest.partition(" :")[2] for _, found, rest in parts if found]
+
+
+def sasl_lines(account: str, password: str) -> list[str]:
+    """Return the lines that sign in with SASL PLAIN."""
+    response = b64encode(f"\0{account}\0{password}".encode()).decode()
+    return ["AUTHENTICATE PLAIN", f"AUTHENTICATE {response}"]

@@ -7,5 +7,5 @@ from tests.unit.frontends.irc.builders import Server
 
 @pytest.fixture
 def server() -> Server:
-    """An IRC server with the default settings."""
+    """An IRC server that admits guests."""
     return Server()

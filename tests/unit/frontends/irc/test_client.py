@@ -4,7 +4,6 @@ from twisted.internet.defer import Deferred
 
 from gossipchat.errors import RateLimitError
 from gossipchat.frontends.irc.dispatcher import MAX_QUEUED_BYTES, PING_AFTER
-from gossipchat.node.api import ChatMessage, EntryId
 from tests.unit.frontends.irc.builders import Server, commands
 
 
@@ -26,13 +25,12 @@ def test_rate_limited_message_is_retried_before_later_commands_run(
 def test_pong_is_delayed_until_earlier_messages_are_on_disk(server: Server) -> None:
     anna = server.register("anna")
     anna.send("JOIN #lobby")
-    write: Deferred[EntryId] = Deferred()
+    write: Deferred[None] = Deferred()
     server.node.next_write = write
 
     assert anna.send("PRIVMSG #lobby one", "PING x") == []
 
-    message = server.node.receive_message("#lobby", "alice", "x")
-    write.callback(message.id)
+    write.callback(None)
     server.advance()
     assert commands(anna.receive())[-1] == "PONG"
 
@@ -90,12 +88,12 @@ def test_client_that_disconnects_during_join_is_not_added_to_the_room(
     anna = server.register("anna")
     user = anna.state.user
     assert user is not None
-    history_read: Deferred[list[ChatMessage]] = Deferred()
+    history_read: Deferred[None] = Deferred()
     server.node.next_history_read = history_read
 
     assert anna.send("JOIN #new") == []
     anna.state.disconnect("Killed")
-    history_read.callback([])
+    history_read.callback(None)
     server.advance()
 
     assert not user.rooms

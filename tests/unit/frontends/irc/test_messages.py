@@ -1,12 +1,11 @@
 """Tests for the delivery of messages to clients, both live and by replay."""
 
-import pytest
-
+from gossipchat.chat.bodies import Say
 from gossipchat.errors import RefusedError
+from gossipchat.frontends.irc.commands.capabilities import MAX_MULTILINE_BYTES
 from gossipchat.frontends.irc.dispatcher import PING_AFTER
 from gossipchat.frontends.irc.replay import MAX_REPLAYED
-from gossipchat.node.api import UNKNOWN_RECIPIENT
-from tests.unit.frontends.irc.builders import Server, commands
+from tests.unit.frontends.irc.builders import Server, commands, result_of, texts
 
 
 def test_client_receives_messages_from_local_clients_and_other_nodes(
@@ -54,41 +53,87 @@ def test_message_is_split_at_line_breaks_and_at_the_length_limit(
     assert "draft/multiline-concat" in batch[3]
 
 
-@pytest.mark.parametrize(
-    ("reason", "numeric"),
-    [
-        pytest.param(f"{UNKNOWN_RECIPIENT} bert", "401", id="unknown-recipient"),
-        pytest.param("bert has a new key", "531", id="other-reason"),
-    ],
-)
 def test_rejected_direct_message_gets_401_only_if_the_recipient_is_unknown(
-    server: Server, reason: str, numeric: str
+    server: Server,
 ) -> None:
     anna = server.register("anna")
-    server.node.next_error = RefusedError(reason)
+    server.register("gone").send("QUIT")
+    server.node.remote("bert")
+    server.node.next_error = RefusedError("bert has a new key")
 
-    replies = anna.send("PRIVMSG bert :hello")
+    replies = anna.send("PRIVMSG nobody :hi", "PRIVMSG gone :hi", "PRIVMSG bert :hi")
 
-    assert replies == [f":irc.test {numeric} anna bert :{reason}"]
+    assert commands(replies) == ["401", "401", "531"]
+    assert replies[-1].endswith(":bert has a new key")
+
+
+def test_offline_person_receives_a_direct_message_when_they_connect(
+    server: Server,
+) -> None:
+    server.account("bert")
+
+    (reply,) = server.sign_in("anna").send("PRIVMSG bert :for later")
+
+    assert " 301 anna bert :Offline" in reply
+    assert texts(server.sign_in("bert").welcome) == ["for later"]
+
+
+def test_direct_history_follows_both_people_through_renames(server: Server) -> None:
+    anna = server.sign_in("anna", "draft/chathistory")
+    bert = server.node.remote("bert")
+    anna.send("PRIVMSG bert :question")
+    server.node.receive_message("@anna", "bert", "answer")
+
+    bert.rename("robert")
+    anna.send("NICK annie")
+    question, answer = anna.send("CHATHISTORY LATEST robert * 9")
+
+    assert question.startswith(":annie!")
+    assert question.endswith(" PRIVMSG robert :question")
+    assert answer.startswith(":robert!")
+    assert answer.endswith(" PRIVMSG annie :answer")
+
+
+def test_multiline_batch_of_the_maximum_size_is_one_message(server: Server) -> None:
+    anna = server.register("anna", "draft/multiline", "batch")
+    bert = server.register("bert", "draft/multiline", "batch")
+    for client in (anna, bert):
+        client.send("JOIN #lobby")
+    lines = [f"{number:03}" + "x" * 146 for number in range(200)]
+    lines[-1] += "x"
+    assert len("\n".join(lines)) == MAX_MULTILINE_BYTES
+
+    def send_batch() -> list[str]:
+        contents = [f"@batch=a PRIVMSG #lobby :{line}" for line in lines]
+        return anna.send("BATCH +a draft/multiline #lobby", *contents, "BATCH -a")
+
+    send_batch()
+    assert server.stored_texts == ["\n".join(lines)]
+    assert texts(bert.receive()) == lines
+
+    lines[-1] += "x"
+    assert "MULTILINE_MAX_BYTES" in send_batch()[0]
+    assert len(server.stored_texts) == 1
 
 
 def test_redaction_error_distinguishes_unknown_from_forbidden_messages(
     server: Server,
 ) -> None:
     """A message in a private room counts as unknown for a user who cannot read it."""
+    public = server.node.receive_message("#lobby", "bert", "public")
     anna = server.register("anna", "draft/message-redaction")
     anna.send("JOIN #lobby")
-    public = server.node.receive_message("#lobby", "bert", "public")
-    private = server.node.receive_message("&family", "bert", "private")
+    owner = server.node.owner
+    family = result_of(owner.create_private_room("family"))
+    private_id = result_of(owner.send(family, Say(text="private")))
     anna.send()
 
     for msgid, code in [
         ("not-an-id", "UNKNOWN_MSGID"),
         (public.id._replace(seq=99), "UNKNOWN_MSGID"),
-        (private.id, "UNKNOWN_MSGID"),
+        (private_id, "UNKNOWN_MSGID"),
         (public.id, "REDACT_FORBIDDEN"),
     ]:
-        server.node.next_error = RefusedError("not allowed")
         (reply,) = anna.send(f"REDACT #lobby {msgid}")
         assert f" FAIL REDACT {code} " in reply
 
@@ -96,24 +141,22 @@ def test_redaction_error_distinguishes_unknown_from_forbidden_messages(
 def test_messages_sent_to_a_dead_connection_are_replayed_after_reconnecting(
     server: Server,
 ) -> None:
-    anna = server.register("anna")
+    anna = server.sign_in("anna")
     anna.send("JOIN #lobby", "PRIVMSG #lobby :seen")
     anna.send("PING x")
     server.receive_remote("bert", "unseen")
     server.advance(2 * PING_AFTER)
     assert anna.is_closed
 
-    lines = server.register("anna").send("JOIN #lobby")
-
-    assert [line.split(":")[-1] for line in lines if "PRIVMSG" in line] == ["unseen"]
+    assert texts(server.sign_in("anna").welcome) == ["unseen"]
 
 
 def test_truncated_replay_starts_with_a_notice(server: Server) -> None:
-    server.register("anna").send("JOIN #lobby", "QUIT")
+    server.sign_in("anna").send("JOIN #lobby", "QUIT")
     for number in range(MAX_REPLAYED + 1):
         server.receive_remote("bert", str(number))
 
-    received = commands(server.register("anna").send("JOIN #lobby"))
+    received = commands(server.sign_in("anna").welcome)
 
     assert received[-MAX_REPLAYED - 1 :] == ["NOTICE", *["PRIVMSG"] * MAX_REPLAYED]
 
@@ -123,6 +166,7 @@ def test_lines_of_an_abandoned_batch_are_reported_and_reach_no_other_target(
 ) -> None:
     anna = server.register("anna", "draft/multiline", "batch", "message-tags")
     anna.send("JOIN #lobby")
+    server.node.remote("bert")
     anna.send("BATCH +one draft/multiline bert")
     anna.send("@batch=one PRIVMSG bert :psst")
 

@@ -5,8 +5,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
+from gossipchat.chat.bodies import Edit, Emote, Kick, Say
 from gossipchat.frontends.irc.client import SKIP_NOTICE
-from gossipchat.frontends.irc.config import IrcSettings
 from gossipchat.frontends.irc.directory import MAX_DIRECTORY_BYTES
 from gossipchat.frontends.irc.dispatcher import PING_AFTER
 from gossipchat.frontends.irc.positions import PositionTable
@@ -21,13 +21,23 @@ from gossipchat.frontends.irc.send_queue import (
     WINDOW_BYTES,
 )
 from gossipchat.memory import Budget
+from gossipchat.types import Reference
+from tests.fakes import key_of
 from tests.unit.api.builders import STEPS_PER_TURN
-from tests.unit.frontends.irc.builders import FakeClient, Server, commands
+from tests.unit.frontends.irc.builders import (
+    LOBBY,
+    FakeClient,
+    Server,
+    commands,
+    result_of,
+    texts,
+)
 
 MANY_LINES = "a\n" * 4000
 LONG_TEXT = "x" * 8000
 
 RENDERING_SERVER = Server()
+TEMPLATE = RENDERING_SERVER.node.receive_message("lobby", "e" * 31 + "z", "template")
 
 
 def in_lobby(server: Server, nick: str, *capabilities: str) -> FakeClient:
@@ -36,16 +46,10 @@ def in_lobby(server: Server, nick: str, *capabilities: str) -> FakeClient:
     return client
 
 
-def texts(lines: list[str]) -> list[str]:
-    """Extract the text of each PRIVMSG to #lobby."""
-    parts = [line.partition(" PRIVMSG #lobby :") for line in lines]
-    return [text for _, found, text in parts if found]
-
-
 @given(
     piece=st.text(alphabet="a \né🙂", min_size=1, max_size=300).filter(str.strip),
     offsets=st.lists(st.integers(0, 8000), max_size=500),
-    size=st.sampled_from([8192, 32_000]),
+    size=st.sampled_from([8192, 30_000, 60_000]),
     tag_size=st.sampled_from([0, 200, 4000]),
     kind=st.sampled_from(["say", "emote", "edit"]),
 )
@@ -54,16 +58,21 @@ def test_message_expands_to_a_bounded_number_of_lines_and_bytes(
 ) -> None:
     text = piece * (size // len(piece.encode()))
     tags = f"+a={'x' * tag_size};joints={','.join(map(str, offsets))}"
-    message = RENDERING_SERVER.node.receive_message("lobby", "e" * 32, "", kind)
-    message = replace(message, text=text, tags=tags)
+    target = Reference(id=TEMPLATE.id, hlc=TEMPLATE.hlc)
+    bodies: dict[str, Say | Emote | Edit] = {
+        "say": Say(text=text),
+        "emote": Emote(text=text),
+        "edit": Edit(target=target, text=text),
+    }
+    message = replace(TEMPLATE, body=bodies[kind], tags=tags)
 
-    rendered = render_message(RENDERING_SERVER.network.directory, message, "#lobby")
+    rendered = render_message(RENDERING_SERVER.network.directory, message)
 
     assert rendered is not None
     lines = [reply.encode(frozenset({"message-tags"})) for reply in rendered.replies]
-    assert len(lines) <= 200
-    assert len(rendered.fragments) <= 200
-    assert sum(map(len, lines)) <= 128 * 1024
+    assert len(lines) <= 3 * MAX_SEPARATE_LINES
+    assert len(rendered.fragments) <= 3 * MAX_SEPARATE_LINES
+    assert sum(map(len, lines)) <= 320 * 1024
     if size <= MAX_TEXT_BYTES:
         sent = "".join(reply.params[-1] for reply in rendered.replies)
         assert sent.count("é") == text.count("é")
@@ -73,7 +82,7 @@ def test_lines_beyond_the_limit_are_joined_so_that_no_text_is_lost(
     server: Server,
 ) -> None:
     anna = in_lobby(server, "anna")
-    numbers = [str(number) for number in range(50)]
+    numbers = [str(number) for number in range(MAX_SEPARATE_LINES + 20)]
 
     server.receive_remote("eve", "\n".join(numbers))
 
@@ -85,7 +94,7 @@ def test_lines_beyond_the_limit_are_joined_so_that_no_text_is_lost(
 def test_line_break_in_a_tag_name_cannot_forge_a_line(server: Server) -> None:
     anna = in_lobby(server, "anna", "message-tags")
     message = server.node.receive_message("other", "eve", "hello")
-    forged = replace(message, room="#lobby", tags="+a\r\nKILL\r\nb=c")
+    forged = replace(message, conversation=LOBBY, tags="+a\r\nKILL\r\nb=c")
 
     server.network.relay.handle_message(forged)
 
@@ -128,35 +137,22 @@ def test_local_user_is_told_of_a_kick_that_arrives_behind_a_flood(
     server: Server,
 ) -> None:
     """The node removes the user from the room without waiting for the relay."""
+    server.receive_remote("eve", "A room with history has no operator.")
     anna = in_lobby(server, "anna")
     user = anna.state.user
     assert user is not None
     for number in range(300):
         server.node.receive_message("lobby", "eve", str(number))
-    server.node.receive_message("lobby", "eve", user.id.to_token("anna"), kind="kick")
+    result_of(
+        server.node.owner.send(LOBBY, server.node.owner.parse_modes(LOBBY, "+o alice"))
+    )
+    result_of(server.node.owner.send(LOBBY, Kick(person=user.id)))
 
     server.run_one_turn()
-    user.session.part("#lobby")
     server.advance()
 
     assert commands(anna.receive()).count("KICK") == 1
-    assert "#lobby" not in user.rooms
-
-
-def test_delayed_direct_message_does_not_reach_the_next_holder_of_the_nick() -> None:
-    server = Server(IrcSettings(password="sesame"))
-    message = server.node.receive_message("@bert", "bert", "secret", kind="private")
-    server.advance()
-    server.node.wall_ms += 1000
-    guest = FakeClient(server, is_owner=False)
-    guest.send("PASS sesame", "NICK anna", "USER a 0 * :a")
-    current = replace(message, to="anna", arrived_ms=server.node.wall_ms, text="new")
-
-    server.network.relay.handle_message(replace(message, to="anna"))
-    server.network.relay.handle_message(current)
-
-    (line,) = guest.receive()
-    assert line.endswith(":new")
+    assert LOBBY not in user.rooms
 
 
 def test_slow_client_skips_only_the_flood_and_stays_connected(server: Server) -> None:
@@ -179,15 +175,18 @@ def test_slow_client_skips_only_the_flood_and_stays_connected(server: Server) ->
 
 
 def test_queues_of_all_clients_together_are_bounded(server: Server) -> None:
-    """Each message has a new author, so no sender counts as heavy."""
+    """Each message comes from a new node, so no sender counts as heavy."""
     clients = [in_lobby(server, f"u{number}") for number in range(20)]
     for client in clients:
         client.stop_reading()
 
     for number in range(200):
-        server.receive_remote(f"eve{number}", LONG_TEXT)
+        id = TEMPLATE.id._replace(author=key_of(f"eve{number}"))
+        message = replace(TEMPLATE, id=id, body=Say(text=LONG_TEXT))
+        server.network.relay.handle_message(message)
 
-    assert server.network.output_totals.queued_bytes < 2.1 * TOTAL_BACKLOG_BYTES
+    queued_bytes = server.network.output_totals.queued_bytes
+    assert TOTAL_BACKLOG_BYTES < queued_bytes < 2.1 * TOTAL_BACKLOG_BYTES
     assert not any(client.is_closed for client in clients)
 
 
@@ -222,11 +221,11 @@ def test_long_response_is_produced_only_as_the_client_reads(
 ) -> None:
     node = server.node
     anna = in_lobby(server, "anna", "batch", "labeled-response", "userhost-in-names")
-    for number in range(1200):
-        node.add_user(f"u{number:025}", "north", "crowd")
+    for number in range(1200 if command.startswith(("NAMES", "WHO")) else 0):
+        server.announce(f"u{number:025}", f"north{number % 4}", "crowd")
     for number in range(400 if command == "LIST" else 0):
         node.receive_message(f"room{number}", "eve", "x" * 300, kind="topic")
-    for _ in range(20):
+    for _ in range(8 if command.startswith(("JOIN", "CHAT")) else 0):
         node.receive_message("lobby", "eve", MANY_LINES)
         node.receive_message("crowd", "eve", MANY_LINES)
     anna.send("CAP REQ draft/chathistory" if "HISTORY" in command else "PING x")
@@ -236,7 +235,7 @@ def test_long_response_is_produced_only_as_the_client_reads(
     queued_bytes = anna.state.send_queue.queued_bytes
     *response, pong = anna.continue_reading()
 
-    assert 0 < queued_bytes < 4 * WINDOW_BYTES < sum(map(len, response))
+    assert 0 < queued_bytes < 5 * WINDOW_BYTES < sum(map(len, response))
     assert last in "".join(response[-2:])
     assert pong.endswith("done")
     if label:
@@ -249,26 +248,26 @@ def test_long_response_is_produced_only_as_the_client_reads(
 def test_names_omits_a_user_who_left_while_the_client_was_not_reading(
     server: Server,
 ) -> None:
-    users = [server.node.add_user(f"u{n:020}", "north", "crowd") for n in range(2000)]
+    users = [
+        server.announce(f"u{n:020}", f"north{n % 5}", "crowd") for n in range(2000)
+    ]
     anna = server.register("anna")
     anna.stop_reading()
     anna.send("NAMES #crowd")
 
-    server.node.update_user(replace(users[-1], here=False))
+    server.report(replace(users[-1], online=False))
     names = " ".join(anna.continue_reading())
 
-    assert users[-2].nick in names
-    assert users[-1].nick not in names
+    assert f"u{1998:020}" in names
+    assert f"u{1999:020}" not in names
 
 
 def test_stalled_client_does_not_block_a_join_by_its_users_other_client(
     server: Server,
 ) -> None:
-    phone, desk = FakeClient(server), FakeClient(server)
-    for client in (phone, desk):
-        client.state.account = "anna"
-        client.send("NICK anna", "USER anna 0 * :anna")
-    for _ in range(50):
+    phone = server.sign_in("anna", device="phone")
+    desk = server.sign_in("anna", device="desk")
+    for _ in range(10):
         server.receive_remote("eve", MANY_LINES)
     phone.stop_reading()
 
@@ -278,13 +277,13 @@ def test_stalled_client_does_not_block_a_join_by_its_users_other_client(
 
 def test_netsplit_of_thousands_of_users_is_spread_over_turns(server: Server) -> None:
     anna = in_lobby(server, "anna", "batch")
-    users = [server.node.add_user(f"u{n}", "north", "lobby") for n in range(2000)]
+    users = [server.announce(f"u{n}", f"north{n % 5}", "lobby") for n in range(2000)]
     for user in users:
-        server.node.update_user(replace(user, reachable=False))
+        server.report(replace(user, reachable=False))
     anna.send()
 
     for user in users:
-        server.node.update_user(replace(user, here=False, reachable=False))
+        server.report(replace(user, online=False, reachable=False))
     first_turn = anna.receive()
     lines = first_turn + anna.send()
 
@@ -312,10 +311,10 @@ def test_node_with_too_many_users_loses_only_its_own_from_the_directory(
     server: Server,
 ) -> None:
     directory = server.network.directory
-    server.node.add_user("carl", "south", "lobby")
+    server.announce("carl", "south", "lobby")
     for number in range(400):
         rooms = [f"r{number}-{room}" for room in range(128)]
-        server.node.add_user(f"eve{number}", "north", *rooms)
+        server.announce(f"eve{number}", "north", *rooms)
     server.advance()
 
     assert directory.find_user("carl") is not None

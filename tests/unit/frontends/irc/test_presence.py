@@ -4,40 +4,19 @@ import pytest
 from msgspec.structs import replace
 from twisted.internet.defer import Deferred
 
+from gossipchat.chat.bodies import Invitation, Say
+from gossipchat.chat.conversation import PrivateRoom
 from gossipchat.frontends.irc.presence import PARTITION_NOTICE_DELAY
 from gossipchat.frontends.irc.private_rooms import SYNC_DELAY
-from gossipchat.node.api import (
-    ChatMessage,
-    PrivateRoom,
-    RoomMember,
-    Status,
-    User,
-    user_id,
-)
-from gossipchat.types import RoomName
-from tests.fakes import FakeNode
-from tests.unit.frontends.irc.builders import Server, commands
+from gossipchat.node.api import Status
+from tests.fakes import FakeNode, RemotePerson
+from tests.unit.frontends.irc.builders import Server, commands, result_of
 
 
-def room_member(user: User, *, joined: bool = True) -> RoomMember:
-    """Build an ordinary member of a private room."""
-    return RoomMember(
-        id=user_id(user),
-        nick=user.nick,
-        node=user.node,
-        founder=False,
-        operator=False,
-        joined=joined,
-    )
-
-
-def set_family_members(server: Server, *members: RoomMember) -> None:
-    """Replace the members of &family, and wait until clients have been notified."""
-    name = RoomName("&family")
-    server.node.private_view = PrivateRoom(
-        name=name, id=b"", state="joined", invited_by=members[0], members=members
-    )
-    server.network.private_rooms.handle_room_changed(name)
+def invite_and_accept(server: Server, room: PrivateRoom, guest: RemotePerson) -> None:
+    """Have Anna invite a remote person to a private room, which they then join."""
+    result_of(server.account("anna").send(room, Invitation(person=guest.id)))
+    result_of(guest.view.join_private_room(room))
     server.advance(SYNC_DELAY)
 
 
@@ -68,17 +47,17 @@ def test_partition_and_recovery_are_each_reported_in_one_notice(server: Server) 
 
 def test_netsplit_and_netjoin_are_each_sent_as_one_batch(server: Server) -> None:
     anna = server.register("anna", "batch")
-    users = [server.node.add_user(nick, "remote", "lobby") for nick in ("bert", "cleo")]
+    users = [server.announce(nick, "remote", "lobby") for nick in ("bert", "cleo")]
     for user in users:
-        server.node.update_user(replace(user, reachable=False))
+        server.report(replace(user, reachable=False))
     anna.send("JOIN #lobby")
 
     for user in users:
-        server.node.update_user(replace(user, reachable=False, here=False))
+        server.report(replace(user, reachable=False, online=False))
     assert_single_batch(anna.send(), "netsplit", ["QUIT", "QUIT"])
 
     for user in users:
-        server.node.update_user(user)
+        server.report(user)
     assert_single_batch(anna.send(), "netjoin", ["JOIN", "JOIN"])
 
 
@@ -93,42 +72,77 @@ def test_join_is_sent_first_if_a_message_arrives_before_the_presence_update(
     node = server.node
     anna = server.register("anna")
     anna.send("JOIN #lobby")
+    node.add_user("cleo", "cleo")
+    node.wall_ms += 60_000
     if is_login_known:
-        node.update_user(replace(node.add_user("bert", "bert"), since_ms=node.wall_ms))
+        node.add_user("bert", "bert")
 
     server.receive_remote("bert", "sent before the presence update")
     node.add_user("bert", "bert", "lobby")
-    node.add_user("cleo", "cleo")
     server.receive_remote("cleo", "sent from outside")
 
     assert commands(anna.receive()) == ["JOIN", "PRIVMSG", "PRIVMSG"]
 
 
-def test_private_room_sends_a_join_whenever_a_member_appears(server: Server) -> None:
+def test_rename_on_another_node_is_one_nick_line(server: Server) -> None:
     anna = server.register("anna")
-    (anna_user,) = server.node.users()
-    anna_member = room_member(anna_user)
+    bert = server.node.add_user("bert", "north", "lobby", "other")
+    anna.send("JOIN #lobby", "JOIN #other")
+
+    bert.rename("robert")
+
+    (line,) = anna.send()
+    assert line.startswith(":bert!")
+    assert line.endswith(" NICK :robert")
+
+
+def test_whois_describes_an_offline_person_but_ison_does_not(server: Server) -> None:
+    server.node.remote("bert")
+    anna = server.register("anna")
+
+    assert commands(anna.send("WHOIS bert")) == ["311", "312", "301", "330", "318"]
+    assert anna.send("ISON bert anna") == [":irc.test 303 anna anna"]
+
+
+def test_private_room_sends_a_join_whenever_a_member_appears(server: Server) -> None:
+    anna = server.sign_in("anna")
     bert = server.node.add_user("bert", "bert", "lobby")
     anna.send("JOIN #lobby")
-    set_family_members(server, anna_member)
 
     # Bert is invited after Anna has received NAMES, while her replay is being read.
-    history_read: Deferred[list[ChatMessage]] = Deferred()
+    history_read: Deferred[None] = Deferred()
     server.node.next_history_read = history_read
     assert "366" in commands(anna.send("JOIN &family"))
-    set_family_members(server, anna_member, room_member(bert, joined=False))
-    history_read.callback([])
+    (family,) = server.account("anna").private_rooms()
+    result_of(server.account("anna").send(family, Invitation(person=bert.id)))
+    history_read.callback(None)
     server.advance(SYNC_DELAY)
     assert commands(anna.receive()) == ["NOTICE", "JOIN"]
 
-    set_family_members(server, anna_member, room_member(bert))
+    result_of(bert.view.join_private_room(family))
+    server.advance(SYNC_DELAY)
     assert anna.receive() == [":irc.test NOTICE &family :bert accepted the invite"]
 
     # Bert quits and then sends a message without logging in, so he must rejoin first.
-    server.node.update_user(replace(bert, here=False))
-    server.node.receive_message("&family", "bert", "sent from the command line")
+    bert.go_offline()
+    bert.send(family, Say(text="sent from the command line"))
     assert commands(anna.send()) == ["QUIT", "JOIN", "PRIVMSG"]
 
     # When he does log in, there is no second JOIN.
-    server.node.update_user(bert)
+    bert.set_presence("lobby")
     assert "&family" not in repr(anna.send())
+
+
+def test_offline_member_of_a_private_room_is_renamed(server: Server) -> None:
+    anna = server.sign_in("anna")
+    bert = server.node.remote("bert")
+    anna.send("JOIN &family")
+    (family,) = server.account("anna").private_rooms()
+    invite_and_accept(server, family, bert)
+    anna.receive()
+
+    bert.rename("robert")
+
+    (line,) = anna.send()
+    assert line.startswith(":bert!")
+    assert line.endswith(" NICK :robert")

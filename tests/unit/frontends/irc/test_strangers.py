@@ -5,7 +5,6 @@ from base64 import b64encode
 import pytest
 
 from gossipchat.frontends.admission import FREE_FAILURES
-from gossipchat.frontends.irc.config import IrcSettings
 from gossipchat.frontends.irc.dispatcher import MAX_ANONYMOUS_LINES
 from gossipchat.frontends.irc.server import IRC_LIMITS
 from tests.unit.frontends.irc.builders import FakeClient, Server, commands
@@ -38,7 +37,7 @@ def run_for(server: Server, seconds: int) -> None:
 def test_line_that_is_not_irc_closes_an_unregistered_connection(
     first_line: bytes, chunk_size: int
 ) -> None:
-    server = Server(IrcSettings(password="sesame"))
+    server = Server(password="sesame")
     connection, transport = server.connect()
     data = first_line + b"\r\nPASS sesame\r\n" + FORGED_BODY
 
@@ -66,7 +65,7 @@ def test_overlong_line_does_not_close_a_registered_connection(server: Server) ->
 
 
 def test_stranger_gets_a_limited_number_of_responses(server: Server) -> None:
-    client = FakeClient(server, is_owner=False)
+    client = FakeClient(server, is_secure=False)
 
     received = commands(client.send(*["PING x"] * 1000))
 
@@ -74,9 +73,9 @@ def test_stranger_gets_a_limited_number_of_responses(server: Server) -> None:
 
 
 def test_stranger_cannot_tell_which_nicks_and_accounts_exist(server: Server) -> None:
-    server.node.accounts.add("carl", "password")
+    server.account("carl")
     server.register("anna")
-    client = FakeClient(server, is_owner=False)
+    client = FakeClient(server, is_secure=False)
 
     assert client.send("NICK nobody", "NICK carl", "NICK anna") == []
 
@@ -85,7 +84,7 @@ def test_connection_flood_does_not_keep_a_user_from_the_same_address_out(
     server: Server,
 ) -> None:
     anna = server.register("anna")
-    flood = [FakeClient(server, is_owner=False) for _ in range(1000)]
+    flood = [FakeClient(server, is_secure=False) for _ in range(1000)]
 
     bert = server.register("bert")
 
@@ -103,15 +102,15 @@ def test_client_beyond_the_limit_is_disconnected_without_a_session(
     client = FakeClient(server)
 
     assert commands(client.send(*REGISTER_AS_EVE)) == ["ERROR"]
-    assert not server.node.users()
+    assert not server.node.people.online()
 
 
 def test_server_password_guesses_are_limited_across_connections() -> None:
-    server = Server(IrcSettings(password="sesame"))
-    guessers = [FakeClient(server, is_owner=False) for _ in range(50)]
+    server = Server(password="sesame")
+    guessers = [FakeClient(server, is_secure=False) for _ in range(50)]
     for number, client in enumerate(guessers):
         client.feed(f"PASS guess{number}", *REGISTER_AS_EVE)
-    guest = FakeClient(server, is_owner=False, host="198.51.100.1")
+    guest = FakeClient(server, is_secure=False, host="198.51.100.1")
     guest.feed("PASS sesame", "NICK guest", "USER g 0 * :g")
 
     run_for(server, 3)
@@ -133,7 +132,7 @@ def test_sasl_guesses_are_limited_across_connections(server: Server) -> None:
 
 
 def test_operator_password_guesses_are_limited_across_connections() -> None:
-    server = Server(IrcSettings(operators={"root": "secret"}))
+    server = Server(operators={"root": "secret"})
     guessers = [server.register(f"u{number}") for number in range(30)]
     for client in guessers:
         client.feed("OPER root wrong")
@@ -145,10 +144,10 @@ def test_operator_password_guesses_are_limited_across_connections() -> None:
 
 
 def test_one_source_creates_accounts_at_a_limited_rate() -> None:
-    server = Server(IrcSettings(registration="open"))
+    server = Server(registration="open")
     for number in range(20):
         server.register(f"u{number}").feed("REGISTER * * password")
 
     run_for(server, 1)
 
-    assert 1 <= len(server.node.accounts.names) <= FREE_FAILURES + 1
+    assert 1 <= len(server.node.accounts.all()) <= FREE_FAILURES + 1

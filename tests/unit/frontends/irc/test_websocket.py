@@ -5,7 +5,6 @@ from hypothesis import given
 from hypothesis import strategies as st
 from wsproto.frame_protocol import Opcode
 
-from gossipchat.frontends.irc.config import IrcSettings
 from gossipchat.frontends.irc.connection import MAX_UNSENT_BYTES
 from gossipchat.frontends.irc.server import IRC_LIMITS
 from gossipchat.frontends.irc.websocket import (
@@ -102,7 +101,7 @@ def test_first_supported_subprotocol_is_confirmed_and_sets_the_frame_type(
     [(b"https://chat.example", b"101"), (b"https://other.example", b"403")],
 )
 def test_only_configured_origins_may_connect(origin: bytes, status: bytes) -> None:
-    browser = Browser(Server(IrcSettings(origins=("https://chat.example",))))
+    browser = Browser(Server(origins=("https://chat.example",)))
 
     response = browser.send(upgrade_request(b"Origin: " + origin))
 

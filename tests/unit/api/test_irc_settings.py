@@ -1,0 +1,43 @@
+"""Tests for the description of an IRC client's settings."""
+
+import pytest
+from cryptography import x509
+from cryptography.hazmat.primitives.hashes import SHA256
+
+from gossipchat.api.irc_settings import CERTIFICATE_FILE, describe_irc_settings
+from gossipchat.errors import RefusedError
+from gossipchat.frontends.tls import load_tls_options
+from tests.fakes import FakeNode
+
+
+def test_node_without_irc_explains_how_to_turn_it_on() -> None:
+    node = FakeNode()
+
+    with pytest.raises(RefusedError, match="--irc"):
+        describe_irc_settings(node, node.owner.person)
+
+
+def test_loopback_settings_need_no_tls_and_include_the_password() -> None:
+    node = FakeNode()
+    node.frontends["irc"] = "127.0.0.1:6667"
+
+    settings = describe_irc_settings(node, node.owner.person, "1a2b")
+
+    assert (settings.host, settings.port, settings.tls) == ("127.0.0.1", 6667, False)
+    assert settings.is_local_only
+    assert settings.server_password == "alice:1a2b"
+    assert "-sasl_username=alice -sasl_password=1a2b" in settings.text
+
+
+def test_network_settings_pin_the_certificate() -> None:
+    node = FakeNode()
+    node.frontends["irc"] = "[2001:db8::1]:7000"
+    path = node.settings.data / CERTIFICATE_FILE
+    load_tls_options(path)
+
+    settings = describe_irc_settings(node, node.owner.person)
+
+    certificate = x509.load_pem_x509_certificate(path.read_bytes())
+    assert settings.fingerprint == certificate.fingerprint(SHA256()).hex()
+    assert (settings.host, settings.tls) == ("2001:db8::1", True)
+    assert f"-tls_fingerprint={settings.fingerprint}" in settings.text

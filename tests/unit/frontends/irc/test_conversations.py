@@ -1,0 +1,109 @@
+"""Tests that IRC clients share rooms, read markers and mutes with other frontends."""
+
+from gossipchat.chat.bodies import Archive, Topic
+from gossipchat.frontends.irc.rendering import format_time
+from gossipchat.node.api import ConversationState, PersonView
+from tests.unit.frontends.irc.builders import LOBBY, Server, commands, result_of, texts
+
+
+def lobby_state(view: PersonView) -> ConversationState:
+    states = result_of(view.conversations())
+    return next(state for state in states if state.conversation == LOBBY)
+
+
+def test_join_and_part_change_the_persons_list_of_conversations(server: Server) -> None:
+    anna = server.sign_in("anna")
+    view = server.account("anna")
+
+    anna.send("JOIN #lobby")
+    assert lobby_state(view).is_joined
+
+    assert commands(anna.send("PART #lobby")) == ["PART"]
+    assert not lobby_state(view).is_joined
+
+
+def test_client_is_put_into_the_rooms_that_its_person_has_joined(
+    server: Server,
+) -> None:
+    server.sign_in("anna").send("JOIN #lobby,#left,&family", "PART #left", "QUIT")
+
+    welcome = server.sign_in("anna").welcome
+
+    joined = [line.split()[-1] for line in welcome if " JOIN " in line]
+    assert sorted(joined) == ["#lobby", "&family"]
+
+
+def test_room_opened_and_closed_elsewhere_follows_on_irc(server: Server) -> None:
+    anna = server.sign_in("anna")
+    view = server.account("anna")
+
+    result_of(view.open(LOBBY))
+    assert commands(anna.send()) == ["JOIN", "353", "366"]
+
+    result_of(view.close(LOBBY))
+    assert commands(anna.send()) == ["PART"]
+
+
+def test_kicked_person_does_not_rejoin_by_reconnecting(server: Server) -> None:
+    anna = server.sign_in("anna")
+    bert = server.sign_in("bert")
+    anna.send("JOIN #lobby")
+    bert.send("JOIN #lobby")
+
+    anna.send("KICK #lobby bert")
+
+    assert commands(bert.send("QUIT")) == ["KICK", "ERROR"]
+    assert "JOIN" not in commands(server.sign_in("bert").welcome)
+
+
+def test_archived_room_is_left_and_no_longer_listed(server: Server) -> None:
+    anna = server.sign_in("anna")
+    anna.send("JOIN #lobby")
+
+    result_of(server.account("anna").send(LOBBY, Archive(is_archived=True)))
+    server.advance()
+    server.advance(1)
+
+    assert commands(anna.receive()) == ["NOTICE", "PART"]
+    assert commands(anna.send("LIST")) == ["321", "323"]
+
+
+def test_read_marker_is_shared_with_the_node_in_both_directions(server: Server) -> None:
+    phone = server.sign_in("anna", "draft/read-marker", device="phone")
+    desk = server.sign_in("anna", "draft/read-marker", device="desk")
+    view = server.account("anna")
+    desk.send("JOIN #lobby")
+    markers = []
+    for text in ("one", "two"):
+        server.node.wall_ms += 1000
+        server.receive_remote("bert", text)
+        markers.append(f"MARKREAD #lobby timestamp={format_time(server.node.wall_ms)}")
+    desk.receive()
+    phone.receive()
+
+    assert desk.send(markers[0]) == phone.receive() == [f":irc.test {markers[0]}"]
+    assert lobby_state(view).unread == 1
+
+    result_of(view.mark_read(LOBBY))
+    assert desk.send() == phone.receive() == [f":irc.test {markers[1]}"]
+
+
+def test_muted_person_stays_hidden_after_a_rename(server: Server) -> None:
+    """Changes to the room still arrive, and other people still get the messages."""
+    bert = server.node.add_user("bert", "bert", "lobby")
+    anna = server.sign_in("anna", "draft/chathistory")
+    carl = server.register("carl")
+    carl.send("JOIN #lobby")
+    anna.send("JOIN #lobby", "PRIVMSG *status :mute bert")
+    assert server.account("anna").muted() == [bert.id]
+
+    bert.rename("robert")
+    server.node.receive_message("@anna", "bert", "direct")
+    server.receive_remote("bert", "public")
+    bert.send(LOBBY, Topic(text="new topic"))
+
+    assert commands(anna.send("CHATHISTORY LATEST #lobby * 9")) == ["NICK", "TOPIC"]
+    assert texts(carl.receive()) == ["public"]
+
+    result_of(server.account("anna").unmute(bert.id))
+    assert texts(anna.send("CHATHISTORY LATEST #lobby * 9")) == ["public"]

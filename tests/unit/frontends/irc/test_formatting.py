@@ -1,0 +1,118 @@
+"""Tests for the text that IRC clients receive: formatting, mentions and CTCP."""
+
+import pytest
+
+from gossipchat.chat.bodies import Emote, Notice, Say
+from tests.unit.frontends.irc.builders import (
+    LOBBY,
+    FakeClient,
+    Server,
+    commands,
+    result_of,
+    texts,
+)
+
+
+@pytest.fixture
+def anna(server: Server) -> FakeClient:
+    """A client in #lobby, which Bert on another node has joined too."""
+    server.node.add_user("bert", "bert", "lobby")
+    client = server.sign_in("anna")
+    client.send("JOIN #lobby")
+    return client
+
+
+@pytest.mark.parametrize(
+    ("text", "expected"),
+    [
+        ("a **bold** word", ["a \x02bold\x0f word"]),
+        ("*one* ~~two~~", ["\x1done\x0f \x1etwo\x0f"]),
+        ("**bold *both***", ["\x02bold \x0f\x02\x1dboth\x0f"]),
+        ("**two\nlines**", ["\x02two\x0f", "\x02lines\x0f"]),
+        ("**a** `*b*`", ["\x02a\x0f `*b*`"]),
+        ("**a** \x034red", ["\x02a\x0f \x0304red\x0f"]),
+        ("[docs](https://example.org/)", ["docs <https://example.org/>"]),
+        ("> **a**\n> b\n\nc", ["> \x02a\x0f", "> b", "c"]),
+        ("1. **a**\n   - b\n2. c", ["1. \x02a\x0f", "   - b", "2. c"]),
+        (
+            "**See**\n```py\nif a:\n    **b** = _c_\n```\nend",
+            ["\x02See\x0f", "```py", "if a:", "    **b** = _c_", "```", "end"],
+        ),
+    ],
+)
+def test_markdown_is_rendered_with_irc_codes(
+    server: Server, anna: FakeClient, text: str, expected: list[str]
+) -> None:
+    server.receive_remote("bert", text)
+
+    assert texts(anna.receive()) == expected
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "\x02bold\x02 \x1ditalic\x1d \x1funderlined\x0f \x1estruck",
+        "\x034,12red on blue\x03 \x0352extended \x04FF8800hex \x16reverse \x11mono",
+        "  \x02spaced\x02   out  ",
+        "\x02anna\x02: see https://example.org/a_b_c or www.example.org, @ANNA",
+        "\x02\x02",
+        "- \x02not\x02 a list",
+        "> \x1dquoted\x1d",
+        "\x02shrug\x02 ¯\\_(ツ)_/¯ &amp; 2 * 3 * 4",
+    ],
+)
+def test_text_with_only_irc_codes_reaches_other_clients_unchanged(
+    server: Server, anna: FakeClient, text: str
+) -> None:
+    carl = server.register("carl")
+
+    carl.send("JOIN #lobby", f"PRIVMSG #lobby :{text} .")
+
+    assert texts(anna.receive()) == [f"{text} ."]
+
+
+def test_mention_shows_the_current_nick(server: Server, anna: FakeClient) -> None:
+    server.receive_remote("bert", "ask @anna")
+    anna.send("NICK annie", "CAP REQ draft/chathistory")
+
+    assert texts(anna.send("CHATHISTORY LATEST #lobby * 1")) == ["ask @annie"]
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "\x01VERSION\x01",
+        "hello\n\x01DCC SEND file 2130706433 1 1\x01",
+        "x" * 440 + " \x01PING 1\x01" * 20,
+        "&#1;VERSION&#1; **a**",
+        "```\n\x01VERSION\x01\n```",
+        "waves\x01\x01VERSION",
+    ],
+)
+def test_ctcp_in_a_stored_message_never_reaches_a_client(
+    server: Server, anna: FakeClient, text: str
+) -> None:
+    """The text is sent as every kind of message, and is then replayed as history."""
+    bert = server.node.remote("bert")
+    for conversation in (LOBBY, server.account("anna").direct(bert.id)):
+        for body in (Notice(text=text), Emote(text=text), Say(text=text)):
+            message = bert.send(conversation, body)
+        result_of(bert.view.edit(message.id, text))
+
+    lines = anna.send() + server.sign_in("anna", device="phone").welcome
+
+    assert len(texts(lines)) >= 10
+    for line in lines:
+        _, _, action = line.partition(" :\x01ACTION ")
+        assert "\x01" not in (action.removesuffix("\x01") or line)
+
+
+def test_ctcp_from_a_client_is_refused_and_not_stored(
+    server: Server, anna: FakeClient
+) -> None:
+    replies = anna.send(
+        "PRIVMSG #lobby,bert :\x01VERSION\x01", "NOTICE bert :\x01VERSION irssi\x01"
+    )
+
+    assert commands(replies) == ["404", "531"]
+    assert server.stored_texts == []

@@ -1,0 +1,181 @@
+"""Tests that no IRC command reveals another person's direct messages or rooms."""
+
+from itertools import product
+
+import pytest
+
+from gossipchat.chat.bodies import Invitation, Say, Topic
+from gossipchat.frontends.irc.commands.capabilities import CAPABILITIES
+from gossipchat.frontends.irc.connection import COMMANDS
+from gossipchat.node.api import EntryId
+from tests.unit.frontends.irc.builders import (
+    FakeClient,
+    Server,
+    commands,
+    result_of,
+    texts,
+)
+
+ALL_CAPABILITIES = tuple(CAPABILITIES)
+
+LONG_AGO = "timestamp=2000-01-01T00:00:00.000Z"
+FAR_AHEAD = "timestamp=2100-01-01T00:00:00.000Z"
+
+
+class Secrets:
+    """
+    Anna has an account on the server, and Bert is on another node.
+
+    They share a direct conversation and the private rooms &board and &unguessed. Every
+    text that they write contains "secret".
+    """
+
+    def __init__(self, server: Server) -> None:
+        self._server = server
+        self.client = server.sign_in("anna", *ALL_CAPABILITIES)
+        self.anna = server.account("anna")
+        self.bert = server.node.add_user("bert", "far", "lobby")
+        self.direct = self.anna.direct(self.bert.id)
+        self.client.send("JOIN #lobby,&board,&unguessed")
+        self.rooms = self.anna.private_rooms()
+        for room in self.rooms:
+            result_of(self.anna.send(room, Invitation(person=self.bert.id)))
+            result_of(self.anna.send(room, Topic(text="secret topic")))
+            result_of(self.bert.view.join_private_room(room))
+            self.client.send(f"MODE {room.name} +b secret!*@*")
+        self.ids = self.write()
+
+    def write(self) -> list[EntryId]:
+        """Exchange, edit and react to messages everywhere, and return some IDs."""
+        ids = []
+        for conversation in (self.direct, *self.rooms):
+            ids.append(result_of(self.anna.send(conversation, Say(text="secret"))))
+            answer = self.bert.send(conversation, Say(text="secret answer"))
+            result_of(self.anna.edit(ids[-1], "secret edit"))
+            result_of(self.anna.react(answer.id, "secret"))
+        self._server.advance(1)
+        return ids
+
+
+def probes(command: str, secrets: Secrets) -> list[str]:
+    """Return lines that aim a command at the secrets, in each position of argument."""
+    targets = ["&board", "anna", "bert", "#lobby", "*", secrets.direct.id]
+    targets += [secrets.anna.id, "eve"]
+    ids = [str(id) for id in secrets.ids[:2]]
+    bounds = [LONG_AGO, FAR_AHEAD, "*", *(f"msgid={id}" for id in ids)]
+    arguments: list[tuple[str, ...]] = [(), *product(targets)]
+    arguments += product(
+        targets, [*targets, *ids, "b", "+o eve", "%tcuhnfar", FAR_AHEAD]
+    )
+    arguments += product(["+", "S"], targets)
+    arguments += product(["*status"], ["status", "users", "members", "mute anna"])
+    if command == "CHATHISTORY":
+        one_bound = ["LATEST", "BEFORE", "AFTER", "AROUND"]
+        arguments += product(one_bound, targets, bounds, ["50"])
+        arguments += product(["BETWEEN"], targets, bounds, bounds, ["50"])
+        arguments.append(("TARGETS", LONG_AGO, FAR_AHEAD, "50"))
+    lines = [" ".join([command, *words]) for words in arguments]
+    for id, target, tag in product(ids, targets, ["react", "unreact"]):
+        lines.append(f"@+draft/reply={id};+draft/{tag}=x {command} {target} :x")
+    return lines
+
+
+@pytest.mark.parametrize("spy", ["guest", "account", "owner"])
+def test_no_command_reveals_another_persons_conversations(spy: str) -> None:
+    """The spy is an IRC operator too. Commands that end a connection come last."""
+    server = Server(operators={"root": "root"})
+    secrets = Secrets(server)
+    if spy == "guest":
+        client = server.register("eve", *ALL_CAPABILITIES)
+    else:
+        client = server.sign_in("alice" if spy == "owner" else "eve", *ALL_CAPABILITIES)
+    received = client.welcome + client.send("JOIN #lobby", "OPER root root")
+    private_before = private_messages(server, secrets)
+
+    last = ["OPER", "KILL", "QUIT"]
+    for command in [*sorted(COMMANDS.keys() - set(last)), *last]:
+        assert not client.is_closed, command
+        if command == "KILL":
+            assert private_messages(server, secrets) == private_before
+            secrets.write()
+        lines = [line for line in probes(command, secrets) if line != "KILL eve"]
+        if command == "OPER":
+            # Wrong passwords are slowed down.
+            lines = lines[:3]
+        elif command == "KILL":
+            lines = [line for line in lines if " eve" not in line]
+        received += client.send(*lines)
+        if command not in last:
+            # This also shows that the server has processed all of the lines.
+            assert client.send("PING done")[-1].endswith("done")
+            received += client.send("NICK eve", "JOIN #lobby")
+
+    assert [line for line in received if "secret" in line or "unguessed" in line] == []
+    about_board = {"324", "332", "352", "353", "354", "367", "322"}
+    for line in received:
+        assert "&board" not in line or about_board.isdisjoint(line.split()), line
+    assert "secret answer" in texts(secrets.client.receive())
+
+
+def private_messages(server: Server, secrets: Secrets) -> list[EntryId]:
+    conversations = (secrets.direct, *secrets.rooms)
+    return [
+        message.id
+        for message in server.node.stored_messages
+        if message.conversation in conversations
+    ]
+
+
+def test_member_reads_the_secrets_with_the_same_probes(server: Server) -> None:
+    secrets = Secrets(server)
+    secrets.client.receive()
+
+    for command in ("CHATHISTORY", "LIST"):
+        assert "secret" in repr(secrets.client.send(*probes(command, secrets)))
+
+
+def read_everything(client: FakeClient) -> list[str]:
+    """Return what a client was sent, and its history with Anna and Bert."""
+    requests = [
+        f"CHATHISTORY LATEST {nick} * 50" for nick in ("anna", "bert", "robert")
+    ]
+    return client.welcome + client.send("CAP REQ draft/chathistory", *requests)
+
+
+@pytest.mark.parametrize("kind", ["guest", "account"])
+def test_next_holder_of_a_nick_gets_none_of_its_direct_messages(
+    server: Server, kind: str
+) -> None:
+    """Bert gives up his nick while one of his messages is still waiting for the relay."""
+    anna = server.account("anna")
+    bert = server.node.remote("bert", "far")
+    direct = anna.direct(bert.id)
+    result_of(anna.send(direct, Say(text="secret from anna")))
+    bert.send(direct, Say(text="secret from bert"))
+    bert.rename("robert")
+
+    namesake = server.register("bert") if kind == "guest" else server.sign_in("bert")
+    result_of(anna.send(direct, Say(text="later secret")))
+
+    assert " 001 bert " in namesake.welcome[0]
+    assert texts(read_everything(namesake)) == []
+
+
+@pytest.mark.parametrize("kind", ["guest", "account"])
+def test_successor_of_a_removed_person_inherits_nothing(
+    server: Server, kind: str
+) -> None:
+    connect = server.register if kind == "guest" else server.sign_in
+    anna = server.sign_in("anna")
+    first = connect("bert")
+    anna.send("JOIN &board", "INVITE bert &board", "PRIVMSG bert :secret")
+    assert texts(first.receive()) == ["secret"]
+    if kind == "guest":
+        first.send("QUIT")
+    else:
+        result_of(server.node.accounts.remove(server.account("bert").id))
+
+    second = connect("bert")
+
+    assert texts(read_everything(second)) == []
+    assert commands(second.send("JOIN &board")) == ["473"]
