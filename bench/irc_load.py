@@ -1,9 +1,10 @@
 """
 Measure message loss and latency with many IRC clients connected to one node.
 
-All clients run in this process. Each client joins one room, and randomly chosen clients
-send messages at a fixed total rate. If ngIRCd is installed, the benchmark is repeated
-against it for comparison. Unlike gossipchat, ngIRCd does not store messages.
+All clients run in this process. Each client joins one room as a guest, and randomly
+chosen clients send messages at a fixed total rate. If ngIRCd is installed, the
+benchmark is repeated against it for comparison. Unlike gossipchat, ngIRCd does not
+store messages.
 
 Example:
     python bench/irc_load.py --clients 500 --rooms 50
@@ -202,7 +203,7 @@ def _start_server(server: str, directory: Path) -> tuple[subprocess.Popen[bytes]
     else:
         command = [GOSSIPCHAT.executable("gossipchat"), "node"]
         command += ["--data", str(directory / "node"), "--listen", "127.0.0.1:0"]
-        command += ["--irc", f"tcp:{port}", "--web", "none"]
+        command += ["--irc", f"tcp:{port}", "--irc-guests", "--web", "none"]
 
     log_path = directory / "log"
     with log_path.open("wb") as log:

@@ -17,6 +17,7 @@ from gossipchat.chat.events import PrivateRoomChanged as PrivateRoomChanged
 from gossipchat.chat.events import Receipt as Receipt
 from gossipchat.chat.events import ReceiptChanged as ReceiptChanged
 from gossipchat.chat.markup import parse_markup as parse_markup
+from gossipchat.chat.markup.irc_codes import has_irc_codes as has_irc_codes
 from gossipchat.chat.masks import host_of as host_of
 from gossipchat.chat.masks import login_of as login_of
 from gossipchat.chat.masks import matches as matches

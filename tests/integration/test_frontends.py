@@ -18,11 +18,11 @@ from twisted.trial.unittest import SkipTest, TestCase
 from gossipchat.frontends.http import MAX_HTTP_REQUEST_BYTES
 from gossipchat.frontends.irc.config import IrcSettings
 from gossipchat.frontends.irc.server import IrcFrontend
-from gossipchat.frontends.irc.tls import load_tls_options
 from gossipchat.frontends.metrics import (
     METRICS_LIMITS,
     MetricsFrontend,
 )
+from gossipchat.frontends.tls import load_tls_options
 from gossipchat.frontends.web.server import WEB_LIMITS, WebFrontend
 from gossipchat.net.addresses import source_address_for
 from tests.fakes import FakeNode
@@ -91,7 +91,7 @@ class FrontendTestCase(TestCase):
 class IrcOverTlsTests(FrontendTestCase):
     def start_irc(self, endpoint: str) -> IrcFrontend:
         frontend = IrcFrontend(
-            self.node, endpoint, IrcSettings(), self.data_dir, reactor
+            self.node, endpoint, IrcSettings(guests=True), self.data_dir, reactor
         )
         self.start(frontend)
         return frontend

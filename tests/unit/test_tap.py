@@ -77,6 +77,16 @@ def test_option_has_the_same_effect_on_the_command_line_and_in_the_file(
     assert parse(config=config) == expected
 
 
+@pytest.mark.parametrize(
+    ("command_line", "config"),
+    [("--irc-guests", ""), ("", "irc-guests = true"), ("", "[irc]\nguests = true")],
+)
+def test_irc_guests_can_be_admitted_by_option_or_by_table(
+    command_line: str, config: str
+) -> None:
+    assert parse(command_line, config).irc_config == {"guests": True}
+
+
 def test_irc_table_still_applies_when_the_command_line_sets_the_endpoint() -> None:
     settings = parse("--irc tcp:7001", '[irc]\nlisten = "tcp:7000"\nmotd = "Hello"')
 

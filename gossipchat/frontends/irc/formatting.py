@@ -6,13 +6,12 @@ lists, so they keep their Markdown syntax, which is legible as it is. The codes 
 described at https://modern.ircdocs.horse/formatting.
 """
 
-import re
 from collections.abc import Callable
 
 from gossipchat.chat import spans as tree
 from gossipchat.chat.spans import Span, Spans
 from gossipchat.identity.person import PersonId
-from gossipchat.node.api import ChatMessage
+from gossipchat.node.api import ChatMessage, has_irc_codes
 
 CTCP_DELIMITER = "\x01"
 
@@ -34,12 +33,6 @@ _TOGGLES: dict[type[Span], str] = {
     tree.Underline: UNDERLINE,
 }
 
-_CODES_AND_SPACES = re.compile(
-    r"\x03(?:[0-9]{1,2}(?:,[0-9]{1,2})?)?"
-    r"|\x04(?:[0-9a-fA-F]{6}(?:,[0-9a-fA-F]{6})?)?"
-    r"|[\x00-\x1f\s]"
-)
-
 
 def format_text(message: ChatMessage, nick_of: Callable[[PersonId], str]) -> str:
     """
@@ -52,12 +45,9 @@ def format_text(message: ChatMessage, nick_of: Callable[[PersonId], str]) -> str
     users, and would do so again whenever the message is replayed.
     """
     text = message.text
-    if message.formatting is not None:
-        spans = tree.with_current_nicks(message.formatting, nick_of)
-        if _has_renamed_mention(message.formatting, nick_of) or _uses_markdown_style(
-            text, spans
-        ):
-            text = render_spans(spans)
+    spans = message.formatting
+    if spans and (_has_renamed_mention(spans, nick_of) or _has_markdown(text, spans)):
+        text = render_spans(tree.with_current_nicks(spans, nick_of))
     return text.replace(CTCP_DELIMITER, "")
 
 
@@ -76,20 +66,12 @@ def _has_renamed_mention(spans: Spans, nick_of: Callable[[PersonId], str]) -> bo
     )
 
 
-def _uses_markdown_style(text: str, spans: Spans) -> bool:
-    """
-    Return whether any style in the spans was written in Markdown instead of IRC codes.
-
-    A span does not record its origin. Markdown's delimiters are visible characters,
-    though, so the parser has consumed some if the text has more of them than the spans.
-    """
-    has_style = any(
+def _has_markdown(text: str, spans: Spans) -> bool:
+    """Return whether a text has Markdown that IRC can show in a better way."""
+    # A text with IRC codes is never parsed as Markdown.
+    return not has_irc_codes(text) and any(
         type(span) in _TOGGLES or _has_label(span) for span in tree.walk(spans)
     )
-    if not has_style:
-        return False
-    visible = _CODES_AND_SPACES.sub("", text).casefold()
-    return visible != _CODES_AND_SPACES.sub("", tree.plain_text(spans)).casefold()
 
 
 def _has_label(span: Span) -> bool:

@@ -3,7 +3,6 @@
 import json
 import shutil
 import socket
-from base64 import b64encode
 from collections.abc import Sequence
 from contextlib import closing
 
@@ -12,9 +11,9 @@ from selenium.webdriver.common.keys import Keys
 
 from tests.e2e.harness import Lab, NodeProcess
 from tests.e2e.harness.browser import WEB_UI_OPTIONS, open_browsers
+from tests.e2e.harness.irc import Irc, connect_as_owner, sasl
 from tests.e2e.harness.namespaces import OPEN, NamespaceLab
 from tests.e2e.harness.terminal import Tmux
-from tests.e2e.usage.test_irc import Irc
 
 pytestmark = pytest.mark.processes
 
@@ -274,22 +273,10 @@ def test_archived_room_leaves_everyones_list_until_it_is_restored(lab: Lab) -> N
     lab.wait_for_each(nodes, is_listed, "the room is restored")
 
 
-def log_in(node: NodeProcess, handle: str, password: str, *commands: str) -> Irc:
-    """Log in over IRC with SASL."""
-    credentials = b64encode(f"\0{handle}\0{password}".encode()).decode()
-    sasl = ("CAP REQ sasl", "AUTHENTICATE PLAIN", f"AUTHENTICATE {credentials}")
-    return Irc(node, handle, *sasl, *commands)
-
-
-def log_in_as_owner(node: NodeProcess, *commands: str) -> Irc:
-    settings = node.request("irc_settings", new_password=True)
-    return log_in(node, node.name, settings["password"], *commands)
-
-
 def log_in_with_new_account(node: NodeProcess, handle: str, *commands: str) -> Irc:
     password = "a long password"
     node.request("add_account", account=handle, password=password)
-    return log_in(node, handle, password, *commands)
+    return Irc(node, handle, *sasl(handle, password), *commands)
 
 
 def test_removed_account_can_no_longer_read_or_send_over_irc(lab: Lab) -> None:
@@ -297,14 +284,14 @@ def test_removed_account_can_no_longer_read_or_send_over_irc(lab: Lab) -> None:
     carl = log_in_with_new_account(anna, "carl")
     create_room(anna)
     anna.run_json("invite-to", ROOM, "carl")
-    carl.hears(" 366 ", "JOIN &family")
+    carl.wait_for(" 366 ", "JOIN &family")
 
     anna.run_json("account", "remove", "carl")
     anna.say("now that carl is gone", ROOM)
 
     with pytest.raises((AssertionError, ConnectionError)):
         carl.send("PRIVMSG &family :still here")
-    carl.leave()
+    carl.close()
     assert room_texts(anna) == ["now that carl is gone"]
     assert member_ranks(anna) == {"anna": "founder"}
 
@@ -315,40 +302,42 @@ def test_irc_exposes_a_private_room_only_to_the_invited_account(lab: Lab) -> Non
     """
     annas_node, shared_node = start_people(lab, 2, "--irc", "tcp:0")
     request_caps = "CAP REQ :draft/chathistory draft/message-redaction message-tags"
-    anna = log_in_as_owner(annas_node)
+    anna = connect_as_owner(annas_node)
     anna.send(
         "JOIN &family", "TOPIC &family :secret topic", "PRIVMSG &family :secret 1"
     )
     dora = log_in_with_new_account(shared_node, "dora", request_caps)
     emil = log_in_with_new_account(shared_node, "emil", request_caps)
-    anna.hears(" 341 ", "INVITE dora &family history")
+    anna.wait_for(" 341 ", "INVITE dora &family history")
 
-    dora.hears("INVITE dora &family")
+    dora.wait_for("INVITE dora &family")
     dora.send("JOIN &family")
-    dora.hears("secret topic", "TOPIC &family")
-    dora.hears("secret 1", "CHATHISTORY LATEST &family * 9")
-    dora.hears("@anna dora")
-    dora.hears("&family +ins", "MODE &family")
+    dora.wait_for("secret topic", "TOPIC &family")
+    dora.wait_for("secret 1", "CHATHISTORY LATEST &family * 9")
+    dora.wait_for("@anna dora")
+    dora.wait_for("&family +ins", "MODE &family")
     dora.send("PRIVMSG &family :secret 2")
-    anna.hears("secret 2")
+    anna.wait_for("secret 2")
     ids = {row["text"]: row["id"] for row in annas_node.history(ROOM)}
     annas_node.run_json("edit", ids["secret 1"], "secret one")
-    dora.hears("* secret one")
+    dora.wait_for("* secret one")
     dora.send(f"REDACT &family {ids['secret 2']}")
     wait_for_room_texts(lab, [annas_node], "secret one", "")
     dora.send("NICK doro")
-    anna.hears(" NICK ")
+    anna.wait_for(" NICK ")
 
     # Emil cannot learn anything about the room.
-    assert "family" not in repr(emil.send("LIST", "WHOIS doro", "NAMES") + emil.heard)
+    assert "family" not in repr(
+        emil.send("LIST", "WHOIS doro", "NAMES") + emil.received
+    )
     probes = ("JOIN", "NAMES", "WHO", "TOPIC", "MODE", "INVITE emil")
     replies = emil.send(*(f"{line} &family" for line in probes), "PRIVMSG &family :hi")
     replies += emil.send("CHATHISTORY LATEST &family * 9")
     assert " 473 " in replies[0]
     guessed_id = ids["secret 1"]  # IDs are sequential, so Emil could guess this one
     id_replies = emil.send(f"REDACT emil {guessed_id}")
-    emil.hears(" 531 ", f"@+draft/react=x;+draft/reply={guessed_id} TAGMSG emil")
-    id_replies += [line for line in emil.heard if " 531 " in line]
+    emil.wait_for(" 531 ", f"@+draft/react=x;+draft/reply={guessed_id} TAGMSG emil")
+    id_replies += [line for line in emil.received if " 531 " in line]
     assert id_replies
     assert not [line for line in id_replies if "family" in line or "anna" in line]
     assert not [line for line in replies if "secret" in line or "anna" in line]
@@ -359,19 +348,19 @@ def test_irc_exposes_a_private_room_only_to_the_invited_account(lab: Lab) -> Non
     dora.send("PART &family")
     assert " JOIN " in dora.send("JOIN &family")[0]
     dora.send("INVITE emil &family")
-    emil.hears("353 emil @ &family", "JOIN &family")
+    emil.wait_for("353 emil @ &family", "JOIN &family")
     anna.send("MODE &family +m")
-    dora.hears("MODE &family +m")
-    dora.hears(" 404 ", "PRIVMSG &family :but")
+    dora.wait_for("MODE &family +m")
+    dora.wait_for(" 404 ", "PRIVMSG &family :but")
     anna.send("KICK &family doro :enough", "PRIVMSG &family :secret 3")
-    anna.hears("KICK &family doro")
-    emil.hears("secret 3")
-    dora.hears(" 473 ", "JOIN &family")
-    assert "secret 3" not in repr(dora.heard)
+    anna.wait_for("KICK &family doro")
+    emil.wait_for("secret 3")
+    dora.wait_for(" 473 ", "JOIN &family")
+    assert "secret 3" not in repr(dora.received)
     emil.send("KICK &family emil")
-    anna.hears("No longer a member")
+    anna.wait_for("No longer a member")
     for client in (anna, dora, emil):
-        client.leave()
+        client.close()
 
 
 @pytest.mark.xdist_group("browser")
@@ -485,7 +474,7 @@ def test_every_frontend_retracts_voided_actions_and_offers_to_redo_them(
         node.restart()
 
     with open_browsers(cleo) as (page,), closing(Tmux(lab, cleo, (120, 30))) as screen:
-        irc = log_in_as_owner(cleo, "CAP REQ :draft/message-redaction message-tags")
+        irc = connect_as_owner(cleo, "CAP REQ :draft/message-redaction message-tags")
         irc.send("JOIN &family")
         screen.wait_for("&family")
         screen.type("/join &family")
@@ -496,9 +485,9 @@ def test_every_frontend_retracts_voided_actions_and_offers_to_redo_them(
         page.wait_for(lambda: "too late" in page.messages, "the message is shown")
 
         anna.restart()
-        irc.hears(f"REDACT &family {message_id}")
-        irc.hears("to repeat it: /invite dan")
-        irc.leave()
+        irc.wait_for(f"REDACT &family {message_id}")
+        irc.wait_for("to repeat it: /invite dan")
+        irc.close()
         screen.wait_for("To redo this: /invite dan")
         lab.wait_for(
             lambda: "too late" not in repr(screen.rows), "the message is hidden"

@@ -5,6 +5,7 @@ This package exports the most commonly used names. Import the rest from these mo
 
 - ``browser``: drives the web UI.
 - ``history``: generates a large message history.
+- ``irc``: a minimal IRC client.
 - ``irc_clients``: runs third-party IRC clients.
 - ``namespaces``: runs nodes in network namespaces that can be partitioned.
 - ``nat``: puts those namespaces behind the home routers of ``routers``.

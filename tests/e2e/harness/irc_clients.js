@@ -1,13 +1,14 @@
 /**
- * Connect irc-framework or The Lounge to port 6667: `node irc_clients.js CLIENT NICK`.
+ * Connect irc-framework or The Lounge to port 6667:
+ * `node irc_clients.js CLIENT NICK PASSWORD`.
  * Reads user commands from stdin and prints the client's events to stdout.
  */
 
 const Module = require("node:module");
 const input = require("node:readline").createInterface({ input: process.stdin });
 
-const [clientName, nick] = process.argv.slice(2);
-const server = { host: "127.0.0.1", port: 6667, tls: false, nick, username: nick };
+const [clientName, nick, password] = process.argv.slice(2);
+const server = { host: "127.0.0.1", port: 6667, tls: false, nick, username: nick, password };
 const show = (...words) => console.log(words.filter(Boolean).join(" "));
 
 function framework() {
@@ -42,7 +43,7 @@ function lounge() {
     const load = Module._load;
     Module._load = (name, ...rest) => (name === "node:sqlite" ? {} : load(name, ...rest));
   }
-  process.argv.splice(2, 2, "start", "-c", "public=true", "-c", "host=127.0.0.1");
+  process.argv.splice(2, 3, "start", "-c", "public=true", "-c", "host=127.0.0.1");
   require("thelounge/dist/server/index.js");
   const socket = require("socket.io-client").io("http://127.0.0.1:9000");
   let target;

@@ -19,7 +19,10 @@ NPM = Path(sys.prefix) / "irc-clients"
 
 class IrcClientProcess(ABC):
     """
-    An IRC client that connects to a node on port 6667, using its name as the nick.
+    An IRC client that connects to a node on port 6667, as the node's owner.
+
+    The owner is named after the node. Clients that support SASL use it, and the others
+    use the server password.
     """
 
     required_programs: tuple[str, ...]
@@ -30,6 +33,8 @@ class IrcClientProcess(ABC):
         self.nick = node.name
         self.home = node.lab.home / f"client-{node.name}"
         self.home.mkdir()
+        node.request("nick", nick=self.nick)
+        self.settings = node.request("irc_settings", new_password=True)
         self.start()
 
     @classmethod
@@ -60,6 +65,11 @@ class IrcClientProcess(ABC):
             self._process = lab.spawn(
                 *full_command, output=output, stdin=subprocess.PIPE
             )
+
+    def _suggested_commands(self, client_name: str) -> list[str]:
+        """Return the commands that the node tells the users of a client to type."""
+        section = self.settings["text"].partition(f"{client_name}:\n")[2]
+        return list(section.partition("\n\n")[0].splitlines())
 
     def _read(self, pattern: str) -> str:
         paths = sorted(self.home.rglob(pattern))
@@ -97,8 +107,7 @@ class Weechat(FifoClient):
             f"/set fifo.file.path {self.home}/in",
             "/set logger.file.flush_delay 0",
             "/set irc.server_default.anti_flood_prio_high 0",
-            f"/server add gossip 127.0.0.1/6667 -notls -nicks={self.nick}",
-            "/connect gossip",
+            *self._suggested_commands("WeeChat"),
         )
         self._spawn("weechat-headless", "-d", str(self.home), "-r", ";".join(commands))
 
@@ -124,7 +133,9 @@ class Ii(FifoClient):
     required_programs = ("ii",)
 
     def start(self) -> None:
-        self._spawn("ii", "-s", "127.0.0.1", "-n", self.nick, "-i", str(self.home))
+        password = f"IIPASS={self.settings['server_password']}"
+        options = ("-s", "127.0.0.1", "-n", self.nick, "-k", "IIPASS")
+        self._spawn("env", password, "ii", *options, "-i", str(self.home))
 
     def type(self, line: str) -> None:
         server = self.home / "127.0.0.1"
@@ -165,8 +176,11 @@ class Irssi(IrcClientProcess):
     def start(self) -> None:
         (self.home / "config").write_text(IRSSI_SETTINGS, "ascii")
         prefix = self.node.lab.command_prefix(self.node.name)
-        irssi = ("irssi", f"--home={self.home}", "-c", "127.0.0.1", "-n", self.nick)
+        irssi = ("irssi", f"--home={self.home}")
         self._tmux("new-session", "-d", "-x", "250", "-y", "400", *prefix, *irssi)
+        self.node.lab.wait_for(lambda: "Irssi" in self.text, "Irssi has started")
+        for command in self._suggested_commands("Irssi"):
+            self.type(command)
 
     def _tmux(self, *words: str) -> str:
         options = ("-S", str(self.home / "tmux"), "-f", "/dev/null")
@@ -174,7 +188,7 @@ class Irssi(IrcClientProcess):
 
     def type(self, line: str) -> None:
         if line == "/connect":
-            line += " 127.0.0.1"
+            line += " gossip"
         self._tmux("send-keys", "-l", f"{line}\r")
 
     @property
@@ -198,7 +212,15 @@ class Framework(IrcClientProcess):
         variables = f"NODE_PATH={NPM}/node_modules", f"THELOUNGE_HOME={self.home}"
         script = Path(__file__).with_suffix(".js")
         client_name = type(self).__name__.lower()
-        self._spawn("env", *variables, "node", str(script), client_name, self.nick)
+        self._spawn(
+            "env",
+            *variables,
+            "node",
+            str(script),
+            client_name,
+            self.nick,
+            self.settings["password"],
+        )
 
     def type(self, line: str) -> None:
         assert self._process.stdin is not None

@@ -23,6 +23,7 @@ from gossipchat.types import EntryId, Reference
 from gossipchat.wire.keyring import format_key
 from tests.e2e.faults.attackers import in_background
 from tests.e2e.harness import Follower, Lab, NodeProcess
+from tests.e2e.harness.irc import WITH_GUESTS, irc_port
 from tests.e2e.hostile.entries import (
     FLOODS,
     SHARED_ROOM,
@@ -32,7 +33,6 @@ from tests.e2e.hostile.entries import (
     Target,
 )
 from tests.e2e.hostile.member import HostileMember
-from tests.e2e.usage.test_irc import irc_port
 
 CLUSTER_KEY = bytes(range(32))
 IDENTITIES = 50
@@ -201,7 +201,7 @@ class HonestTeam:
         lab.install_key(format_key(CLUSTER_KEY), "anna", "ben")
         limit = lab.config_option(f"store.max_bytes = {MAX_BYTES}\nchat.say_rate = 0")
         self.anna = lab.start(
-            "anna", "--nick", "anna", "--irc", "tcp:0", "--irc-guests", *limit
+            "anna", "--nick", "anna", *WITH_GUESTS, "--irc-guests", *limit
         )
         self.ben = lab.start(
             "ben", "--nick", "ben", *lab.no_rate_limit(), seeds=[self.anna]

@@ -5,83 +5,25 @@ from __future__ import annotations
 import re
 import socket
 import ssl
-from base64 import b64encode
 from collections.abc import Iterator
 from contextlib import ExitStack, closing
 from random import Random
 
 import pytest
 
-from gossipchat.client.connection import connect
 from gossipchat.frontends.irc.connection import COMMANDS
 from tests.e2e.harness import Lab, NodeProcess
 from tests.e2e.harness.browser import WEB_UI_OPTIONS, open_browsers
+from tests.e2e.harness.irc import (
+    WITH_GUESTS,
+    Irc,
+    add_account,
+    connect_as_owner,
+    irc_port,
+)
 from tests.e2e.harness.terminal import Tmux
 
 pytestmark = pytest.mark.processes
-
-IRC_PORT_PATTERN = re.compile(r" irc=127\.\S*:(\d+)")
-
-
-def irc_port(node: NodeProcess) -> int:
-    """Read the node's IRC port from its startup line."""
-    match = IRC_PORT_PATTERN.search(node.output())
-    assert match is not None, f"no irc= in {node.output()}"
-    return int(match[1])
-
-
-class Irc:
-    """A minimal IRC client that sends any extra commands during registration."""
-
-    def __init__(self, node: NodeProcess, nick: str, *extra_commands: str) -> None:
-        self._lab = node.lab
-        self.heard: list[str] = []
-        self._socket = socket.create_connection(("127.0.0.1", irc_port(node)), 20)
-        self._lines = self._socket.makefile("r", encoding="utf-8", newline="\r\n")
-        self._pings = 0
-        self.send(
-            "CAP LS",
-            f"NICK {nick}",
-            f"USER {nick} 0 * :{nick}",
-            *extra_commands,
-            "CAP END",
-        )
-
-    def hears(self, fragment: str, *poll_commands: str) -> None:
-        """
-        Wait for a line containing ``fragment``, sending ``poll_commands`` each time.
-        """
-
-        def has_arrived() -> bool:
-            self.send(*poll_commands)
-            return any(fragment in line for line in self.heard)
-
-        self._lab.wait_for(has_arrived, f"the client receives {fragment!r}")
-
-    def quit(self) -> None:
-        """Send QUIT and wait for the node to close the connection."""
-        self._socket.sendall(b"QUIT\r\n")
-        self._lines.read()
-        self.leave()
-
-    def send(self, *lines: str) -> list[str]:
-        """Send lines, then use a PING to collect everything received up to its PONG."""
-        self._pings += 1
-        token = f"token{self._pings}"
-        text = "".join(f"{line}\r\n" for line in (*lines, f"PING {token}"))
-        self._socket.sendall(text.encode())
-        received: list[str] = []
-        for line in self._lines:
-            if line.endswith(f"{token}\r\n"):
-                self.heard += received
-                return received
-            received.append(line.rstrip("\r\n"))
-        raise AssertionError(f"the node closed the connection after {received}")
-
-    def leave(self) -> None:
-        """Close the connection without sending QUIT."""
-        self._lines.close()
-        self._socket.close()
 
 
 def channel_messages(lines: list[str]) -> list[str]:
@@ -92,15 +34,16 @@ def channel_messages(lines: list[str]) -> list[str]:
 
 @pytest.fixture
 def nodes(lab: Lab) -> Iterator[list[NodeProcess]]:
-    yield lab.cluster("one", "two", options=("--irc", "tcp:0"))
+    yield lab.cluster("one", "two", options=WITH_GUESTS)
 
 
 def test_reconnecting_client_receives_missed_messages_exactly_once(
     lab: Lab, nodes: list[NodeProcess]
 ) -> None:
     """The sender and the recipient are connected to different nodes."""
+    login = add_account(nodes[1], "bert")
     anna = Irc(nodes[0], "anna")
-    bert = Irc(nodes[1], "bert")
+    bert = Irc(nodes[1], "bert", *login)
     anna.send("JOIN #room")
     bert.send("JOIN #room")
     received: list[str] = []
@@ -114,16 +57,16 @@ def test_reconnecting_client_receives_missed_messages_exactly_once(
 
     anna.send("PRIVMSG #room :one")
     lab.wait_for(lambda: has_received(bert, ["one"]), "bert receives the message")
-    bert.leave()
+    bert.close()
     lab.wait_for(bert_is_offline, "bert is offline")
     anna.send("PRIVMSG #room :two", "PRIVMSG #room :three")
     lab.wait_for(
         lambda: nodes[1].texts("room")[-1:] == ["three"], "the messages are replicated"
     )
     for expected in (["two", "three"], []):
-        reconnected = Irc(nodes[1], "bert")
-        assert channel_messages(reconnected.send("JOIN #room")) == expected
-        reconnected.leave()
+        reconnected = Irc(nodes[1], "bert", *login)
+        assert channel_messages(reconnected.received) == expected
+        reconnected.close()
         lab.wait_for(bert_is_offline, "bert is offline")
 
 
@@ -140,11 +83,11 @@ def test_channel_modes_and_kicks_apply_across_nodes_and_frontends(
 
     lab.wait_for(is_moderated, "the mode reaches the other node")
     # Bert would become an operator if the room still looked empty when he joined.
-    bert.hears("@anna", "NAMES #room")
+    bert.wait_for("@anna", "NAMES #room")
     bert.send("JOIN #room")
     replies = bert.send("PRIVMSG #room :hello")
     assert any(" 404 bert #room " in line for line in replies), replies
-    result = nodes[1].run_in_process("say", "room", "hello", "--nick", "bert")
+    result = nodes[1].run_in_process("say", "room", "hello")
     assert result.returncode == 1
     assert "operators" in result.stderr
 
@@ -170,18 +113,18 @@ def test_user_state_changes_propagate_to_other_nodes(
     anna = Irc(nodes[0], "anna")
     bert = Irc(nodes[1], "bert")
     anna.send("JOIN #room")
-    bert.hears("@anna", "NAMES #room")
+    bert.wait_for("@anna", "NAMES #room")
     bert.send("MODE bert +i", "AWAY :hiding")
-    anna.hears("hiding", "WHOIS bert")
+    anna.wait_for("hiding", "WHOIS bert")
     assert [line.split()[1] for line in anna.send("WHO be*")] == ["315"]
     bert.send("JOIN #room")
-    anna.hears(":bert!")
+    anna.wait_for(":bert!")
     anna.send("MODE #room +v bert", "KICK #room bert")
-    anna.heard.clear()
-    bert.hears("KICK #room bert")
+    anna.received.clear()
+    bert.wait_for("KICK #room bert")
     bert.send("JOIN #room")
-    anna.hears("JOIN #room")
-    anna.hears("MODE #room +v bert")
+    anna.wait_for("JOIN #room")
+    anna.wait_for("MODE #room +v bert")
 
 
 def test_all_frontends_show_the_same_state_after_two_clusters_merge(lab: Lab) -> None:
@@ -189,8 +132,8 @@ def test_all_frontends_show_the_same_state_after_two_clusters_merge(lab: Lab) ->
     IRC, the web UI and the terminal agree on users, messages, topic and modes. The
     older topic and limit arrive last but must not replace the newer ones.
     """
-    first_node = lab.start("here", "--irc", "tcp:0", "--nick", "paula", *WEB_UI_OPTIONS)
-    second_node = lab.start("there", "--irc", "tcp:0")
+    first_node = lab.start("here", *WITH_GUESTS, "--nick", "paula", *WEB_UI_OPTIONS)
+    second_node = lab.start("there", *WITH_GUESTS)
     anna = Irc(first_node, "anna")
     bert = Irc(second_node, "bert")
     bert.send("JOIN #lobby", "TOPIC #lobby :older", "MODE #lobby +lb 5 eve")
@@ -205,16 +148,16 @@ def test_all_frontends_show_the_same_state_after_two_clusters_merge(lab: Lab) ->
         browser.say("from the page")
         terminal.type("from the terminal")
         for text in ("from there", "from the page", "from the terminal"):
-            anna.hears(text)
+            anna.wait_for(text)
             terminal.wait_for(f"> {text}")
             browser.wait_for(lambda: text in browser.messages, "the message is shown")  # noqa: B023
 
-        anna.hears("MODE #lobby +b eve!*@*")
-        anna.hears("MODE #lobby +o bert")
-        assert not [line for line in anna.heard if "older" in line or "+lb" in line]
-        bert.hears("TOPIC #lobby :newer")
-        bert.hears("MODE #lobby +l 9")
-        bert.hears(":paula!")
+        anna.wait_for("MODE #lobby +b eve!*@*")
+        anna.wait_for("MODE #lobby +o bert")
+        assert not [line for line in anna.received if "older" in line or "+lb" in line]
+        bert.wait_for("TOPIC #lobby :newer")
+        bert.wait_for("MODE #lobby +l 9")
+        bert.wait_for(":paula!")
         browser.say("/mode")
         terminal.type("/mode")
         for rule in ("limit: 9", "operators: anna, bert", "banned: eve!*@*"):
@@ -235,7 +178,7 @@ def test_500_users_on_one_node_are_visible_on_another(
 ) -> None:
     with ExitStack() as stack:
         for number in range(500):
-            stack.callback(Irc(nodes[0], f"u{number}").leave)
+            stack.callback(Irc(nodes[0], f"u{number}").close)
         lab.wait_for(
             lambda: len(nodes[1].run_json("users")) == 500, "all users are visible"
         )
@@ -246,21 +189,58 @@ def test_flood_of_line_breaks_disconnects_neither_present_nor_joining_clients(
     lab: Lab,
 ) -> None:
     """Each message would be 4,000 lines of IRC if its expansion were not limited."""
-    options = ("--irc", "tcp:0", *lab.config_option("chat.say_rate = 0"))
+    options = (*WITH_GUESTS, *lab.config_option("chat.say_rate = 0"))
     first, second = lab.cluster("one", "two", options=options)
     present = Irc(first, "present")
     present.send("JOIN #lobby")
 
-    with connect(second.data_dir) as client:
+    with second.connect() as client:
         for number in range(60):
             text = f"number {number}\n" + "a\n" * 4000
-            client.request("say", room="lobby", text=text, nick="e" * 32)
-    present.hears("number 59")
+            client.request("say", room="lobby", text=text, nick="z" * 32)
+    present.wait_for("number 59")
     replayed = Irc(first, "later").send("JOIN #lobby")
 
-    for lines, start in ((present.heard, 0), (replayed, 10)):
+    for lines, start in ((present.received, 0), (replayed, 10)):
         numbered = [text for text in channel_messages(lines) if "number" in text]
         assert numbered == [f"number {number}" for number in range(start, 60)]
+
+
+def test_removed_account_and_revoked_session_are_disconnected(lab: Lab) -> None:
+    """The node admits no guests. Its owner connects with a generated password."""
+    node = lab.start("one", "--irc", "tcp:0", "--nick", "anna")
+    carl = Irc(node, "carl", *add_account(node, "carl"))
+    anna = connect_as_owner(node)
+    anna.send("JOIN &board", "INVITE carl &board")
+    carl.wait_for(" 366 ", "JOIN &board")
+
+    assert node.run_in_process("account", "remove", "carl").returncode == 0
+    anna.send("PRIVMSG &board :now that carl is gone")
+    last_output = carl.read_until_closed()
+    assert "signed out" in last_output
+    assert "gone" not in last_output
+
+    (session,) = node.run_json("sessions")
+    assert node.run_in_process("sessions", "--revoke", session["id"]).returncode == 0
+    assert "signed out" in anna.read_until_closed()
+
+
+def test_owner_has_the_same_conversations_after_a_rename_and_a_restart(
+    lab: Lab,
+) -> None:
+    node = lab.start("one", *WITH_GUESTS)
+    owner = connect_as_owner(node, "CAP REQ draft/read-marker")
+    marker = "MARKREAD #room timestamp=2020-01-01T00:00:00.000Z"
+    owner.send("JOIN #room", marker, "NICK annie")
+    owner.quit()
+    assert " 433 " in Irc(node, "annie").received[-1]
+
+    node.stop()
+    node.start()
+    welcome = connect_as_owner(node, "CAP REQ draft/read-marker").received
+
+    assert any(" 353 annie = #room @annie" in line for line in welcome), welcome
+    assert any(line.endswith(marker) for line in welcome), welcome
 
 
 # The tests marked below share a single node.
@@ -273,7 +253,7 @@ REQUEST_IRCV3_CAPS = "CAP REQ :draft/chathistory message-tags server-time echo-m
 @pytest.fixture(scope="module")
 def node(shared: Lab) -> NodeProcess:
     return shared.start(
-        "one", "--irc", "tcp:0", *shared.config_option("chat.say_rate = 25")
+        "one", *WITH_GUESTS, *shared.config_option("chat.say_rate = 25")
     )
 
 
@@ -342,20 +322,17 @@ def test_each_device_of_an_account_receives_its_own_missed_messages(
     The devices share one nick. Like real clients, each device sends NICK before it
     authenticates.
     """
-    add_account = ("gossipchat", "account", "add", "dora", "--data", str(node.data_dir))
-    assert node.lab.run(*add_account, stdin="a long password\n").returncode == 0
-    credentials = b64encode(b"\0dora\0a long password").decode()
-    sasl = ("CAP REQ sasl", "AUTHENTICATE PLAIN", f"AUTHENTICATE {credentials}")
+    sasl = add_account(node, "dora")
     phone_login = ("USER dora@phone 0 * :Dora", *sasl)
     desk = Irc(node, "dora", *sasl)
     phone = Irc(node, "dora", *phone_login)
     desk.send("JOIN #home", "PRIVMSG #home :one")
-    phone.hears("353 dora = #home")
+    phone.wait_for("353 dora = #home")
     phone.quit()
     desk.send("PRIVMSG #home :two")
-    assert channel_messages(Irc(node, "dora", *phone_login).heard) == ["two"]
-    assert channel_messages(Irc(node, "dora", *sasl).heard) == []
-    assert " 433 " in Irc(node, "dora").heard[-1]
+    assert channel_messages(Irc(node, "dora", *phone_login).received) == ["two"]
+    assert channel_messages(Irc(node, "dora", *sasl).received) == []
+    assert " 433 " in Irc(node, "dora").received[-1]
 
 
 @uses_shared_node
@@ -363,7 +340,7 @@ def test_irc_port_also_accepts_tls(node: NodeProcess) -> None:
     assert ssl.get_server_certificate(("127.0.0.1", irc_port(node)))
     context = ssl.create_default_context(cafile=node.data_dir / "irc.pem")
     plain = socket.create_connection(("127.0.0.1", irc_port(node)), 20)
-    with context.wrap_socket(plain, server_hostname="gossipchat") as secure:
+    with context.wrap_socket(plain, server_hostname="localhost") as secure:
         secure.sendall(b"PING :encrypted\r\n")
         assert b"PONG" in secure.recv(512)
 
@@ -381,8 +358,8 @@ UNUSUAL_ARGUMENTS = (
 
 
 def test_commands_with_unusual_arguments_never_raise_an_exception(lab: Lab) -> None:
-    """An exception would close the connection and leave a traceback in the log."""
-    node = lab.start("one", "--irc", "tcp:0", *lab.config_option("chat.say_rate = 0"))
+    """An exception would close the connection and close a traceback in the log."""
+    node = lab.start("one", *WITH_GUESTS, *lab.config_option("chat.say_rate = 0"))
     request_drafts = (
         "CAP REQ :draft/multiline draft/read-marker draft/message-redaction"
     )

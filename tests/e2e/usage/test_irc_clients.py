@@ -18,7 +18,7 @@ MOTD = "welcome-to-all"
 
 @pytest.fixture
 def clients(wired: NamespaceLab) -> Iterator[Clients]:
-    """Start each installed client on its own node and report how many there are."""
+    """Start each installed client on its own node, and sign it in as the owner."""
     installed = {cls.__name__.lower(): cls for cls in CLIENTS if cls.is_installed()}
     if len(installed) < 3:
         pytest.skip("not installed: weechat-headless, weechat-plugins, irssi, ii")

@@ -67,9 +67,14 @@ class AsyncNode(FakeNode):
         super().__init__(reactor=reactor)
 
     def watch(self, kind: type[T], watcher: Callable[[T], None]) -> Unsubscribe:
-        if kind is ChatMessage:
-            watcher = partial(self.clock.callLater, 0, watcher)
-        return super().watch(kind, watcher)
+        def notify(event: T) -> None:
+            # A real node reports a kick before the change in presence that it causes.
+            if isinstance(event, ChatMessage) and event.kind is not MessageKind.KICK:
+                self.clock.callLater(0, watcher, event)
+            else:
+                watcher(event)
+
+        return super().watch(kind, notify)
 
     def view(self, person: PersonId) -> PersonView:
         return cast(PersonView, _StallingView(self, super().view(person)))
@@ -151,7 +156,7 @@ class Server:
         return FakeClient(self).register(nick, capabilities)
 
     def account(self, nick: str) -> PersonView:
-        """Return the view of the local person with a nick, creating an account first."""
+        """Return the view of a local person, creating an account if necessary."""
         person = self.node.people.find_local(nick)
         return self.node.view((person or result_of(self.node.accounts.add(nick))).id)
 
@@ -218,7 +223,8 @@ class FakeClient:
     ) -> FakeClient:
         """Complete registration, and store the server's response in ``welcome``."""
         if capabilities:
-            self.send(f"CAP REQ :{' '.join(capabilities)}")
+            (reply,) = self.send(f"CAP REQ :{' '.join(capabilities)}")
+            assert " ACK " in reply, reply
         self.welcome = self.send(
             f"NICK {nick}", f"USER {nick}@{device} 0 * :{nick}", "CAP END"
         )

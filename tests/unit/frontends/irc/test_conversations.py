@@ -1,6 +1,6 @@
 """Tests that IRC clients share rooms, read markers and mutes with other frontends."""
 
-from gossipchat.chat.bodies import Archive, Topic
+from gossipchat.chat.bodies import Archive, Kick, Topic
 from gossipchat.frontends.irc.rendering import format_time
 from gossipchat.node.api import ConversationState, PersonView
 from tests.unit.frontends.irc.builders import LOBBY, Server, commands, result_of, texts
@@ -50,7 +50,8 @@ def test_kicked_person_does_not_rejoin_by_reconnecting(server: Server) -> None:
     anna.send("JOIN #lobby")
     bert.send("JOIN #lobby")
 
-    anna.send("KICK #lobby bert")
+    kick = Kick(person=server.account("bert").id)
+    result_of(server.account("anna").send(LOBBY, kick))
 
     assert commands(bert.send("QUIT")) == ["KICK", "ERROR"]
     assert "JOIN" not in commands(server.sign_in("bert").welcome)

@@ -30,7 +30,6 @@ def anna(server: Server) -> FakeClient:
         ("**bold *both***", ["\x02bold \x0f\x02\x1dboth\x0f"]),
         ("**two\nlines**", ["\x02two\x0f", "\x02lines\x0f"]),
         ("**a** `*b*`", ["\x02a\x0f `*b*`"]),
-        ("**a** \x034red", ["\x02a\x0f \x0304red\x0f"]),
         ("[docs](https://example.org/)", ["docs <https://example.org/>"]),
         ("> **a**\n> b\n\nc", ["> \x02a\x0f", "> b", "c"]),
         ("1. **a**\n   - b\n2. c", ["1. \x02a\x0f", "   - b", "2. c"]),
@@ -55,7 +54,7 @@ def test_markdown_is_rendered_with_irc_codes(
         "\x034,12red on blue\x03 \x0352extended \x04FF8800hex \x16reverse \x11mono",
         "  \x02spaced\x02   out  ",
         "\x02anna\x02: see https://example.org/a_b_c or www.example.org, @ANNA",
-        "\x02\x02",
+        "\x02\x02 **not bold**",
         "- \x02not\x02 a list",
         "> \x1dquoted\x1d",
         "\x02shrug\x02 ¯\\_(ツ)_/¯ &amp; 2 * 3 * 4",
@@ -73,9 +72,13 @@ def test_text_with_only_irc_codes_reaches_other_clients_unchanged(
 
 def test_mention_shows_the_current_nick(server: Server, anna: FakeClient) -> None:
     server.receive_remote("bert", "ask @anna")
+    server.receive_remote("bert", "\x034@anna\x0f,5")
     anna.send("NICK annie", "CAP REQ draft/chathistory")
 
-    assert texts(anna.send("CHATHISTORY LATEST #lobby * 1")) == ["ask @annie"]
+    assert texts(anna.send("CHATHISTORY LATEST #lobby * 2")) == [
+        "ask @annie",
+        "\x0304@annie\x0f,5",
+    ]
 
 
 @pytest.mark.parametrize(

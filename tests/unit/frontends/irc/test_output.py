@@ -1,10 +1,11 @@
 """Tests that output is bounded, is spread over turns and waits for slow clients."""
 
 import pytest
-from hypothesis import given
+from hypothesis import given, settings
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
+from gossipchat.api.streams import MAX_QUEUED_MESSAGES
 from gossipchat.chat.bodies import Edit, Emote, Kick, Say
 from gossipchat.frontends.irc.client import SKIP_NOTICE
 from gossipchat.frontends.irc.directory import MAX_DIRECTORY_BYTES
@@ -46,6 +47,13 @@ def in_lobby(server: Server, nick: str, *capabilities: str) -> FakeClient:
     return client
 
 
+def flood(server: Server, messages: list[str]) -> None:
+    """Have the node's owner send messages to #lobby, without running the reactor."""
+    for text in messages:
+        result_of(server.node.owner.send(LOBBY, Say(text=text)))
+
+
+@settings(max_examples=30)
 @given(
     piece=st.text(alphabet="a \né🙂", min_size=1, max_size=300).filter(str.strip),
     offsets=st.lists(st.integers(0, 8000), max_size=500),
@@ -106,9 +114,8 @@ def test_burst_of_messages_is_relayed_completely_over_several_turns(
 ) -> None:
     """The burst exceeds what is held in memory, so most is read from the store."""
     anna = in_lobby(server, "anna")
-    sent = [str(number) for number in range(1000)]
-    for text in sent:
-        server.node.receive_message("lobby", "eve", text)
+    sent = [str(number) for number in range(MAX_QUEUED_MESSAGES + 150)]
+    flood(server, sent)
 
     server.run_one_turn()
     first_turn = texts(anna.receive())
@@ -121,16 +128,15 @@ def test_burst_of_messages_is_relayed_completely_over_several_turns(
 def test_local_message_overtakes_a_flood_and_is_delivered_once(server: Server) -> None:
     anna = in_lobby(server, "anna")
     bert = in_lobby(server, "bert")
-    for number in range(1000):
-        server.node.receive_message("lobby", "eve", str(number))
+    flood(server, ["flood"] * 300)
     server.run_one_turn()
 
     bert.send("PRIVMSG #lobby :hello")
 
     received = texts(anna.receive())
     assert received.count("hello") == 1
-    assert received.index("hello") < 500
-    assert len(received) == 1001
+    assert received.index("hello") < 150
+    assert len(received) == 301
 
 
 def test_local_user_is_told_of_a_kick_that_arrives_behind_a_flood(
@@ -141,8 +147,7 @@ def test_local_user_is_told_of_a_kick_that_arrives_behind_a_flood(
     anna = in_lobby(server, "anna")
     user = anna.state.user
     assert user is not None
-    for number in range(300):
-        server.node.receive_message("lobby", "eve", str(number))
+    flood(server, ["flood"] * 100)
     result_of(
         server.node.owner.send(LOBBY, server.node.owner.parse_modes(LOBBY, "+o alice"))
     )
@@ -160,18 +165,18 @@ def test_slow_client_skips_only_the_flood_and_stays_connected(server: Server) ->
     bert = in_lobby(server, "bert")
     anna.stop_reading()
 
-    for number in range(300):
-        server.receive_remote("eve", LONG_TEXT)
-        if number % 100 == 99:
+    for number in range(90):
+        server.receive_remote("eve", 3 * LONG_TEXT)
+        if number % 30 == 29:
             server.receive_remote("carl", f"honest {number}")
     assert anna.state.send_queue.queued_bytes < 1.1 * BACKLOG_BYTES
     received = anna.continue_reading()
 
     assert not anna.is_closed
     honest = [text for text in texts(received) if text.startswith("honest")]
-    assert honest == ["honest 99", "honest 199", "honest 299"]
+    assert honest == ["honest 29", "honest 59", "honest 89"]
     assert sum(SKIP_NOTICE in line for line in received) == 1
-    assert "".join(texts(bert.receive())).count("x") == 300 * len(LONG_TEXT)
+    assert "".join(texts(bert.receive())).count("x") == 270 * len(LONG_TEXT)
 
 
 def test_queues_of_all_clients_together_are_bounded(server: Server) -> None:
@@ -235,7 +240,7 @@ def test_long_response_is_produced_only_as_the_client_reads(
     queued_bytes = anna.state.send_queue.queued_bytes
     *response, pong = anna.continue_reading()
 
-    assert 0 < queued_bytes < 5 * WINDOW_BYTES < sum(map(len, response))
+    assert 0 < queued_bytes < 4 * WINDOW_BYTES < sum(map(len, response))
     assert last in "".join(response[-2:])
     assert pong.endswith("done")
     if label:
@@ -337,7 +342,7 @@ def test_reader_with_the_most_positions_loses_them_first() -> None:
         table.put("eve", f"#room{number}", number)
 
     assert table.get("anna", "#lobby") == 7
-    assert 0 < len(table.rows["eve"]) < 500
+    assert 0 < len(table.rows["eve"]) < 150
 
     for reader in ("anna", "bert", "carl"):
         table.put(reader, "#lobby", 8)

@@ -71,7 +71,7 @@ def test_join_is_sent_first_if_a_message_arrives_before_the_presence_update(
     """
     node = server.node
     anna = server.register("anna")
-    anna.send("JOIN #lobby")
+    anna.send("JOIN #lobby", "MODE #lobby -n")
     node.add_user("cleo", "cleo")
     node.wall_ms += 60_000
     if is_login_known:

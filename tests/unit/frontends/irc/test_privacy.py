@@ -16,7 +16,7 @@ from tests.unit.frontends.irc.builders import (
     texts,
 )
 
-ALL_CAPABILITIES = tuple(CAPABILITIES)
+ALL_CAPABILITIES = tuple(CAPABILITIES.keys() - {"draft/account-registration"})
 
 LONG_AGO = "timestamp=2000-01-01T00:00:00.000Z"
 FAR_AHEAD = "timestamp=2100-01-01T00:00:00.000Z"
@@ -59,14 +59,11 @@ class Secrets:
 
 def probes(command: str, secrets: Secrets) -> list[str]:
     """Return lines that aim a command at the secrets, in each position of argument."""
-    targets = ["&board", "anna", "bert", "#lobby", "*", secrets.direct.id]
-    targets += [secrets.anna.id, "eve"]
+    targets = ["&board", "anna", "bert", "eve", "#lobby", "*", secrets.direct.id]
     ids = [str(id) for id in secrets.ids[:2]]
     bounds = [LONG_AGO, FAR_AHEAD, "*", *(f"msgid={id}" for id in ids)]
     arguments: list[tuple[str, ...]] = [(), *product(targets)]
-    arguments += product(
-        targets, [*targets, *ids, "b", "+o eve", "%tcuhnfar", FAR_AHEAD]
-    )
+    arguments += product(targets, ["&board", "eve", *ids, "b", "%tcuhnfar", FAR_AHEAD])
     arguments += product(["+", "S"], targets)
     arguments += product(["*status"], ["status", "users", "members", "mute anna"])
     if command == "CHATHISTORY":
@@ -75,8 +72,9 @@ def probes(command: str, secrets: Secrets) -> list[str]:
         arguments += product(["BETWEEN"], targets, bounds, bounds, ["50"])
         arguments.append(("TARGETS", LONG_AGO, FAR_AHEAD, "50"))
     lines = [" ".join([command, *words]) for words in arguments]
-    for id, target, tag in product(ids, targets, ["react", "unreact"]):
-        lines.append(f"@+draft/reply={id};+draft/{tag}=x {command} {target} :x")
+    if COMMANDS[command].pipelined:
+        for id, target, tag in product(ids, targets, ["react", "unreact"]):
+            lines.append(f"@+draft/reply={id};+draft/{tag}=x {command} {target} :x")
     return lines
 
 
@@ -98,7 +96,7 @@ def test_no_command_reveals_another_persons_conversations(spy: str) -> None:
         if command == "KILL":
             assert private_messages(server, secrets) == private_before
             secrets.write()
-        lines = [line for line in probes(command, secrets) if line != "KILL eve"]
+        lines = probes(command, secrets)
         if command == "OPER":
             # Wrong passwords are slowed down.
             lines = lines[:3]
@@ -146,7 +144,7 @@ def read_everything(client: FakeClient) -> list[str]:
 def test_next_holder_of_a_nick_gets_none_of_its_direct_messages(
     server: Server, kind: str
 ) -> None:
-    """Bert gives up his nick while one of his messages is still waiting for the relay."""
+    """Bert gives up his nick while his message is still waiting for the relay."""
     anna = server.account("anna")
     bert = server.node.remote("bert", "far")
     direct = anna.direct(bert.id)

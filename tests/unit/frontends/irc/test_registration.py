@@ -96,7 +96,19 @@ def test_nick_of_anyone_else_is_refused_even_while_they_are_offline(
     assert commands(guest.send(f"NICK {nick}", "USER x 0 * :x")) == ["433"]
     assert commands(guest.send("NICK eve"))[0] == "001"
     assert commands(guest.send(f"NICK {nick}")) == ["433"]
-    assert commands(server.sign_in("dora").send(f"NICK {nick}")) == ["433"]
+
+
+def test_account_can_take_the_nick_of_a_guest_but_of_nobody_else(
+    server: Server,
+) -> None:
+    guest = server.register("eve")
+    anna = server.sign_in("anna")
+
+    assert commands(anna.send("NICK alice", "NICK eve")) == ["433", "NICK"]
+
+    renamed, notice = guest.receive()
+    assert " NICK :eve~" in renamed
+    assert "also claims the nick eve" in notice
 
 
 def test_guest_is_marked_and_ceases_to_exist_when_they_quit(server: Server) -> None:

@@ -16,6 +16,9 @@ from tests.unit.frontends.irc.builders import Server
 
 MASK = b"\x01\x02\x03\x04"
 
+SHARED_SERVER = Server()
+"""Serves all examples of the property tests, because a node is slow to create."""
+
 
 def upgrade_request(*extra_headers: bytes) -> bytes:
     """Build a handshake request with the sample key from RFC 6455, section 1.3."""
@@ -160,7 +163,7 @@ def test_messages_are_reassembled_however_the_stream_is_chunked(
     """The padding makes some frames long enough to need the extended length field."""
     frames = [client_frame(b"PING " + token + b" " * len(token)) for token in tokens]
     stream = upgrade_request() + b"".join(frames)
-    browser = Browser(Server())
+    browser = Browser(SHARED_SERVER)
 
     output = b"".join(
         browser.send(stream[start : start + chunk_size])
@@ -229,4 +232,4 @@ def test_client_that_sends_pings_without_reading_is_disconnected(
 
 @given(st.binary(max_size=200))
 def test_arbitrary_bytes_after_the_handshake_never_raise(data: bytes) -> None:
-    Browser.upgraded(Server()).send(data)
+    Browser.upgraded(SHARED_SERVER).send(data)
