@@ -219,8 +219,7 @@ class App {
   /** Show a conversation, and add it to the user's list. An invitation stays open. */
   go(room) {
     this.show(room);
-    const isInvitation = room.readers && room.readers.state !== "joined";
-    if (!(room.is_listed && room.is_joined) && !isInvitation && !room.is_archived) this.request("join", { room: room.id });
+    if (!room.is_archived) this.request("join", { room: room.id, accept: false });
   }
 
   /** Join a room by name, which creates it if it is new. */

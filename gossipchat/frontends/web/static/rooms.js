@@ -139,6 +139,7 @@ export class Finder extends Component {
     if (step)
       this.setState({ at: Math.max(0, Math.min(choices.length - 1, at + step)) });
     else if (event.key === "Enter") this.choose(choices[at]);
+    else if (event.key === "Escape") this.props.app.set({ dialog: null }); // It would only clear the field.
     else return;
     event.preventDefault();
   }
