@@ -412,6 +412,10 @@ def test_formatting_and_links_are_rendered_from_the_nodes_spans(lab: Lab) -> Non
 
         ui.say("/search deplo from:ben")
         ui.wait_for(lambda: ui.texts(".finder mark"), "a marked match")
+        ui.press(Keys.ESCAPE)
+        ui.wait_for(lambda: not ui.texts("dialog"), "the search is closed")
+        ui.press("thanks", Keys.ENTER)
+        ui.wait_for(lambda: ui.messages[-1] == "thanks", "typing works again")
         assert not ui.console_errors()
 
 

@@ -74,7 +74,7 @@ def test_text_meant_for_another_conversation_is_never_posted(ui: Browser) -> Non
             ui.composer.send_keys(Keys.ENTER)
             wait_for_draft(ui, text)
 
-        fill(ui, "\n\ufeff /msg ben one")
+        fill(ui, "\n\ufeff /query ben one")
         ui.composer.send_keys(Keys.ENTER)
         ui.wait_for(lambda: ui.node.texts("@ben") == ["one"], "the direct message")
         wait_for_conversation(ui, "@ben")
@@ -125,7 +125,7 @@ def test_refused_message_stays_in_its_conversation_until_it_is_retried(
 ) -> None:
     """The refusal arrives when the user has already started the next message."""
     ui.node.freeze()
-    ui.say("/msg ben psst")
+    ui.say("/query ben psst")
     ui.composer.send_keys("next")
     ui.node.thaw()
     ui.wait_for(lambda: ui.texts(".refused"), "the refusal")
@@ -198,7 +198,7 @@ def test_unfinished_edit_follows_the_recipients_nick_change(
         ui.wait_for(lambda: "ben" in ui.texts(".rooms")[0], "Ben is listed")
         ben.say("good morning")
         ui.wait_for(lambda: ui.messages == ["good morning"], "Ben's node is known")
-        ui.say("/msg ben helo")
+        ui.say("/query ben helo")
         ui.wait_for(
             lambda: ui.messages == ["helo"] and ui.texts(".more"), "the message"
         )

@@ -40,6 +40,10 @@ export class Dialog extends Component {
   componentWillUnmount() {
     this.isGone = true;
     this.base.close();
+    // Chromium restores the focus without the caret, and would then ignore typing.
+    const focused = document.activeElement;
+    focused?.blur();
+    focused?.focus();
   }
 
   render({ app, label, name, children }) {

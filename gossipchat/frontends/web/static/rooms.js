@@ -142,6 +142,7 @@ export class Finder extends Component {
     else if (event.key === "Escape") this.props.app.set({ dialog: null }); // It would only clear the field.
     else return;
     event.preventDefault();
+    event.stopPropagation();
   }
 
   choose(choice) {
