@@ -206,7 +206,7 @@ def _sample_tab_memory(browser: Browser) -> tuple[float, int]:
     """Wait for the tab to catch up, then return its heap size and DOM node count."""
     marker = f"marker sent at {time.time()}"
     browser.node.say(marker)
-    _time_until(lambda: browser.texts(".line:last-child p") == [marker])
+    _time_until(lambda: browser.texts(".line:last-child .text") == [marker])
     devtools = browser.driver.execute_cdp_cmd
     devtools("HeapProfiler.collectGarbage", {})
     heap_bytes = devtools("Runtime.getHeapUsage", {})["usedSize"]

@@ -38,9 +38,9 @@ TIMEOUT = 300.0
 MAX_IN_FLIGHT = 200
 """Maximum number of send requests that are waiting for a response."""
 
-TOTAL_BATCH_BYTES_QUERY = "SELECT sum(bytes) FROM feeds"
+TOTAL_BATCH_BYTES_QUERY = "SELECT sum(length(encoded)) FROM runs"
 IS_INDEXED_QUERY = (
-    "SELECT max(value) >= (SELECT max(n) FROM entries) FROM marks WHERE what = 'words'"
+    "SELECT min(indexed_up_to) >= (SELECT max(n) FROM entries) FROM shards"
 )
 """Whether the search index includes the newest entry."""
 
@@ -88,6 +88,10 @@ class Node:
         fields = Path(f"/proc/{self._process.pid}/stat").read_text().split()
         return (int(fields[13]) + int(fields[14])) / os.sysconf("SC_CLK_TCK")
 
+    def count_people(self) -> int:
+        """Return the number of people that the node knows."""
+        return len(list(self.client.stream(schema.PeopleRequest())))
+
     def query(self, sql: str, *parameters: object) -> int:
         """Run a query that returns one integer on the node's database."""
         (wal_path,) = self._data_dir.glob("*-wal")
@@ -126,7 +130,7 @@ def measure(
         started_at = time.monotonic()
         cpu_before = sum(node.cpu_seconds() for node in nodes)
         _send_messages(sender.client, rooms, message_count)
-        _wait_for_entries(nodes, kind="say", count=message_count)
+        _wait_for_messages(nodes, message_count)
         elapsed = time.monotonic() - started_at
         cpu_used = sum(node.cpu_seconds() for node in nodes) - cpu_before
 
@@ -169,8 +173,8 @@ def _start_nodes(directory: Path, stack: ExitStack) -> list[Node]:
     for node in nodes:
         seed = node.start(seed)
         stack.callback(node.stop)
-    # Every node begins its feed with an entry of this kind.
-    _wait_for_entries(nodes, kind="open", count=len(nodes))
+    # Only people who are known can be invited to a room.
+    _wait_until(lambda: all(node.count_people() == len(nodes) for node in nodes))
     return nodes
 
 
@@ -214,9 +218,9 @@ def _time_restart(node: Node) -> tuple[float, float]:
     return time.monotonic() - started_at, node.cpu_seconds()
 
 
-def _wait_for_entries(nodes: Sequence[Node], *, kind: str, count: int) -> None:
+def _wait_for_messages(nodes: Sequence[Node], count: int) -> None:
     sql = "SELECT count(*) FROM entries WHERE kind = ?"
-    _wait_until(lambda: all(node.query(sql, kind) >= count for node in nodes))
+    _wait_until(lambda: all(node.query(sql, "say") >= count for node in nodes))
 
 
 def _wait_until(condition: Callable[[], bool], interval: float = 0.05) -> None:

@@ -24,7 +24,7 @@ def test_changes_to_a_message_replicate_to_every_node(
     # Repeating a request with the same token returns the original result.
     redaction = anna.run_json("redact", redacted_id, "--token=t")
     assert anna.run_json("redact", redacted_id, "--token=t") == redaction
-    lab.wait_for(lambda: "helo" in ben.texts(), "ben has the message")
+    lab.wait_for(lambda: edited_id in ben.ids(), "ben has the message")
     ben.run_json("react", edited_id, "\N{THUMBS UP SIGN}", "--nick", "benny")
 
     def histories_match() -> bool:
@@ -33,8 +33,9 @@ def test_changes_to_a_message_replicate_to_every_node(
 
     lab.wait_for(histories_match, "both nodes have the same history")
     edited, redacted = ben.history()
-    assert (edited["text"], edited["edited"]) == ("helo", "hello")
-    assert edited["reactions"] == {"\N{THUMBS UP SIGN}": ["benny"]}
+    assert (edited["text"], edited["edited"]) == ("hello", True)
+    (reaction,) = edited["reactions"]
+    assert (reaction["emoji"], reaction["nicks"]) == ("\N{THUMBS UP SIGN}", ["benny"])
     assert (redacted["text"], redacted["redacted"]) == ("", True)
 
     for node in (anna, ben):
@@ -67,8 +68,8 @@ def test_direct_message_reaches_offline_recipient_after_its_author_crashes(
     cleo.restart()
     lab.wait_for(lambda: len(cleo.history("@anna")) == 2, "cleo has the message")
     row = cleo.history("@anna")[-1]
-    assert (row["text"], row["kind"]) == ("the key is under the mat", "private")
-    assert row["room"].startswith("@")
+    assert (row["text"], row["kind"]) == ("the key is under the mat", "say")
+    assert row["room"] == "@anna"
 
     assert ben.run_json("tail") == []
     assert ben.run_json("search", "mat") == []

@@ -99,7 +99,7 @@ def readable_texts(node: NodeProcess) -> set[str]:
 def test_new_holder_of_a_name_cannot_read_earlier_direct_messages(
     lab: Lab,
 ) -> None:
-    """The sender is warned about the lost messages and must confirm the new key."""
+    """The sender is warned about the lost messages and must accept the new key."""
     anna, bert = lab.cluster("anna", "bert")
     say_command = ("say", "@bert", "for bert")
     lab.wait_for(
@@ -116,13 +116,11 @@ def test_new_holder_of_a_name_cannot_read_earlier_direct_messages(
         anna.say(text, room="@bert")
     shutil.rmtree(bert.data_dir)
     bert.start()
-    lab.wait_for(lambda: "2 messages to the old key" in str(anna.status()["warnings"]))
+    lab.wait_for(lambda: "to the old key" in str(anna.status()["warnings"]))
 
-    # The first message to the new key is rejected with a warning. Sending again
-    # confirms that Anna trusts the key.
-    lab.wait_for(
-        lambda: "new key" in anna.run_in_process("say", "@bert", "is it you?").stderr
-    )
+    for _ in range(2):  # Repeating a message does not count as accepting the key.
+        assert "new key" in anna.run_in_process("say", "@bert", "is it you?").stderr
+    anna.run_json("verify", "bert", "--accept")
     anna.say("it is you", room="@bert")
     lab.wait_for(
         lambda: "it is you" in readable_texts(bert), "the new bert receives the message"

@@ -196,6 +196,10 @@ def use_every_feature(
     message_id = deliver(sender, team.nodes)
     lab.wait_for(lambda: confirmed_by(sender, message_id) == EVERYONE, "receipts")
 
+    lab.wait_for(
+        lambda: recipient.name in [row["nick"] for row in sender.stream("people")],
+        "the sender knows the recipient",
+    )
     sender.say("only for you", f"@{recipient.name}")
     lab.wait_for(
         lambda: recipient.texts(f"@{sender.name}") == ["only for you"],

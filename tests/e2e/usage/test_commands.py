@@ -34,6 +34,9 @@ EVERY_COMMAND = [
     *(["reachability"], ["event", "name"], ["event", "name", "payload"]),
     *(["query", "name"], ["query", "name", "--timeout", "1"], ["version"]),
     *(["say", "lobby", "x", "--nick", "zoe"], ["say", "lobby", "x", "--token", "t"]),
+    *(["people"], ["verify", "anna"], ["verify", "nobody", "--accept"]),
+    *(["archive", "lobby"], ["rooms", "--all"], ["unarchive", "lobby"]),
+    *(["account", "list"], ["sessions"], ["sessions", "--revoke", "none"], ["irc"]),
 ]
 
 
@@ -103,16 +106,17 @@ def test_tail_and_history_print_the_same_message_fields(anna: NodeProcess) -> No
     sent = anna.run_json("say", "fields", "hello")[0]
     (row,) = anna.run_json("tail", "fields")
     assert anna.history("fields") == [row]
-    expected_id = f"{row['author']}/{row['epoch']}/{row['seq']}"
+    expected_id = f"{sent['author']}/{sent['epoch']}/{sent['seq']}"
     assert row["id"] == sent["id"] == expected_id
     assert (row["room"], row["nick"], row["kind"]) == ("#fields", "annie", "say")
     assert row["text"] == "hello"
-    assert row["late"] is False
+    assert "late" not in row
+    assert {"conversation", "sender", "sort_key", "spans"} <= set(row)
     timestamp_pattern = r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d\.\d{3}Z"
     assert re.fullmatch(timestamp_pattern, row["time"])
     assert re.fullmatch(timestamp_pattern, row["arrived"])
     assert isinstance(row["n"], int)
-    assert isinstance(row["seq"], int)
+    assert isinstance(sent["seq"], int)
 
 
 def test_members_json_describes_the_local_node(anna: NodeProcess) -> None:

@@ -7,6 +7,7 @@ import subprocess
 
 import pytest
 
+from gossipchat.api import schema
 from gossipchat.client.connection import connect
 from gossipchat.errors import NodeStartingError
 from gossipchat.tui.background_node import BackgroundNode
@@ -16,8 +17,8 @@ from tests.e2e.harness.serf import random_key
 
 pytestmark = pytest.mark.processes
 
-UNSYNCED_FILES = ("listen", "members", "muted", "nick", "read")
-"""JSON files that are written without waiting for the disk."""
+UNSYNCED_FILES = ("listen.json", "members.json")
+"""Files that are written without waiting for the disk, as is each person's file."""
 
 
 def start_daemon(lab: Lab, *options: str, data: str = "data") -> CommandResult:
@@ -40,13 +41,14 @@ def test_daemon_starts_after_a_power_cut_has_left_stale_and_empty_files(
     servers = ("--irc=tcp:0", "--web=tcp:0")
     assert start_daemon(lab, *servers).returncode == 0
     with connect(lab.home / "data") as client:
-        client.request("say", room="lobby", text="hello")
+        client.request(schema.SayRequest(room="lobby", text="hello"))
+        owner = client.hello.person
     kill_daemon(lab)
     other = lab.spawn("sleep", "600", output=subprocess.DEVNULL)
     (lab.home / "twistd.pid").write_text(str(other.pid))
-    for name in UNSYNCED_FILES:
-        (lab.home / "data" / f"{name}.json").write_bytes(bytes(7))
-    for path in list((lab.home / "data").glob("*.json")):
+    for name in (*UNSYNCED_FILES, f"conversations/{owner}.json"):
+        (lab.home / "data" / name).write_bytes(bytes(7))
+    for path in list((lab.home / "data").rglob("*.json")):
         path.with_suffix(".json.new").write_text("{")
 
     started = start_daemon(lab, *servers)
@@ -54,7 +56,8 @@ def test_daemon_starts_after_a_power_cut_has_left_stale_and_empty_files(
     assert started.returncode == 0, started
     assert other.poll() is None
     with connect(lab.home / "data") as client:
-        assert [row["text"] for row in client.stream("tail", last=1)] == ["hello"]
+        messages = client.stream(schema.TailRequest(last=1))
+        assert [message.text for message in messages] == ["hello"]
 
 
 def test_background_node_starts_again_after_it_was_killed(lab: Lab) -> None:
@@ -68,7 +71,7 @@ def test_background_node_starts_again_after_it_was_killed(lab: Lab) -> None:
     node.restart_if_crashed()
 
     with node.wait_until_ready() as restarted:
-        restarted.request("leave")
+        restarted.request(schema.LeaveRequest())
     assert restarted.node_pid != client.node_pid
 
 
@@ -116,4 +119,4 @@ def test_client_waits_for_a_starting_node_and_then_says_that_it_is_starting(
         fifo.write(json.dumps([random_key()]))
 
     with connect(node.data_dir, startup_wait=60) as client:
-        assert client.hello["name"] == "anna"
+        assert client.hello.name == "anna"

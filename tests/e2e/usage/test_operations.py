@@ -13,6 +13,7 @@ from pathlib import Path
 
 import pytest
 
+from gossipchat.api import schema
 from gossipchat.client.formatting import format_query_reply
 from tests.e2e.harness import Lab, NodeProcess
 
@@ -82,7 +83,7 @@ def test_hanging_handler_delays_later_events_but_not_queries(lab: Lab) -> None:
 
 
 def test_query_response_is_formatted_without_its_trailing_newline() -> None:
-    reply = {"from": "anna", "ack": False, "payload": "dXAK"}  # "up\n" in base64
+    reply = schema.QueryReplyInfo(sender="anna", ack=False, payload=b"up\n")
 
     assert format_query_reply(reply) == "anna: up"
 

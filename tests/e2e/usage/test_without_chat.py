@@ -16,7 +16,7 @@ CRASH_DETECTION_TIMEOUT = 10.0
 
 def start_mixed_cluster(lab: Lab) -> tuple[list[NodeProcess], list[NodeProcess]]:
     """Start a cluster of three nodes with chat and three without."""
-    first = lab.start("anna")
+    first = lab.start("anna", *lab.no_rate_limit())
     seed = ("--seed", first.address)
     chat_nodes = [first, *(lab.start(name, *seed) for name in ("ben", "cleo"))]
     no_chat_nodes = [
@@ -40,12 +40,10 @@ def test_node_without_chat_rejects_say_and_stores_no_messages(lab: Lab) -> None:
 
     text = urandom(MESSAGE_BYTES // 2).hex()
     with chat_nodes[0].connect() as client:
-        for first in range(0, MESSAGE_COUNT, REQUESTS_IN_FLIGHT):
-            nicks = [
-                f"n{number}" for number in range(first, first + REQUESTS_IN_FLIGHT)
-            ]
+        for _ in range(MESSAGE_COUNT // REQUESTS_IN_FLIGHT):
             requests = [
-                client.send("say", room="lobby", text=text, nick=nick) for nick in nicks
+                client.send("say", room="lobby", text=text)
+                for _ in range(REQUESTS_IN_FLIGHT)
             ]
             client.wait_for_responses(requests)
     lab.wait_for(
