@@ -125,10 +125,9 @@ def _identity_metadata(name: NodeName) -> bytes:
 
 def _start_api_request(node: Cluster, request_name: str) -> IsFinished:
     """Serve the socket API for a node, and send it a request from another thread."""
-    # A node started through the library has no API socket, and it lacks two attributes
+    # A node started through the library has no API socket, and it lacks an attribute
     # that the API reads.
     member: Any = node.membership
-    member.nick = "me"
     member.frontends = {}
     # A clock that advances on every reading makes the API write each item immediately.
     ticks = count()

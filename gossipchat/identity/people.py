@@ -261,7 +261,7 @@ class People:
         ]
         return [
             *clashes[:MAX_WARNINGS],
-            *map(describe_changed_key, changed[:MAX_WARNINGS]),
+            *map(_warn_of_changed_key, changed[:MAX_WARNINGS]),
         ]
 
     def memory_usage(self) -> MemoryUsage:
@@ -708,6 +708,13 @@ def describe_changed_key(person: Person) -> str:
         f"{person.handle} has a new key: their node was reinstalled, or someone else is"
         " using the name. Compare safety numbers with"
         f" `gossipchat verify {person.nick}`, and add --accept if they match"
+    )
+
+
+def _warn_of_changed_key(person: Person) -> str:
+    return (
+        f"{describe_changed_key(person)}. Direct messages that were sent to the old key"
+        " cannot be read with the new one"
     )
 
 

@@ -71,7 +71,7 @@ def test_usage_error_exits_with_status_2_and_prints_to_stderr(
 def test_empty_nick_is_rejected(anna: NodeProcess) -> None:
     """An unset shell variable must not make a script post under the default nick."""
     result = anna.run_in_process("say", "empty", "x", "--nick", "")
-    assert (result.returncode, result.stdout) == (1, ""), result
+    assert (result.returncode, result.stdout) == (2, ""), result
     assert "1 to 32 characters" in result.stderr
 
 
