@@ -114,7 +114,7 @@ class IrcClient:
         """The argument of PASS, until it has been checked."""
         self.knows_guest_password = False
         self.login: Login | None = None
-        """The credentials that the client has presented. A guest has none."""
+        """The credentials that the client has presented, if any."""
         self.close_session: Unsubscribe = lambda: None
         """Detaches the client from its session in the node's accounts."""
         self.sasl_buffer: str | None = None

@@ -8,6 +8,8 @@ up users and to find the clients that should receive a line.
 from collections import deque
 from collections.abc import Iterator
 
+from msgspec.structs import replace
+
 from gossipchat.chat.conversation import (
     Conversation,
     PrivateRoom,
@@ -94,8 +96,13 @@ class UserDirectory:
     def describe(self, id: PersonId, presence: Presence | None) -> User:
         """Take a new snapshot of a person, which clients have not been told about."""
         local = self.local_users.get(id)
-        real_name = local.clients[0].real_name if local and local.clients else ""
-        return describe_user(self.people, id, presence, default_real_name=real_name)
+        if local is None or not local.clients:
+            return describe_user(self.people, id, presence)
+        client = local.clients[0]
+        user = describe_user(self.people, id, presence, client.real_name)
+        if user.is_guest and client.login is not None:
+            return replace(user, account=self.nick_of(client.login.person))
+        return user
 
     def put_user(self, user: User) -> None:
         """Store the latest snapshot of an online user."""

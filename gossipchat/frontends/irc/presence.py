@@ -177,7 +177,7 @@ class PresenceRelay:
             directory.send_to_observers(
                 old, reply, include_self=True, include_monitors=False
             )
-            if user.account:
+            if user.account != old.account:
                 reply = Reply(user.source, "ACCOUNT", [user.account])
                 directory.send_to_observers(
                     user, reply, "account-notify", include_self=True

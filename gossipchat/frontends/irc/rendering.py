@@ -66,6 +66,9 @@ UNREACT_TAG = "+draft/unreact"
 CONCAT_OFFSETS_TAG = "joints"
 """The stored tag that lists the ``MultilineBatch.concat_offsets`` of a message."""
 
+REASON_TAG = "reason"
+"""The stored tag with the reason that an IRC client gave for deleting its message."""
+
 MAX_SEPARATE_LINES = 256
 """Number of a message's lines that are sent separately. The remaining lines are joined
 with ``LINE_SEPARATOR`` and wrapped, so that no text is lost."""
@@ -291,8 +294,9 @@ def _render_redaction(message: ChatMessage, envelope: _Envelope) -> RenderedMess
     if isinstance(message.body, Redaction) and UNREACT_TAG in envelope.tags:
         # Removing a reaction is stored as a redaction of that reaction.
         return envelope.single_line("TAGMSG")
-    if message.text:
-        return envelope.single_line("REDACT", _target_id(message), message.text)
+    reason = message.text or parse_tags(message.tags).get(REASON_TAG)
+    if reason:
+        return envelope.single_line("REDACT", _target_id(message), reason)
     return envelope.single_line("REDACT", _target_id(message))
 
 

@@ -32,6 +32,9 @@ class User(Struct, frozen=True, kw_only=True):
     username: str
     host: str
     real_name: str
+    account: str
+    """The name of the person's account, which is their nick. A guest has none, unless
+    they have signed in and not yet switched to the account's nick."""
     is_online: bool = False
     is_reachable: bool = False
     rooms: tuple[PublicRoom, ...] = ()
@@ -66,11 +69,6 @@ class User(Struct, frozen=True, kw_only=True):
         """Whether the person is a program, or has set user mode ``+B``."""
         return self.person.kind is PersonKind.BOT or "B" in self.modes
 
-    @property
-    def account(self) -> str:
-        """The name of the person's account, which is their nick. A guest has none."""
-        return "" if self.is_guest else self.person.nick
-
 
 def describe_user(
     people: PeopleService,
@@ -99,6 +97,7 @@ def describe_user(
         username=login_of(person, presence.username),
         host=host_of(presence.node, device),
         real_name=person.name or default_real_name,
+        account="" if person.kind is PersonKind.GUEST else person.nick,
         is_online=presence.online,
         is_reachable=presence.reachable,
         rooms=tuple(map(PublicRoom, presence.rooms)),

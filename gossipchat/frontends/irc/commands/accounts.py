@@ -9,7 +9,7 @@ from gossipchat.errors import (
 )
 from gossipchat.frontends.irc.call import Call, Command
 from gossipchat.frontends.irc.commands.registration import complete_registration
-from gossipchat.frontends.irc.commands.sessions import replace_guest
+from gossipchat.frontends.irc.commands.sessions import sign_in_again
 from gossipchat.frontends.irc.protocol import Reply
 from gossipchat.node.api import Login, casefold_handle
 
@@ -29,7 +29,7 @@ async def authenticate(call: Call) -> None:
         call.reply("906", "SASL authentication aborted")
     elif client.sasl_buffer is not None:
         await _receive_chunk(call, client.sasl_buffer, call.params[0])
-    elif client.login is not None:
+    elif client.login is not None and client.user is None:
         call.reply("907", "You have already authenticated")
     elif call.params[0].upper() == "PLAIN":
         client.sasl_buffer = ""
@@ -68,7 +68,7 @@ async def register(call: Call) -> None:
         login = await accounts.check_password(name, password)
         if login is not None:
             _report_login(call, login)
-            await replace_guest(call, login)
+            await sign_in_again(call, login)
 
 
 async def _receive_chunk(call: Call, received: str, chunk: str) -> None:
@@ -104,7 +104,7 @@ async def _check_credentials(call: Call, response: str) -> None:
         call.client.login = login
         await complete_registration(call)
     else:
-        await replace_guest(call, login)
+        await sign_in_again(call, login)
 
 
 def _parse_plain_response(response: str) -> tuple[str, str] | None:

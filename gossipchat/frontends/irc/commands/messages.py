@@ -55,6 +55,7 @@ from gossipchat.frontends.irc.rendering import (
     ACTION_SUFFIX,
     CONCAT_OFFSETS_TAG,
     REACT_TAG,
+    REASON_TAG,
     UNREACT_TAG,
 )
 from gossipchat.frontends.irc.users import describe_absence
@@ -137,9 +138,11 @@ async def redact(call: Call) -> None:
         call.fail("UNKNOWN_MSGID", target, msgid, str(exc))
         return
 
+    reason = "".join(filter(str.isprintable, call.param(2)))
+    tags = format_tags({REASON_TAG: reason}) if reason else ""
     try:
         await write_and_echo(
-            call, lambda: call.view.delete(message_id, reason=call.param(2))
+            call, lambda: call.view.delete(message_id, tags=tags, reason=reason)
         )
     except GossipChatError as exc:
         is_known = await call.view.message(message_id) is not None

@@ -18,6 +18,7 @@ from gossipchat.frontends.irc.commands.sessions import (
     attach_account,
     attach_guest,
     catch_up,
+    switch_person,
 )
 from gossipchat.frontends.irc.commands.targets import MAX_ECHOED_CHARACTERS
 from gossipchat.frontends.irc.commands.users import MAX_REAL_NAME_BYTES
@@ -92,7 +93,7 @@ async def nick(call: Call) -> None:
         call.reply("431", "No nickname given")
         return
     if client.user is not None:
-        _change_nick(call, new_nick)
+        await _change_nick(call, new_nick)
     elif _fits_in_a_reply(new_nick):
         # The nick is checked when registration completes. It may turn out not to
         # matter, and a stranger must not learn which nicks exist.
@@ -233,10 +234,16 @@ def _check_nick(nick: str) -> None:
         raise UsageError("Erroneous nickname")
 
 
-def _change_nick(call: Call, new_nick: str) -> None:
+async def _change_nick(call: Call, new_nick: str) -> None:
     """Change the person's handle, in every client and on every node."""
     if new_nick == call.client.nick:
         return
+    login = call.client.login
+    if login is not None and login.person != call.user.id:
+        holder = call.people.find(new_nick)
+        if holder is not None and holder.id == login.person:
+            await switch_person(call, login)
+            return
     try:
         _check_nick(new_nick)
         if new_nick == call.view.person.handle:

@@ -48,11 +48,7 @@ def attach_account(call: Call, login: Login) -> None:
         RefusedError: The login has been revoked, or too many people are online.
     """
     client = call.client
-    label = f"IRC client ({client.device})" if client.device else "IRC client"
-    client.close_session = call.node.accounts.open_session(
-        login, on_end=client.sign_out, label=label
-    )
-    client.login = login
+    _open_session(call, login)
     user = call.directory.local_users.get(login.person)
     if user is None:
         user = _go_online(call, login.person, username="")
@@ -80,29 +76,55 @@ def attach_guest(call: Call) -> None:
     call.directory.register(client, user)
 
 
-async def replace_guest(call: Call, login: Login) -> None:
+async def sign_in_again(call: Call, login: Login) -> None:
     """
-    Move the client of a guest who has signed in to their account.
+    Apply a login to a client that has already registered.
 
-    The guest and the account are different people, so everyone else sees one quit and
-    the other join. The account gets none of the guest's messages or ranks.
+    As on other networks, signing in does not change a guest's nick, so they remain the
+    same person for now. They can then become the account by taking its nick.
+    """
+    if call.client.is_closed:
+        return
+    current = call.user.profile
+    account = call.people.get(login.person)
+    has_same_handle = account.handle.casefold() == current.person.handle.casefold()
+    if account.id != current.id and (has_same_handle or not current.is_guest):
+        await switch_person(call, login)
+        return
+    _open_session(call, login)
+    if not current.is_guest:
+        return
+    directory = call.directory
+    guest = directory.describe(current.id, call.people.presence(current.id))
+    directory.put_user(guest)
+    reply = Reply(guest.source, "ACCOUNT", [guest.account])
+    directory.send_to_observers(guest, reply, "account-notify", include_self=True)
+    call.notice(
+        f"You are still a guest. To switch to your account, type /nick {account.nick}"
+    )
+
+
+async def switch_person(call: Call, login: Login) -> None:
+    """
+    Move a registered client to the person of another login.
+
+    Everyone else sees one person quit and the other join. The new person gets none of
+    the previous one's messages or ranks, but tries to join a guest's rooms.
     """
     client = call.client
-    if client.is_closed:
-        return
-    guest = call.user.profile
+    previous = call.user.profile
     rooms = list(call.user.rooms)
     for room in rooms:
-        call.add(Reply(guest.source, "PART", [room.name]))
+        call.add(Reply(previous.source, "PART", [room.name]))
     call.directory.unregister(client, "Signed in")
     try:
         attach_account(call, login)
     except RefusedError as exc:
         client.disconnect(f"Cannot sign in: {exc}")
         return
-    call.add(Reply(guest.source, "NICK", [client.nick]))
+    call.add(Reply(previous.source, "NICK", [client.nick]))
     await catch_up(call)
-    for room in rooms:
+    for room in rooms if previous.is_guest else ():
         with suppress(RefusedError):
             await enter_room(call, room)
             await call.view.open(room)
@@ -132,6 +154,18 @@ async def catch_up(call: Call) -> None:
     await replay_direct_messages(call, missed_direct)
     async for view in call.paced(network.private_rooms.pending_invites(user)):
         network.private_rooms.send_invite(user, view)
+
+
+def _open_session(call: Call, login: Login) -> None:
+    """Tie a client to a login's session, and untie it from any previous one."""
+    client = call.client
+    label = f"IRC client ({client.device})" if client.device else "IRC client"
+    close_previous = client.close_session
+    client.close_session = call.node.accounts.open_session(
+        login, on_end=client.sign_out, label=label
+    )
+    client.login = login
+    close_previous()
 
 
 def _go_online(call: Call, person: PersonId, username: str) -> LocalUser:

@@ -186,9 +186,7 @@ def _send_whois_replies(call: Call, user: User) -> None:
         call.reply("301", nick, away_text)  # RPL_AWAY
     if "o" in user.modes:
         call.reply("313", nick, "is an IRC operator on their node")
-    if user.is_guest:
-        call.reply("320", nick, "is a guest, and has not proved who they are")
-    else:
+    if user.account:
         call.reply("330", nick, user.account, "is logged in as")
     if user.person.has_changed_key:
         text = f"has a new key; check it with `gossipchat verify {nick}`"
@@ -219,7 +217,8 @@ def _send_identity(call: Call, number: str, user: User) -> None:
 
 def _send_node_name(call: Call, user: User) -> None:
     server_name = call.network.server_name
-    call.reply("312", user.nick, server_name, f"on node {user.node}")  # RPL_WHOISSERVER
+    text = f"{'guest ' if user.is_guest else ''}on node {user.node}"
+    call.reply("312", user.nick, server_name, text)  # RPL_WHOISSERVER
 
 
 # --- The caller's own profile ---------------------------------------------------------

@@ -117,7 +117,7 @@ def test_guest_is_marked_and_ceases_to_exist_when_they_quit(server: Server) -> N
     assert person.kind is PersonKind.GUEST
     whois = server.sign_in("anna").send("WHOIS eve")
     assert " eve ~eve " in whois[0]
-    assert "320" in commands(whois)
+    assert any(":guest on node" in line for line in whois)
     assert "330" not in commands(whois)
 
     eve.send("QUIT")
@@ -163,6 +163,41 @@ def test_guest_who_registers_becomes_the_account_and_stays_in_their_rooms() -> N
     assert (presence.person, presence.rooms) == (account.id, ("#lobby",))
     result_of(server.node.accounts.remove(account.id))
     assert eve.is_closed
+
+
+def test_guest_who_signs_in_becomes_the_account_by_taking_its_nick(
+    server: Server,
+) -> None:
+    carl = server.account("carl")
+    password = result_of(server.node.accounts.create_irc_password(carl.id, "phone"))
+    server.node.receive_message("@carl", "bert", "for carl")
+    guest = server.register("carl_")
+
+    assert commands(guest.send("NICK carl")) == ["433"]
+    replies = guest.send(*sasl_lines("carl", password))
+    assert commands(replies) == ["AUTHENTICATE", "900", "903", "NOTICE"]
+    assert texts(guest.send("NICK carl")) == ["for carl"]
+
+    (session,) = server.node.accounts.sessions()
+    result_of(server.node.accounts.revoke(session.id))
+    assert guest.is_closed
+
+
+def test_client_that_signs_in_as_someone_else_leaves_its_first_person(
+    server: Server,
+) -> None:
+    carl = server.account("carl")
+    password = result_of(server.node.accounts.create_irc_password(carl.id, "phone"))
+    client = server.sign_in("anna")
+    client.send("JOIN &family")
+
+    replies = client.send(*sasl_lines("carl", password))
+    server.node.receive_message("@anna", "bert", "for anna")
+
+    assert commands(replies)[-2:] == ["PART", "NICK"]
+    assert client.send() == []
+    sessions = server.node.accounts.sessions()
+    assert [row.person for row in sessions if row.is_connected] == [carl.id]
 
 
 @pytest.mark.parametrize("cause", ["timeout", "revocation"])
