@@ -87,17 +87,20 @@ def _is_following(request: schema.Request) -> bool:
     return bool(getattr(request, "follow", False))
 
 
-def pass_session(function: Callable[..., None]) -> Callable[..., None]:
+def pass_session(
+    function: Callable[..., None], *, is_node_expected: bool = False
+) -> Callable[..., None]:
     """
     Decorate a command that needs a running node.
 
     The command gains the ``--data`` and ``--json`` options, and receives a session
-    as its first argument.
+    as its first argument. With ``is_node_expected``, it waits a few seconds for a node
+    that has only just been launched.
     """
 
     @functools.wraps(function)
     def run_with_session(data_dir: Path, as_json: bool, **parameters: Any) -> None:
-        with connect(data_dir) as client:
+        with connect(data_dir, is_expected=is_node_expected) as client:
             client.output_fd = sys.stdout.fileno()
             function(NodeSession(client=client, as_json=as_json), **parameters)
 

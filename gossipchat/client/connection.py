@@ -95,13 +95,16 @@ def default_data_dir() -> Path:
     return home / ".local" / "share" / "gossipchat"
 
 
-def connect(data_dir: Path, startup_wait: float = STARTUP_WAIT) -> Client:
+def connect(
+    data_dir: Path, startup_wait: float = STARTUP_WAIT, *, is_expected: bool = False
+) -> Client:
     """
     Connect to the node that is running in the given data directory.
 
     Args:
         data_dir: The node's data directory.
         startup_wait: Seconds to wait if the node is still starting.
+        is_expected: Whether to wait even if no node has locked the directory yet.
 
     Raises:
         NodeNotRunningError: No node is running there.
@@ -116,6 +119,8 @@ def connect(data_dir: Path, startup_wait: float = STARTUP_WAIT) -> Client:
             f"the socket path {path} is longer than {MAX_SOCKET_PATH_BYTES} bytes;"
             " choose a shorter --data DIR"
         )
+    if is_expected:
+        _wait_for_launch(data_dir, startup_wait)
     client = Client(_open_socket_once_started(data_dir, startup_wait), data_dir)
     try:
         client.check_peer_user()
@@ -481,6 +486,14 @@ def _error_from_response(response: JsonObject) -> GossipChatError:
         return RateLimitError(error["text"], float(error.get("retry_after", 1.0)))
     error_class = ERROR_KINDS.get(error["kind"], GossipChatError)
     return error_class(error["text"])
+
+
+def _wait_for_launch(data_dir: Path, timeout: float) -> None:
+    deadline = time.monotonic() + timeout
+    while time.monotonic() < deadline:
+        if (data_dir / SOCKET_NAME).exists() or is_locked(data_dir / DATA_DIR_LOCK):
+            return
+        time.sleep(BACKLOG_RETRY_INTERVAL)
 
 
 def _open_socket_once_started(data_dir: Path, startup_wait: float) -> socket.socket:

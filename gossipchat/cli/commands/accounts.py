@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import shlex
 import sys
+from functools import partial
 
 import click
 
@@ -20,7 +21,8 @@ from gossipchat.client.formatting import escape_controls, sessions_table
 @click.option(
     "--name", default="", callback=clean_text, help="The display name of a new account."
 )
-@pass_session
+# Setup scripts add accounts right after starting the node in the background.
+@partial(pass_session, is_node_expected=True)
 def account(session: NodeSession, operation: str, nick: str | None, name: str) -> None:
     """
     Manage the accounts of other people on this node.
