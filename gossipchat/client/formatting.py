@@ -118,7 +118,7 @@ def format_message(message: schema.Message, show_room: bool = False) -> str | No
     if body is None:
         return None
     room = f" {escape_controls(message.room)}" if show_room else ""
-    return f"{format_time(message.time)}{room} {body}{_format_annotations(message)}"
+    return f"{format_time(message.time)}{room} {body}{format_annotations(message)}"
 
 
 def _format_body(message: schema.Message) -> str | None:
@@ -173,7 +173,7 @@ def _format_line(line: str) -> str:
     return escape_controls(_PADDING.sub(INDENT, line.expandtabs(TAB_WIDTH)))
 
 
-def _format_annotations(message: schema.Message) -> str:
+def format_annotations(message: schema.Message) -> str:
     """Format the labels and reaction counts that follow the text of a message."""
     applies = {
         "edited": message.edited,

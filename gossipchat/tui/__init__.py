@@ -1,12 +1,15 @@
 """
 The terminal UI that ``gossipchat chat`` runs.
 
-It is an ordinary client of the node's API, and it has two modes:
+It is an ordinary client of the node's API, and it only renders. The node keeps the list
+of conversations, counts unread messages, recognizes mentions and runs slash commands.
+There are two modes:
 
-- The full-screen mode: ``display`` (urwid and the event loop), ``full_screen``
-  (commands, key bindings and panels), ``conversations`` (the model) and ``render``.
-- The plain mode, for pipes and screen readers: ``plain``.
+- The full-screen mode: ``display`` (urwid and the event loop), ``full_screen`` (key
+  bindings and panels), ``timeline`` (the loaded messages), ``render`` and
+  ``message_rows``.
+- The plain mode, for pipes and screen readers: ``plain`` and ``plain_session``.
 
-Both modes build on ``commands``, ``drafts``, ``views`` and ``requests``, which do no
-I/O of their own. ``main`` is the entry point.
+Both modes build on ``session``, ``outbox``, ``drafts``, ``views`` and ``requests``,
+which do no I/O of their own. ``main`` is the entry point.
 """

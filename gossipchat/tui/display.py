@@ -1,7 +1,7 @@
 """
 The full-screen mode's urwid application: widgets, keyboard input and the event loop.
 
-The chat logic is in ``full_screen`` and ``conversations``, and ``render`` produces the
+The chat logic is in ``full_screen`` and ``timeline``, and ``render`` produces the
 rows that are drawn here.
 """
 
@@ -15,28 +15,31 @@ import time
 import tty
 from collections.abc import Callable
 from contextlib import suppress
+from functools import cache
 from typing import Any
 
 import urwid
 from urwid.display.raw import Screen
 
+from gossipchat.api import schema
+from gossipchat.chat.spans import plain_text
 from gossipchat.client.connection import RECONNECT_INTERVAL, RECONNECT_TIMEOUT, Client
 from gossipchat.client.formatting import escape_controls
 from gossipchat.client.terminal import DISABLE_AUTOWRAP, ENABLE_AUTOWRAP
 from gossipchat.errors import NodeNotRunningError, NodeStoppedError
-from gossipchat.tui.commands import NEWLINE_SYMBOL, split_messages
-from gossipchat.tui.conversations import Row
 from gossipchat.tui.drafts import Draft
 from gossipchat.tui.full_screen import KEY_ACTIONS, FullScreenSession, Panel
-from gossipchat.tui.notices import RECONNECTED, RECONNECTING, pluralize
+from gossipchat.tui.message_rows import Row, RowStyle, TextStyle
+from gossipchat.tui.notices import pluralize
+from gossipchat.tui.outbox import Outgoing
 from gossipchat.tui.render import (
     INVITE_HINT,
     Viewport,
     cluster_status,
     highlight,
     status_bar,
-    title_bar,
 )
+from gossipchat.tui.session import COMMAND_TIMEOUT, NEWLINE_SYMBOL, count_lines
 from gossipchat.tui.unsent import UnsentText
 
 PALETTE: list[Any] = [
@@ -124,7 +127,11 @@ class FullScreenApp:
         self.session = FullScreenSession(
             self._send, client.hello, since=client.latest_message_number()
         )
-        self._conversations = self.session.conversations
+        self.session.start()
+
+        self._timed_command: Outgoing | None = None
+        """The last command for which a timeout has been scheduled."""
+        self._is_replaying = False
 
         self._is_pasting = False
         self._paste_buffer: list[str] = []
@@ -134,7 +141,9 @@ class FullScreenApp:
 
         # The first redraw replaces these with values for the real size of the screen.
         self._body_height = 1
-        self._viewport = Viewport(self._conversations, columns=80, height=1)
+        self._viewport = Viewport(
+            self.session.timeline, self.session.deliveries, columns=80, height=1
+        )
 
         self._input = self._create_input_box()
         self.loop = self._create_loop(screen)
@@ -156,11 +165,11 @@ class FullScreenApp:
         self.loop.set_alarm_in(INVITE_HINT_DELAY, self._show_invite_hint_if_alone)
         greeting = self._client.hello
         self.session.show_notice(
-            f"You are {greeting['nick']} on {greeting['name']}. Press F1 for help or"
+            f"You are {greeting.nick} on {greeting.name}. Press F1 for help or"
             " type /quit to quit."
         )
         for line in unsent.take_saved():
-            self._conversations.current.add_notice(line)
+            self.session.timeline.add_notice(line)
         self.read_responses(is_readable=False)
         try:
             self.loop.run()
@@ -232,14 +241,13 @@ class FullScreenApp:
             return
         self._is_disconnected = False
         self._watch_socket()
-        self.session.show_notice(RECONNECTED)
         self.session.resume()
         self.read_responses(is_readable=False)
 
-    def _send(self, request_name: str, **fields: object) -> int:
+    def _send(self, request: schema.Request) -> int:
         if self._is_disconnected:
             raise NodeStoppedError("the node has stopped")
-        return self._client.send(request_name, **fields)
+        return self._client.send(request)
 
     def _watch_socket(self) -> None:
         self._socket_watch = self.loop.watch_file(
@@ -252,7 +260,7 @@ class FullScreenApp:
         self._is_disconnected = True
         if self._socket_watch is not None:
             self.loop.remove_watch_file(self._socket_watch)
-        self.session.show_notice(RECONNECTING)
+        self.session.handle_disconnect()
         self._reconnect_deadline = time.monotonic() + RECONNECT_TIMEOUT
         self.loop.set_alarm_in(RECONNECT_INTERVAL, self.try_reconnect)
 
@@ -265,7 +273,7 @@ class FullScreenApp:
         if not self._is_unresponsive:
             # If the node has stopped, ``read_responses`` will handle that.
             with suppress(NodeStoppedError):
-                self._send("version")
+                self._send(schema.VersionRequest())
         self.loop.set_alarm_in(PING_INTERVAL, self._ping)
 
     def _poll_receipts(self, *alarm_args: object) -> None:
@@ -278,12 +286,17 @@ class FullScreenApp:
             self.session.show_notice(INVITE_HINT)
 
     def _retry(self, *alarm_args: object) -> None:
-        self.session.retry()
+        self.session.outbox.retry()
         self._is_retry_scheduled = False
         self._after_event()
 
+    def _time_out_command(self, loop: object, command: Outgoing | None) -> None:
+        if self.session.awaited is command:
+            self.session.stop_waiting()
+            self._after_event()
+
     def _quit_when_sent(self, *alarm_args: object) -> None:
-        if not self.session.unsent_count:
+        if not self.session.outbox.queue:
             raise urwid.ExitMainLoop
         self.loop.set_alarm_in(RECONNECT_INTERVAL, self._quit_when_sent)
 
@@ -292,11 +305,11 @@ class FullScreenApp:
     def _after_event(self) -> None:
         """Act on any changes that a key press or a response made to the session."""
         session = self.session
-        if session.retry_after is not None and not self._is_retry_scheduled:
+        if session.outbox.retry_after is not None and not self._is_retry_scheduled:
             self._is_retry_scheduled = True
-            self.loop.set_alarm_in(session.retry_after, self._retry)
+            self.loop.set_alarm_in(session.outbox.retry_after, self._retry)
         self._notify()
-        self._conversations.mark_read_if_visible()
+        session.mark_read_if_visible()
         if session.bare_view_requested:
             session.bare_view_requested = False
             self._show_bare_view()
@@ -304,10 +317,28 @@ class FullScreenApp:
         if session.quit_requested:
             session.quit_requested = False
             self._quit()
+        if session.awaited is None:
+            self._replay_typeahead()
+        elif session.awaited is not self._timed_command:
+            self._timed_command = session.awaited
+            self.loop.set_alarm_in(
+                COMMAND_TIMEOUT, self._time_out_command, session.awaited
+            )
+
+    def _replay_typeahead(self) -> None:
+        """Apply the keys that waited for a command, until they submit another one."""
+        if self._is_replaying:
+            return
+        self._is_replaying = True
+        try:
+            while self.session.typeahead and self.session.awaited is None:
+                self.loop.process_input([self.session.typeahead.popleft()])
+        finally:
+            self._is_replaying = False
 
     def _quit(self) -> None:
         """Quit after pending messages are sent, or at once if the user asks again."""
-        unsent_count = self.session.unsent_count
+        unsent_count = len(self.session.outbox.queue)
         if not unsent_count or self._is_disconnected or self._is_quitting:
             raise urwid.ExitMainLoop
         self.session.show_notice(
@@ -319,12 +350,16 @@ class FullScreenApp:
 
     def _notify(self) -> None:
         """Ring the bell and send a desktop notification (OSC 9) for the last alert."""
-        alerts = self._conversations.alerts
-        self._conversations.alerts = []
+        message = self.session.alert
+        self.session.alert = None
         screen = self.loop.screen
-        if alerts and self.session.notifications_enabled and isinstance(screen, Screen):
-            message = alerts[-1]
-            text = f"{message['nick']}: {message['text']}"[:MAX_NOTIFICATION_LENGTH]
+        if (
+            message
+            and self.session.notifications_enabled
+            and isinstance(screen, Screen)
+        ):
+            preview = plain_text(message.spans).replace("\n", " ")
+            text = f"{message.nick}: {preview}"[:MAX_NOTIFICATION_LENGTH]
             # Several terminals run OSC 9 as a command if its text starts with a number
             # and a semicolon, so the text must not start with the sender's nick.
             screen.write(f"\a\x1b]9;From {escape_controls(text)}\x1b\\")
@@ -361,13 +396,13 @@ class FullScreenApp:
 
     def _draw_title_bar(self, columns: int, height: int) -> list[Row]:
         if self.session.panel is not None:
-            row = [("bar current", f" {self.session.panel.title} ")]
+            row: Row = [("bar current", f" {self.session.panel.title} ")]
         else:
-            row = title_bar(self._conversations.current)
+            row = self.session.title
         return [[*row, ("bar", " " * columns)]]
 
     def _draw_status_bar(self, columns: int, height: int) -> list[Row]:
-        return [status_bar(self._conversations, self._status(columns), columns)]
+        return [status_bar(self.session.tabs, self._status(columns), columns)]
 
     def _status(self, columns: int) -> Row:
         if self._is_disconnected:
@@ -383,9 +418,13 @@ class FullScreenApp:
 
     def _draw_body(self, columns: int, height: int) -> list[Row]:
         self._body_height = height
-        self._viewport = Viewport(self._conversations, columns, height)
+        timeline = self.session.timeline
+        self._viewport = Viewport(timeline, self.session.deliveries, columns, height)
         if self.session.panel is None:
-            return self._viewport.visible_rows()
+            rows = self._viewport.visible_rows()
+            if timeline.is_at_end:
+                rows += self.session.pending_rows(columns)
+            return rows[-height:]
         self.session.panel_columns = columns
         return self._draw_panel(self.session.panel, height)
 
@@ -406,6 +445,12 @@ class FullScreenApp:
 
     def _handle_key(self, key: str) -> bool:
         """Handle a key press. Return False to pass the key on to the input box."""
+        if self.session.awaited is not None:
+            self.session.typeahead.append(key)
+            if key == "ctrl c":
+                self.session.stop_waiting()
+                self._after_event()
+            return True
         is_handled = self._dispatch_key(key)
         if not self._is_pasting:
             self._after_event()
@@ -471,7 +516,7 @@ class FullScreenApp:
         if key in distances:
             self._scroll_up(distances[key])
         elif key == "end" and self._viewport.rows_below and self.session.panel is None:
-            self._conversations.jump_to_latest()
+            self.session.timeline.jump_to_latest()
         elif key == FIRST_UNREAD_KEY:
             self._viewport.scroll_to_first_unread()
         else:
@@ -479,22 +524,17 @@ class FullScreenApp:
         return True
 
     def _handle_focus_change(self, key: str) -> bool:
-        if key == "focus in":
-            self._conversations.has_focus = True
-            self._conversations.mark_read_if_visible()
-        elif key == "focus out":
-            self._conversations.reset_divider()
-            self._conversations.has_focus = False
-        else:
+        if key not in ("focus in", "focus out"):
             return False
+        self.session.set_focus(has_focus=key == "focus in")
         return True
 
     def _cancel(self) -> None:
         """Close the panel or jump to the latest message."""
         if self.session.panel is not None:
             self.session.panel = None
-        elif self._conversations.current.scroll_anchor is not None:
-            self._conversations.jump_to_latest()
+        elif self.session.timeline.scroll_anchor is not None:
+            self.session.timeline.jump_to_latest()
         else:
             self._escape_pressed_at = time.monotonic()
 
@@ -502,7 +542,7 @@ class FullScreenApp:
         if self.session.panel is not None:
             self._select_panel_row(self.session.panel)
         else:
-            self._conversations.jump_to_latest()
+            self.session.timeline.jump_to_latest()
             self.session.submit_draft()
 
     def _select_panel_row(self, panel: Panel) -> None:
@@ -528,9 +568,9 @@ class FullScreenApp:
         self._viewport.scroll_up(row_count)
         prefetch_rows = PREFETCH_SCREENS * self._body_height
         if row_count > 0 and self._viewport.rows_above < prefetch_rows:
-            self._conversations.load_older()
+            self.session.timeline.load_older()
         elif row_count < 0 and self._viewport.rows_below < prefetch_rows:
-            self._conversations.load_newer()
+            self.session.timeline.load_newer()
 
     def _complete(self, text: str, cursor: int) -> list[tuple[str, int]]:
         return [] if self.session.panel else self.session.completions(text, cursor)
@@ -569,10 +609,10 @@ class FullScreenApp:
             text = text.replace("\n", " ")
         self._input.insert_text(text)
         # The prompt also has the count, but long input scrolls it out of view.
-        line_count = len(split_messages(text))
+        line_count = count_lines(text)
         if line_count > 1:
             self.session.show_notice(
-                f"Pasted {line_count} lines. Press Enter to send each of them as a"
+                f"Pasted {line_count} lines. Press Enter to send them as one"
                 " message, or Ctrl-C to cancel."
             )
 
@@ -639,7 +679,7 @@ class RowsWidget(urwid.Widget):
         markup: list[Any] = []
         for row in self._draw(columns, height)[:height]:
             markup.append("\n" if markup else ("", ""))
-            markup += row
+            markup += [(_to_urwid(style), text) for style, text in row if text]
         text = urwid.Text(markup or "", wrap="clip")
         canvas = urwid.CompositeCanvas(text.render((columns,)))
         canvas.pad_trim_top_bottom(height - canvas.rows(), 0)
@@ -659,6 +699,14 @@ class KeyInterceptor(urwid.WidgetWrap[Any]):
             return None
         unhandled_key: str | None = super().keypress(size, key)
         return unhandled_key
+
+
+@cache
+def _to_urwid(style: RowStyle) -> str | urwid.AttrSpec:
+    if not isinstance(style, TextStyle):
+        return style
+    color = "default" if os.environ.get("NO_COLOR") else style.color
+    return urwid.AttrSpec(",".join([color, *style.attributes]), "default", colors=16)
 
 
 def _detect_mouse_wheel(keys: list[Any], raw: list[int]) -> list[Any]:

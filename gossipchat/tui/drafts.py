@@ -22,15 +22,6 @@ MAX_HISTORY = 200
 does not count, because it is never evicted."""
 
 
-class Outgoing(Struct, eq=False, kw_only=True):
-    """A message that has been submitted, but that the node has not yet accepted."""
-
-    conversation: str
-    """The conversation in which the message was typed."""
-    text: str
-    """The input that would send the message again from that conversation."""
-
-
 class _Entry(Struct, eq=False):
     text: str = ""
     is_unsent: bool = True
@@ -42,9 +33,13 @@ class Draft:
 
     The history is a list of entries, of which the box shows one. The last entry is the
     new message. As in readline, edits to an entry survive moving to another one.
+
+    Attributes:
+        conversation_name: The name that the conversation had when it was first opened.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, conversation_name: str) -> None:
+        self.conversation_name = conversation_name
         self._shown = _Entry()
         self._entries = [self._shown]
 
@@ -116,69 +111,3 @@ class Draft:
             self._entries.remove(self._shown)
             self._shown = self._entries[-1]
         return text
-
-
-class Drafts:
-    """
-    The drafts of all conversations, and the messages that are being sent.
-
-    A draft outlives its conversation's tab, so closing a conversation loses nothing.
-    """
-
-    def __init__(self) -> None:
-        self._by_conversation: dict[str, Draft] = {}
-        self._outgoing: list[Outgoing] = []
-
-    def of(self, conversation: str) -> Draft:
-        """Return the draft of a conversation, which is empty if it is new."""
-        if conversation not in self._by_conversation:
-            self._by_conversation[conversation] = Draft()
-        return self._by_conversation[conversation]
-
-    def rename(self, old_name: str, new_name: str, current_name: str) -> None:
-        """
-        Move a draft because its recipient is now known by another name.
-
-        If both names have a draft, they are merged. The input box does not change.
-
-        Args:
-            old_name: The former name of the conversation.
-            new_name: Its new name.
-            current_name: The name of the conversation that was on the screen.
-        """
-        for outgoing in self._outgoing:
-            if outgoing.conversation == old_name:
-                outgoing.conversation = new_name
-        kept = self._by_conversation.pop(old_name, Draft())
-        merged = self.of(new_name)
-        if new_name == current_name:
-            kept, merged = merged, kept
-        for text in merged.unsent:
-            kept.remember(text, is_unsent=True)
-        self._by_conversation[new_name] = kept
-
-    def start_sending(self, conversation: str, text: str) -> Outgoing:
-        """Track a message until ``finish_sending`` is called with the result."""
-        outgoing = Outgoing(conversation=conversation, text=text)
-        self._outgoing.append(outgoing)
-        return outgoing
-
-    def finish_sending(self, outgoing: Outgoing, *, is_refused: bool) -> None:
-        """Stop tracking a message. If it was refused, return it to its history."""
-        self._outgoing.remove(outgoing)
-        if is_refused:
-            self.of(outgoing.conversation).remember(outgoing.text, is_unsent=True)
-
-    @property
-    def unsent(self) -> list[tuple[str, str]]:
-        """The conversation and text of every draft and refused message."""
-        return [
-            (conversation, text)
-            for conversation, draft in self._by_conversation.items()
-            for text in draft.unsent
-        ]
-
-    @property
-    def unconfirmed(self) -> list[Outgoing]:
-        """The messages that the node has neither accepted nor refused."""
-        return list(self._outgoing)

@@ -1,9 +1,8 @@
 """
-The commands, key bindings and panels of the full-screen mode.
+The tabs, key bindings and panels of the full-screen mode.
 
-To add a command, list it in ``FULL_SCREEN_COMMANDS``. To add a key, list it in
-``KEY_BINDINGS``. This module does not depend on urwid; ``display`` connects it to the
-screen.
+To add a key, list it in ``KEY_BINDINGS``. This module does not depend on urwid;
+``display`` connects it to the screen.
 """
 
 from __future__ import annotations
@@ -11,49 +10,52 @@ from __future__ import annotations
 import re
 import textwrap
 from collections.abc import Callable, Iterable
-from datetime import UTC, datetime
+from datetime import datetime
 from functools import partial
 from typing import NamedTuple
 
 from msgspec import Struct
+from msgspec.structs import replace
 
-from gossipchat.client.connection import JsonObject
-from gossipchat.client.formatting import escape_controls, format_message
-from gossipchat.client.terminal import DEFAULT_COLUMNS
-from gossipchat.errors import UsageError
-from gossipchat.tui.commands import (
-    COMMANDS,
-    HELP_LABEL_WIDTH,
-    LOBBY,
-    ChatSession,
-    SlashCommand,
-    ambiguous_room_notice,
-    not_sent_text,
-    split_messages,
+from gossipchat.api import schema
+from gossipchat.chat.conversation import ConversationId
+from gossipchat.client.formatting import (
+    escape_controls,
+    format_availability,
+    people_table,
 )
-from gossipchat.tui.conversations import SHORTCUT_COUNT, ConversationList, Row
+from gossipchat.client.terminal import DEFAULT_COLUMNS
+from gossipchat.errors import GossipChatError
+from gossipchat.identity.person import PersonId
+from gossipchat.tui.message_rows import Row, clock_time, pending_rows, search_result_row
 from gossipchat.tui.notices import NOTICE_PREFIX, ErrorNotice, notice
 from gossipchat.tui.render import (
-    MAX_ROW_CHARACTERS,
     ClusterSummary,
-    clock_time,
+    Tab,
     count_missing_entries,
     member_table,
     member_table_title,
+    title_bar,
 )
-from gossipchat.tui.requests import ResponseHandler, ignore
-from gossipchat.tui.views import ConversationView, conversation_of
-from gossipchat.types import conversation_name, escape_invisible
+from gossipchat.tui.requests import PendingRequest, Send
+from gossipchat.tui.session import ChatSession
+from gossipchat.tui.timeline import Timeline
+from gossipchat.tui.views import ALIVE, DEAD, SUSPECT
+from gossipchat.types import escape_invisible
 
 MAX_SEARCH_RESULTS = 100
 
+MAX_PENDING_SHOWN = 5
+"""Maximum number of messages that are displayed while they wait to be sent."""
+
+SHORTCUT_COUNT = 10
+"""Number of conversations that have a keyboard shortcut, Alt-1 to Alt-0."""
+
+HELP_LABEL_WIDTH = 24
 MIN_HELP_TEXT_WIDTH = 10
 
-CONVERSATION_COMMAND_PATTERN = re.compile("/(j|join|go|win|w|part|mute|unmute) ")
-"""The commands whose argument is completed as a conversation name instead of a nick."""
-
-PLACEHOLDER_KINDS = {"say": "say", "me": "emote"}
-"""The requests whose message is displayed before the node responds, with its kind."""
+CONVERSATION_ARGUMENT = re.compile(r"\[?(&?ROOM|NAME\|NUMBER)")
+"""The usage of a command whose argument is completed as the name of a conversation."""
 
 
 class PanelRow(NamedTuple):
@@ -77,43 +79,67 @@ class Panel(Struct, eq=False, kw_only=True):
 
 class FullScreenSession(ChatSession):
     """
-    A chat session with several open conversations and an optional panel.
+    A chat session with a timeline per conversation and an optional panel.
 
-    Unlike the base class, it adds its output to the current conversation's timeline, so
-    ``handle_input`` and ``handle_response`` return no lines. The display reads the
-    attributes below after each event.
+    The display reads the attributes below after each event.
 
     Attributes:
-        conversations: The open conversations.
         panel: The panel that is open, if any.
         panel_columns: The width that is available to a panel. The display sets this.
+        has_focus: Whether the terminal window has focus. This stays true on terminals
+            that do not report focus changes.
+        alert: The latest mention or direct message, until the user is notified of it.
         bare_view_requested: Whether the user has asked for unformatted text to copy.
-        notifications_enabled: Whether to notify the user of mentions and direct
-            messages.
+        notifications_enabled: Whether to notify the user of alerts.
     """
 
-    conversations: ConversationList
-
-    def __init__(
-        self, send: Callable[..., int], greeting: JsonObject, since: int = 0
-    ) -> None:
+    def __init__(self, send: Send, greeting: schema.Greeting, since: int = 0) -> None:
+        super().__init__(send, greeting, since)
+        self.has_input_history = True
         self.panel: Panel | None = None
         self.panel_columns = DEFAULT_COLUMNS
+        self.has_focus = True
+        self.alert: schema.Message | None = None
         self.bare_view_requested = False
         self.notifications_enabled = True
         self._ctrl_c_pressed = False
-        self._joined = [LOBBY]
-        self._node_status: JsonObject = {}
-        self._known_rooms: dict[str, JsonObject] = {}
-        """Every room that the node has listed, whether or not it is open."""
+        self._node_status: schema.StatusInfo | None = None
+        self._commands: dict[str, schema.CommandInfo] = {}
+        self._timelines: dict[ConversationId, Timeline] = {}
+        """The timelines of the conversations that the user has visited."""
+        self._search_results: dict[str, tuple[schema.Message, Row]] = {}
+        self._search_error = ""
+        """The text that the search panel shows if it has no results."""
+        self._search_request: PendingRequest | None = None
+        self._return_to: ConversationId | None = None
+        """The conversation to return to after the user has visited the unread ones."""
 
-        # This logs in, which uses the attributes above.
-        super().__init__(send, greeting, since)
-        self.has_input_history = True
-        self.commands = {**COMMANDS, **FULL_SCREEN_COMMANDS}
-        self._load_rooms()
-        self._load_unread_counts(greeting["nick"])
-        self._requests.subscribe("status", self._handle_status, follow=True)
+    def start(self) -> None:
+        """Log in, and also load the node's status and its table of commands."""
+        # This comes first so that the lobby's read marker is known before it moves.
+        self._requests.call(
+            schema.ConversationsRequest(),
+            "Could not list the conversations",
+            self._handle_conversation,
+            on_end=super().start,
+        )
+        self._requests.subscribe(schema.WatchStatusRequest(), self._handle_status)
+        self._requests.call(
+            schema.CommandsRequest(),
+            "Could not list the commands",
+            lambda command: self._commands.setdefault(command.name, command),
+        )
+
+    # --- What the display shows -------------------------------------------------------
+
+    @property
+    def timeline(self) -> Timeline:
+        """The timeline of the current conversation."""
+        conversation = self.current.id
+        if conversation not in self._timelines:
+            timeline = Timeline(conversation, self._requests, self.is_hidden)
+            self._timelines[conversation] = timeline
+        return self._timelines[conversation]
 
     @property
     def prompt(self) -> str:
@@ -121,30 +147,83 @@ class FullScreenSession(ChatSession):
         return self.panel.prompt if self.panel is not None else self._format_prompt()
 
     @property
+    def title(self) -> Row:
+        """The title bar of the current conversation."""
+        room = self._private_rooms.by_name.get(self.current.name)
+        person = self.people.by_id.get(self.current.person or PersonId(""))
+        note = format_availability(person) if person else ""
+        return title_bar(self.current, len(room.members) if room else 0, note)
+
+    @property
+    def tabs(self) -> list[Tab]:
+        """The joined conversations in the node's order, and always the current one."""
+        joined = [each for each in self._sorted_conversations() if each.is_joined]
+        tabs = [self._tab(each, number) for number, each in enumerate(joined, start=1)]
+        if not any(tab.is_current for tab in tabs):
+            tabs.append(self._tab(self.current, number=None))
+        return tabs
+
+    @property
     def cluster_summary(self) -> ClusterSummary:
         """The state of the cluster, for the status bar."""
         return ClusterSummary(
-            member_count=len(self._members.names),
-            offline_names=self._members.dead_names,
-            suspect_names=self._members.suspect_names,
+            member_count=len(self._members.names_with(ALIVE, SUSPECT, DEAD)),
+            offline_names=self._members.names_with(DEAD),
+            suspect_names=self._members.names_with(SUSPECT),
             missing_count=count_missing_entries(self._node_status),
         )
 
-    @property
-    def unsent_count(self) -> int:
-        """The number of messages that the node has not yet acknowledged."""
-        return self._requests.unsent_count
+    def pending_rows(self, columns: int) -> list[Row]:
+        """Render the messages here that the node has not accepted yet."""
+        nick = self.people.me.nick if self.people.me else ""
+        texts = [
+            outgoing.text
+            for outgoing in self.outbox.queue
+            if outgoing.conversation.id == self.current.id
+            and not outgoing.may_be_command
+        ]
+        return [
+            row
+            for text in texts[-MAX_PENDING_SHOWN:]
+            for row in pending_rows(nick, text, columns)
+        ]
 
-    def handle_response(self, response: JsonObject) -> list[str]:
-        """Handle a response from the node, adding any output to the timeline."""
-        self._add_to_timeline(super().handle_response(response))
-        return []
+    def show(self, line: str) -> None:
+        """Add a formatted notice to the current conversation."""
+        needs_time = line.startswith(NOTICE_PREFIX)
+        text = f"{datetime.now():%H:%M} {line}" if needs_time else line
+        self.timeline.add_notice(text, is_error=isinstance(line, ErrorNotice))
 
-    def handle_input(self, text: str) -> list[str]:
-        """Handle text from the input box, adding any output to the timeline."""
+    def show_notice(self, text: str) -> None:
+        """Escape text, and add it to the current conversation as a notice."""
+        self.show(notice(text))
+
+    def _sorted_conversations(self) -> list[schema.ConversationInfo]:
+        return sorted(self.conversations.values(), key=lambda each: each.sort_key)
+
+    def _tab(self, conversation: schema.ConversationInfo, number: int | None) -> Tab:
+        unread = self._unread_count(conversation)
+        return Tab(
+            conversation=conversation,
+            number=number,
+            is_current=conversation.id == self.current.id,
+            unread=unread,
+            has_mention=unread > 0 and conversation.mentions > 0,
+        )
+
+    def _unread_count(self, conversation: schema.ConversationInfo) -> int:
+        # The node takes a moment to count again after it is told what has been read.
+        timeline = self._timelines.get(conversation.id)
+        if timeline is not None and timeline.reported_read >= conversation.newest:
+            return 0
+        return conversation.unread
+
+    # --- Events -----------------------------------------------------------------------
+
+    def handle_input(self, text: str) -> None:
+        """Handle text from the input box."""
         self._ctrl_c_pressed = False
-        self._add_to_timeline(super().handle_input(text))
-        return []
+        super().handle_input(text)
 
     def handle_ctrl_c(self) -> None:
         """
@@ -162,14 +241,21 @@ class FullScreenSession(ChatSession):
             self._ctrl_c_pressed = True
             self.show_notice("Press Ctrl-C again or type /quit to quit.")
 
-    def _set_draft_aside(self) -> None:
-        if self.draft.text.strip():
-            self._add_to_timeline(self._recall_hint(self.conversations.current_name))
-        self.draft.set_aside()
+    def set_focus(self, *, has_focus: bool) -> None:
+        """Record whether the terminal window has focus."""
+        if not has_focus:
+            self._reset_divider()
+        self.has_focus = has_focus
 
-    def show_notice(self, text: str) -> None:
-        """Add a notice to the current conversation."""
-        self._add_to_timeline([notice(text)])
+    def mark_read_if_visible(self) -> None:
+        """Mark the current conversation as read if its last message is in view."""
+        timeline = self.timeline
+        newest = max(timeline.latest_number, self.current.newest)
+        is_visible = self.has_focus and timeline.is_at_end
+        if is_visible and newest > max(timeline.reported_read, self.current.read):
+            timeline.reported_read = newest
+            request = schema.ReadRequest(room=self.current.id, n=newest)
+            self._requests.call(request, "Could not mark messages as read")
 
     def refresh_delivery_status(self) -> None:
         """
@@ -178,260 +264,150 @@ class FullScreenSession(ChatSession):
         The ``receipts`` stream reports on a message for only a limited time, so later
         deliveries have to be polled.
         """
-        message_id = self.conversations.last_undelivered_id
+        message_id = self.deliveries.last_undelivered_id
         if message_id is None:
             return
 
-        def on_receipt(receipt: JsonObject) -> list[str]:
-            return self.conversations.handle_receipt({**receipt, "id": message_id})
+        def on_receipt(receipt: schema.ReceiptInfo) -> None:
+            self.deliveries.handle_receipt(replace(receipt, id=message_id))
 
         self._request_receipt(message_id, on_receipt)
 
-    def _add_to_timeline(self, lines: Iterable[str]) -> None:
-        for line in lines:
-            needs_time = line.startswith(NOTICE_PREFIX)
-            text = f"{datetime.now():%H:%M} {line}" if needs_time else line
-            is_error = isinstance(line, ErrorNotice)
-            self.conversations.current.add_notice(text, is_error=is_error)
+    def _set_draft_aside(self) -> None:
+        if self.draft.text.strip():
+            self.show_notice("Press Up to get your text back.")
+        self.draft.set_aside()
 
-    # --- Overridden hooks -------------------------------------------------------------
-
-    def _create_view(self) -> ConversationView:
-        self.conversations = ConversationList(self._requests, self._users, self._drafts)
-        return self.conversations
-
-    def _joined_rooms(self) -> list[str]:
-        return self._joined
-
-    def _handle_user_update(self, user: JsonObject) -> list[str]:
-        self.conversations.handle_user_update(self._users.previous_state(user), user)
-        return super()._handle_user_update(user)
-
-    def _handle_private_room_update(self, room: JsonObject) -> list[str]:
-        self._known_rooms.setdefault(room["room"], {"topic": ""})
-        self.conversations.handle_private_room_update(room)
-        return super()._handle_private_room_update(room)
-
-    def _handle_receipt(self, receipt: JsonObject) -> list[str]:
-        return self.conversations.handle_receipt(receipt)
-
-    def _handle_mute_list(self, result: JsonObject) -> list[str]:
-        self.conversations.reload()
-        return super()._handle_mute_list(result)
-
-    def _send_text(
-        self, request_name: str, text: str, conversation: str | None = None
-    ) -> list[str]:
-        """Send text, and display it immediately as a placeholder."""
-        name = conversation or self.conversations.resolve_send_target()
-        if request_name not in PLACEHOLDER_KINDS:
-            return super()._send_text(request_name, text, conversation)
-        placeholder = self.conversations.add_placeholder(
-            name,
-            kind=PLACEHOLDER_KINDS[request_name],
-            text=text,
-            time=datetime.now(UTC).isoformat(),
-        )
-
-        def on_end(response: JsonObject) -> list[str]:
-            if "error" in response:
-                self.conversations.remove_item(placeholder)
-                return []
-            self.conversations.confirm_placeholder(placeholder, response["ok"])
-            if name.startswith("@"):
-                return self._handle_direct_message_sent(name, response["ok"])
-            return []
-
-        self._send_request(
-            request_name, not_sent_text(name, text), on_end, room=name, text=text
-        )
-        return []
-
-    # --- Loading state from the node --------------------------------------------------
-
-    def _load_rooms(self) -> None:
-        self._requests.stream(
-            "rooms", "Could not list the rooms", on_item=self._handle_room
-        )
-
-    def _handle_room(self, room: JsonObject) -> list[str]:
-        self._known_rooms[room["room"]] = room
-        conversation = self.conversations.by_name.get(room["room"])
-        if conversation is not None:
-            conversation.topic = room["topic"]
-        return []
-
-    def _load_unread_counts(self, nick: str) -> None:
-        """
-        Load the unread counts and subscribe to changes in the read marks.
-
-        The node does not count mentions, so they are first found by searching for the
-        user's nick.
-        """
-
-        def follow_read_marks(response: JsonObject) -> list[str]:
-            on_mark = self.conversations.handle_read_mark
-            self._requests.subscribe("marks", on_mark, follow=True)
-            return []
-
-        self._search(
-            nick,
-            "Could not load your mentions",
-            on_item=self.conversations.record_earlier_mention,
-            on_end=follow_read_marks,
-        )
-
-    def _search(
-        self,
-        words: str,
-        failure_text: str,
-        on_item: ResponseHandler,
-        on_end: ResponseHandler = ignore,
+    def _request_receipt(
+        self, message_id: str, on_receipt: Callable[[schema.ReceiptInfo], None]
     ) -> None:
-        self._requests.stream(
-            "search",
-            failure_text,
-            on_item,
-            on_end,
-            words=words,
-            limit=MAX_SEARCH_RESULTS,
-            display=True,
-        )
+        request = schema.ReceiptRequest(target=message_id)
+        self._requests.call(request, "Could not check the delivery status", on_receipt)
 
-    def _request_receipt(self, message_id: str, on_receipt: ResponseHandler) -> None:
-        self._requests.call(
-            "receipt",
-            "Could not check the delivery status",
-            on_receipt,
-            target=message_id,
-        )
+    def _reset_divider(self) -> None:
+        """Move the "New messages" divider to the end if everything has been read."""
+        if not self._unread_count(self.current):
+            self.timeline.divider_after = self.timeline.latest_number
 
-    def _handle_status(self, status: JsonObject) -> list[str]:
+    def _load_current(self) -> None:
+        timeline = self.timeline
+        if self._unread_count(self.current) and self.current.read:
+            timeline.divider_after = self.current.read
+        if not timeline.is_loaded:
+            timeline.load_latest()
+
+    def _display_message(self, message: schema.Message) -> None:
+        timeline = self._timelines.get(message.conversation)
+        if timeline is not None:
+            timeline.handle_message(message)
+        changed = message.updated or message
+        if changed.redacted:
+            self._search_results.pop(changed.id, None)
+            if self.alert is not None and self.alert.id == changed.id:
+                self.alert = None
+        is_in_view = message.conversation == self.current.id and self.has_focus
+        is_new = message.target is None and not message.redacted
+        if message.is_mention and is_new and not is_in_view:
+            self.alert = message
+
+    def _handle_person(self, person: schema.PersonInfo) -> None:
+        previous = self.people.by_id.get(person.id)
+        was_muted = previous is not None and previous.is_muted
+        if was_muted != person.is_muted:
+            self.people.record(person)
+            for timeline in self._timelines.values():
+                timeline.is_loaded = False
+            self._load_current()
+        super()._handle_person(person)
+        # A message can arrive before its sender's name does.
+        if previous is None or previous.nick != person.nick:
+            for timeline in self._timelines.values():
+                timeline.rename(person.id, person.nick)
+
+    def _handle_status(self, status: schema.StatusInfo) -> None:
         """Store the node's status and report any warnings that are new."""
-        previous_warnings = self._node_status.get("warnings", ())
+        previous_warnings = self._node_status.warnings if self._node_status else ()
         self._node_status = status
-        lines: list[str] = []
-        for warning in status["warnings"]:
+        for warning in status.warnings:
             if warning not in previous_warnings:
-                member = warning["member"]
+                member = warning.member
                 label = f"Warning ({escape_invisible(member)})" if member else "Warning"
-                text = f"{label}: {warning['text']}"
-                lines.append(ErrorNotice(notice(text)))
-        return lines
+                self.show(ErrorNotice(notice(f"{label}: {warning.text}")))
+
+    def _perform(self, result: schema.InputResult) -> None:
+        match result.action:
+            case schema.ClientAction.HELP:
+                self.open_help()
+            case schema.ClientAction.SEARCH:
+                self.open_search(result.argument)
+            case schema.ClientAction.CHOOSE:
+                self.open_switcher()
+            case schema.ClientAction.CLUSTER:
+                self.open_cluster()
+            case schema.ClientAction.BARE:
+                self.request_bare_view()
+            case schema.ClientAction.NOTIFY:
+                self.notifications_enabled = result.argument != "off"
+                state = "on" if self.notifications_enabled else "off"
+                self.show_notice(f"Notifications are {state}.")
+            case _:
+                self._show_all(map(notice, result.lines))
 
     # --- Switching conversations ------------------------------------------------------
 
-    def do_join(self, room: str) -> list[str]:
-        """Switch to a room. For a private room, this also accepts a pending invite."""
-        if self._is_ambiguous_room(room):
-            return [ambiguous_room_notice(room)]
-        # Add the prefix so that a numeric name is not mistaken for a tab number.
-        errors = self.do_go(room if room.startswith(("#", "&", "@")) else f"#{room}")
-        if errors or not room.startswith("&"):
-            return errors
-        return self._enter_private_room(self.conversations.current_name)
-
-    def do_go(self, target: str = "") -> list[str]:
-        """Switch to a conversation by name or number, or open a list to choose from."""
-        if not target:
-            self._load_rooms()
-            self.panel = Panel(
-                title="Go to a room or person",
-                prompt="Go to> ",
-                get_rows=self._switcher_rows,
-            )
-            return []
-
+    def switch_to(self, conversation: schema.ConversationInfo) -> None:
+        """Close any panel, and show a conversation."""
         self.panel = None
-        if self._is_ambiguous_room(target):
-            return [ambiguous_room_notice(target)]
-        if target in ("c", "close") and f"#{target}" not in self._known_rooms:
-            return self.do_part("")  # This is irssi's "/window close".
-        try:
-            name = self._resolve_conversation(target)
-        except UsageError as exc:
-            return [notice(str(exc))]
-        self._switch_to(name)
-        return []
+        self.mark_read_if_visible()
+        self._reset_divider()
+        super().switch_to(conversation)
 
-    def do_query(self, arguments: str) -> list[str]:
-        """Open a direct conversation, and send any text that follows the nick."""
-        nick, text = self._members.split_recipient(f"{arguments} ")
-        errors = self.do_go("@" + nick.removeprefix("@"))
-        if errors or not text.strip():
-            return errors
-        return self._send_messages(split_messages(text.strip()))
+    def go_to(self, conversation: schema.ConversationInfo) -> None:
+        """Switch to a conversation at once, and have the node keep it in the list."""
+        self.switch_to(conversation)
+        request = schema.JoinRequest(room=conversation.id, accept=False)
+        self._requests.call(request, f"Could not join {conversation.name}")
 
-    def do_part(self, room: str) -> list[str]:
-        """Close a conversation. If it is a public room, also leave it."""
-        name = room.casefold() or self.conversations.current_name
-        if name[0].isalnum():
-            name = f"#{name}"
-        if name not in self.conversations.by_name:
-            return [notice(f"You are not in {name}.")]
-        if len(self.conversations.by_name) == 1:
-            return [
-                notice("You can't close your last conversation. Use /quit to quit.")
-            ]
-        self.conversations.close(name)
-        self.may_be_in_wrong_room = False
-        if name in self._joined:
-            self._joined.remove(name)
-            self._requests.call("part", f"Could not leave {name}", room=name)
-        return []
-
-    def go_to_next_unread(self) -> None:
-        """Switch to the most important conversation that has unread messages."""
-        name = self.conversations.next_unread()
-        if name is not None:
-            self.do_go(name)
+    def go_to_number(self, number: int) -> None:
+        """Switch to the conversation that has the given number in the status bar."""
+        self.panel = None
+        for tab in self.tabs:
+            if tab.number == number:
+                self.go_to(tab.conversation)
+                return
+        self.show_notice(f"There is no conversation number {number}.")
 
     def go_to_adjacent(self, step: int) -> None:
-        """
-        Switch to the next conversation if ``step`` is 1, or the previous if it is -1.
-        """
-        self.do_go(self.conversations.adjacent(step))
+        """Switch to the next tab if ``step`` is 1, or the previous one if it is -1."""
+        tabs = self.tabs
+        index = [tab.is_current for tab in tabs].index(True)
+        self.go_to(tabs[(index + step) % len(tabs)].conversation)
 
-    def _resolve_conversation(self, target: str) -> str:
+    def go_to_next_unread(self) -> None:
         """
-        Convert a conversation's number or typed name to its canonical name.
+        Switch to the most important conversation that has unread messages.
 
-        Raises:
-            UsageError: The name is invalid, or no conversation has the number.
+        Direct conversations come first, followed by rooms that mention the user. Once
+        everything has been read, this returns to where the user started.
         """
-        if target.isdecimal():
-            conversation = self.conversations.find_by_number(int(target))
-            if conversation is None:
-                raise UsageError(f"There is no conversation number {target}.")
-            return conversation.name
-        name = conversation_name(target)
-        is_unprefixed = not target.startswith(("#", "&", "@"))
-        if is_unprefixed and name not in self.conversations.by_name:
-            # "/go bob" must not open a public room that passes for the conversation
-            # with Bob, even if somebody has created such a room.
-            direct_name = f"@{target.casefold()}"
-            if direct_name in self.conversations.by_name or self._is_person(target):
-                name = conversation_name(direct_name)
-        if name.startswith("@") and name not in self.conversations.by_name:
-            return self._users.direct_conversation(name.removeprefix("@"))
-        return name
+        unread = [tab for tab in self.tabs if tab.unread]
+        if unread:
+            self._return_to = self._return_to or self.current.id
+            self.go_to(max(unread, key=_unread_priority).conversation)
+            return
+        origin = self._return_to
+        self._return_to = None
+        if origin is not None and origin in self.conversations:
+            self.go_to(self.conversations[origin])
 
-    def _switch_to(self, name: str) -> None:
-        self.conversations.open(name)
-        self.may_be_in_wrong_room = False
-        if name.startswith("#") and name not in self._joined:
-            self._joined.append(name)
-            self._join_room(name)
-        conversation = self.conversations.current
-        if name in self._known_rooms and not conversation.topic:
-            conversation.topic = self._known_rooms[name]["topic"]
-
-    def _switcher_rows(self, filter_text: str) -> list[PanelRow]:
-        return [
-            PanelRow([("", f" {escape_controls(name)}")], partial(self.do_go, name))
-            for name in self._all_conversation_names()
-            if filter_text.casefold() in name.casefold()
-        ]
+    def _go_to_person(self, person: schema.PersonInfo) -> None:
+        conversation = schema.ConversationInfo(
+            id=person.conversation,
+            name=f"@{person.nick}",
+            kind=schema.ConversationKind.DIRECT,
+            person=person.id,
+        )
+        self.go_to(conversation)
 
     # --- Tab completion ---------------------------------------------------------------
 
@@ -462,79 +438,133 @@ class FullScreenSession(ChatSession):
     ) -> tuple[list[str], str]:
         """Return the names that a word could complete to, and the text to append."""
         if is_first and word.startswith("/"):
-            return list(self.commands), " "
-        if word.startswith(("#", "&")):
-            return self._listed_conversation_names(), " "
-        if word.startswith("@"):
-            return [f"@{nick}" for nick in self._other_nicks()], " "
-        if CONVERSATION_COMMAND_PATTERN.match(text):
-            return self._all_conversation_names(), " "
-        return self._other_nicks(), ": " if is_first else " "
+            return list(self._commands), " "
+        nicks = self._other_nicks()
+        listed = [each.name for each in self._sorted_conversations()]
+        names = _unique([*listed, *(f"@{nick}" for nick in nicks)])
+        if word.startswith(("#", "&", "@")) or self._expects_conversation(text):
+            return names, " "
+        return nicks, ": " if is_first else " "
 
-    def _listed_conversation_names(self) -> list[str]:
-        return _unique([*self.conversations.by_name, *self._known_rooms])
-
-    def _all_conversation_names(self) -> list[str]:
-        direct_names = [f"@{nick}" for nick in self._other_nicks()]
-        return _unique([*self._listed_conversation_names(), *direct_names])
+    def _expects_conversation(self, text: str) -> bool:
+        """Return whether text starts with a command whose argument can be a room."""
+        name = text.partition(" ")[0]
+        return any(
+            name in (command.name, *command.aliases)
+            and CONVERSATION_ARGUMENT.match(command.usage)
+            for command in self._commands.values()
+        )
 
     def _other_nicks(self) -> list[str]:
-        """List other users and members, starting with the most recent senders."""
-        messages = self.conversations.current.messages_newest_first()
-        recent_senders = [message["nick"] for message in messages]
-        nicks = _unique([*recent_senders, *self._users.nicks, *self._members.names])
-        return [nick for nick in nicks if nick != self._users.local_user.nick]
+        """List the other people, starting with the most recent senders."""
+        messages = reversed(self.timeline.messages)
+        senders = [message.nick for message in messages if not message.is_own]
+        return _unique([*senders, *(person.nick for person in self.people.others)])
 
     # --- Panels -----------------------------------------------------------------------
 
-    def do_search(self, words: str = "") -> list[str]:
+    def open_switcher(self) -> None:
+        """Open a panel of all rooms and people."""
+        self.panel = Panel(
+            title="Go to a room or person",
+            prompt="Go to> ",
+            get_rows=self._switcher_rows,
+        )
+
+    def _switcher_rows(self, filter_text: str) -> list[PanelRow]:
+        entries: list[tuple[str, str, Callable[[], None]]] = []
+        for each in self._sorted_conversations():
+            if each.kind is not schema.ConversationKind.DIRECT and not each.is_archived:
+                unread = self._unread_count(each)
+                note = f"{unread} unread" if unread else ""
+                entries.append((each.name, note, partial(self.go_to, each)))
+        for person in self.people.others:
+            go = partial(self._go_to_person, person)
+            entries.append((f"@{person.nick}", format_availability(person), go))
+        return [
+            PanelRow([("", escape_controls(f" {name}  {note}"))], go)
+            for name, note, go in entries
+            if filter_text.casefold() in name.casefold()
+        ]
+
+    def open_people(self) -> None:
+        """Open a panel of everyone in the team, including those who are offline."""
+        self.panel = Panel(
+            title="People · Enter to send a direct message, Esc to close",
+            prompt="Filter people> ",
+            get_rows=self._people_rows,
+            selected_index=1,  # Skip the header.
+        )
+
+    def _people_rows(self, filter_text: str) -> list[PanelRow]:
+        me = [self.people.me] if self.people.me else []
+        people = [
+            person
+            for person in [*self.people.others, *me]
+            if filter_text.casefold() in f"{person.nick} {person.name}".casefold()
+        ]
+        header, *lines = people_table(people)
+        rows = [
+            PanelRow([("", f" {line}")], partial(self._go_to_person, person))
+            for person, line in zip(people, lines, strict=True)
+        ]
+        return [PanelRow([("meta", f" {header}")]), *rows]
+
+    def open_search(self, words: str = "") -> None:
         """Open a panel that searches all messages as the user types."""
-        results: list[JsonObject] = []
-        current_query = ""
-
-        def add_result(query: str, message: JsonObject) -> list[str]:
-            # Results for an earlier query can still be arriving.
-            if query == current_query:
-                results.append(message)
-            return []
-
-        def start_search(query: str) -> None:
-            nonlocal current_query
-            current_query = query
-            results.clear()
-            if query.strip():
-                self._search(query, "Search failed", partial(add_result, query))
-
-        def get_rows(query: str) -> list[PanelRow]:
-            return [
-                PanelRow(_search_result_row(message), partial(self._jump_to, message))
-                for message in reversed(results)
-            ]
-
         self.panel = Panel(
             title="Search messages · Enter to open, Esc to close",
             prompt="Search> ",
-            get_rows=get_rows,
-            on_filter_changed=start_search,
+            get_rows=self._search_rows,
+            on_filter_changed=self._search,
             filter_text=words,
         )
-        start_search(words)
-        return []
+        self._search(words)
 
-    def _jump_to(self, message: JsonObject) -> None:
-        self.do_go(conversation_of(message))
-        self.conversations.jump_to_message(message)
+    def _search(self, words: str) -> None:
+        def add_result(message: schema.Message) -> None:
+            if not self.is_hidden(message):
+                self._search_results[message.id] = (message, search_result_row(message))
 
-    def do_cluster(self, arguments: str = "") -> list[str]:
+        self._requests.discard(self._search_request)
+        self._search_results.clear()
+        self._search_error = ""
+        if words.strip():
+            self._search_request = PendingRequest(
+                request=schema.SearchRequest(words=words, limit=MAX_SEARCH_RESULTS),
+                on_result=add_result,
+                on_end=self._finish_search,
+            )
+            self._requests.submit(self._search_request)
+
+    def _finish_search(self, error: GossipChatError | None) -> None:
+        # Half of a "from:" or "in:" is an error, which must not fill the timeline.
+        self._search_error = "No results" if error is None else str(error)
+
+    def _search_rows(self, filter_text: str) -> list[PanelRow]:
+        rows = [
+            PanelRow(row, partial(self._jump_to, message))
+            for message, row in reversed(self._search_results.values())
+        ]
+        return rows or [PanelRow([("", f" {escape_controls(self._search_error)}")])]
+
+    def _jump_to(self, message: schema.Message) -> None:
+        conversation = self.conversations.get(message.conversation)
+        if conversation is None:
+            self.show_notice(f"Type /go {message.room} to open that conversation.")
+            return
+        self.go_to(conversation)
+        self.timeline.jump_to_message(message)
+
+    def open_cluster(self) -> None:
         """Open a panel of members, showing which ones have the user's last message."""
-        last_sent = self.conversations.last_sent
-        sent_at = clock_time(last_sent.message["time"]) if last_sent else ""
-        delivered_to: list[str] | None = None
+        last_sent = self.deliveries.last_sent
+        sent_at = clock_time(last_sent.time) if last_sent else ""
+        delivered_to: tuple[str, ...] | None = None
 
-        def on_receipt(receipt: JsonObject) -> list[str]:
+        def on_receipt(receipt: schema.ReceiptInfo) -> None:
             nonlocal delivered_to
-            delivered_to = receipt["have"]
-            return []
+            delivered_to = receipt.have
 
         def get_rows(filter_text: str) -> list[PanelRow]:
             members = [
@@ -546,39 +576,46 @@ class FullScreenSession(ChatSession):
                 members, self._node_status, sent_at, delivered_to, self.panel_columns
             )
             member_rows = [
-                PanelRow(row, partial(self.do_go, f"@{name}"))
+                PanelRow(row, partial(self._go_to_owner, name))
                 for name, row in rows.items()
             ]
             return [PanelRow(header), *member_rows]
 
         # List the members again to get their current round-trip times.
-        self._requests.stream(
-            "members", "Could not list the members", on_item=self._members.handle_update
+        self._requests.call(
+            schema.MembersRequest(), "Could not list the members", self._handle_member
         )
         if last_sent is not None:
-            self._request_receipt(last_sent.message["id"], on_receipt)
+            self._request_receipt(last_sent.id, on_receipt)
         self.panel = Panel(
             title=member_table_title(self._members.by_name.values(), self._node_status),
             prompt="Filter members> ",
             get_rows=get_rows,
             selected_index=1,  # Skip the header.
         )
-        return []
 
-    def do_help(self, arguments: str = "") -> list[str]:
+    def _go_to_owner(self, member_name: str) -> None:
+        key = self._members.by_name[member_name].id
+        for person in self.people.by_id.values():
+            is_owner = person.kind is schema.PersonKind.OWNER
+            if is_owner and any(device.id == key for device in person.devices):
+                self._go_to_person(person)
+                return
+        self.show_notice(f"Nobody chats on {member_name}.")
+
+    def open_help(self) -> None:
         """Open a panel that lists the keys and commands."""
         self.panel = Panel(
             title="Help · Page Down for more, Esc to close",
             prompt="Filter help> ",
             get_rows=self._help_rows,
         )
-        return []
 
     def _help_rows(self, filter_text: str) -> list[PanelRow]:
         entries: list[tuple[str, str, Callable[[], object] | None]] = [
             (binding.label, binding.description, None) for binding in KEY_BINDINGS
         ]
-        for name, command in self.commands.items():
+        for name, command in self._commands.items():
             on_select = partial(self._prefill_command, name)
             entries.append((f"{name} {command.usage}", command.description, on_select))
         rows = [
@@ -590,7 +627,7 @@ class FullScreenSession(ChatSession):
 
         # People often type a whole command while they are reading its help.
         name, _, arguments = filter_text.partition(" ")
-        if not rows and name in self.commands and arguments.strip():
+        if not rows and name in self._commands and arguments.strip():
             run = partial(self._run_from_help, filter_text)
             entry = _help_entry(
                 name, "Press Enter to run this command", self.panel_columns
@@ -607,18 +644,9 @@ class FullScreenSession(ChatSession):
         self.draft.remember(text, is_unsent=False)
         self.handle_input(text)
 
-    # --- Other commands ---------------------------------------------------------------
-
-    def do_bare(self, arguments: str = "") -> list[str]:
+    def request_bare_view(self) -> None:
         """Show recent messages as unformatted text, which is easier to copy."""
         self.bare_view_requested = True
-        return []
-
-    def do_notify(self, setting: str) -> list[str]:
-        """Turn notifications off if the argument is ``off``, and on otherwise."""
-        self.notifications_enabled = setting != "off"
-        state = "on" if self.notifications_enabled else "off"
-        return [notice(f"Notifications are {state}.")]
 
 
 class KeyBinding(NamedTuple):
@@ -668,31 +696,37 @@ KEY_BINDINGS = (
         "Alt-G",
         "Go to a room or person",
         keys=("meta g",),
-        action=FullScreenSession.do_go,
+        action=FullScreenSession.open_switcher,
+    ),
+    KeyBinding(
+        "Alt-P",
+        "Show everyone, online or not",
+        keys=("meta p",),
+        action=FullScreenSession.open_people,
     ),
     KeyBinding(
         "Ctrl-R",
         "Search messages",
         keys=("ctrl r",),
-        action=FullScreenSession.do_search,
+        action=FullScreenSession.open_search,
     ),
     KeyBinding(
         "Alt-C",
         "Show cluster members",
         keys=("meta c",),
-        action=FullScreenSession.do_cluster,
+        action=FullScreenSession.open_cluster,
     ),
     KeyBinding(
         "Alt-L",
         "Show text for copying",
         keys=("meta l",),
-        action=FullScreenSession.do_bare,
+        action=FullScreenSession.request_bare_view,
     ),
     KeyBinding(
         "Alt-H, F1",
         "Show this help",
         keys=("meta h", "f1"),
-        action=FullScreenSession.do_help,
+        action=FullScreenSession.open_help,
     ),
     KeyBinding("Esc", "Close or cancel"),
     KeyBinding("Ctrl-C twice", "Quit"),
@@ -701,43 +735,15 @@ KEY_BINDINGS = (
 KEY_ACTIONS: dict[str, Callable[[FullScreenSession], object]] = {
     **{key: binding.action for binding in KEY_BINDINGS for key in binding.keys},
     **{
-        f"meta {number % 10}": partial(FullScreenSession.do_go, target=str(number))
+        f"meta {number % 10}": partial(FullScreenSession.go_to_number, number=number)
         for number in range(1, SHORTCUT_COUNT + 1)
     },
 }
 """The action for each key, by urwid's name for the key."""
 
-FULL_SCREEN_COMMANDS = {
-    "/join": SlashCommand(FullScreenSession.do_join, "ROOM", "Join a room"),
-    "/go": SlashCommand(
-        FullScreenSession.do_go, "[NAME|NUMBER]", "Go to a room or person"
-    ),
-    "/query": SlashCommand(
-        FullScreenSession.do_query, "NICK [TEXT]", "Open a direct message"
-    ),
-    "/part": SlashCommand(
-        FullScreenSession.do_part, "[ROOM]", "Leave a room or close a conversation"
-    ),
-    "/search": SlashCommand(FullScreenSession.do_search, "[WORDS]", "Search messages"),
-    "/cluster": SlashCommand(
-        FullScreenSession.do_cluster, "", "Show cluster members and delivery status"
-    ),
-    "/bare": SlashCommand(FullScreenSession.do_bare, "", "Show text for copying"),
-    "/notify": SlashCommand(
-        FullScreenSession.do_notify, "[on|off]", "Turn notifications on or off"
-    ),
-    "/help": SlashCommand(FullScreenSession.do_help, "", "Show this help"),
-}
-"""The commands that the full-screen mode adds to ``COMMANDS`` or overrides."""
 
-
-def _search_result_row(message: JsonObject) -> Row:
-    # Only the start is visible, and the rows are rebuilt on every redraw.
-    start = (message.get("edited") or message["text"])[:MAX_ROW_CHARACTERS]
-    shortened = {**message, "text": start, "edited": message.get("edited") and start}
-    text = format_message(shortened, show_room=True) or ""
-    first_line = text.partition("\n")[0]
-    return [("", f" {first_line}")]
+def _unread_priority(tab: Tab) -> tuple[bool, bool]:
+    return tab.conversation.kind is schema.ConversationKind.DIRECT, tab.has_mention
 
 
 def _help_entry(label: str, description: str, columns: int) -> list[Row]:

@@ -8,8 +8,8 @@ prints them.
 
 from __future__ import annotations
 
-from gossipchat.client.connection import JsonObject
 from gossipchat.client.formatting import escape_controls, format_time
+from gossipchat.identity.person import PersonId
 
 NOTICE_PREFIX = "-- "
 
@@ -46,35 +46,39 @@ class ErrorNotice(str):
 
 class PresenceNotice(str):
     """
-    A notice about users or members, such as ``14:02 -- anna, bert went offline``.
+    A notice about people or members, such as ``14:02 -- anna, bert went offline``.
 
     Attributes:
-        update: The API's user or member object for the most recent change.
-        names: The escaped names of the users or members.
+        time: The time of the most recent change, in ISO 8601.
+        names: The escaped names of the people or members.
         action: What happened to them, in the singular.
+        person: The last person that the notice is about, or None for members.
     """
 
-    update: JsonObject
+    time: str
     names: tuple[str, ...]
     action: str
+    person: PersonId | None
 
     def __new__(
-        cls, update: JsonObject, names: tuple[str, ...], action: str
+        cls,
+        *,
+        time: str,
+        names: tuple[str, ...],
+        action: str,
+        person: PersonId | None = None,
     ) -> PresenceNotice:
         """Format the text of the notice, and keep the arguments as attributes."""
         predicate = PLURAL_ACTIONS[action] if len(names) > 1 else action
-        time = format_time(update["time"])
-        text = f"{time} {NOTICE_PREFIX}{', '.join(names)} {predicate}"
+        noun = "Nodes " if len(names) > 1 else "Node "
+        subject = (noun if person is None else "") + ", ".join(names)
+        text = f"{format_time(time)} {NOTICE_PREFIX}{subject} {predicate}"
         instance = super().__new__(cls, text)
-        instance.update = update
+        instance.time = time
         instance.names = names
         instance.action = action
+        instance.person = person
         return instance
-
-    @property
-    def is_about_user(self) -> bool:
-        """Whether the notice is about a user, as opposed to a cluster member."""
-        return "nick" in self.update
 
     def merged_with(self, previous: str) -> PresenceNotice | None:
         """
@@ -89,14 +93,19 @@ class PresenceNotice(str):
         can_merge = (
             self.action in PLURAL_ACTIONS
             and self.action == previous.action
-            and self.is_about_user == previous.is_about_user
-            and format_time(self.update["time"]) == format_time(previous.update["time"])
+            and (self.person is None) == (previous.person is None)
+            and format_time(self.time) == format_time(previous.time)
             and self.names[0] not in previous.names
             and len(previous.names) < MAX_MERGED_NAMES
         )
         if not can_merge:
             return None
-        return PresenceNotice(self.update, previous.names + self.names, self.action)
+        return PresenceNotice(
+            time=self.time,
+            names=previous.names + self.names,
+            action=self.action,
+            person=self.person,
+        )
 
 
 def pluralize(count: int, noun: str) -> str:

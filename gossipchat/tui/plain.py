@@ -20,6 +20,7 @@ from collections.abc import Callable, Iterable
 from types import TracebackType
 from typing import Any, Self
 
+from gossipchat.api import schema
 from gossipchat.client.connection import RECONNECT_INTERVAL, RECONNECT_TIMEOUT, Client
 from gossipchat.client.formatting import TAB_WIDTH, display_width, escape_controls
 from gossipchat.client.terminal import (
@@ -29,8 +30,15 @@ from gossipchat.client.terminal import (
     without_autowrap,
 )
 from gossipchat.errors import NodeNotRunningError, NodeStoppedError, RefusedError
-from gossipchat.tui.commands import NEWLINE_SYMBOL, VI_QUIT_COMMANDS, ChatSession
-from gossipchat.tui.notices import RECONNECTED, RECONNECTING, notice
+from gossipchat.tui.notices import notice
+from gossipchat.tui.plain_session import PlainSession
+from gossipchat.tui.session import (
+    COMMAND_TIMEOUT,
+    NEWLINE_SYMBOL,
+    QUIT_COMMANDS,
+    VI_QUIT_COMMANDS,
+    ChatSession,
+)
 from gossipchat.tui.unsent import UnsentText
 
 ERASE_LINE = "\r\x1b[K"
@@ -47,7 +55,9 @@ CTRL_W = "\x17"
 HISTORY_STEPS = {"\x1b[A": -1, "\x1bOA": -1, "\x1b[B": 1, "\x1bOB": 1}
 """The escape sequences of Up and Down, with their directions in the input history."""
 
-QUIT_COMMANDS = (*VI_QUIT_COMMANDS, "/quit")
+MAX_REFUSALS = 2
+"""Number of refused lines at which the queued lines are not sent. After a failed switch
+of conversations, the node refuses one message, but it would accept the next."""
 
 READ_SIZE = 4096
 
@@ -72,8 +82,8 @@ def run_plain(
         restart_node: Called after each failed attempt to reconnect.
         unsent: Receives the text that has not been sent when the UI exits.
     """
-    nick = client.hello["nick"]
-    node_name = client.hello["name"]
+    nick = client.hello.nick
+    node_name = client.hello.name
     welcome = f"You are {nick} on {node_name}. Type /help for commands or :q to quit."
     terminal = PlainTerminal()
     app = PlainApp(client, terminal)
@@ -81,28 +91,24 @@ def run_plain(
         with terminal:
             saved = unsent.take_saved() if terminal.is_interactive else []
             terminal.print_lines([notice(welcome), *saved])
-            _run_with_reconnects(app, terminal, restart_node)
+            _run_with_reconnects(app, restart_node)
     finally:
         unsent.report(app.describe_unsent())
 
 
-def _run_with_reconnects(
-    app: PlainApp, terminal: PlainTerminal, restart_node: Callable[[], None]
-) -> None:
+def _run_with_reconnects(app: PlainApp, restart_node: Callable[[], None]) -> None:
     while True:
         try:
             app.run()
             return
         except NodeStoppedError:
-            terminal.print_lines([notice(RECONNECTING)])
-        if not app.reconnect(restart_node):
-            return
-        terminal.print_lines([notice(RECONNECTED)])
+            if not app.reconnect(restart_node):
+                return
 
 
 class PlainApp:
     """
-    The plain mode's event loop, which connects a terminal to a ``ChatSession``.
+    The plain mode's event loop, which connects a terminal to a session.
 
     On a capable terminal, keys go to a ``LineEditor``. Otherwise the input arrives as
     complete lines, which are queued so that each command finishes before the next line
@@ -113,10 +119,10 @@ class PlainApp:
         self._client = client
         self._terminal = terminal
         self._is_disconnected = False
-        self._session = ChatSession(
+        self._session = PlainSession(
             self._send, client.hello, since=client.latest_message_number()
         )
-        self._session.wait_for_startup()
+        self._session.start()
         self._editor = LineEditor(self._session) if terminal.can_edit else None
         self._input_queue: deque[str] = deque()
         self._partial_line = b""
@@ -135,10 +141,10 @@ class PlainApp:
         Raises:
             NodeStoppedError: The connection was lost. Call ``reconnect``, and then call
                 this method again.
-            RefusedError: A script failed to switch rooms, and has more lines to send.
+            RefusedError: A script's lines were refused, so it must not continue.
         """
         while not self._session.quit_requested:
-            if self._at_eof and not self._input_queue:
+            if self._at_eof and not self._has_unfinished_input:
                 break
             self._run_once(timeout=None)
 
@@ -148,6 +154,10 @@ class PlainApp:
             if remaining <= 0:
                 break
             self._run_once(timeout=remaining)
+
+    @property
+    def _has_unfinished_input(self) -> bool:
+        return bool(self._input_queue or self._session.typeahead)
 
     def reconnect(self, restart_node: Callable[[], None]) -> bool:
         """
@@ -161,6 +171,8 @@ class PlainApp:
         """
         deadline = time.monotonic() + RECONNECT_TIMEOUT
         self._is_disconnected = True
+        self._session.handle_disconnect()
+        self._refresh()
         while not (self._session.quit_requested or self._is_quit_queued()):
             try:
                 self._client.reconnect()
@@ -172,38 +184,44 @@ class PlainApp:
             else:
                 self._is_disconnected = False
                 self._session.resume()
+                self._refresh()
                 return True
         return False
 
-    def _send(self, request_name: str, **fields: object) -> int:
+    def _send(self, request: schema.Request) -> int:
         if self._is_disconnected:
             raise NodeStoppedError("the node has stopped")
-        return self._client.send(request_name, **fields)
+        return self._client.send(request)
 
     def _run_once(self, timeout: float | None) -> None:
         """Wait for input, a response or a retry that is due, and handle it."""
         if self._retry_at is not None:
             until_retry = max(0.0, self._retry_at - time.monotonic())
             timeout = until_retry if timeout is None else min(until_retry, timeout)
+        if self._session.typeahead:
+            timeout = min(timeout or COMMAND_TIMEOUT, COMMAND_TIMEOUT)
         readable = self._poll(timeout)
+        if not readable and self._session.typeahead:
+            self._session.stop_waiting()
         if self._client.fileno() in readable:
             self._read_responses()
         self._read_input(readable)
         self._retry_if_due()
         self._handle_queued_lines()
+        self._refresh()
 
     def _handle_queued_lines(self) -> None:
         session = self._session
         if self._editor is not None:
             return
         while not (session.quit_requested or session.pending_count):
-            if session.may_be_in_wrong_room:
+            if session.refusal_count >= MAX_REFUSALS:
                 self._stop_typeahead()
             if not self._input_queue:
                 break
-            self._print(session.handle_input(self._input_queue.popleft()))
+            session.handle_input(self._input_queue.popleft())
         if self._is_quit_queued():
-            session.do_quit()
+            session.quit_requested = True
 
     def _stop_typeahead(self) -> None:
         """Keep lines that were meant for another room from going to the current one."""
@@ -214,11 +232,13 @@ class PlainApp:
             while not self._at_eof and (readable := self._poll(0, include_node=False)):
                 self._read_input(readable)
             # The user will have seen the error before they type anything else.
-            self._session.may_be_in_wrong_room = False
+            self._session.refusal_count = 0
             if self._is_quit_queued():
-                self._session.do_quit()
-            self._print(self._discard_queue())
-        elif self._input_queue:
+                self._session.quit_requested = True
+            for line in self._discard_queue():
+                self._session.show(line)
+        else:
+            self._refresh()
             raise RefusedError(
                 "the remaining input was not sent, because it may have been meant for"
                 " another room; correct the command that failed"
@@ -234,11 +254,11 @@ class PlainApp:
 
     def _retry_if_due(self) -> None:
         if self._retry_at is None:
-            if self._session.retry_after is not None:
-                self._retry_at = time.monotonic() + self._session.retry_after
+            if self._session.outbox.retry_after is not None:
+                self._retry_at = time.monotonic() + self._session.outbox.retry_after
         elif time.monotonic() >= self._retry_at:
             self._retry_at = None
-            self._session.retry()
+            self._session.outbox.retry()
 
     def _is_quit_queued(self) -> bool:
         """
@@ -252,10 +272,8 @@ class PlainApp:
         return self._input_queue[-1].strip() in VI_QUIT_COMMANDS
 
     def _read_responses(self) -> None:
-        lines = []
         for response in self._client.receive():
-            lines += self._session.handle_response(response)
-        self._print(lines)
+            self._session.handle_response(response)
 
     def _read_input(self, readable: set[int]) -> None:
         if self._terminal.fileno() not in readable:
@@ -263,8 +281,8 @@ class PlainApp:
         data = self._terminal.read()
         self._at_eof = not data
         if self._editor is not None:
-            self._print(self._editor.feed(data))
-            self._at_eof = self._at_eof or self._editor.at_eof
+            self._editor.feed(data)
+            self._refresh()
             return
         # The last line may not end with a newline.
         *lines, self._partial_line = (self._partial_line + (data or b"\n")).split(b"\n")
@@ -272,10 +290,14 @@ class PlainApp:
             line.decode("utf-8", "replace") for line in lines if line.strip()
         )
 
-    def _print(self, lines: list[str]) -> None:
+    def _refresh(self) -> None:
+        """Apply any keys that were waiting, and print the session's output."""
+        if self._editor is not None:
+            self._editor.apply_typeahead()
+            self._at_eof = self._at_eof or self._editor.at_eof
         self._terminal.prompt = self._session.prompt
         self._terminal.input_text = self._session.draft.text
-        self._terminal.print_lines(lines)
+        self._terminal.print_lines(self._session.take_output())
 
     def _poll(self, timeout: float | None, *, include_node: bool = True) -> set[int]:
         """Wait for the terminal or the node, and return the readable descriptors."""
@@ -386,20 +408,23 @@ class LineEditor:
         self._pasted: list[str] | None = None
         """The characters of the paste that is in progress, if there is one."""
 
-    def feed(self, data: bytes) -> list[str]:
-        """Process bytes from the terminal and return the lines to display."""
-        output = []
-        for character in self._decoder.decode(data):
-            key = self._decode_key(character)
-            if key is None:
-                continue
+    def feed(self, data: bytes) -> None:
+        """Process bytes from the terminal."""
+        keys = map(self._decode_key, self._decoder.decode(data))
+        self._session.typeahead.extend(key for key in keys if key is not None)
+        self.apply_typeahead()
+
+    def apply_typeahead(self) -> None:
+        """Apply the keys that have arrived, until one of them submits a command."""
+        session = self._session
+        while session.typeahead and session.awaited is None:
+            key = session.typeahead.popleft()
             if self._pasted is not None:
                 self._paste(key, self._pasted)
-            elif key in ("\r", "\n") and not self._session.quit_requested:
-                output += self._session.submit_draft()
+            elif key in ("\r", "\n") and not session.quit_requested:
+                session.submit_draft()
             else:
                 self._edit(key)
-        return output
 
     def _edit(self, key: str) -> None:
         draft = self._session.draft

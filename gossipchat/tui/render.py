@@ -8,44 +8,33 @@ message either, because terminals disagree about the width of some characters.
 
 from __future__ import annotations
 
-import zlib
 from bisect import bisect_right
 from collections.abc import Iterable, Sequence
 from datetime import date
 from typing import NamedTuple
 
-from gossipchat.client.connection import JsonObject
+from gossipchat.api import schema
 from gossipchat.client.formatting import (
     LOCK,
     display_width,
     escape_controls,
     format_location,
-    format_message,
     format_table,
     format_time,
     wrap_text,
 )
-from gossipchat.tui.conversations import (
-    ConversationList,
-    OpenConversation,
-    RenderedItem,
+from gossipchat.tui.delivery import Deliveries
+from gossipchat.tui.message_rows import (
+    CLOCK_WIDTH,
     Row,
-    SortKey,
-    TimelineItem,
+    message_rows,
+    row_text,
+    single_row,
 )
 from gossipchat.tui.notices import pluralize
+from gossipchat.tui.timeline import RenderedItem, SortKey, Timeline, TimelineItem
 from gossipchat.tui.views import ALIVE, DEAD, LEFT, SUSPECT
 from gossipchat.types import escape_invisible
-
-CLOCK_WIDTH = len("12:03")
-
-UNLIMITED_WIDTH = 1_000_000
-"""A screen width at which no message is wrapped."""
-
-MAX_ROW_CHARACTERS = 400
-"""Maximum length of text that is displayed on a single row, such as a topic."""
-
-NICK_STYLES = ("nick1", "nick2", "nick3", "nick4")
 
 MAX_LISTED_OFFLINE = 4
 """Maximum number of offline members that the status bar lists by name."""
@@ -76,6 +65,17 @@ class ClusterSummary(NamedTuple):
     """The number of log entries that the node knows of but has not received."""
 
 
+class Tab(NamedTuple):
+    """A conversation in the status bar."""
+
+    conversation: schema.ConversationInfo
+    number: int | None
+    """The conversation's number for ``/go``, or None if it has not been joined."""
+    is_current: bool
+    unread: int
+    has_mention: bool
+
+
 # --- The timeline ---------------------------------------------------------------------
 
 
@@ -84,14 +84,14 @@ class Viewport:
     A scrollable view of the current conversation, laid out as screen rows.
 
     A new viewport is created for every redraw. The scroll position is stored in the
-    conversation, so it survives redraws and switching between conversations.
+    timeline, so it survives redraws and switching between conversations.
     """
 
     def __init__(
-        self, conversations: ConversationList, columns: int, height: int
+        self, timeline: Timeline, deliveries: Deliveries, columns: int, height: int
     ) -> None:
-        self._conversations = conversations
-        self._conversation = conversations.current
+        self._timeline = timeline
+        self._deliveries = deliveries
         self._columns = columns
         self._height = height
         self._rows: list[Row] = []
@@ -99,7 +99,7 @@ class Viewport:
         """For each row, the key of its item and its index within that item."""
         self._lay_out()
 
-        highlighted = self._conversation.highlighted
+        highlighted = self._timeline.highlighted
         if highlighted is not None:
             index = bisect_right(self._anchors, (highlighted, 0))
             self._scroll_to(index + height // 2)
@@ -123,18 +123,18 @@ class Viewport:
         if not self._end:
             return []
         last_key, _ = self._anchors[self._end - 1]
-        items = [item for item in self._conversation.items if item.key <= last_key]
+        items = [item for item in self._timeline.items if item.key <= last_key]
         lines = []
         for item in items[-item_count:]:
-            rendered = _render_item(
-                item, self._conversations, UNLIMITED_WIDTH, today=""
-            )
-            lines += ["".join(text for _, text in row) for row in rendered.rows]
+            if item.message is None:
+                lines.append(item.notice)
+            else:
+                lines += map(row_text, message_rows(item.message, "", columns=None))
         return lines
 
     def scroll_up(self, row_count: int) -> None:
         """Scroll up by a number of rows, or down if the number is negative."""
-        self._conversation.highlighted = None
+        self._timeline.highlighted = None
         self._scroll_to(max(self._end - row_count, self._min_end))
 
     def scroll_to_first_unread(self) -> None:
@@ -152,26 +152,26 @@ class Viewport:
     @property
     def _end(self) -> int:
         """The index after the last visible row."""
-        anchor = self._conversation.scroll_anchor
+        anchor = self._timeline.scroll_anchor
         if anchor is None:
             return len(self._rows)
         return max(bisect_right(self._anchors, anchor), self._min_end)
 
     def _scroll_to(self, end: int) -> None:
         end = min(end, len(self._rows))
-        is_at_latest = end == len(self._rows) and not self._conversation.has_newer
+        is_at_latest = end == len(self._rows) and not self._timeline.has_newer
         if is_at_latest or end == 0:
-            self._conversation.scroll_anchor = None
+            self._timeline.scroll_anchor = None
         else:
-            self._conversation.scroll_anchor = self._anchors[end - 1]
+            self._timeline.scroll_anchor = self._anchors[end - 1]
 
     def _lay_out(self) -> None:
-        conversation = self._conversation
+        timeline = self._timeline
         today = date.today().isoformat()
         unread_item = self._find_unread_divider()
         # An empty string means today, so a timeline that starts today has no divider.
         previous_day = ""
-        for item in conversation.items:
+        for item in timeline.items:
             rendered = self._render_cached(item, today)
             if item.message and rendered.day != previous_day:
                 previous_day = rendered.day
@@ -180,7 +180,7 @@ class Viewport:
             if item is unread_item:
                 divider = _divider("New messages", self._columns)
                 self._append(item, [divider], first_index=UNREAD_DIVIDER_INDEX)
-            if item.key == conversation.highlighted:
+            if item.key == timeline.highlighted:
                 self._append(item, highlight(rendered.rows))
             else:
                 self._append(item, rendered.rows)
@@ -192,23 +192,28 @@ class Viewport:
         This is the first new message. Return None if there is no new message, or if the
         user sent the first one.
         """
-        divider_after = self._conversation.divider_after
+        divider_after = self._timeline.divider_after
         if divider_after is None:
             return None
-        for item in self._conversation.items:
-            if item.message and item.message["n"] > divider_after:
-                return None if self._conversations.is_from_user(item.message) else item
+        for item in self._timeline.items:
+            if item.message and item.message.n > divider_after:
+                return None if item.message.is_own else item
         return None
 
     def _render_cached(self, item: TimelineItem, today: str) -> RenderedItem:
-        cached = item.rendered
-        if (
-            cached is not None
-            and cached.columns == self._columns
-            and cached.today == today
-        ):
-            return cached
-        item.rendered = _render_item(item, self._conversations, self._columns, today)
+        label = "" if item.message is None else self._deliveries.label(item.message)
+        conditions = (self._columns, today, label)
+        if item.rendered is not None and item.rendered.conditions == conditions:
+            return item.rendered
+        if item.message is None:
+            day = ""
+            style = "error" if item.is_error else "notice"
+            lines = wrap_text(item.notice, self._columns).split("\n")
+            rows: list[Row] = [[(style, line)] for line in lines]
+        else:
+            day = format_time(item.message.time)[: -CLOCK_WIDTH - 1]
+            rows = message_rows(item.message, label, self._columns)
+        item.rendered = RenderedItem(conditions=conditions, day=day, rows=rows)
         return item.rendered
 
     def _append(
@@ -224,74 +229,6 @@ def highlight(rows: Iterable[Row]) -> list[Row]:
     return [[("highlight", text) for _, text in row] for row in rows]
 
 
-def clock_time(iso_time: str) -> str:
-    """Format an ISO 8601 time as ``12:03`` in the local zone, without a date."""
-    return format_time(iso_time)[-CLOCK_WIDTH:]
-
-
-def _render_item(
-    item: TimelineItem, conversations: ConversationList, columns: int, today: str
-) -> RenderedItem:
-    if item.message:
-        day = format_time(item.message["time"])[: -CLOCK_WIDTH - 1]
-        rows = _message_rows(item, conversations, columns)
-    else:
-        day = ""
-        style = "error" if item.is_error else "notice"
-        rows = [[(style, line)] for line in wrap_text(item.notice, columns).split("\n")]
-    return RenderedItem(columns=columns, today=today, day=day, rows=rows)
-
-
-def _message_rows(
-    item: TimelineItem, conversations: ConversationList, columns: int
-) -> list[Row]:
-    message = item.message
-    if message["kind"] == "private":
-        # Direct messages have their own conversation, so they need no special format.
-        message = {**message, "kind": "say"}
-    text = format_message(message)
-    if text is None:
-        return []
-
-    # Drop the date, which appears in a divider instead.
-    timestamp = format_time(message["time"])
-    text = timestamp[-CLOCK_WIDTH:] + text[len(timestamp) :]
-    status = f"  {item.delivery_status}" if item.delivery_status else ""
-    first_line, *other_lines = wrap_text(text + status, columns).split("\n")
-
-    rows = [_style_first_line(first_line, message, conversations)]
-    rows += [[("", line)] for line in other_lines]
-    _, last_span = rows[-1][-1]
-    if status and last_span.endswith(status):
-        rows[-1][-1:] = [("", last_span.removesuffix(status)), ("meta", status)]
-    return rows
-
-
-def _style_first_line(
-    line: str, message: JsonObject, conversations: ConversationList
-) -> Row:
-    """Split a message's first line into spans for the time, the nick and the text."""
-    nick = escape_invisible(message.get("display_nick") or message["nick"])
-    nick_start = line.find(nick, CLOCK_WIDTH)
-    nick_end = nick_start + len(nick)
-    if nick_start == -1:  # The nick is too long to fit on the first line.
-        nick_start = nick_end = CLOCK_WIDTH
-    return [
-        ("meta", line[:nick_start]),
-        (_nick_style(nick, message, conversations), line[nick_start:nick_end]),
-        ("", line[nick_end:]),
-    ]
-
-
-def _nick_style(nick: str, message: JsonObject, conversations: ConversationList) -> str:
-    is_placeholder = not message["id"]
-    if is_placeholder or conversations.is_from_user(message):
-        return "bold"
-    if conversations.mentions_user(message):
-        return "mention"
-    return NICK_STYLES[zlib.crc32(nick.encode()) % len(NICK_STYLES)]
-
-
 def _divider(label: str, columns: int) -> Row:
     line_width = columns - len(label) - 2
     left = "─" * (line_width // 2)
@@ -302,40 +239,47 @@ def _divider(label: str, columns: int) -> Row:
 # --- The title bar and the status bar -------------------------------------------------
 
 
-def title_bar(conversation: OpenConversation) -> Row:
-    """Render a conversation's name and topic, and a private room's member count."""
+def title_bar(
+    conversation: schema.ConversationInfo, member_count: int, note: str
+) -> Row:
+    """
+    Render a conversation's name and topic.
+
+    Args:
+        conversation: The conversation.
+        member_count: The number of members of a private room.
+        note: What to show if there is no topic, such as the other person's status.
+    """
     name = escape_controls(conversation.name)
-    if conversation.member_count:
-        name += f" {LOCK} {conversation.member_count}"
-    topic = escape_controls(conversation.topic[:MAX_ROW_CHARACTERS])
+    if conversation.kind is schema.ConversationKind.PRIVATE:
+        name += f" {LOCK} {member_count}"
+    if conversation.is_archived:
+        name += " (archived)"
+    elif conversation.is_muted:
+        name += " (muted)"
+    topic = single_row(conversation.topic_spans) or escape_controls(note)
     return [("bar current", f" {name} "), ("bar", f" {topic}")]
 
 
-def status_bar(conversations: ConversationList, status: Row, columns: int) -> Row:
+def status_bar(tabs: Sequence[Tab], status: Row, columns: int) -> Row:
     """
-    Render a tab for each open conversation, followed by a right-aligned status.
+    Render the tabs, followed by a right-aligned status.
 
     If the tabs do not all fit, the current conversation and those with unread messages
     take priority. The rest are summarized as a count, such as ``+3``.
     """
-    tabs = {
-        conversation: _tab(
-            conversation, is_current=conversation is conversations.current
-        )
-        for conversation in conversations.by_name.values()
-    }
     available = columns - _row_width(status) - len("+200 ")
     visible = set()
-    for conversation in sorted(tabs, key=lambda c: _tab_rank(c, conversations.current)):
-        available -= _row_width(tabs[conversation])
+    for tab in sorted(tabs, key=_tab_rank):
+        available -= _row_width(_tab_row(tab))
         if available < 0:
             break
-        visible.add(conversation)
+        visible.add(tab.conversation.id)
 
     row: Row = []
-    for conversation, tab in tabs.items():
-        if conversation in visible:
-            row += tab
+    for tab in tabs:
+        if tab.conversation.id in visible:
+            row += _tab_row(tab)
     if len(visible) < len(tabs):
         row.append(("bar", f"+{len(tabs) - len(visible)}"))
     padding = max(1, columns - _row_width(row) - _row_width(status) - 1)
@@ -369,28 +313,20 @@ def _list_members(problem: str, members: list[str], columns: int) -> str:
     return text
 
 
-def _tab(conversation: OpenConversation, *, is_current: bool) -> Row:
-    style = "bar current" if is_current else "bar"
-    label = (style, f" {conversation.number} {escape_controls(conversation.name)} ")
-    if not conversation.unread_count:
-        return [label]
-    if conversation.mention_count:
-        badge = ("bar mention", f"{conversation.unread_count}!")
-    else:
-        badge = ("bar unread", str(conversation.unread_count))
-    return [label, badge, ("bar", " ")]
+def _tab_row(tab: Tab) -> Row:
+    number = "" if tab.number is None else f" {tab.number}"
+    style = "bar current" if tab.is_current else "bar"
+    row: Row = [(style, f"{number} {escape_controls(tab.conversation.name)} ")]
+    if tab.has_mention:
+        row += [("bar mention", f"{tab.unread}!"), ("bar", " ")]
+    elif tab.unread:
+        row += [("bar unread", str(tab.unread)), ("bar", " ")]
+    return row
 
 
-def _tab_rank(
-    conversation: OpenConversation, current: OpenConversation
-) -> tuple[bool, bool, bool, int]:
+def _tab_rank(tab: Tab) -> tuple[bool, bool, bool]:
     """Return a sort key that puts the most important tabs first."""
-    return (
-        conversation is not current,
-        not conversation.mention_count,
-        not conversation.unread_count,
-        conversation.number,
-    )
+    return not tab.is_current, not tab.has_mention, not tab.unread
 
 
 def _row_width(row: Row) -> int:
@@ -401,8 +337,8 @@ def _row_width(row: Row) -> int:
 
 
 def member_table(
-    members: Iterable[JsonObject],
-    status: JsonObject,
+    members: Iterable[schema.MemberInfo],
+    status: schema.StatusInfo | None,
     sent_at: str,
     delivered_to: Sequence[str] | None,
     columns: int,
@@ -411,8 +347,8 @@ def member_table(
     Render the members of the cluster as a table.
 
     Args:
-        members: The API's member objects.
-        status: The API's status object, which is empty until it has been received.
+        members: The members.
+        status: The node's status, or None until it has been received.
         sent_at: The time of the user's last message, as in ``12:03``.
         delivered_to: The names of the members that have that message, or None to omit
             the delivery column.
@@ -423,15 +359,15 @@ def member_table(
     """
     ordered = sorted(
         members,
-        key=lambda member: (MEMBER_ORDER.index(member["status"]), member["name"]),
+        key=lambda member: (MEMBER_ORDER.index(member.status), member.name),
     )
     header = ["MEMBER", "STATUS", "RTT", "ADDRESS"]
     if delivered_to is not None:
         header.append(f"SENT {sent_at}")
     table = []
     for member in ordered:
-        name = member["name"]
-        rtt = "-" if member["rtt_ms"] is None else f"{member['rtt_ms']:.1f} ms"
+        name = member.name
+        rtt = "-" if member.rtt_ms is None else f"{member.rtt_ms:.1f} ms"
         cells = [escape_invisible(name), _member_status(member, status), rtt]
         cells.append(format_location(member))
         if delivered_to is not None:
@@ -440,16 +376,18 @@ def member_table(
 
     # Each row starts with a space.
     header_line, *lines = _fit_table([header, *table], columns - 1)
-    rows = {
-        member["name"]: [(MEMBER_STYLES.get(member["status"], ""), f" {line}")]
+    rows: dict[str, Row] = {
+        member.name: [(MEMBER_STYLES.get(member.status, ""), f" {line}")]
         for member, line in zip(ordered, lines, strict=True)
     }
     return [("meta", f" {header_line}")], rows
 
 
-def member_table_title(members: Iterable[JsonObject], status: JsonObject) -> str:
+def member_table_title(
+    members: Iterable[schema.MemberInfo], status: schema.StatusInfo | None
+) -> str:
     """Summarize the cluster, as in ``9 members, 2 offline · 3 links · Up to date``."""
-    statuses = [member["status"] for member in members]
+    statuses = [member.status for member in members]
     if len(statuses) == 1:
         return INVITE_HINT
     member_count = pluralize(len(statuses) - statuses.count(LEFT), "member")
@@ -459,7 +397,7 @@ def member_table_title(members: Iterable[JsonObject], status: JsonObject) -> str
         if problem in statuses
     ]
     availability = ", ".join(problems) or "all online"
-    links = pluralize(status.get("links", 0), "link")
+    links = pluralize(status.links if status else 0, "link")
     missing_count = count_missing_entries(status)
     if missing_count:
         sync_state = f"{pluralize(missing_count, 'message')} missing"
@@ -468,9 +406,9 @@ def member_table_title(members: Iterable[JsonObject], status: JsonObject) -> str
     return f"{member_count}, {availability} · {links} · {sync_state}"
 
 
-def count_missing_entries(status: JsonObject) -> int:
+def count_missing_entries(status: schema.StatusInfo | None) -> int:
     """Return the number of log entries that the node knows of but has not received."""
-    return sum(status.get("behind", {}).values())
+    return sum(status.behind.values()) if status else 0
 
 
 def _fit_table(table: list[list[str]], columns: int) -> list[str]:
@@ -485,17 +423,17 @@ def _fit_table(table: list[list[str]], columns: int) -> list[str]:
     return lines
 
 
-def _member_status(member: JsonObject, status: JsonObject) -> str:
-    if member["status"] == ALIVE:
-        if member["name"] == status.get("name"):
+def _member_status(member: schema.MemberInfo, status: schema.StatusInfo | None) -> str:
+    if member.status == ALIVE:
+        if status is not None and member.name == status.name:
             return "This node"
-        is_linked = member["name"] in status.get("linked", ())
+        is_linked = status is not None and member.name in status.linked
         return "Online, linked" if is_linked else "Online"
-    if member["status"] == SUSPECT:
+    if member.status == SUSPECT:
         return "Not responding"
-    since = format_time(member["since"])
-    if member["status"] == LEFT:
+    since = format_time(member.since)
+    if member.status == LEFT:
         return f"Left at {since}"
-    if member["cause"] == "crashed":
+    if member.cause == "crashed":
         return f"Crashed at {since}"
     return f"Offline since {since}"

@@ -2,212 +2,132 @@
 
 from __future__ import annotations
 
-import secrets
-from collections import deque
 from collections.abc import Callable
+from typing import Any, TypeVar
 
 from msgspec import Struct
 
-from gossipchat.client.connection import JsonObject
-from gossipchat.errors import NodeStoppedError
+from gossipchat.api import schema
+from gossipchat.client.connection import ApiResponse
+from gossipchat.errors import GossipChatError, NodeStoppedError
 from gossipchat.tui.notices import ErrorNotice, notice
 
-ResponseHandler = Callable[[JsonObject], list[str]]
-"""A callback that takes a response or a stream item and returns lines to display."""
+ResultT = TypeVar("ResultT", bound=schema.Result)
+
+Send = Callable[[schema.Request], int]
+"""A function that sends a request and returns its ID, such as ``Client.send``."""
 
 
-def ignore(response: JsonObject) -> list[str]:
-    """Discard a response. This is the default ``ResponseHandler``."""
-    return []
-
-
-def new_token() -> str:
-    """
-    Generate an idempotency token for a request that sends a message.
-
-    If the node stops before it responds, the request is repeated. The token ensures
-    that the message is still sent only once.
-    """
-    return secrets.token_hex(8)
+def _ignore(*arguments: object) -> None:
+    pass
 
 
 class PendingRequest(Struct, frozen=True, eq=False, kw_only=True):
     """A request that has not completed yet, with the callbacks for its responses."""
 
-    name: str
-    fields: JsonObject
-    on_item: ResponseHandler
-    on_end: ResponseHandler
+    request: schema.Request
+    on_result: Callable[[Any], object]
+    """Called with the result, or with each item of a stream."""
+    on_end: Callable[[GossipChatError | None], object]
     is_subscription: bool = False
-
-    @property
-    def sends_message(self) -> bool:
-        """Whether the request sends a chat message, edit, deletion or reaction."""
-        return "token" in self.fields
 
 
 class PendingRequests:
     """
-    The requests that are waiting to be sent or waiting for a response.
-
-    Requests that send a message are issued one at a time. This keeps the messages in
-    order even if one of them is rate limited and has to be retried.
+    The requests that are waiting for a response.
 
     Args:
-        send: A function that sends a request and returns its ID (``Client.send``).
+        send: Sends a request to the node.
+        show: Displays a notice about a request that has failed.
     """
 
-    def __init__(self, send: Callable[..., int]) -> None:
+    def __init__(self, send: Send, show: Callable[[str], None]) -> None:
         self._send = send
+        self._show = show
         self._in_flight: dict[int, PendingRequest] = {}
-        self._outbox: deque[PendingRequest] = deque()
-        self._rate_limited: PendingRequest | None = None
-        self.retry_after: float | None = None
-        """Seconds to wait before calling ``retry``, or None if no retry is needed."""
 
     @property
     def pending_count(self) -> int:
         """The number of incomplete requests, excluding subscriptions."""
-        in_flight = self._in_flight.values()
-        return self._queued_count + sum(not r.is_subscription for r in in_flight)
-
-    @property
-    def unsent_count(self) -> int:
-        """The number of messages that the node has not yet acknowledged."""
-        in_flight = self._in_flight.values()
-        return self._queued_count + sum(r.sends_message for r in in_flight)
-
-    @property
-    def _queued_count(self) -> int:
-        return len(self._outbox) + (self._rate_limited is not None)
+        return sum(not pending.is_subscription for pending in self._in_flight.values())
 
     def call(
         self,
-        name: str,
+        request: schema.SingleRequest[ResultT] | schema.StreamRequest[ResultT],
         failure_text: str,
-        on_result: ResponseHandler = ignore,
-        **fields: object,
-    ) -> None:
-        """
-        Send a request that has a single result.
-
-        Args:
-            name: The name of the request.
-            failure_text: The text to display, along with the node's reason, if the
-                request fails.
-            on_result: Called with the result if the request succeeds.
-            **fields: The fields of the request.
-        """
-
-        def on_end(response: JsonObject) -> list[str]:
-            if "error" in response:
-                return []
-            return on_result(response.get("ok", {}))
-
-        self.stream(name, failure_text, ignore, on_end, **fields)
-
-    def stream(
-        self,
-        name: str,
-        failure_text: str,
-        on_item: ResponseHandler = ignore,
-        on_end: ResponseHandler = ignore,
-        **fields: object,
+        on_result: Callable[[ResultT], object] = _ignore,
+        on_end: Callable[[], object] = _ignore,
+        *,
+        is_subscription: bool = False,
     ) -> PendingRequest:
         """
-        Send a request that returns a finite stream of items.
+        Send a request, and display a notice if it fails.
 
         Args:
-            name: The name of the request.
-            failure_text: The text to display, along with the node's reason, if the
-                request fails.
-            on_item: Called with each item.
-            on_end: Called with the final response, even if it is an error.
-            **fields: The fields of the request.
+            request: The request.
+            failure_text: The text to display before the node's reason for a failure.
+            on_result: Called with the result, or with each item of a stream.
+            on_end: Called last, even if the request has failed.
+            is_subscription: Whether the request is a stream that does not end.
         """
 
-        def finish(response: JsonObject) -> list[str]:
-            if "error" not in response:
-                return on_end(response)
-            reason = response["error"]["text"]
-            error = ErrorNotice(notice(f"{failure_text} ({reason})"))
-            return [error, *on_end(response)]
+        def finish(error: GossipChatError | None) -> None:
+            if error is not None:
+                self._show(ErrorNotice(notice(f"{failure_text} ({error})")))
+            on_end()
 
-        request = PendingRequest(
-            name=name, fields=fields, on_item=on_item, on_end=finish
+        pending = PendingRequest(
+            request=request,
+            on_result=on_result,
+            on_end=finish,
+            is_subscription=is_subscription,
         )
-        self._submit(request)
-        return request
+        self.submit(pending)
+        return pending
 
     def subscribe(
-        self, name: str, on_item: ResponseHandler, **fields: object
+        self,
+        request: schema.StreamRequest[ResultT],
+        on_item: Callable[[ResultT], object],
     ) -> PendingRequest:
-        """Subscribe to a stream. The subscription is renewed after a reconnect."""
-        request = PendingRequest(
-            name=name,
-            fields=fields,
-            on_item=on_item,
-            on_end=ignore,
-            is_subscription=True,
-        )
-        self._submit(request)
-        return request
+        """Follow a stream. The subscription is renewed after a reconnect."""
+        failure_text = "The screen is no longer up to date; restart the chat"
+        return self.call(request, failure_text, on_item, is_subscription=True)
 
-    def discard(self, request: PendingRequest | None) -> None:
+    def submit(self, pending: PendingRequest) -> None:
+        """Send a request whose callbacks handle its errors."""
+        try:
+            request_id = self._send(pending.request)
+        except NodeStoppedError:
+            # The event loop will notice the disconnect on its next read. Store the
+            # request under an unused ID so that ``resume`` sends it.
+            request_id = min([0, *self._in_flight]) - 1
+        self._in_flight[request_id] = pending
+
+    def discard(self, pending: PendingRequest | None) -> None:
         """Ignore any further responses to a request. The node is not notified."""
         self._in_flight = {
             request_id: other
             for request_id, other in self._in_flight.items()
-            if other is not request
+            if other is not pending
         }
-
-    def retry(self) -> None:
-        """Resend the request that was rate limited, if there is one."""
-        request = self._rate_limited
-        self._rate_limited = None
-        self.retry_after = None
-        if request is not None:
-            self._transmit(request)
 
     def resume(self, log_in: Callable[[], None]) -> None:
         """Call ``log_in`` on a new connection, then resend the incomplete requests."""
         incomplete = self._in_flight
         self._in_flight = {}
         log_in()
-        for request in incomplete.values():
-            self._transmit(request)
+        for pending in incomplete.values():
+            self.submit(pending)
 
-    def handle_response(self, response: JsonObject) -> list[str]:
-        """Pass a response to its request's callback and return the lines to display."""
-        request_id = response.get("id", 0)
-        request = self._in_flight.get(request_id)
-        if request is None:
-            return []
-        if "item" in response:
-            return request.on_item(response["item"])
-
-        if not request.is_subscription:
-            del self._in_flight[request_id]
-        error = response.get("error", {})
-        if error.get("kind") == "rate_limited":
-            self._rate_limited = request
-            self.retry_after = error["retry_after"]
-            return []
-        if request.sends_message and self._outbox:
-            self._transmit(self._outbox.popleft())
-        return request.on_end(response)
-
-    def _submit(self, request: PendingRequest) -> None:
-        if request.sends_message and self.unsent_count:
-            self._outbox.append(request)
-        else:
-            self._transmit(request)
-
-    def _transmit(self, request: PendingRequest) -> None:
-        try:
-            request_id = self._send(request.name, **request.fields)
-        except NodeStoppedError:
-            # The event loop will notice the disconnect on its next read. Store the
-            # request under an unused ID so that ``resume`` sends it.
-            request_id = min(self._in_flight, default=0) - 1
-        self._in_flight[request_id] = request
+    def handle_response(self, response: ApiResponse) -> None:
+        """Pass a response to its request's callbacks."""
+        if response.request_id is None or response.request_id not in self._in_flight:
+            return
+        pending = self._in_flight[response.request_id]
+        if response.is_last:
+            del self._in_flight[response.request_id]
+        if response.result is not None:
+            pending.on_result(response.result)
+        if response.is_last:
+            pending.on_end(response.error)

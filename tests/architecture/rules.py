@@ -71,7 +71,7 @@ RESTRICTED_IMPORTS = {
         *SHARED_BY_SERVERS,
     ),
     "client": ("gossipchat.api.protocol", "gossipchat.locks", *API_TYPES),
-    "tui": ("gossipchat.client", *API_TYPES),
+    "tui": ("gossipchat.client", "gossipchat.api.slash.lookalikes", *API_TYPES),
     "demo": ("gossipchat.client", *API_TYPES, *SHARED_BY_SERVERS),
     "cli": (
         *API_TYPES,

@@ -77,3 +77,6 @@ class InputRequest(SingleRequest[InputResult], frozen=True, kw_only=True, tag="i
     token: str | None = None
     editing: MessageId | None = None
     """The message that the user is editing. The text then replaces that message's."""
+    doubted: bool = False
+    """Whether the user may wrongly believe that they have left the conversation, for a
+    reason that the node cannot know. The node then refuses the next message there."""

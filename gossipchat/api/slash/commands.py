@@ -65,10 +65,16 @@ async def go(call: CommandCall) -> InputResult:
 
 
 async def part(call: CommandCall) -> InputResult:
-    """Remove a conversation from the list."""
+    """Remove a conversation from the list. If it is the current one, switch away."""
+    caller = call.caller
     room = await _named_or_current(call)
-    await conversations.part(call.caller, schema.PartRequest(room=room))
-    return InputResult()
+    await conversations.part(caller, schema.PartRequest(room=room))
+    if caller.conversation(room) != caller.conversation(call.room):
+        return InputResult()
+    listed = await conversations.listed_conversations(caller)
+    return InputResult(
+        switch_to=next((each for each in listed if each.is_joined), None)
+    )
 
 
 async def private(call: CommandCall) -> InputResult:
@@ -383,7 +389,14 @@ async def who(call: CommandCall) -> InputResult:
         case PublicRoom() as room:
             present = caller.node.people.in_room(room.name)
             nicks = [caller.node.people.get(item.person).nick for item in present]
-            return _show(descriptions.describe_presence(room.name, nicks))
+            offline = [
+                person.nick
+                for person in caller.node.people.all()
+                if person.kind is not schema.PersonKind.BOT
+                and person.id != caller.person.id
+                and caller.node.people.presence(person.id) is None
+            ]
+            return _show(*descriptions.describe_presence(room.name, nicks, offline))
         case PrivateRoom() as room:
             members = conversations.private_room_info(caller, room)
             return _show(*descriptions.describe_private_room(members))

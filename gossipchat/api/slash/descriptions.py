@@ -62,13 +62,22 @@ def describe_modes(modes: schema.RoomModes) -> list[str]:
     return [f"{modes.room} {modes.modes}", *lines]
 
 
-def describe_presence(room: str, nicks: Sequence[str]) -> str:
-    """List the people who are online in a public room."""
-    if not nicks:
-        return f"Nobody is online in {room}."
+def describe_presence(
+    room: str, present: Sequence[str], offline: Sequence[str]
+) -> list[str]:
+    """List the people who are online in a public room, and those who are offline."""
+    lines = [f"Nobody is online in {room}."]
+    if present:
+        lines = [f"Online in {room}: {_list_nicks(present)}"]
+    if offline:
+        lines.append(f"Offline: {_list_nicks(offline)}")
+    return lines
+
+
+def _list_nicks(nicks: Sequence[str]) -> str:
     listed = ", ".join(sorted(nicks, key=str.casefold)[:MAX_LISTED])
     rest = f" and {len(nicks) - MAX_LISTED} more" if len(nicks) > MAX_LISTED else ""
-    return f"Online in {room}: {listed}{rest}"
+    return listed + rest
 
 
 def describe_person(person: schema.PersonInfo) -> list[str]:

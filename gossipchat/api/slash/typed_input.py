@@ -50,6 +50,8 @@ def _commands(caller: Caller, request: schema.CommandsRequest) -> ItemStream:
 
 
 async def _input(caller: Caller, request: schema.InputRequest) -> schema.InputResult:
+    if request.doubted:
+        _doubt_conversation(caller, request.room)
     if len(request.text) > MAX_INPUT_CHARACTERS:
         raise UsageError("the text is too long for one message; send it in parts")
     text = request.text.rstrip()

@@ -1,0 +1,122 @@
+"""Pass what the user has entered to the node, one input at a time."""
+
+from __future__ import annotations
+
+import secrets
+from collections.abc import Callable
+
+from msgspec import Struct, field
+
+from gossipchat.api import schema
+from gossipchat.api.slash.lookalikes import strip_invisible
+from gossipchat.chat.conversation import ConversationId
+from gossipchat.errors import GossipChatError, RateLimitError
+from gossipchat.tui.requests import PendingRequest, PendingRequests
+
+
+class Outgoing(Struct, eq=False, kw_only=True):
+    """Text that has been entered, but that the node has not yet accepted or refused."""
+
+    conversation: schema.ConversationInfo
+    """The conversation in which the text was typed."""
+    text: str
+    token: str = field(default_factory=lambda: secrets.token_hex(8))
+    """Ensures that a message is sent once, even if the request has to be repeated."""
+
+    @property
+    def may_be_command(self) -> bool:
+        """Whether the text might switch conversations. Only the node can tell."""
+        return strip_invisible(self.text).startswith("/")
+
+
+class Outbox:
+    """
+    A queue of inputs, of which only the first has been passed to the node.
+
+    This keeps messages in order even if one of them is rate limited, and lets the
+    session withdraw the inputs that follow a failure.
+
+    Args:
+        requests: Used to send each input.
+        on_result: Called when the node has accepted an input.
+        on_refused: Called with the reason when the node has refused an input.
+
+    Attributes:
+        queue: The inputs, oldest first.
+        retry_after: Seconds to wait before calling ``retry``, or None if no retry is
+            needed.
+        doubted: The conversation that the user may wrongly believe to have left, if the
+            node cannot know that. The next input from there tells the node.
+    """
+
+    def __init__(
+        self,
+        requests: PendingRequests,
+        on_result: Callable[[Outgoing, schema.InputResult], None],
+        on_refused: Callable[[Outgoing, str], None],
+    ) -> None:
+        self._requests = requests
+        self._on_result = on_result
+        self._on_refused = on_refused
+        self.queue: list[Outgoing] = []
+        self.retry_after: float | None = None
+        self.doubted: ConversationId | None = None
+        self._in_flight: PendingRequest | None = None
+
+    def add(self, outgoing: Outgoing) -> None:
+        """Queue an input."""
+        self.queue.append(outgoing)
+        if len(self.queue) == 1:
+            self._send_first()
+
+    def retry(self) -> None:
+        """Resend the input that was rate limited, if there is one."""
+        if self.retry_after is not None:
+            self.retry_after = None
+            self._send_first()
+
+    def withdraw(self, conversation: schema.ConversationInfo) -> list[Outgoing]:
+        """Remove and return a conversation's inputs that the node has not been sent."""
+        waiting = self.queue[1:] if self._in_flight else self.queue
+        withdrawn = [o for o in waiting if o.conversation.id == conversation.id]
+        self.queue = [outgoing for outgoing in self.queue if outgoing not in withdrawn]
+        return withdrawn
+
+    def doubt_on_next_connection(self, conversation: ConversationId) -> None:
+        """Set ``doubted``, even for an input that was sent on the lost connection."""
+        self.doubted = conversation
+        if self._in_flight is not None and self.retry_after is None:
+            self._requests.discard(self._in_flight)
+            self._send_first()
+
+    def _send_first(self) -> None:
+        outgoing = self.queue[0]
+        is_doubted = self.doubted == outgoing.conversation.id
+        if is_doubted:
+            self.doubted = None
+        request = schema.InputRequest(
+            room=outgoing.conversation.id,
+            text=outgoing.text,
+            token=outgoing.token,
+            doubted=is_doubted,
+        )
+        self._in_flight = PendingRequest(
+            request=request, on_result=self._handle_result, on_end=self._handle_end
+        )
+        self._requests.submit(self._in_flight)
+
+    def _take_first(self) -> Outgoing:
+        self._in_flight = None
+        return self.queue.pop(0)
+
+    def _handle_result(self, result: schema.InputResult) -> None:
+        self._on_result(self._take_first(), result)
+
+    def _handle_end(self, error: GossipChatError | None) -> None:
+        if isinstance(error, RateLimitError):
+            self.retry_after = error.retry_after
+            return
+        if error is not None:
+            self._on_refused(self._take_first(), str(error))
+        if self.queue:
+            self._send_first()

@@ -1,0 +1,140 @@
+"""The plain mode's session, which displays each message once, as it arrives."""
+
+from __future__ import annotations
+
+from collections import deque
+
+from gossipchat.api import schema
+from gossipchat.chat.spans import plain_text
+from gossipchat.client.formatting import (
+    escape_controls,
+    format_message,
+    format_time,
+    members_table,
+)
+from gossipchat.tui.notices import notice
+from gossipchat.tui.requests import PendingRequest, Send
+from gossipchat.tui.session import ChatSession
+
+BACKLOG_SIZE = 20
+"""Number of recent messages that are displayed when a conversation is opened."""
+
+MAX_BUFFERED_MESSAGES = 1000
+"""Maximum number of live messages that are buffered while the backlog is loading."""
+
+MAX_SEARCH_RESULTS = 20
+
+MAX_QUOTE_LENGTH = 40
+"""Maximum number of characters that are quoted from the target of a reaction."""
+
+
+class PlainSession(ChatSession):
+    """A chat session whose output is a sequence of lines. See ``take_output``."""
+
+    def __init__(self, send: Send, greeting: schema.Greeting, since: int = 0) -> None:
+        super().__init__(send, greeting, since)
+        self._output: list[str] = []
+        self._backlog_request: PendingRequest | None = None
+        self._last_displayed_number = 0
+        self._buffered: deque[schema.Message] | None = None
+        """Live messages that are waiting for the backlog. None once it has loaded."""
+
+    @property
+    def prompt(self) -> str:
+        """
+        The prompt, which shows the conversation and the last message's delivery count.
+
+        For example, ``#lobby 7/9> `` means that 7 of 9 members have the message.
+        """
+        return self._format_prompt(self.deliveries.last_sent_count)
+
+    def show(self, line: str) -> None:
+        """Add a line to the output."""
+        self._output.append(line)
+
+    def take_output(self) -> list[str]:
+        """Return the lines that have not been displayed yet."""
+        lines = self._output
+        self._output = []
+        return lines
+
+    def switch_to(self, conversation: schema.ConversationInfo) -> None:
+        """Announce a conversation, and display its recent messages."""
+        self.show(notice(f"You are now in {conversation.name}."))
+        super().switch_to(conversation)
+
+    def _load_current(self) -> None:
+        self._last_displayed_number = 0
+        self._buffered = deque(maxlen=MAX_BUFFERED_MESSAGES)
+        self._requests.discard(self._backlog_request)
+        self._backlog_request = self._requests.call(
+            schema.TailRequest(room=self.current.id, last=BACKLOG_SIZE),
+            "Could not load recent messages",
+            self._display_in_current,
+            on_end=self._flush_buffered,
+        )
+
+    def _display_message(self, message: schema.Message) -> None:
+        if message.conversation != self.current.id:
+            if not message.is_muted:
+                self._print(message, show_room=True)
+        elif self._buffered is not None:
+            self._buffered.append(message)
+        else:
+            self._display_in_current(message)
+
+    def _display_in_current(self, message: schema.Message) -> None:
+        # The backlog and the live stream can overlap.
+        if message.n > self._last_displayed_number:
+            self._last_displayed_number = message.n
+            self._print(message)
+
+    def _flush_buffered(self) -> None:
+        buffered = self._buffered or ()
+        self._buffered = None
+        for message in buffered:
+            self._display_in_current(message)
+
+    def _print(self, message: schema.Message, *, show_room: bool = False) -> None:
+        text = format_message(message, show_room=show_room)
+        if text is None or self.is_hidden(message):
+            return
+        if message.updated is not None and not self.is_hidden(message.updated):
+            text += _describe_target(message, message.updated)
+        self.show(text)
+
+    def _perform(self, result: schema.InputResult) -> None:
+        self._show_all(map(notice, result.lines))
+        match result.action:
+            case None | schema.ClientAction.HELP:
+                pass
+            case schema.ClientAction.SEARCH:
+                self._search(result.argument)
+            case schema.ClientAction.CHOOSE:
+                names = sorted(each.name for each in self.conversations.values())
+                self.show(notice(f"Type /go and one of: {', '.join(names)}"))
+            case schema.ClientAction.CLUSTER:
+                members = list(self._members.by_name.values())
+                self._show_all(map(notice, members_table(members)))
+            case _:
+                self.show(notice("That command needs the full-screen mode."))
+
+    def _search(self, words: str) -> None:
+        if not words:
+            self.show(notice("Usage: /search WORDS"))
+            return
+        self._requests.call(
+            schema.SearchRequest(words=words, limit=MAX_SEARCH_RESULTS),
+            "Search failed",
+            lambda message: self._print(message, show_room=True),
+        )
+
+
+def _describe_target(amendment: schema.Message, target: schema.Message) -> str:
+    """Say which message was changed, since the earlier line cannot be redrawn."""
+    if target.redacted or amendment.kind is not schema.MessageKind.REACT:
+        return f" (sent at {format_time(target.time)})"
+    text = plain_text(target.spans)
+    if len(text) > MAX_QUOTE_LENGTH:
+        text = f"{text[:MAX_QUOTE_LENGTH]}…"
+    return escape_controls(f" (to <{target.nick}> {text})")

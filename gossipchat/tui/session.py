@@ -1,0 +1,350 @@
+"""
+The part of the terminal UI that both modes share: the node's streams and typed input.
+
+The node interprets all input, and refuses text that looks like a mistyped command. What
+remains for the terminal is to send text only to the conversation that it was written
+for. A command such as ``/query bob`` takes effect only when the node responds, so:
+
+- Keys that follow a command wait in ``typeahead`` until its result has been applied.
+- If the result takes too long, the keys are released. The command then no longer
+  switches conversations, because that would redirect half of what the user is typing.
+  The text that followed it is held back instead.
+"""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections import deque
+from collections.abc import Iterable
+
+from gossipchat.api import schema
+from gossipchat.api.slash.lookalikes import strip_invisible
+from gossipchat.chat.conversation import ConversationId
+from gossipchat.client.connection import ApiResponse
+from gossipchat.client.formatting import TAB_WIDTH, escape_controls
+from gossipchat.tui.delivery import Deliveries
+from gossipchat.tui.drafts import Draft
+from gossipchat.tui.notices import RECONNECTED, RECONNECTING, ErrorNotice, notice
+from gossipchat.tui.outbox import Outbox, Outgoing
+from gossipchat.tui.requests import PendingRequest, PendingRequests, Send
+from gossipchat.tui.views import MembersView, PeopleView, PrivateRoomsView
+from gossipchat.types import is_blank
+
+LOBBY = schema.ConversationInfo(
+    id=ConversationId("#lobby"), name="#lobby", kind=schema.ConversationKind.PUBLIC
+)
+"""The conversation in which every session starts."""
+
+VI_QUIT_COMMANDS = (":q", ":quit")
+
+QUIT_COMMANDS = (*VI_QUIT_COMMANDS, "/quit")
+"""The only commands that the terminal runs itself. They must work without a node."""
+
+COMMAND_TIMEOUT = 5.0
+"""Seconds for which keys wait for the result of a command."""
+
+NEWLINE_SYMBOL = "↵"
+"""How a pasted line break is displayed in the input box, which has only one row."""
+
+_TEXT_OF_KEY = {"enter": "\n", "\r": "\n", "tab": "\t"}
+
+
+class ChatSession(ABC):
+    """
+    One person's session with a node, independent of how it is displayed.
+
+    The caller calls ``start`` once. It then edits ``draft`` and calls ``submit_draft``,
+    or passes complete lines to ``handle_input``. It also passes in each response.
+
+    Args:
+        send: Sends a request to the node.
+        greeting: The node's greeting.
+        since: The arrival number of the node's latest message. The session subscribes
+            to all later messages.
+
+    Attributes:
+        current: The conversation that the user is viewing and sending to.
+        conversations: The node's list of conversations, by ID.
+        has_input_history: Whether the user can press Up to recall refused text.
+        awaited: The command whose result the following keys are waiting for.
+        typeahead: The keys that are waiting. The caller adds and removes them.
+        refusal_count: The number of inputs that were refused since a message was last
+            sent or the conversation was switched.
+    """
+
+    def __init__(self, send: Send, greeting: schema.Greeting, since: int = 0) -> None:
+        self.current = LOBBY
+        self.conversations: dict[ConversationId, schema.ConversationInfo] = {}
+        self.quit_requested = False
+        self.has_input_history = False
+        self.awaited: Outgoing | None = None
+        self.typeahead: deque[str] = deque()
+        self.refusal_count = 0
+        self.people = PeopleView()
+        self.deliveries = Deliveries()
+        self._requests = PendingRequests(send, self.show)
+        self.outbox = Outbox(self._requests, self._handle_result, self._handle_refusal)
+        self._members = MembersView(greeting.name)
+        self._private_rooms = PrivateRoomsView()
+        self._drafts: dict[ConversationId, Draft] = {}
+        self._has_command_failed = False
+        self._is_connected = True
+        self._last_message_number = since
+        self._message_subscription: PendingRequest | None = None
+
+    # --- What each mode provides ------------------------------------------------------
+
+    @abstractmethod
+    def show(self, line: str) -> None:
+        """Display a notice whose control characters have been escaped."""
+
+    @abstractmethod
+    def _load_current(self) -> None:
+        """Display the messages of the conversation that has become the current one."""
+
+    @abstractmethod
+    def _display_message(self, message: schema.Message) -> None:
+        """Display a new message, which can be in any conversation."""
+
+    @abstractmethod
+    def _perform(self, result: schema.InputResult) -> None:
+        """Display the lines of a result, and perform any action other than quitting."""
+
+    # --- The connection ---------------------------------------------------------------
+
+    def start(self) -> None:
+        """Log in and enter the lobby. Messages are loaded once mutes are known."""
+        requests = self._requests
+        self._log_in()
+        requests.call(schema.JoinRequest(room=LOBBY.id), f"Could not join {LOBBY.name}")
+        requests.subscribe(schema.MembersRequest(follow=True), self._handle_member)
+        requests.subscribe(schema.ReceiptsRequest(), self.deliveries.handle_receipt)
+        requests.subscribe(
+            schema.ConversationsRequest(follow=True), self._handle_conversation
+        )
+        requests.subscribe(
+            schema.PrivateRoomsRequest(follow=True), self._handle_private_room
+        )
+        # A separate listing tells the people who were already here from newcomers.
+        requests.call(
+            schema.PeopleRequest(),
+            "Could not list the people",
+            self.people.record,
+            on_end=self._finish_starting,
+        )
+
+    @property
+    def pending_count(self) -> int:
+        """The number of incomplete requests and inputs, excluding subscriptions."""
+        return self._requests.pending_count + len(self.outbox.queue)
+
+    def handle_response(self, response: ApiResponse) -> None:
+        """Handle a response from the node."""
+        self._requests.handle_response(response)
+
+    def handle_disconnect(self) -> None:
+        """Tell the user that the node has stopped, and let them keep typing."""
+        self._is_connected = False
+        self.stop_waiting()
+        if self._has_command_failed:
+            # The node would have refused the next message, but it will not remember.
+            self.outbox.doubt_on_next_connection(self.current.id)
+        self.show(notice(RECONNECTING))
+
+    def resume(self) -> None:
+        """Restore the session after a reconnect, without missing any messages."""
+        self._is_connected = True
+        self.show(notice(RECONNECTED))
+        self._requests.discard(self._message_subscription)
+        self._requests.resume(self._log_in)
+        if self._message_subscription is not None:
+            self._subscribe_to_messages()
+
+    def _log_in(self) -> None:
+        self._requests.call(schema.LoginRequest(), "Could not sign in")
+        if self.people.own_away_message is not None:
+            away = schema.AwayRequest(text=self.people.own_away_message)
+            self._requests.call(away, "Could not restore your away message")
+
+    def _finish_starting(self) -> None:
+        self._load_current()
+        self._subscribe_to_messages()
+        self._requests.subscribe(schema.PeopleRequest(follow=True), self._handle_person)
+        self._show_all(self.people.rename_requests())
+
+    def _subscribe_to_messages(self) -> None:
+        request = schema.TailRequest(follow=True, since=self._last_message_number)
+        self._message_subscription = self._requests.subscribe(
+            request, self._handle_message
+        )
+
+    # --- The node's streams -----------------------------------------------------------
+
+    def is_hidden(self, message: schema.Message) -> bool:
+        """Return whether a message is from a muted person, and was sent to a room."""
+        sender = self.people.by_id.get(message.sender)
+        if sender is None or not sender.is_muted:
+            return False
+        return message.conversation != sender.conversation
+
+    def _handle_message(self, message: schema.Message) -> None:
+        self._last_message_number = message.n
+        if message.is_own:
+            is_private = message.room in self._private_rooms.by_name
+            self.deliveries.track(message, is_in_private_room=is_private)
+        self._display_message(message)
+
+    def _handle_conversation(self, conversation: schema.ConversationInfo) -> None:
+        # The current conversation stays on the screen even if it has left the list.
+        # Switching now would redirect the rest of what the user is typing.
+        if conversation.is_listed:
+            self.conversations[conversation.id] = conversation
+            if conversation.id == self.current.id:
+                self.current = conversation
+        else:
+            self.conversations.pop(conversation.id, None)
+
+    def _handle_person(self, person: schema.PersonInfo) -> None:
+        self._show_all(self.people.handle_update(person, self.current))
+        self._show_all(self.people.rename_requests())
+
+    def _handle_member(self, member: schema.MemberInfo) -> None:
+        self._show_all(self._members.handle_update(member))
+
+    def _handle_private_room(self, room: schema.PrivateRoomInfo) -> None:
+        self._show_all(self._private_rooms.handle_update(room))
+
+    def _show_all(self, lines: Iterable[str]) -> None:
+        for line in lines:
+            self.show(line)
+
+    # --- Input ------------------------------------------------------------------------
+
+    @property
+    def draft(self) -> Draft:
+        """The input box and input history of the current conversation."""
+        return self._draft_of(self.current)
+
+    def submit_draft(self) -> None:
+        """Handle Enter in the input box."""
+        self.handle_input(self.draft.submit())
+
+    def handle_input(self, text: str) -> None:
+        """Pass text to the node. It is one input, even if it has several lines."""
+        if is_blank(text):
+            return
+        if strip_invisible(text).rstrip().lower() in QUIT_COMMANDS:
+            self.quit_requested = True
+            return
+        outgoing = Outgoing(conversation=self.current, text=text)
+        if outgoing.may_be_command and self._is_connected:
+            self.awaited = outgoing
+        self.outbox.add(outgoing)
+
+    def stop_waiting(self) -> None:
+        """Release the keys that are waiting for the result of a command."""
+        self.awaited = None
+
+    def switch_to(self, conversation: schema.ConversationInfo) -> None:
+        """Make a conversation the current one."""
+        self.current = self.conversations.get(conversation.id, conversation)
+        self.outbox.doubted = None
+        self._has_command_failed = False
+        self.refusal_count = 0
+        self._load_current()
+
+    def describe_unsent(self) -> list[str]:
+        """List the text that would otherwise be lost when the session ends."""
+        labeled = [
+            (f"Unsent in {self._name_of(conversation_id, draft)}", text)
+            for conversation_id, draft in self._drafts.items()
+            for text in draft.unsent
+        ]
+        labeled += [
+            (f"Possibly unsent in {outgoing.conversation.name}", outgoing.text)
+            for outgoing in self.outbox.queue
+        ]
+        keys = [_TEXT_OF_KEY.get(key, key) for key in self.typeahead]
+        labeled.append(("Unsent", "".join(key for key in keys if len(key) == 1)))
+        return [
+            notice(f"{label}: {line.rstrip().expandtabs(TAB_WIDTH)}")
+            for label, text in labeled
+            for line in text.split("\n")
+            if not is_blank(line)
+        ]
+
+    def _handle_result(self, outgoing: Outgoing, result: schema.InputResult) -> None:
+        is_awaited = outgoing is self.awaited
+        if is_awaited:
+            self.awaited = None
+        if result.sent is not None:
+            self.refusal_count = 0
+            self._has_command_failed = False
+        if result.switch_to is not None:
+            if is_awaited:
+                self.switch_to(result.switch_to)
+            else:
+                self._skip_late_switch(outgoing, result.switch_to)
+        if result.action is schema.ClientAction.QUIT:
+            self.quit_requested = True
+        elif result.action is None or is_awaited or not self.draft.text:
+            self._perform(result)
+
+    def _skip_late_switch(
+        self, outgoing: Outgoing, target: schema.ConversationInfo
+    ) -> None:
+        self.outbox.doubted = outgoing.conversation.id
+        text = (
+            f"The node was slow to open {target.name}, so you are still in"
+            f" {self.current.name}."
+        )
+        self.show(ErrorNotice(notice(text)))
+        self._withdraw(outgoing.conversation)
+
+    def _handle_refusal(self, outgoing: Outgoing, reason: str) -> None:
+        self._has_command_failed = outgoing.may_be_command
+        self._hold_back(outgoing, reason)
+        self._withdraw(outgoing.conversation)
+
+    def _withdraw(self, conversation: schema.ConversationInfo) -> None:
+        """Hold back the inputs that were typed before the user could see a failure."""
+        for outgoing in self.outbox.withdraw(conversation):
+            if outgoing.may_be_command:
+                self.outbox.doubted = conversation.id
+            self._hold_back(outgoing, "the input before it failed")
+
+    def _hold_back(self, outgoing: Outgoing, reason: str) -> None:
+        if outgoing is self.awaited:
+            self.awaited = None
+        self.refusal_count += 1
+        is_bare_command = outgoing.may_be_command and len(outgoing.text.split()) == 1
+        draft = self._draft_of(outgoing.conversation)
+        draft.remember(outgoing.text, is_unsent=not is_bare_command)
+
+        is_current = outgoing.conversation.id == self.current.id
+        where = "" if is_current else f" in {outgoing.conversation.name}"
+        self.show(ErrorNotice(notice(f"Not sent{where}: {reason}")))
+        if self.has_input_history and not is_bare_command:
+            self.show(notice(f"Press Up{where} to get your text back."))
+
+    def _draft_of(self, conversation: schema.ConversationInfo) -> Draft:
+        # A draft outlives its conversation's tab, so closing a tab loses nothing.
+        if conversation.id not in self._drafts:
+            self._drafts[conversation.id] = Draft(conversation.name)
+        return self._drafts[conversation.id]
+
+    def _name_of(self, conversation_id: ConversationId, draft: Draft) -> str:
+        conversation = self.conversations.get(conversation_id)
+        return draft.conversation_name if conversation is None else conversation.name
+
+    def _format_prompt(self, status: str = "") -> str:
+        line_count = count_lines(self.draft.text)
+        if line_count > 1:
+            status = f"({line_count} lines)"
+        name = escape_controls(self.current.name)
+        return f"{name} {status}> " if status else f"{name}> "
+
+
+def count_lines(text: str) -> int:
+    """Count the lines of an input, without any blank ones at its start and end."""
+    return text.strip().count("\n") + 1

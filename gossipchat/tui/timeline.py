@@ -1,0 +1,367 @@
+"""
+The window of a conversation's messages that the full-screen mode has loaded.
+
+A timeline knows nothing about the screen; see ``render`` for that.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left, bisect_right
+from collections.abc import Callable
+from datetime import datetime, timedelta
+from typing import NamedTuple
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from gossipchat.api import schema
+from gossipchat.chat.conversation import ConversationId
+from gossipchat.chat.spans import (
+    Leaf,
+    Mention,
+    Spans,
+    mentioned_people,
+    replace_leaves,
+    with_current_nicks,
+)
+from gossipchat.identity.person import PersonId
+from gossipchat.tui.message_rows import Row
+from gossipchat.tui.notices import JOINED, PresenceNotice, notice, pluralize
+from gossipchat.tui.requests import PendingRequest, PendingRequests
+
+PAGE_SIZE = 100
+"""Number of messages that are loaded at a time, on opening and when scrolling."""
+
+MAX_TIMELINE_ITEMS = 600
+"""Number of items per conversation above which off-screen items are evicted."""
+
+JOIN_NOTICE_WINDOW = timedelta(seconds=5)
+"""A notice that a person joined is placed above any messages that they sent this close
+to the time of joining."""
+
+
+class SortKey(NamedTuple):
+    """
+    The position of an item in a timeline.
+
+    A notice copies ``message_key`` from the item before it and increments
+    ``notice_number``, which is zero for a message.
+    """
+
+    message_key: str
+    notice_number: int = 0
+
+
+TIMELINE_START = SortKey("")
+"""A key that sorts before every message."""
+
+
+class RenderedItem(NamedTuple):
+    """The cached rows of an item."""
+
+    conditions: tuple[int, str, str]
+    """The screen width, date and delivery label for which the rows are valid."""
+    day: str
+    """The date of the message. This is empty for today's messages and for notices."""
+    rows: list[Row]
+
+
+class TimelineItem(Struct, eq=False, kw_only=True):
+    """A message or a notice in a conversation's timeline."""
+
+    key: SortKey
+    message: schema.Message | None = None
+    notice: str = ""
+    is_error: bool = False
+    late_count: int = 0
+    """The number of delayed messages that this notice announces."""
+    rendered: RenderedItem | None = None
+
+
+class Timeline:
+    """
+    The loaded messages and the notices of one conversation, with its scroll position.
+
+    Args:
+        conversation: The conversation's ID.
+        requests: Used to load messages.
+        is_hidden: Returns whether a message must be left out.
+
+    Attributes:
+        has_older: Whether the node may have messages before the first item.
+        has_newer: Whether the node may have messages after the last item.
+        latest_number: The highest arrival number that has been seen here.
+        reported_read: The arrival number that was last reported to the node as read.
+        divider_after: The arrival number after which "New messages" appears, if any.
+        scroll_anchor: The last visible row, as an item's key and a row index within
+            that item. This is None while the view follows the latest message.
+        highlighted: A search result that stays centered until the user scrolls.
+    """
+
+    def __init__(
+        self,
+        conversation: ConversationId,
+        requests: PendingRequests,
+        is_hidden: Callable[[schema.Message], bool],
+    ) -> None:
+        self._conversation = conversation
+        self._requests = requests
+        self._is_hidden = is_hidden
+        self._page_requests: list[PendingRequest] = []
+        self._updates: dict[str, schema.Message] = {}
+        """Messages that changed while a page, which may predate that, was loading."""
+        self.items: list[TimelineItem] = []
+        self.is_loaded = False
+        self.has_older = True
+        self.has_newer = False
+        self.latest_number = 0
+        self.reported_read = 0
+        self.divider_after: int | None = None
+        self.scroll_anchor: tuple[SortKey, int] | None = None
+        self.highlighted: SortKey | None = None
+
+    @property
+    def messages(self) -> list[schema.Message]:
+        """The loaded messages, oldest first."""
+        return [item.message for item in self.items if item.message is not None]
+
+    @property
+    def is_at_end(self) -> bool:
+        """Whether the view follows the latest message."""
+        return self.is_loaded and self.scroll_anchor is None and not self.has_newer
+
+    # --- Changes ----------------------------------------------------------------------
+
+    def handle_message(self, message: schema.Message) -> None:
+        """Insert a new message, or apply an edit, a deletion or a reaction."""
+        self.latest_number = max(self.latest_number, message.n)
+        if message.updated is not None:
+            self._update(message.updated)
+        if message.target is not None or self._is_hidden(message):
+            return
+        key = SortKey(message.sort_key)
+        if self._find(key) is not None or message.kind is schema.MessageKind.VOID:
+            self._update(message)
+        elif self.is_loaded and not self.has_newer:
+            is_above_end = bool(self.items) and self.items[-1].key > key
+            self._insert(TimelineItem(key=key, message=message))
+            if message.late and is_above_end:
+                self._announce_late_message()
+            self._trim(keep_newest=self.scroll_anchor is None)
+
+    def rename(self, person: PersonId, nick: str) -> None:
+        """Show a person's new nick in their messages, and in mentions of them."""
+
+        def rename_mention(span: Leaf) -> Spans:
+            if isinstance(span, Mention) and span.person == person:
+                return with_current_nicks((span,), lambda _: nick)
+            return (span,)
+
+        for message in self.messages:
+            if message.sender == person or person in mentioned_people(message.spans):
+                renamed = replace(
+                    message,
+                    nick=nick if message.sender == person else message.nick,
+                    spans=replace_leaves(message.spans, rename_mention),
+                )
+                self._replace(renamed)
+
+    def add_notice(self, text: str, *, is_error: bool = False) -> None:
+        """Append a notice, merging it with the previous one if possible."""
+        index = len(self.items)
+        while index and _belongs_before(text, self.items[index - 1].message):
+            index -= 1
+        previous = self.items[index - 1] if index else TimelineItem(key=TIMELINE_START)
+
+        if isinstance(text, PresenceNotice):
+            merged = text.merged_with(previous.notice)
+            if merged is not None:
+                previous.notice = merged
+                previous.rendered = None
+                return
+        key = SortKey(previous.key.message_key, previous.key.notice_number + 1)
+        self._insert(TimelineItem(key=key, notice=text, is_error=is_error))
+        self._trim(keep_newest=self.scroll_anchor is None)
+
+    def _find(self, key: SortKey) -> TimelineItem | None:
+        index = bisect_left(self.items, key, key=_item_key)
+        if index < len(self.items) and self.items[index].key == key:
+            return self.items[index]
+        return None
+
+    def _insert(self, item: TimelineItem) -> None:
+        if self._find(item.key) is None:
+            self.items.insert(bisect_left(self.items, item.key, key=_item_key), item)
+
+    def _update(self, message: schema.Message) -> None:
+        if self._page_requests and len(self._updates) < MAX_TIMELINE_ITEMS:
+            self._updates[message.id] = message
+        self._replace(message)
+
+    def _replace(self, message: schema.Message) -> None:
+        item = self._find(SortKey(message.sort_key))
+        if item is not None:
+            item.message = message
+            item.rendered = None
+
+    def _announce_late_message(self) -> None:
+        if not self.items[-1].late_count:
+            self.add_notice("")
+        item = self.items[-1]
+        item.late_count += 1
+        item.notice = notice(
+            f"{pluralize(item.late_count, 'delayed message')} inserted above"
+        )
+        item.rendered = None
+
+    def _trim(self, *, keep_newest: bool) -> None:
+        """Evict items from one end if there are more than ``MAX_TIMELINE_ITEMS``."""
+        excess = len(self.items) - MAX_TIMELINE_ITEMS
+        if excess <= 0:
+            return
+        if keep_newest:
+            del self.items[:excess]
+            self.has_older = True
+            return
+
+        # Evict the newest items only if all of them are below the visible rows.
+        last_visible, _ = self.scroll_anchor or (TIMELINE_START, 0)
+        visible_end = bisect_right(self.items, last_visible, key=_item_key)
+        if len(self.items) - visible_end > excess:
+            del self.items[-excess:]
+            self.has_newer = True
+
+    # --- Loading history --------------------------------------------------------------
+
+    def load_latest(self) -> None:
+        """Replace the loaded messages with the latest page."""
+        # Keep the notices at the end, which the user may not have read yet.
+        messages = self.messages
+        last_key = messages[-1].sort_key if messages else ""
+        notices = [item for item in self.items if item.key > SortKey(last_key)]
+        self._clear()
+        self.items = notices
+        self.has_newer = False
+        self.scroll_anchor = None
+        self._fetch(self._finish_first_page)
+
+    def load_older(self) -> None:
+        """Request the page before the first loaded message, if there is one."""
+        if self.has_older and not self._page_requests and self.messages:
+            self._fetch(self._finish_older_page, before=self.messages[0].id)
+
+    def load_newer(self) -> None:
+        """Request the page after the last loaded message, if there is one."""
+        if self.has_newer and not self._page_requests and self.messages:
+            self._fetch(self._finish_newer_page, after=self.messages[-1].id)
+
+    def jump_to_message(self, message: schema.Message) -> None:
+        """Scroll to a message and highlight it, loading its context if necessary."""
+        key = SortKey(message.sort_key)
+        if self._find(key) is None:
+            self._clear()
+            self.has_newer = True
+            self._insert(TimelineItem(key=key, message=message))
+            self._fetch(self._finish_newer_page, after=message.id)
+            self._fetch(self._finish_older_page, before=message.id)
+        self.highlighted = key
+        self.scroll_anchor = (key, 0)
+
+    def jump_to_latest(self) -> None:
+        """Scroll to the end."""
+        if self.has_newer:
+            self.load_latest()
+        self.scroll_anchor = None
+        self.highlighted = None
+
+    def _clear(self) -> None:
+        for pending in self._page_requests:
+            self._requests.discard(pending)
+        self._page_requests = []
+        self.items = []
+        self.is_loaded = True
+        self.has_older = True
+
+    def _fetch(
+        self,
+        on_loaded: Callable[[int], None],
+        *,
+        before: str | None = None,
+        after: str | None = None,
+    ) -> None:
+        """
+        Request a page of messages and insert them.
+
+        If a full page contains only messages from muted people, the next page is
+        requested automatically.
+
+        Args:
+            on_loaded: Called at the end with the number of messages in the last page.
+            before: The ID of the message that follows the page.
+            after: The ID of the message that precedes the page.
+        """
+        page: list[schema.Message] = []
+
+        def on_end() -> None:
+            self._page_requests.remove(pending)
+            visible = [message for message in page if not self._is_hidden(message)]
+            self._insert_page(visible)
+            if visible or len(page) < PAGE_SIZE:
+                on_loaded(len(page))
+            elif after is not None:
+                self._fetch(on_loaded, after=page[-1].id)
+            else:
+                self._fetch(on_loaded, before=page[0].id)
+
+        request = schema.HistoryRequest(
+            room=self._conversation, limit=PAGE_SIZE, before=before, after=after
+        )
+        pending = self._requests.call(
+            request, "Could not load the messages", page.append, on_end
+        )
+        self._page_requests.append(pending)
+
+    def _insert_page(self, page: list[schema.Message]) -> None:
+        for message in page:
+            self.latest_number = max(self.latest_number, message.n)
+            latest = self._updates.get(message.id, message)
+            self._insert(TimelineItem(key=SortKey(message.sort_key), message=latest))
+        if not self._page_requests:
+            self._updates.clear()
+
+    def _finish_first_page(self, count: int) -> None:
+        # Notices that were added to the empty timeline now sort before the whole page.
+        # Move them to the end, where the user will see them.
+        early_notices = [item for item in self.items if not item.key.message_key]
+        del self.items[: len(early_notices)]
+        for item in early_notices:
+            self.add_notice(item.notice, is_error=item.is_error)
+        self._finish_older_page(count)
+
+    def _finish_older_page(self, count: int) -> None:
+        self.has_older = count >= PAGE_SIZE
+        self._trim(keep_newest=self.scroll_anchor is None)
+
+    def _finish_newer_page(self, count: int) -> None:
+        self.has_newer = count >= PAGE_SIZE
+        self._trim(keep_newest=True)
+
+
+def _item_key(item: TimelineItem) -> SortKey:
+    return item.key
+
+
+def _belongs_before(text: str, message: schema.Message | None) -> bool:
+    """
+    Return whether a notice is the join notice for the sender of a recent message.
+
+    Presence travels separately from messages, so a person's first message can arrive
+    before the update that says they have joined.
+    """
+    if message is None or not isinstance(text, PresenceNotice):
+        return False
+    if text.action != JOINED or message.sender != text.person:
+        return False
+    joined_at = datetime.fromisoformat(text.time)
+    arrived_at = datetime.fromisoformat(message.arrived)
+    return abs(joined_at - arrived_at) < JOIN_NOTICE_WINDOW
