@@ -49,6 +49,8 @@ def compose(self: Author, entries: Sequence[Entry]) -> Batch:
 
 
 def _extended(entry: Entry) -> Entry:
+    if not entry.body:
+        return entry  # An empty presence register has no map to extend.
     body = msgpack.unpackb(entry.body) | NEW_FIELD
     kind = "poll" if body.get("room") in ("polls", "#polls") else entry.kind
     return replace(entry, kind=kind, body=msgpack.packb(body))
