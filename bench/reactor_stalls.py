@@ -13,6 +13,7 @@ Example:
 
 import argparse
 import gc
+import json
 import socket
 import subprocess
 import sys
@@ -22,6 +23,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import asdict, dataclass
 from functools import partial
+from pathlib import Path
 from random import Random
 from tempfile import TemporaryDirectory
 from typing import Any
@@ -34,7 +36,8 @@ from bench.harness.bulk_tasks import BULK_TASKS, PrepareTask
 from bench.harness.charts import draw_bars
 from bench.harness.progress import ProgressBar
 from bench.harness.results import markdown_table, save_results
-from gossipchat import Cluster
+from gossipchat.node.chat_node import ChatNode
+from gossipchat.node.settings import NodeSettings
 from gossipchat.types import Address, NodeName
 from gossipchat.wire.memberlist import (
     OUR_VSN,
@@ -205,18 +208,25 @@ def measure_task(prepare: PrepareTask) -> IterationStats:
 
 
 @contextmanager
-def _running_node(*, encrypted: bool) -> Iterator[Cluster]:
-    keyring = [b64encode(bytes(range(32))).decode()] if encrypted else None
-    with TemporaryDirectory() as data_dir:
-        node = Cluster(
-            "127.0.0.1:0", name=NODE_NAME, keyring=keyring, chat=True, data=data_dir
+def _running_node(*, encrypted: bool) -> Iterator[ChatNode]:
+    with TemporaryDirectory() as directory:
+        data_dir = Path(directory)
+        if encrypted:
+            key = b64encode(bytes(range(32))).decode()
+            (data_dir / "keyring.json").write_text(json.dumps([key]))
+        node = ChatNode(
+            NodeSettings(data=data_dir, name=NODE_NAME),
+            reactor,
+            on_event=lambda _: None,
+            on_crash=lambda: sys.exit("the node has crashed"),
         )
         # Exclude existing objects from garbage collection, as a node does at startup.
         gc.collect()
         gc.freeze()
-        _wait_for(node.start())
+        node.open(Address("127.0.0.1", 0), advertise=None)
+        node.start()
         yield node
-        _wait_for(node.stop())
+        _wait_for(Deferred.fromCoroutine(node.close()))
 
 
 def _iterate() -> float:
@@ -240,8 +250,8 @@ def _wait_for(deferred: "Deferred[Any]") -> None:
     _iterate_until(lambda: bool(results))
 
 
-def _datagrams_received(node: Cluster) -> int:
-    counters: dict[str, int] = node.membership.transport.counters
+def _datagrams_received(node: ChatNode) -> int:
+    counters: dict[str, int] = node.transport.counters
     return counters["packets.received"]
 
 

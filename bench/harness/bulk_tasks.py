@@ -17,12 +17,12 @@ from typing import Any
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from twisted.internet import reactor as global_reactor
 
-from gossipchat import Cluster
 from gossipchat.effects import StartTimer, TimerFired
 from gossipchat.frontends.socket import SocketFrontend
 from gossipchat.membership.events import StreamReceived
 from gossipchat.membership.identity import IDENTITY_TAG, identity_tag
 from gossipchat.membership.pacing import WorkDue
+from gossipchat.node.chat_node import ChatNode
 from gossipchat.replication.events import FrameReceived, LinkOpened
 from gossipchat.types import Address, AuthorKey, FeedId, NodeName, batched
 from gossipchat.wire.frames import FeedRanges, Have
@@ -34,7 +34,7 @@ reactor: Any = global_reactor
 
 IsFinished = Callable[[], bool]
 StartTask = Callable[[], IsFinished]
-PrepareTask = Callable[[Cluster], StartTask]
+PrepareTask = Callable[[ChatNode], StartTask]
 
 NEW_MEMBER_COUNT = 1_000
 LISTED_MEMBER_COUNT = 10_000
@@ -45,7 +45,7 @@ FAKE_LINK = -1
 DISCARD_PORT = 9
 
 
-def prepare_mass_join(node: Cluster) -> StartTask:
+def prepare_mass_join(node: ChatNode) -> StartTask:
     """Prepare a push/pull with many new members whose identities need verifying."""
     request = encode_stream(_push_pull(NEW_MEMBER_COUNT, with_identities=True))
 
@@ -57,14 +57,14 @@ def prepare_mass_join(node: Cluster) -> StartTask:
 
     def start() -> IsFinished:
         threading.Thread(target=send_request, daemon=True).start()
-        return lambda: len(node.membership.peer.membership.names()) > NEW_MEMBER_COUNT
+        return lambda: len(node.peer.membership.names()) > NEW_MEMBER_COUNT
 
     return start
 
 
-def prepare_member_listing(node: Cluster) -> StartTask:
+def prepare_member_listing(node: ChatNode) -> StartTask:
     """Prepare a ``members`` request to a node that has a very long member list."""
-    membership = node.membership.peer.membership
+    membership = node.peer.membership
     now = reactor.seconds()
     push_pull = _push_pull(LISTED_MEMBER_COUNT - 1, with_identities=False)
     effects = membership.handle(StreamReceived("", _unused_address(0), push_pull), now)
@@ -73,9 +73,9 @@ def prepare_member_listing(node: Cluster) -> StartTask:
     return lambda: _start_api_request(node, "members")
 
 
-def prepare_status_request(node: Cluster) -> StartTask:
+def prepare_status_request(node: ChatNode) -> StartTask:
     """Prepare a ``status`` request to a node that has just learned of many feeds."""
-    driver = node.membership.driver
+    driver = node.driver
     peer = AuthorKey((1).to_bytes(32))
     driver.feed(LinkOpened(link=FAKE_LINK, peer=peer, dialed=True))
     feeds = [
@@ -123,16 +123,12 @@ def _identity_metadata(name: NodeName) -> bytes:
     return encode_tags({IDENTITY_TAG: tag})
 
 
-def _start_api_request(node: Cluster, request_name: str) -> IsFinished:
+def _start_api_request(node: ChatNode, request_name: str) -> IsFinished:
     """Serve the socket API for a node, and send it a request from another thread."""
-    # A node started through the library has no API socket, and it lacks an attribute
-    # that the API reads.
-    member: Any = node.membership
-    member.frontends = {}
     # A clock that advances on every reading makes the API write each item immediately.
     ticks = count()
     path = Path(tempfile.mkdtemp()) / "api.sock"
-    SocketFrontend(member, path, reactor, wall_ms=lambda: next(ticks)).startService()
+    SocketFrontend(node, path, reactor, wall_ms=lambda: next(ticks)).startService()
     finished = threading.Event()
 
     def send_request() -> None:

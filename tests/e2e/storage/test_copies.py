@@ -104,7 +104,7 @@ def test_node_recovers_its_history_after_losing_local_data(
     sent.send(anna, "with an empty database")
     sent.send(ben, "welcome back")
     assert_same_history([anna, ben], sent)
-    authors = {row["author"] for row in ben.history()}
+    authors = {EntryId.parse(row["id"]).author.hex() for row in ben.history()}
     assert authors == {node.status()["id"] for node in (anna, ben)}
 
 
