@@ -7,6 +7,8 @@ users.
 """
 
 import reprlib
+from collections.abc import Iterator
+from contextlib import contextmanager
 
 
 class GossipChatError(Exception):
@@ -161,6 +163,22 @@ class StoreError(GossipChatError):
 
 class StoreCorruptError(StoreError):
     """The database is corrupt."""
+
+
+@contextmanager
+def as_refusal() -> Iterator[None]:
+    """
+    Raise any ``UsageError`` in the block as a ``RefusedError``.
+
+    Scripts rely on exit status 1 when a node rejects the contents of a message. Use
+    this for the parts of a message that are validated before it is submitted.
+    """
+    try:
+        yield
+    except RefusedError:
+        raise
+    except UsageError as exc:
+        raise RefusedError(str(exc)) from None
 
 
 class _ShortRepr(reprlib.Repr):

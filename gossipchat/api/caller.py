@@ -14,7 +14,7 @@ from gossipchat.chat.conversation import (
     PublicRoom,
     Room,
 )
-from gossipchat.errors import RefusedError, UsageError
+from gossipchat.errors import RefusedError, UsageError, as_refusal
 from gossipchat.identity.person import Person, PersonId
 from gossipchat.node.api import (
     ChatNode,
@@ -108,7 +108,8 @@ class Caller:
 
     def _find_bot(self, handle: str) -> PersonId:
         self.require(schema.Access.LOCAL, "act under another nick")
-        return self.node.people.bot(handle).id
+        with as_refusal():
+            return self.node.people.bot(handle).id
 
     # --- Presence ---------------------------------------------------------------------
 

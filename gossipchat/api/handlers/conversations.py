@@ -28,7 +28,7 @@ from gossipchat.chat.conversation import (
     parse_room,
 )
 from gossipchat.chat.spans import Spans, Text
-from gossipchat.errors import RefusedError, UsageError
+from gossipchat.errors import RefusedError, UsageError, as_refusal
 from gossipchat.identity.person import PersonId
 from gossipchat.node.api import (
     ConversationState,
@@ -340,7 +340,9 @@ async def mode(caller: Caller, request: schema.ModeRequest) -> schema.RoomModes:
     view = caller.view_as(request.nick)
     target = resolve_room(view, request.room)
     if request.text is not None:
-        await view.send(target, view.parse_modes(target, request.text), request.token)
+        with as_refusal():
+            changes = view.parse_modes(target, request.text)
+        await view.send(target, changes, request.token)
 
     rules = view.rules(target)
     people = caller.node.people

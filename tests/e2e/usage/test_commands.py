@@ -71,8 +71,14 @@ def test_usage_error_exits_with_status_2_and_prints_to_stderr(
 def test_empty_nick_is_rejected(anna: NodeProcess) -> None:
     """An unset shell variable must not make a script post under the default nick."""
     result = anna.run_in_process("say", "empty", "x", "--nick", "")
-    assert (result.returncode, result.stdout) == (2, ""), result
+    assert (result.returncode, result.stdout) == (1, ""), result
     assert "1 to 32 characters" in result.stderr
+
+
+def test_unknown_mode_exits_with_status_1(anna: NodeProcess) -> None:
+    result = anna.run_in_process("mode", "modes", "+Z")
+    assert result.returncode == 1, result
+    assert "unknown mode Z" in result.stderr
 
 
 def test_status_exits_with_0_only_while_the_node_is_running(lab: Lab) -> None:
