@@ -6,8 +6,11 @@ from twisted.internet.defer import Deferred
 from gossipchat.api import schema
 from gossipchat.api.times import iso_time
 from gossipchat.chat.bodies import RuleChange, Topic, Void
+from gossipchat.chat.conversation import Conversation, DirectConversation
+from gossipchat.chat.replies import Parent, ParentState
 from gossipchat.chat.spans import with_current_nicks
 from gossipchat.identity.person import PersonId
+from gossipchat.log.clock import COUNTER_BITS
 from gossipchat.node.api import (
     ChatMessage,
     PeopleService,
@@ -31,11 +34,26 @@ def sent(entry_id: EntryId) -> schema.Sent:
 
 
 class MessageRenderer:
-    """Render messages for one reader, with the names that are current at the time."""
+    """
+    Render messages for one reader, with the names that are current at the time.
 
-    def __init__(self, view: PersonView, people: PeopleService) -> None:
+    Args:
+        view: The reader's view.
+        people: The source of names.
+        following_since_ms: The time at which the reader began to follow new messages,
+            or None if they are not following.
+    """
+
+    def __init__(
+        self,
+        view: PersonView,
+        people: PeopleService,
+        following_since_ms: int | None = None,
+    ) -> None:
         self._view = view
         self._people = people
+        self._newest_hlc = following_since_ms and following_since_ms << COUNTER_BITS
+        """The latest timestamp of any message that the reader may have."""
 
     def render(self, message: ChatMessage) -> schema.Message:
         """Render one message. This runs for every message and client."""
@@ -45,6 +63,8 @@ class MessageRenderer:
         if message.formatting is not None:
             spans = with_current_nicks(spans, self._nick_of)
         target = message.target
+        reply_to = message.reply_to
+        parent = message.parent
         return schema.Message(
             id=str(message.id),
             n=message.n,
@@ -66,6 +86,8 @@ class MessageRenderer:
             edited=message.edited,
             redacted=message.redacted or isinstance(message.body, Void),
             reactions=self._reactions(message),
+            reply_to=None if reply_to is None else str(reply_to.id),
+            quote=None if parent is None else self._quote(parent, message.conversation),
             target=None if target is None else str(target.id),
             late=message.late,
             gap=message.gap,
@@ -76,13 +98,31 @@ class MessageRenderer:
         self, message: ChatMessage
     ) -> schema.Message | Deferred[schema.Message]:
         """Render a message, along with the current state of any that it has changed."""
-        if message.target is None:
-            return self.render(message)
-        return Deferred.fromCoroutine(self._render_amendment(message))
+        if message.target is not None:
+            return Deferred.fromCoroutine(self._render_amendment(message))
+        # A parent is dated before its replies. A message that is newer than all others
+        # therefore has no replies yet, and needs no quote. That is the usual case.
+        if self._newest_hlc is not None:
+            if message.hlc <= self._newest_hlc:
+                return self._render_quotable(message)
+            self._newest_hlc = message.hlc
+        return self.render(message)
+
+    def _render_quotable(self, message: ChatMessage) -> schema.Message:
+        quote = self._quote(message.as_parent(), message.conversation)
+        return replace(self.render(message), as_quote=quote)
+
+    def _quote(self, parent: Parent, conversation: Conversation) -> schema.QuoteInfo:
+        is_muted = parent.sender and self._view.is_person_muted(parent.sender)
+        # A person who opens the direct conversation with a muted person can read it.
+        is_direct = isinstance(conversation, DirectConversation)
+        if is_muted and not is_direct and parent.state is not ParentState.DELETED:
+            parent = Parent(state=ParentState.MUTED, sender=parent.sender)
+        return schema.QuoteInfo(state=parent.state, text=parent.describe(self._nick_of))
 
     async def _render_amendment(self, amendment: ChatMessage) -> schema.Message:
         affected = await self._find_affected(amendment)
-        updated = None if affected is None else self.render(affected)
+        updated = None if affected is None else self._render_quotable(affected)
         return replace(self.render(amendment), updated=updated)
 
     async def _find_affected(self, amendment: ChatMessage) -> ChatMessage | None:

@@ -55,6 +55,8 @@ class _Written(_Body, frozen=True, kw_only=True):
 
     text: str
     mentions: Mentions = field(default_factory=dict)
+    reply_to: Reference | None = None
+    """The message that this one answers. It counts only in the same conversation."""
 
 
 class Say(_Written, frozen=True, kw_only=True, tag="say"):

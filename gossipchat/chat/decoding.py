@@ -62,6 +62,9 @@ def build_message(
 ) -> ChatMessage:
     """Build a message from a remote entry, cleaning and parsing its text."""
     body = clean_body(payload.body) if is_allowed_in(entry, payload.body) else Void()
+    if isinstance(body, Written) and not _can_precede(body.reply_to, entry):
+        # The message is kept, but must not be shown as an answer to a later one.
+        body = replace(body, reply_to=None)
     return ChatMessage(
         id=id,
         hlc=entry.hlc,
@@ -85,6 +88,14 @@ def formatting_of(body: Body) -> Spans | None:
     if isinstance(body, Written | Edit):
         return parse_markup(body.text, body.mentions)
     return None
+
+
+def _can_precede(parent: Reference | None, reply: Entry) -> bool:
+    """Return whether a reply's parent, if it has one, is valid and sorts before it."""
+    if parent is None:
+        return True
+    is_earlier = parent.hlc is not None and parent.hlc < reply.hlc
+    return is_earlier and _is_valid_reference(parent)
 
 
 def _is_valid_reference(reference: Reference) -> bool:

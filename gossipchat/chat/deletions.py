@@ -148,7 +148,9 @@ def hide_erased(
 
 def empty_body(body: Body) -> Body:
     """Return an erasable body without anything that its sender wrote."""
-    if isinstance(body, Written | Edit):
+    if isinstance(body, Written):
+        return replace(body, text="", mentions={}, reply_to=None)
+    if isinstance(body, Edit):
         return replace(body, text="", mentions={})
     if isinstance(body, Reaction):
         return replace(body, emoji="")

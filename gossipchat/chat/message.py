@@ -5,13 +5,23 @@ from __future__ import annotations
 from msgspec import Struct
 from msgspec.structs import replace
 
-from gossipchat.chat.bodies import Amendment, Body, MessageKind, text_of
+from gossipchat.chat.bodies import (
+    Amendment,
+    Body,
+    Emote,
+    MessageKind,
+    Void,
+    Written,
+    text_of,
+)
 from gossipchat.chat.conversation import Conversation
+from gossipchat.chat.replies import Parent, ParentState, excerpt_of
 from gossipchat.chat.spans import Spans, Text
 from gossipchat.identity.person import PersonId
 from gossipchat.types import EntryId, Reference
 
 _REACTION_BYTES = 100
+_PARENT_BYTES = 1000
 _BYTES_PER_FORMATTED_CHARACTER = 24
 
 
@@ -52,6 +62,8 @@ class ChatMessage(Struct, frozen=True, kw_only=True):
     """Whether it is redacted only by an operator, so its sender can still erase it."""
     reactions: tuple[tuple[str, tuple[PersonId, ...]], ...] = ()
     """Each emoji and the people who reacted with it, in message order."""
+    parent: Parent | None = None
+    """The message that a reply answers. Set only if the reply was read from disk."""
     token: str | None = None
     """The sender's idempotency token. Set only until the message is persisted."""
     due_ms: int | None = None
@@ -83,6 +95,11 @@ class ChatMessage(Struct, frozen=True, kw_only=True):
         return self.body.target if isinstance(self.body, Amendment) else None
 
     @property
+    def reply_to(self) -> Reference | None:
+        """The message that this one answers, if it is a reply."""
+        return self.body.reply_to if isinstance(self.body, Written) else None
+
+    @property
     def sort_key(self) -> str:
         """A string that sorts messages into the order that all nodes share."""
         author, epoch, seq = self.id
@@ -97,7 +114,22 @@ class ChatMessage(Struct, frozen=True, kw_only=True):
         )
         if self.formatting is not None:
             size += _BYTES_PER_FORMATTED_CHARACTER * len(self.text)
+        if self.parent is not None:
+            size += _PARENT_BYTES
         return size + _REACTION_BYTES * sum(len(people) for _, people in self.reactions)
+
+    def as_parent(self) -> Parent:
+        """Return the message as it is quoted in the replies to it."""
+        if self.redacted or isinstance(self.body, Void):
+            return Parent(state=ParentState.DELETED, sender=self.sender)
+        if not isinstance(self.body, Written):
+            return Parent(state=ParentState.UNAVAILABLE)
+        return Parent(
+            state=ParentState.EDITED if self.edited else ParentState.PRESENT,
+            sender=self.sender,
+            excerpt=excerpt_of(self.spans),
+            is_emote=isinstance(self.body, Emote),
+        )
 
     def with_arrival(self, n: int, wall_ms: int) -> ChatMessage:
         """Return the message as it is shown after being persisted as number ``n``."""

@@ -17,7 +17,9 @@ from math import inf
 from msgspec import Struct, field, msgpack
 from msgspec.structs import replace
 
+from gossipchat.chat.bodies import Written
 from gossipchat.chat.conversation import ConversationId, PrivateRoom
+from gossipchat.chat.decoding import MAX_CLOCK_ADVANCE_MS
 from gossipchat.chat.deletions import Locksmith
 from gossipchat.chat.drafts import (
     Drafter,
@@ -48,9 +50,10 @@ from gossipchat.effects import RequestCompleted, RequestRejected
 from gossipchat.errors import RateLimitError, RefusedError, UsageError
 from gossipchat.identity.person import PersonId
 from gossipchat.log.batch import MAX_BATCH_ENTRIES, Batch
-from gossipchat.log.entry import Entry
+from gossipchat.log.clock import milliseconds
+from gossipchat.log.entry import MAX_AFTER, Entry
 from gossipchat.memory import MIB
-from gossipchat.types import BoundedDict, EntryId
+from gossipchat.types import BoundedDict, EntryId, Reference
 
 MAX_BATCH_BODY_BYTES = 160 * 1024
 """Maximum total size of a batch's bodies. With overhead, it stays below 256 KiB."""
@@ -277,6 +280,8 @@ class LocalFeed:
 
     def _finish(self, pending: Pending, position: int) -> list[ReadyEntry]:
         """Return the entries for an item that starts at a position in the batch."""
+        if parent := _parent_of(pending):
+            self._check_parent_time(parent)
         if isinstance(pending, ReadyEntry):
             return [pending]
         if isinstance(pending, UnplannedChange):
@@ -287,6 +292,23 @@ class LocalFeed:
         if isinstance(pending, KeylessJoin):
             return [self._create_key(pending, id)]
         return self._encrypt(pending, id)
+
+    def _check_parent_time(self, parent: Reference) -> None:
+        """
+        Raise ``UsageError`` unless a reply can be dated after its parent.
+
+        Following a parent that is dated about a day ahead would move our clock there,
+        and other nodes could then postpone all of our messages.
+        """
+        state = self._state
+        if parent.hlc is None:
+            raise UsageError(f"cannot reply to {parent.id} without its timestamp")
+        limit_ms = max(state.wall_ms, state.reference_ms + MAX_CLOCK_ADVANCE_MS)
+        if parent.hlc > state.clock.value and milliseconds(parent.hlc) > limit_ms:
+            raise RefusedError(
+                "cannot reply to that message yet, because a wrong clock has dated it"
+                " in the future; send an ordinary message instead"
+            )
 
     def _expand(self, change: UnplannedChange) -> None:
         """Put a change's steps at the front of the queue. The last one completes it."""
@@ -337,8 +359,13 @@ class LocalFeed:
                 if conversation not in referenced:
                     referenced.add(conversation)
                     after = state.heads.dependencies_for(feed, conversation)
+            parent = _parent_of(item)
+            if parent is not None and parent.id.feed != feed:
+                # There are only a few heads, so they may not lead back to the parent.
+                others = [id for id in after if id != parent.id][: MAX_AFTER - 1]
+                after = tuple(sorted([parent.id, *others]))
             entry = Entry(
-                hlc=state.tick(),
+                hlc=self._next_timestamp(parent),
                 wall_ms=state.wall_ms,
                 after=after,
                 kind=item.draft.kind.value,
@@ -348,6 +375,25 @@ class LocalFeed:
                 body = item.content.body
                 entry = self._locksmith.complete(entry, feed.entry(seq), body)
             yield entry
+
+    def _next_timestamp(self, parent: Reference | None) -> int:
+        """Return an entry's timestamp, which for a reply is later than its parent's."""
+        state = self._state
+        if parent is None or parent.hlc is None or parent.hlc <= state.clock.value:
+            return state.tick()
+        # The clock has ignored the parent, which was dated too far ahead on arrival.
+        return state.clock.tick(max(state.wall_ms, milliseconds(parent.hlc) + 1))
+
+
+def _parent_of(pending: Pending) -> Reference | None:
+    """Return the message that a queued item replies to, if it is a reply."""
+    match pending:
+        case (
+            ReadyEntry(content=SendRequest(body=body))
+            | UnencryptedMessage(request=SendRequest(body=body))
+        ) if isinstance(body, Written):
+            return body.reply_to
+    return None
 
 
 def _stored_batch(batch: Batch, ready: Sequence[ReadyEntry]) -> StoredBatch:

@@ -34,6 +34,7 @@ EXAMPLES = {
     "people": "gossipchat people",
     "query": "gossipchat query uptime --tag role='^web$' --timeout 1",
     "reachability": "gossipchat reachability",
+    "reply": 'gossipchat reply "$ID" "Yes, at noon"',
     "react": 'gossipchat react "$ID" 👍',
     "receipt": 'gossipchat receipt "$ID"',
     "redact": 'gossipchat redact "$ID"',

@@ -13,6 +13,7 @@ from gossipchat.api import schema
 from gossipchat.chat import spans
 from gossipchat.chat.bodies import MessageKind
 from gossipchat.chat.conversation import ConversationId
+from gossipchat.chat.replies import ParentState
 from gossipchat.client.connection import Client
 
 PAGE_LENGTH = 500
@@ -52,6 +53,7 @@ code, pre { background: #8882; border-radius: 4px; padding: .1em .3em; }
 pre { padding: .6em; overflow-x: auto; white-space: pre; }
 pre, blockquote, ul, ol { margin: .3em 0; }
 blockquote { border-left: 3px solid #8886; padding-left: .7em; }
+.quote a { text-decoration: none; }
 mark { background: #48f3; color: inherit; border-radius: 3px; }
 </style>
 <h1>gossipchat history</h1>
@@ -133,7 +135,17 @@ def _message_html(message: schema.Message) -> str:
         for reaction in message.reactions
     )
     footer = _note(reactions) if reactions else ""
-    return f'{header}<div class="text" dir="auto">{text}</div>{footer}'
+    quote = _quote_html(message)
+    return f'{header}{quote}<div class="text" dir="auto">{text}</div>{footer}'
+
+
+def _quote_html(message: schema.Message) -> str:
+    if message.quote is None or message.reply_to is None:
+        return ""
+    quote = _note(f"In reply to {message.quote.text}")
+    if message.quote.state is not ParentState.UNAVAILABLE:
+        quote = f'<a href="#{escape(message.reply_to)}">{quote}</a>'
+    return f'<blockquote class="quote">{quote}</blockquote>'
 
 
 def _time_html(iso_time: str) -> str:

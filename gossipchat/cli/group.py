@@ -34,6 +34,7 @@ SECTIONS: dict[str, list[click.Command]] = {
         sending.say,
         sending.me,
         sending.notice,
+        sending.reply,
         sending.edit,
         sending.redact,
         sending.react,

@@ -13,6 +13,7 @@ from gossipchat.identity.person import PersonId
 from gossipchat.node.people import PeopleService
 from gossipchat.node.rooms import RoomService
 from gossipchat.store.reader import Readable
+from gossipchat.types import AuthorKey
 
 
 class Access:
@@ -29,6 +30,11 @@ class Access:
         self.person = person
         self._people = people
         self._rooms = rooms
+
+    @property
+    def devices(self) -> tuple[AuthorKey, ...]:
+        """The person's devices."""
+        return tuple(self._people.devices_of(self.person))
 
     @property
     def is_active(self) -> bool:

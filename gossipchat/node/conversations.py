@@ -34,6 +34,7 @@ from gossipchat.node.rooms import RoomService
 from gossipchat.node.user_files import Bookmark, Preferences
 from gossipchat.store.reader import ConversationSummary, Readable, Reader
 from gossipchat.store.unread import Unread, UnreadQuery, count_unread
+from gossipchat.types import AuthorKey
 
 log = Logger()
 
@@ -79,7 +80,7 @@ class ConversationState(Struct, frozen=True, kw_only=True):
     """The number of unread messages, up to ``store.unread.MAX_COUNT``. Like
     ``mentions``, it is 0 in a conversation that is muted or archived."""
     mentions: int = 0
-    """How many unread messages mention the person or are direct messages."""
+    """How many unread messages mention or answer the person, or are direct."""
     read_marker: int = 0
     """The arrival number of the last message that the person has read."""
     read_until_ms: int | None = None
@@ -107,6 +108,7 @@ class _Inputs(Struct, frozen=True, kw_only=True):
     """A copy of a person's state that the reader thread can use safely."""
 
     readable: Readable
+    devices: tuple[AuthorKey, ...]
     bookmarks: Mapping[Conversation, Bookmark]
     muted_conversations: frozenset[Conversation]
     muted_people: frozenset[PersonId]
@@ -190,6 +192,7 @@ class ConversationList:
             return {}
         inputs = _Inputs(
             readable=self._access.readable(),
+            devices=self._access.devices,
             bookmarks=dict(self._preferences.bookmarks),
             muted_conversations=self._preferences.muted_conversations,
             muted_people=self._preferences.muted_people,
@@ -371,6 +374,7 @@ def _count(
             conversation=conversation,
             read_marker=inputs.bookmarks.get(conversation, Bookmark()).read_marker,
             muted_people=inputs.muted_people,
+            devices=inputs.devices,
         )
         previous = inputs.previous.get(conversation)
         unread = count_unread(reader, query, summary.newest, previous)

@@ -170,7 +170,43 @@ class PersonView:
         if isinstance(body, Amendment):
             # Only edit, react and delete check that the person may amend the target.
             raise UsageError(f"a '{body.kind}' message cannot be sent directly")
+        if isinstance(body, Written) and body.reply_to is not None:
+            raise UsageError("a reply cannot be sent directly; use reply()")
         return await self._send(conversation, body, token, tags)
+
+    @deferred
+    async def reply(
+        self,
+        target: EntryId,
+        body: Written,
+        token: str | None = None,
+        tags: str = "",
+        *,
+        conversation: Conversation | None = None,
+    ) -> EntryId:
+        """
+        Reply to a message, even a deleted one, in that message's conversation.
+
+        Args:
+            target: The message to answer. An edit stands for the message it edits.
+            body: What to send.
+            token: See ``send``.
+            tags: See ``send``.
+            conversation: The conversation that the text was written for, if known. The
+                reply is refused if the target is in another one.
+        """
+        parent = await self._require_message(target)
+        if conversation not in (None, parent.conversation):
+            raise RefusedError(f"message {target} is in another conversation")
+        if isinstance(parent.body, Edit):
+            edit = parent
+            parent = await self._require_message(parent.body.target.id)
+            if parent.conversation != edit.conversation:
+                raise _wrong_kind("reply to", edit)
+        if not isinstance(parent.body, Written):
+            raise _wrong_kind("reply to", parent)
+        reply = replace(body, reply_to=_reference_to(parent))
+        return await self._send(parent.conversation, reply, token, tags)
 
     @deferred
     async def edit(
@@ -727,7 +763,7 @@ class PersonView:
         )
 
     def is_mention(self, message: ChatMessage) -> bool:
-        """Return whether an unmuted message is direct or mentions the person."""
+        """Return whether a message alerts the person, as a mention or a reply does."""
         return is_mention(message, self.id) and not self.is_muted(message)
 
 

@@ -202,9 +202,9 @@ def _message_cost(message: ChatMessage) -> int:
     if message.formatting is not None:
         # The mentions in the spans are repeated in a column and in its index.
         cost += 2 * len(msgpack.encode(message.formatting))
-    if not isinstance(message.body, Say) or message.body.mentions:
+    if not isinstance(message.body, Say) or message.body.mentions or message.reply_to:
         cost += len(msgpack.encode(message.body))
-    if message.target is not None:
+    if message.target is not None or message.reply_to is not None:
         cost += ROW_BYTES
     return cost
 

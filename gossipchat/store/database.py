@@ -153,7 +153,7 @@ SCHEMA = f"""
         kind TEXT NOT NULL,
         token TEXT,
         target BLOB,  -- see pack_reference
-        mentions TEXT,  -- PersonIds and rows.EVERYONE, separated by spaces
+        mentions TEXT,  -- PersonIds, rows.EVERYONE and rows.reply_marker, with spaces
         tags TEXT NOT NULL,  -- IRC client-only tags
         body BLOB,  -- the body without its text, or NULL for a plain "say"
         text TEXT NOT NULL,  -- the text as it was typed

@@ -3,8 +3,8 @@ Read-only queries for messages, conversations and batches.
 
 ``Store.read`` runs these on the reader thread. A page of messages is read in two steps.
 The first selects the entries as they were written. The second, ``apply_amendments``,
-applies the later edits, redactions and reactions, and updates references to entries
-whose IDs have changed in a fork.
+applies the later edits, redactions and reactions, looks up the parents of replies, and
+updates references to entries whose IDs have changed in a fork.
 """
 
 from __future__ import annotations
@@ -33,7 +33,9 @@ from gossipchat.chat.bodies import (
     Written,
 )
 from gossipchat.chat.conversation import Conversation, PrivateRoom
+from gossipchat.chat.deletions import empty_body
 from gossipchat.chat.message import ChatMessage
+from gossipchat.chat.replies import Parent, ParentState
 from gossipchat.effects import Gap
 from gossipchat.errors import UsageError
 from gossipchat.identity.person import PersonId
@@ -521,6 +523,33 @@ class Reader:
     # is redacted.
 
     def apply_amendments(self, entries: Iterable[ChatMessage]) -> list[ChatMessage]:
+        """Return the current state of messages, including the parents of replies."""
+        messages = self._amend_all(entries)
+        parents: dict[tuple[Reference, Conversation], tuple[Reference, Parent]] = {}
+        for position, message in enumerate(messages):
+            body = message.body
+            if not isinstance(body, Written) or body.reply_to is None:
+                continue
+            key = (body.reply_to, message.conversation)
+            if key not in parents:
+                parents[key] = self._find_parent(*key)
+            reference, parent = parents[key]
+            messages[position] = replace(
+                message, body=replace(body, reply_to=reference), parent=parent
+            )
+        return messages
+
+    def _find_parent(
+        self, reference: Reference, conversation: Conversation
+    ) -> tuple[Reference, Parent]:
+        """Return the current reference to a reply's parent, and the parent's state."""
+        matches = self.resolve(reference, conversation)
+        if len(matches) != 1:
+            return reference, Parent(state=ParentState.UNAVAILABLE)
+        (parent,) = self._amend_all(matches)
+        return Reference(id=parent.id, hlc=parent.hlc), parent.as_parent()
+
+    def _amend_all(self, entries: Iterable[ChatMessage]) -> list[ChatMessage]:
         """Apply edits, redactions and reactions, and update references after forks."""
         messages = list(entries)
         # These are the messages whose amendments are needed: those on the page, and
@@ -712,10 +741,7 @@ def _group_reactions(
 def _without_content(message: ChatMessage) -> ChatMessage:
     """Return a message without its text, formatting, tags and reactions."""
     body = message.body
-    if isinstance(body, Written | Edit):
-        body = replace(body, text="", mentions={})
-    elif isinstance(body, Topic):
-        body = replace(body, text="")
-    elif isinstance(body, Reaction):
-        body = replace(body, emoji="")
-    return replace(message, body=body, formatting=None, tags="", reactions=())
+    body = replace(body, text="") if isinstance(body, Topic) else empty_body(body)
+    return replace(
+        message, body=body, formatting=None, tags="", reactions=(), parent=None
+    )

@@ -28,7 +28,7 @@ from gossipchat.chat.spans import Spans, mentioned_people, mentions_here
 from gossipchat.errors import DecodeError, UsageError
 from gossipchat.identity.person import PersonId
 from gossipchat.store.database import to_unsigned
-from gossipchat.types import EntryId
+from gossipchat.types import AuthorKey, EntryId
 
 EVERYONE = "*"
 """Stands for ``@here`` in the ``mentions`` column."""
@@ -78,7 +78,7 @@ def content_columns(message: ChatMessage) -> ContentColumns:
         text=body.text,
         body=None if is_text_only else msgpack.encode(replace(body, text="")),
         spans=None if formatting is None else msgpack.encode(formatting),
-        mentions=None if formatting is None else _mentions_column(formatting),
+        mentions=_mentions_column(message),
     )
 
 
@@ -141,10 +141,23 @@ def conversation_from_id(conversation_id: str) -> Conversation:
     return conversation
 
 
-def _mentions_column(spans: Spans) -> str | None:
-    mentioned: list[str] = sorted(mentioned_people(spans))
-    if mentions_here(spans):
-        mentioned.append(EVERYONE)
+def reply_marker(device: AuthorKey) -> str:
+    """
+    Return the word in the ``mentions`` column for a reply to a device's message.
+
+    A reference names only the device. The person is unknown until the parent arrives.
+    """
+    return f">{device[:8].hex()}"
+
+
+def _mentions_column(message: ChatMessage) -> str | None:
+    mentioned: list[str] = []
+    if message.formatting is not None:
+        mentioned += sorted(mentioned_people(message.formatting))
+        if mentions_here(message.formatting):
+            mentioned.append(EVERYONE)
+    if message.reply_to is not None:
+        mentioned.append(reply_marker(message.reply_to.id.author))
     return " ".join(mentioned) or None
 
 

@@ -23,14 +23,16 @@ from gossipchat.chat.spans import mentioned_people, mentions_here
 from gossipchat.identity.person import PersonId
 from gossipchat.store.database import kind_in
 from gossipchat.store.reader import Reader, scope_filter
-from gossipchat.store.rows import EVERYONE
+from gossipchat.store.rows import EVERYONE, reply_marker
+from gossipchat.types import AuthorKey
 
 MAX_COUNT = 100
 """Number of unread messages or mentions in a conversation at which counting stops."""
 
 MAX_CANDIDATES = 10 * MAX_COUNT
 """Maximum number of messages that are loaded for one count. A candidate is rejected
-only if it has been hidden, or if an edit has removed the mention."""
+only if it has been hidden, if an edit has removed the mention, or if it replies to
+someone else on the same device."""
 
 MAX_EDIT_LEAD = 1000
 """Number of arrivals before the read marker in which edits are examined too. Backfill
@@ -49,6 +51,8 @@ class UnreadQuery(Struct, frozen=True, kw_only=True):
     read_marker: int
     """The arrival number of the last message that the person has read."""
     muted_people: frozenset[PersonId] = frozenset()
+    devices: tuple[AuthorKey, ...] = ()
+    """The person's devices, by which the replies to the person are found."""
 
 
 class Unread(Struct, frozen=True, kw_only=True):
@@ -94,12 +98,14 @@ def count_unread(
 
 
 def is_mention(message: ChatMessage, person: PersonId) -> bool:
-    """Return whether someone else's message is direct, or mentions the person."""
+    """Return whether another's message is direct, or mentions or answers a person."""
     if message.sender == person or message.redacted:
         return False
     if not isinstance(message.body, Written | Edit):
         return False
     if isinstance(message.conversation, DirectConversation):
+        return True
+    if message.parent is not None and message.parent.sender == person:
         return True
     spans = message.formatting or ()
     return person in mentioned_people(spans) or mentions_here(spans)
@@ -133,17 +139,20 @@ def _find_unread(
 
 def _find_mentions(reader: Reader, query: UnreadQuery) -> tuple[int, ...]:
     in_conversation, parameters = scope_filter(query.conversation)
+    words = [query.person, EVERYONE, *map(reply_marker, query.devices)]
+    word_parameters = {f"word{index}": word for index, word in enumerate(words)}
+    has_word = " OR ".join(f"instr(mentions, :{name})" for name in word_parameters)
     rows = reader.database.execute(
         f"""
         SELECT n FROM entries INDEXED BY entries_by_mention
         WHERE {in_conversation} AND mentions IS NOT NULL
         AND n > :after - {MAX_EDIT_LEAD} AND (n > :after OR kind = 'edit')
-        AND (instr(mentions, :person) OR instr(mentions, '{EVERYONE}'))
+        AND ({has_word})
         AND {_FROM_OTHERS} ORDER BY n DESC LIMIT {MAX_CANDIDATES}
         """,
         {
             "after": query.read_marker,
-            "person": query.person,
+            **word_parameters,
             "ignored": _ignored_senders(query),
             **parameters,
         },

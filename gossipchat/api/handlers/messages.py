@@ -46,8 +46,7 @@ async def say(caller: Caller, request: schema.SayRequest) -> schema.Sent:
     return await _send(caller, request, Say(text=request.text))
 
 
-async def me(caller: Caller, request: schema.MeRequest) -> schema.Sent:
-    """Send an action."""
+async def _me(caller: Caller, request: schema.MeRequest) -> schema.Sent:
     return await _send(caller, request, Emote(text=request.text))
 
 
@@ -69,6 +68,29 @@ async def _send(
         refuse_ambiguous_room(caller.view, request.room, counts_invitations=False)
     conversation = resolve_conversation(view, request.room)
     return sent(await view.send(conversation, body, request.token))
+
+
+async def _reply(caller: Caller, request: schema.ReplyRequest) -> schema.Sent:
+    target = EntryId.parse(request.target)
+    view = caller.view_as(request.nick)
+    return sent(await view.reply(target, Say(text=request.text), request.token))
+
+
+async def send_typed(
+    caller: Caller,
+    body: Written,
+    *,
+    room: str,
+    token: str | None,
+    reply_to: schema.MessageId | None,
+) -> schema.Sent:
+    """Send text to the conversation that it was typed in, and never to another one."""
+    view = caller.view
+    conversation = caller.conversation(room)
+    if reply_to is None:
+        return sent(await view.send(conversation, body, token))
+    target = EntryId.parse(reply_to)
+    return sent(await view.reply(target, body, token, conversation=conversation))
 
 
 async def edit(caller: Caller, request: schema.EditRequest) -> schema.Sent:
@@ -102,6 +124,8 @@ def _tail(caller: Caller, request: schema.TailRequest) -> ItemStream:
     last = request.last
     if last is None:
         last = 0 if request.follow else DEFAULT_TAIL_LENGTH
+    following_since_ms = caller.wall_ms() if request.follow else None
+    renderer = MessageRenderer(view, caller.node.people, following_since_ms)
     return Tail(
         view,
         caller.totals,
@@ -109,7 +133,7 @@ def _tail(caller: Caller, request: schema.TailRequest) -> ItemStream:
         since=request.since,
         last=last,
         follow=request.follow,
-        render=MessageRenderer(view, caller.node.people).render_with_update,
+        render=renderer.render_with_update,
     )
 
 
@@ -169,9 +193,10 @@ def _receipts(caller: Caller, request: schema.ReceiptsRequest) -> ItemStream:
 
 HANDLERS: Handlers = {
     schema.SayRequest: say,
-    schema.MeRequest: me,
+    schema.MeRequest: _me,
     schema.NoticeRequest: _notice,
     schema.TopicRequest: topic,
+    schema.ReplyRequest: _reply,
     schema.EditRequest: edit,
     schema.ReactRequest: react,
     schema.UnreactRequest: _unreact,

@@ -80,3 +80,6 @@ class InputRequest(SingleRequest[InputResult], frozen=True, kw_only=True, tag="i
     doubted: bool = False
     """Whether the user may wrongly believe that they have left the conversation, for a
     reason that the node cannot know. The node then refuses the next message there."""
+    reply_to: MessageId | None = None
+    """The message that the user is answering, which must be in ``room``. It applies to
+    text, ``/say`` and ``/me``, and other commands ignore it."""

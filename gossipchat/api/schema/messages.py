@@ -17,6 +17,7 @@ from gossipchat.api.schema.base import (
 )
 from gossipchat.chat.bodies import MessageKind
 from gossipchat.chat.conversation import ConversationId
+from gossipchat.chat.replies import ParentState
 from gossipchat.chat.spans import Spans
 from gossipchat.identity.person import PersonId
 
@@ -48,14 +49,24 @@ class ReactionInfo(Result, frozen=True, kw_only=True):
     """Whether the reader is one of the people."""
 
 
+class QuoteInfo(Result, frozen=True, kw_only=True):
+    """The message that a reply answers, as it is shown above the reply."""
+
+    state: ParentState
+    text: str
+    """One line of plain text for any state, such as "anna: lunch at noon?" or "a
+    deleted message from anna"."""
+
+
 class Message(Result, omit_defaults=True, frozen=True, kw_only=True):
     """
     A chat message, as one person sees it. JSON omits fields that have their default.
 
-    A client keeps its timeline current with two rules. A message without a ``target``
+    A client keeps its timeline current with three rules. A message without a ``target``
     is inserted at its ``sort_key``, and replaces any message with the same ``id``. A
     message with a ``target`` is not shown; its ``updated`` message replaces the one
-    with the same ``id``, if the client has that one.
+    with the same ``id``, if the client has that one. The ``as_quote`` of either kind of
+    replacement becomes the ``quote`` of every message whose ``reply_to`` is its ``id``.
     """
 
     id: MessageId
@@ -91,6 +102,13 @@ class Message(Result, omit_defaults=True, frozen=True, kw_only=True):
     redacted: bool = False
     """Whether the message has been deleted, hidden or voided."""
     reactions: tuple[ReactionInfo, ...] = ()
+    reply_to: MessageId | None = None
+    """The message that this one answers."""
+    quote: QuoteInfo | None = None
+    """The current state of that message."""
+    as_quote: QuoteInfo | None = None
+    """In ``tail``, the new ``quote`` for the replies to this message. It is set if the
+    message has changed or, with ``follow``, may have arrived after a reply."""
     target: MessageId | None = None
     """The message that an edit, a reaction or a deletion applies to."""
     updated: Message | None = None
@@ -147,6 +165,13 @@ class NoticeRequest(TextRequest, frozen=True, kw_only=True, tag="notice"):
 
 class TopicRequest(TextRequest, frozen=True, kw_only=True, tag="topic"):
     """Set a room's topic, or remove it if the text is empty."""
+
+
+class ReplyRequest(WriteRequest, frozen=True, kw_only=True, tag="reply"):
+    """Reply to a message, in that message's conversation."""
+
+    target: MessageId
+    text: str
 
 
 class EditRequest(WriteRequest, frozen=True, kw_only=True, tag="edit"):

@@ -65,6 +65,7 @@ _ROWS = [
         messages.TopicRequest,
         messages.EditRequest,
         messages.ReactRequest,
+        messages.ReplyRequest,
         messages.UnreactRequest,
         messages.RedactRequest,
         messages.TailRequest,

@@ -12,7 +12,7 @@ from gossipchat.api.caller import NAME_PREFIXES, Caller, refuse_ambiguous_room
 from gossipchat.api.handlers import conversations, messages, people
 from gossipchat.api.schema import InputResult
 from gossipchat.api.slash import descriptions
-from gossipchat.chat.bodies import MessageKind
+from gossipchat.chat.bodies import Emote, MessageKind, Say, Written
 from gossipchat.chat.conversation import DirectConversation, PrivateRoom, PublicRoom
 from gossipchat.errors import RefusedError, UsageError, short_repr
 from gossipchat.identity.person import PersonId
@@ -33,6 +33,8 @@ class CommandCall(Struct, frozen=True, kw_only=True):
     arguments: str
     token: str | None
     """The idempotency token for any message that the command sends."""
+    reply_to: schema.MessageId | None = None
+    """The message that the user was answering when they typed the command."""
 
     @property
     def text(self) -> str:
@@ -159,14 +161,12 @@ async def _find_conversation(caller: Caller, text: str) -> str:
 
 async def say(call: CommandCall) -> InputResult:
     """Send text as it is."""
-    request = schema.SayRequest(room=call.room, text=call.arguments, token=call.token)
-    return InputResult(sent=await messages.say(call.caller, request))
+    return await _send_here(call, Say(text=call.arguments), call.reply_to)
 
 
 async def me(call: CommandCall) -> InputResult:
     """Send an action, which is displayed as ``* anna waves``."""
-    request = schema.MeRequest(room=call.room, text=call.arguments, token=call.token)
-    return InputResult(sent=await messages.me(call.caller, request))
+    return await _send_here(call, Emote(text=call.arguments), call.reply_to)
 
 
 def is_msg_a_switch(arguments: str) -> bool:
@@ -196,6 +196,16 @@ async def query(call: CommandCall) -> InputResult:
     return InputResult(sent=sent, switch_to=result.switch_to)
 
 
+async def reply(call: CommandCall) -> InputResult:
+    """Reply to the last message from a given person in this conversation."""
+    nick, text = call.split()
+    if not text:
+        raise UsageError("usage: /reply NICK TEXT")
+    sender = call.caller.resolve_person(nick).id
+    target = await _last_message(call, sender, verb="reply to")
+    return await _send_here(call, Say(text=text), target)
+
+
 async def edit(call: CommandCall) -> InputResult:
     """Replace the text of the user's last message."""
     target = await _last_message(call, call.caller.person.id, verb="edit")
@@ -219,6 +229,15 @@ async def react(call: CommandCall) -> InputResult:
     target = await _last_message(call, sender, verb="react to")
     request = schema.ReactRequest(target=target, text=emoji, token=call.token)
     return InputResult(sent=await messages.react(call.caller, request))
+
+
+async def _send_here(
+    call: CommandCall, body: Written, reply_to: schema.MessageId | None
+) -> InputResult:
+    sent = await messages.send_typed(
+        call.caller, body, room=call.room, token=call.token, reply_to=reply_to
+    )
+    return InputResult(sent=sent)
 
 
 def _split_recipient(call: CommandCall) -> tuple[schema.PersonInfo, str]:

@@ -156,6 +156,14 @@ COMMANDS = (
         publishes=True,
     ),
     SlashCommand(
+        name="/reply",
+        usage="NICK TEXT",
+        description="Reply to the last message from NICK",
+        run=commands.reply,
+        is_multiline=True,
+        publishes=True,
+    ),
+    SlashCommand(
         name="/edit",
         usage="TEXT",
         description="Edit your last message",

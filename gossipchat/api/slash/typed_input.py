@@ -19,6 +19,7 @@ from gossipchat.api.slash import lookalikes
 from gossipchat.api.slash.commands import CommandCall
 from gossipchat.api.slash.table import COMMANDS, COMMANDS_BY_NAME, SlashCommand
 from gossipchat.api.streams import ItemStream, Listing
+from gossipchat.chat.bodies import Say
 from gossipchat.errors import (
     AmbiguousHandleError,
     RefusedError,
@@ -86,8 +87,14 @@ async def _send_text(
     _confirm_conversation(caller, request.room)
     if _ESCAPED_COMMAND.match(visible):
         text = visible.removeprefix("/")
-    say = schema.SayRequest(room=request.room, text=text, token=request.token)
-    return schema.InputResult(sent=await messages.say(caller, say))
+    sent = await messages.send_typed(
+        caller,
+        Say(text=text),
+        room=request.room,
+        token=request.token,
+        reply_to=request.reply_to,
+    )
+    return schema.InputResult(sent=sent)
 
 
 async def _save_edit(
@@ -112,7 +119,11 @@ async def _run_command(
     if command is None:
         raise _unknown_command(caller, request.room, name=name, arguments=arguments)
     call = CommandCall(
-        caller=caller, room=request.room, arguments=arguments, token=request.token
+        caller=caller,
+        room=request.room,
+        arguments=arguments,
+        token=request.token,
+        reply_to=request.reply_to,
     )
     may_switch = bool(arguments) and command.may_switch(arguments)
     if may_switch:

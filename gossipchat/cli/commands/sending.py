@@ -110,6 +110,34 @@ def notice(
 @text_argument
 @nick_option
 @token_option
+@verbatim_option
+@pass_session
+def reply(
+    session: NodeSession,
+    target: str,
+    text: str,
+    nick: str | None,
+    token: str | None,
+    verbatim: bool,
+) -> None:
+    """
+    Reply to a message.
+
+    The reply goes to the message's conversation, and alerts the message's sender. To
+    find a message's ID, run `gossipchat history ROOM --json`.
+    """
+    problem = _check_text(text, verbatim=verbatim)
+    if problem is not None:
+        raise UsageError(f"not sent: {problem}")
+    request = schema.ReplyRequest(target=target, text=text, nick=nick, token=token)
+    session.print_result(session.client.request(request), "Reply sent.")
+
+
+@click.command()
+@id_argument
+@text_argument
+@nick_option
+@token_option
 @pass_session
 def edit(
     session: NodeSession, target: str, text: str, nick: str | None, token: str | None

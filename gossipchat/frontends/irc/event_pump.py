@@ -180,12 +180,19 @@ class EventPump:
         is_backed_up = (
             self._tail.is_behind or self._tail.queued_count > MAX_MESSAGES_AHEAD
         )
-        if not (self._awaited and is_backed_up):
+        # A reply keeps its turn, because its parent may still be waiting. Its sender
+        # has no later messages here, since their command waits for the delivery.
+        urgent = next(
+            (each for each in self._awaited.values() if each.reply_to is None), None
+        )
+        if urgent is None or not is_backed_up:
             message = self._take_in_order()
             if message is not None or not self._awaited:
                 return message
-        n, awaited = next(iter(self._awaited.items()))
-        self._delivered_early.put(n, None)
+        if urgent is None and self._tail.is_behind:
+            return None
+        awaited = urgent or next(iter(self._awaited.values()))
+        self._delivered_early.put(awaited.n, None)
         return awaited
 
     def _take_in_order(self) -> ChatMessage | None:

@@ -63,6 +63,9 @@ ACTION_SUFFIX = "\1"
 REACT_TAG = "+draft/react"
 UNREACT_TAG = "+draft/unreact"
 
+REPLY_TAGS = ("+reply", "+draft/reply")
+"""The tag for the message that a reply or a reaction refers to, and its draft name."""
+
 CONCAT_OFFSETS_TAG = "joints"
 """The stored tag that lists the ``MultilineBatch.concat_offsets`` of a message."""
 
@@ -110,6 +113,8 @@ class RenderedMessage(NamedTuple):
     """The lines for clients without ``draft/multiline``."""
     fragments: tuple[_Fragment, ...] = ()
     """The contents of the multiline batch, or empty if no batch is needed."""
+    without_tags: "RenderedMessage | None" = None
+    """For a reply, the form that quotes its parent in the text."""
 
     def replies_for(
         self, client: IrcClient, multiline_id: str, batch_id: str | None = None
@@ -122,6 +127,8 @@ class RenderedMessage(NamedTuple):
             multiline_id: The reference for the multiline batch, if one is needed.
             batch_id: The reference of an enclosing batch, if there is one.
         """
+        if self.without_tags and "message-tags" not in client.capabilities:
+            return self.without_tags.replies_for(client, multiline_id, batch_id)
         first = self.replies[0]
         required = _CAPABILITY_FOR_COMMAND.get(first.command)
         if required is not None and required not in client.capabilities:
@@ -161,6 +168,8 @@ def render_message(
         return RenderedMessage((Reply(directory.server_name, "REDACT", params),))
     source, tags = source_and_tags(directory, message)
     envelope = _Envelope(source=source, target=target, tags=tags)
+    if message.reply_to is not None:
+        return _render_reply(directory, message, envelope)
     if isinstance(body, Written | Edit):
         return _render_text(message, format_text(message, directory.nick_of), envelope)
     if isinstance(body, RuleChange):
@@ -265,6 +274,19 @@ def _render_text(
     return _render_lines(envelope, command, lines, is_action=is_action)
 
 
+def _render_reply(
+    directory: UserDirectory, message: ChatMessage, envelope: _Envelope
+) -> RenderedMessage | None:
+    text = format_text(message, directory.nick_of)
+    rendered = _render_text(message, text, envelope.with_tags(_reply_tags(message)))
+    if rendered is None or message.parent is None:
+        return rendered
+    # The quote contains the nick of the parent's sender, whose client highlights it.
+    quote = f"[re {message.parent.describe(directory.nick_of)}]"
+    quoted = f"{text} {quote}" if isinstance(message.body, Emote) else f"{quote} {text}"
+    return rendered._replace(without_tags=_render_text(message, quoted, envelope))
+
+
 def _concat_offsets(message: ChatMessage) -> set[int]:
     stored = parse_tags(message.tags).get(CONCAT_OFFSETS_TAG, "")
     words = stored.split(",")[:MAX_SEPARATE_LINES]
@@ -305,7 +327,8 @@ def _target_id(message: ChatMessage) -> str:
 
 
 def _reply_tags(message: ChatMessage) -> dict[str, str]:
-    return {"+draft/reply": _target_id(message), "+reply": _target_id(message)}
+    reference = message.reply_to or message.target
+    return dict.fromkeys(sorted(REPLY_TAGS), str(reference.id)) if reference else {}
 
 
 def _split_lines(text: str, concat_offsets: set[int]) -> Iterator[_Fragment]:

@@ -43,6 +43,8 @@ NO_FIELDS: list[JsonObject] = [{}]
 TYPED_INPUT: list[JsonObject] = [
     IN_ROOM,
     {"room": "#lobby", "text": "hi", "editing": MESSAGE},
+    {"room": "#lobby", "text": "hi", "reply_to": MESSAGE},
+    {"room": ROOM, "text": "/reply vera hi"},
     *(
         {"room": room, "text": f"{command} {arguments}"}
         for command in dict.fromkeys(row.name for row in COMMANDS_BY_NAME.values())
@@ -72,6 +74,7 @@ PROBES: dict[str, list[JsonObject]] = {
     "notice": [IN_ROOM],
     "topic": [IN_ROOM],
     "edit": [AT_MESSAGE, AT_MESSAGE | {"nick": "vera"}],
+    "reply": [AT_MESSAGE, AT_MESSAGE | {"nick": "vera"}],
     "react": [AT_MESSAGE],
     "unreact": [AT_MESSAGE],
     "redact": [{"target": MESSAGE}, {"target": MESSAGE, "token": "t"}],
@@ -161,7 +164,7 @@ PROBES: dict[str, list[JsonObject]] = {
 }
 """The ways in which an intruder might use each request. A new request needs a row."""
 
-AIMING_FIELDS = {"room", "target", "before", "after", "editing"}
+AIMING_FIELDS = {"room", "target", "before", "after", "editing", "reply_to"}
 """The fields that name a conversation or a message."""
 
 

@@ -11,12 +11,16 @@ from tests.unit.api.builders import (
 
 
 def apply(timeline: dict[str, JsonObject], messages: list[JsonObject]) -> None:
-    """Update a timeline by the two rules that the API reference gives."""
+    """Update a timeline by the three rules that the API reference gives."""
     for message in messages:
-        if "target" not in message:
-            timeline[message["id"]] = message
-        elif "updated" in message:
-            timeline[message["updated"]["id"]] = message["updated"]
+        current = message.get("updated") if "target" in message else message
+        if current is None:
+            continue
+        quote = current.pop("as_quote", None)
+        timeline[current["id"]] = current
+        for reply in timeline.values():
+            if quote and reply.get("reply_to") == current["id"]:
+                reply["quote"] = quote
 
 
 def test_timeline_that_follows_tail_always_equals_history() -> None:

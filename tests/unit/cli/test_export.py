@@ -55,6 +55,27 @@ async def test_json_export_has_every_conversation_in_its_current_state(
     assert stat.S_IMODE(path.stat().st_mode) == 0o600
 
 
+async def test_reply_is_quoted_in_text_output_and_in_both_exports(
+    served: ServedNode, tmp_path: Path
+) -> None:
+    parent = served.node.receive_message("lobby", "bob", "<script>lunch?")
+    await run_on(served, "reply", str(parent.id), "yes")
+
+    for command in ("history", "tail"):
+        _, quote, reply = (await run_on(served, command, "lobby")).lines
+        assert quote.endswith(" in reply to bob: <script>lunch?")
+        assert reply.endswith("<alice> yes")
+    for name in ("a.json", "a.html"):
+        await run_on(served, "export", "-o", str(tmp_path / name))
+
+    exported = json.loads((tmp_path / "a.json").read_text())[-1]
+    assert exported["reply_to"] == str(parent.id)
+    html = (tmp_path / "a.html").read_text()
+    assert f'href="#{parent.id}"' in html
+    assert "In reply to bob: <script>lunch?" in Page(html).text
+    assert "script" not in Page(html).elements
+
+
 async def test_html_export_is_formatted_self_contained_and_escaped(
     served: ServedNode, tmp_path: Path
 ) -> None:

@@ -3,6 +3,7 @@
 import pytest
 from msgspec.structs import replace
 
+from gossipchat.chat.bodies import Say
 from gossipchat.effects import BatchesArrived, Rename
 from gossipchat.errors import UsageError
 from gossipchat.log.batch import Batch, sign_batch
@@ -85,6 +86,27 @@ def test_id_from_before_a_fork_resolves_until_it_becomes_ambiguous(
 
     with pytest.raises(UsageError, match="ambiguous"):
         store.message(original_id)
+
+
+def test_reply_quotes_the_branch_that_its_sender_saw(store: BlockingStore) -> None:
+    """The reference has the ID from before the fork, which both messages share."""
+    reference = Reference(FEED.entry(2), hlc=3)
+    store.put(TRUNK, LEFT)
+    store.write(
+        make_entry(body=Say(text="yes", reply_to=reference)), by=make_author(BOB)
+    )
+
+    def reply() -> tuple[Reference | None, str]:
+        (message,) = [each for each in store.messages() if each.text == "yes"]
+        assert message.parent is not None
+        return message.reply_to, message.parent.describe(lambda _: "ann")
+
+    assert reply() == (reference, "a message that is not available")
+
+    move_to_branch(store, LEFT)
+    store.put(RIGHT.with_feed(branch_id(RIGHT)))
+
+    assert reply() == (Reference(branch_id(RIGHT).entry(2), hlc=3), "ann: right")
 
 
 def test_rename_that_does_not_match_the_stored_batches_is_ignored(

@@ -9,6 +9,7 @@ from collections.abc import Callable, Mapping
 from functools import partial
 
 from msgspec import Struct
+from msgspec.structs import replace
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
@@ -56,6 +57,7 @@ from gossipchat.frontends.irc.rendering import (
     CONCAT_OFFSETS_TAG,
     REACT_TAG,
     REASON_TAG,
+    REPLY_TAGS,
     UNREACT_TAG,
 )
 from gossipchat.frontends.irc.users import describe_absence
@@ -123,7 +125,7 @@ async def tagmsg(call: Call) -> None:
         _submit(call, _Draft(write=write, target=call.params[0]))
         return
     for target in call.params[0].split(",")[:MAX_TARGETS]:
-        _send_to_target(call, target, TagsOnly(), tags)
+        await _send_to_target(call, target, TagsOnly(), tags)
 
 
 async def redact(call: Call) -> None:
@@ -150,13 +152,13 @@ async def redact(call: Call) -> None:
         call.fail(code, target, msgid, str(exc))
 
 
-def batch(call: Call) -> None:
+async def batch(call: Call) -> None:
     """Handle ``BATCH +<id> draft/multiline <target>`` and ``BATCH -<id>``."""
     reference = call.params[0]
     if reference.startswith("+"):
         _open_batch(call, batch_id=reference[1:])
     else:
-        _close_batch(call, batch_id=reference[1:])
+        await _close_batch(call, batch_id=reference[1:])
 
 
 # --- Submitting messages to the node --------------------------------------------------
@@ -168,7 +170,7 @@ async def _send_text(call: Call, text: str) -> None:
         if target == STATUS_NICK:
             await handle_status_query(call, text)
         elif target and body is not None:
-            _send_to_target(call, target, body, _stored_tags(call))
+            await _send_to_target(call, target, body, _stored_tags(call))
         elif target and call.request.command == "PRIVMSG":
             number = "404" if is_channel(target) else "531"
             call.reply(number, target, "CTCP is not supported, except for ACTION")
@@ -187,7 +189,7 @@ def _parse_text(command: str, text: str) -> Written | None:
     return Notice(text=text) if command == "NOTICE" else Say(text=text)
 
 
-def _send_to_target(
+async def _send_to_target(
     call: Call, target: str, body: Written | TagsOnly, tags: Mapping[str, str]
 ) -> None:
     call.user.last_message_at = call.network.now()
@@ -210,10 +212,23 @@ def _send_to_target(
             return
         conversation = call.view.direct(recipient)
     write = partial(call.view.send, conversation, body, tags=format_tags(tags))
-    _submit(
-        call,
-        _Draft(write=write, target=target, recipient=recipient, is_notice=is_notice),
+    draft = _Draft(write=write, target=target, recipient=recipient, is_notice=is_notice)
+    parent_id = _parent_id(tags)
+    if parent_id is None or isinstance(body, TagsOnly):
+        _submit(call, draft)
+        return
+
+    other_tags = {name: value for name, value in tags.items() if name not in REPLY_TAGS}
+    write = partial(
+        call.view.reply,
+        parent_id,
+        body,
+        tags=format_tags(other_tags),
+        conversation=conversation,
     )
+    _submit(call, replace(draft, write=write))
+    # The node first looks up the parent, so the client's next message could overtake.
+    await call.client.wait_for_writes()
 
 
 def _submit(call: Call, draft: _Draft) -> None:
@@ -274,8 +289,9 @@ def _stored_tags(call: Call) -> dict[str, str]:
 
 def _parent_id(tags: Mapping[str, str]) -> EntryId | None:
     """Return the ID in a reply tag, or None if the tag is missing or invalid."""
+    values = (tags[name] for name in REPLY_TAGS if name in tags)
     try:
-        return EntryId.parse(tags.get("+reply", tags.get("+draft/reply", "")))
+        return EntryId.parse(next(values, ""))
     except UsageError:
         return None
 
@@ -298,7 +314,7 @@ def _open_batch(call: Call, batch_id: str) -> None:
     )
 
 
-def _close_batch(call: Call, batch_id: str) -> None:
+async def _close_batch(call: Call, batch_id: str) -> None:
     multiline = call.client.multiline
     if multiline is None or multiline.batch_id != batch_id:
         _abort_batch(call, "MULTILINE_INVALID", "No such batch is open")
@@ -317,7 +333,7 @@ def _close_batch(call: Call, batch_id: str) -> None:
 
     call.client.multiline = None
     opening_call = Call(call.network, call.request, multiline.response)
-    _send_to_target(opening_call, multiline.target, body, tags)
+    await _send_to_target(opening_call, multiline.target, body, tags)
     multiline.response.release()
 
 

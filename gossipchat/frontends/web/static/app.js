@@ -281,6 +281,7 @@ class App {
   escape() {
     if (this.menu) this.set({ menu: null });
     else if (this.speaker.editing) this.speaker.edit(null);
+    else if (this.speaker.replying) this.speaker.reply(null);
     else this.history.toEnd(this.room);
     this.set({ output: null });
     this.box.focus();

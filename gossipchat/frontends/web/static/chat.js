@@ -231,6 +231,7 @@ class Message extends Pure {
         <bdi class=${`nick ${isMine ? "me" : color(message.sender)}`} title=${message.name ? `${nameOf(message.name)} (${nick})` : nick}
         >${!summary && nick}</bdi>
         <div class="said">
+          ${message.quote && html`<${Quote} ...${{ app, message }} />`}
           <div class="text" dir="auto">${this.text(message, nick)}</div>
           ${notes.map((note) => html`<small>${note}</small>`)}
           ${reactions && html`<${Reactions} ...${{ app, message, reactions }} />`}
@@ -252,6 +253,18 @@ class Message extends Pure {
       shown.isTruncated && ["… ", button("Show all", () => this.setState({ isExpanded: true }))],
     ];
   }
+}
+
+/** The message that a reply answers. Clicking it jumps to that message. */
+function Quote({ app, message: { quote, reply_to: id, conversation, room } }) {
+  const isShown = !["unavailable", "muted"].includes(quote.state);
+  return html`<button
+    class=${`parent ${quote.state}`}
+    tabindex="-1"
+    disabled=${!isShown}
+    aria-label=${`In reply to ${plain(quote.text)}`}
+    onClick=${() => app.history.showById({ id, conversation, room })}
+  >┌ <bdi>${plain(quote.text)}</bdi></button>`;
 }
 
 /** The delivery status of a message. */
@@ -302,6 +315,7 @@ function Menu({ app, message, isMine, nick }) {
   return html`
     <div class="menu" role="group" aria-label="Message actions" ref=${focusFirst}>
       ${EMOJI.map(react)}
+      ${menuItem("Reply", () => speaker.reply(message))}
       ${isMine && menuItem("Edit", () => speaker.edit(message))}
       ${isMine && menuItem("Delete", () => speaker.refer("redact", message))}
       ${!isMine && sender && menuItem(`Message ${nick}`, () => app.go(app.chat.roomWith(sender)))}

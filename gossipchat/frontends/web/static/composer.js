@@ -67,17 +67,22 @@ export class Composer extends Component {
 
   render({ app, to }) {
     const { speaker, problem, output } = app;
-    const { editing } = speaker;
+    const { editing, replying } = speaker;
     const label = editing ? "Edit message" : `Message ${nameOf(to)}`;
     const editingBanner = html`<p class="soft">
       Editing message ·${" "}
       ${button("Cancel", () => speaker.cancelEdit())}
     </p>`;
+    const parentNick = replying && app.chat.people.get(replying.sender)?.nick;
+    const replyBanner = html`<p class="soft">
+      Replying to <bdi>${parentNick ? nameOf(parentNick) : "a message"}</bdi> ·${" "}
+      ${button("Cancel", () => speaker.reply(null))}
+    </p>`;
     return html`
       <form onSubmit=${(event) => this.send(event)}>
         ${output && html`<p class="output soft" role="status">${plain(output.join("\n"))}</p>`}
         ${problem && html`<p class="problem" role="alert">${plain(problem)}</p>`}
-        ${editing && editingBanner}
+        ${editing ? editingBanner : replying && replyBanner}
         <textarea
           rows="1"
           aria-label=${label}

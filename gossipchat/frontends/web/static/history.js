@@ -89,6 +89,20 @@ export class History {
     this.app.draw();
   }
 
+  /** Jump to a message of which only the ID and the conversation are known. */
+  async showById(reference) {
+    const room = this.app.chat.roomOf(reference);
+    const isWanted = ({ id }) => id === reference.id;
+    let message = room.messages.find(isWanted);
+    if (!message) {
+      // Bounds are exclusive, so read the message as the one after its predecessor.
+      const [previous] = (await this.page(room, { limit: 1, before: reference.id })) ?? [];
+      const from = previous ? { after: previous.id } : { oldest: true };
+      message = (await this.page(room, { limit: 1, ...from }))?.find(isWanted);
+    }
+    if (message) await this.show(message);
+  }
+
   toEnd(room) {
     if (!room.atEnd) {
       room.clear();

@@ -29,8 +29,10 @@ export class Speaker {
     app.box.value = "";
     this.saveDraft();
     app.set({ problem: null, output: null });
+    const replying = editing ? null : this.replying;
     if (editing) this.cancelEdit();
-    this.enqueue(text, editing);
+    else this.setReplying(null);
+    this.enqueue(text, editing, replying);
     if (!editing) app.history.toEnd(app.room);
   }
 
@@ -81,6 +83,26 @@ export class Speaker {
     if (storage.load(`editing ${room.id}`)?.id === id) storage.store(`editing ${room.id}`, null);
   }
 
+  /**
+   * The ID and sender of the message that the open conversation's draft answers, or null.
+   * Like the draft, it is stored for each conversation. It never includes the text.
+   */
+  get replying() {
+    return this.app.storage.load(`replying ${this.app.room.id}`);
+  }
+
+  setReplying(message) {
+    const { storage, room } = this.app;
+    storage.store(`replying ${room.id}`, message && { id: message.id, sender: message.sender });
+  }
+
+  /** Make the draft a reply to `message`, or an ordinary message if it is null. */
+  reply(message) {
+    if (this.editing) this.edit(null);
+    this.setReplying(message);
+    this.focusBox();
+  }
+
   /** Put `text` in the message box. Returns false if the box is in use. */
   begin(text) {
     const { app } = this;
@@ -110,13 +132,13 @@ export class Speaker {
   }
 
   store(pending) {
-    const { token, room, text, editing, time, refusal } = pending;
-    this.app.storage.store(`said ${token}`, { token, room, text, editing, time, refusal });
+    const { token, room, text, editing, replying, time, refusal } = pending;
+    this.app.storage.store(`said ${token}`, { token, room, text, editing, replying, time, refusal });
   }
 
-  enqueue(text, editing) {
+  enqueue(text, editing, replying) {
     const { chat, room } = this.app;
-    const pending = { token: newToken(), room: room.id, text, editing, time: Date.now(), isFresh: true };
+    const pending = { token: newToken(), room: room.id, text, editing, replying, time: Date.now(), isFresh: true };
     chat.outbox.push(pending);
     this.store(pending);
     this.send();
@@ -131,10 +153,11 @@ export class Speaker {
     if (this.isSending) return;
     this.isSending = true;
     for (let pending; (pending = this.queued[0]); ) {
-      const { room, text, token, editing } = pending;
+      const { room, text, token, editing, replying } = pending;
       try {
         Object.assign(pending, { isSent: true, arrivals: new Set() });
-        const result = await this.app.connection.request("input", { room, text, token, editing: editing?.id });
+        const fields = { room, text, token, editing: editing?.id, reply_to: replying?.id };
+        const result = await this.app.connection.request("input", fields);
         this.handled(pending, result);
       } catch (error) {
         if (error.kind === "lost") {
@@ -164,7 +187,7 @@ export class Speaker {
     this.setRefusal(pending, reason);
     this.holdBack(pending.room, "what you typed before it failed");
     const isOpen = app.room.id === pending.room;
-    if (pending.isFresh && isOpen && !app.box.value && !this.editing) {
+    if (pending.isFresh && isOpen && !app.box.value && !this.editing && !this.replying) {
       this.revise(pending);
       app.showNotice(reason);
     } else if (!isOpen) app.showNotice(`A message to ${app.chat.room(pending.room).name} was not sent.`);
@@ -195,7 +218,7 @@ export class Speaker {
       this.app.storage.store(this.draftKey, null);
       this.app.storage.store(`edit ${pending.editing.id}`, pending.text);
       this.edit(pending.editing);
-    }
+    } else this.setReplying(pending.replying ?? null);
     this.discard(pending);
   }
 

@@ -25,6 +25,7 @@ const MAX_CHANGES = 1000;
 const LATE_MS = 60000;
 
 const bySortKey = (a, b) => (a.sort_key < b.sort_key ? -1 : 1);
+const withQuote = (reply, quote) => (quote ? { ...reply, quote } : reply);
 const byName = (a, b) => (a.name < b.name ? -1 : 1);
 
 /**
@@ -52,6 +53,8 @@ class Room {
   scrollPosition = null;
   /** Recent changes to messages, by ID. A page that is in flight may lack them. */
   changes = new Map();
+  /** Likewise, the recent quotes for replies, by the ID of the quoted message. */
+  quotes = new Map();
 
   constructor(id, isSenderMuted) {
     Object.assign(this, { id, name: id, isSenderMuted });
@@ -93,7 +96,9 @@ class Room {
    */
   addPage(page, side, isLast) {
     page = page.map((message) => this.changes.get(message.id) ?? message);
+    page = page.map((message) => withQuote(message, this.quotes.get(message.reply_to)));
     this.changes.clear();
+    this.quotes.clear();
     const ids = new Set(page.map(({ id }) => id));
     const others = this.messages.filter(({ id }) => !ids.has(id));
     this.messages = [...page.filter(this.shows), ...others];
@@ -114,6 +119,13 @@ class Room {
   change(message) {
     this.replace([message]);
     if (this.fetching && this.changes.size < MAX_CHANGES) this.changes.set(message.id, message);
+  }
+
+  /** Update the quote in the replies to a message that has changed or arrived late. */
+  requote({ id, as_quote: quote }) {
+    if (!quote) return;
+    this.messages = this.messages.map((reply) => (reply.reply_to === id ? withQuote(reply, quote) : reply));
+    if (this.fetching && this.quotes.size < MAX_CHANGES) this.quotes.set(id, quote);
   }
 
   /** Update the loaded messages from `page`. Unchanged messages retain their identity. */
@@ -184,6 +196,7 @@ export class Chat {
     const room = this.roomOf(message);
     if (message.is_own) message = this.arrived(message);
     if (message.updated) room.change(message.updated);
+    room.requote(message.updated ?? message);
     if (message.target || message.kind === "tagmsg") return room; // Only IRC shows tags.
     if (room.messages.some(({ id }) => id === message.id)) room.change(message);
     else room.add(message);

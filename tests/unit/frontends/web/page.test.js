@@ -47,6 +47,18 @@ test("messages are shown in the agreed order, regardless of arrival order", () =
   assert.deepEqual(texts(lobby), ["line 1", "line 4", "line 3"]);
 });
 
+test("a deletion replaces the quote in loaded replies and in a page that is in flight", () => {
+  const { chat, lobby } = chatInLobby();
+  const parent = makeMessage(1);
+  const reply = (n) => makeMessage(n, { reply_to: parent.id, quote: { text: "hunter2" } });
+  chat.receiveMessage(reply(3));
+  lobby.fetching = Symbol();
+  const updated = { ...parent, redacted: true, as_quote: { text: "deleted" } };
+  chat.receiveMessage(makeMessage(4, { target: parent.id, updated }));
+  lobby.addPage([reply(2)], "older", false);
+  assert.deepEqual(lobby.messages.map(({ quote }) => quote.text), ["deleted", "deleted"]);
+});
+
 test("history pages merge without gaps or duplicates, up to a size limit", () => {
   const { chat, lobby } = chatInLobby();
   lobby.atStart = false;

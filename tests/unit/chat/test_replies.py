@@ -1,0 +1,120 @@
+"""Tests for the order of replies, and for the excerpts in their quotes."""
+
+import pytest
+from msgspec.structs import replace
+
+from gossipchat.chat.bodies import Say
+from gossipchat.chat.markup import parse_markup
+from gossipchat.chat.message import ChatMessage
+from gossipchat.chat.replies import (
+    MAX_EXCERPT_CHARACTERS,
+    Parent,
+    ParentState,
+    excerpt_of,
+)
+from gossipchat.chat.spans import Text
+from gossipchat.log.entry import MAX_AFTER
+from gossipchat.log.feed import Author
+from gossipchat.types import EntryId, Reference
+from tests.unit.chat.builders import (
+    BOB,
+    CARL,
+    WALL,
+    FakeChatNode,
+    key_of,
+    lobby_entry,
+    next_batch,
+    owner_of,
+    say,
+)
+
+HOUR_MS = 3600 * 1000
+PARENT_ID = EntryId(key_of(CARL), 1, 1)
+
+
+def reply_to(parent: ChatMessage) -> Say:
+    return Say(text="answer", reply_to=Reference(parent.id, parent.hlc))
+
+
+def test_reply_waits_for_a_parent_that_is_no_longer_among_the_heads() -> None:
+    """Newer concurrent messages have displaced the parent, and none depends on it."""
+    question = next_batch(Author(BOB, 1), "question")
+    others = [
+        next_batch(Author(BOB, epoch), "other", wall_ms=WALL + epoch)
+        for epoch in range(2, 2 + MAX_AFTER)
+    ]
+    ann = FakeChatNode()
+    ann.receive(question, *others)
+    ann.feed(say(reply_to(ann.messages[0])))
+    carl = FakeChatNode(CARL)
+
+    carl.receive(*others, *ann.published)
+    assert "answer" not in [message.text for message in carl.messages]
+    carl.receive(question)
+
+    assert [message.text for message in carl.messages][-2:] == ["question", "answer"]
+
+
+@pytest.mark.parametrize("ahead_ms", [0, HOUR_MS, 23 * HOUR_MS + 60_000])
+def test_reply_sorts_after_a_parent_from_a_fast_clock(ahead_ms: int) -> None:
+    """The last parent is too far ahead to advance Ann's clock when it arrives."""
+    ann = FakeChatNode()
+    ann.receive(next_batch(Author(BOB, 1), "question", wall_ms=WALL + ahead_ms))
+
+    ann.feed(say(reply_to(ann.messages[0])), after=61)
+
+    question, answer = ann.messages
+    assert question.sort_key < answer.sort_key
+
+
+def test_reply_is_refused_if_it_would_move_the_clock_a_day_ahead() -> None:
+    ann = FakeChatNode()
+    ann.receive(next_batch(Author(BOB, 1), "bait", wall_ms=WALL + 24 * HOUR_MS - 1))
+
+    assert "dated it in the future" in ann.rejection(reply_to(ann.messages[0]))
+
+    ann.feed(say("ordinary"))
+    assert ann.messages[-1].hlc < ann.messages[0].hlc
+
+
+@pytest.mark.parametrize(
+    ("reference", "is_kept"),
+    [
+        (Reference(PARENT_ID, (WALL << 16) - 1), True),
+        (Reference(PARENT_ID, WALL << 16), False),
+        (Reference(PARENT_ID), False),
+        (Reference(PARENT_ID, -1), False),
+        (Reference(PARENT_ID._replace(seq=2**64 - 1), 1), False),
+    ],
+)
+def test_remote_reply_to_a_later_or_invalid_message_becomes_an_ordinary_message(
+    reference: Reference, is_kept: bool
+) -> None:
+    ann = FakeChatNode()
+    ann.receive(
+        Author(BOB, 1).compose([lobby_entry(Say(text="a", reply_to=reference))])
+    )
+
+    (message,) = ann.messages
+    assert message.reply_to == (reference if is_kept else None)
+
+
+@pytest.mark.parametrize(
+    ("text", "expected"),
+    [
+        ("**ask** @bob", "ask @robert"),
+        ("see\n```\na\n\n  b\n```\n- c\n- d", "see a b c d"),
+        ("a\x1b\u202e\r\x01b", "a b"),
+        ("x" * MAX_EXCERPT_CHARACTERS, "x" * MAX_EXCERPT_CHARACTERS),
+        ("x" * 30_000, "x" * MAX_EXCERPT_CHARACTERS + "…"),
+    ],
+    ids=["mention", "blocks", "controls", "fits", "long"],
+)
+def test_quote_is_one_short_line_with_current_nicks(text: str, expected: str) -> None:
+    spans = parse_markup(text, {"bob": owner_of(BOB)}) or (Text(text),)
+    parent = Parent(state=ParentState.PRESENT, sender=owner_of(CARL))
+    nicks = {owner_of(BOB): "robert", owner_of(CARL): "carl"}
+
+    quote = replace(parent, excerpt=excerpt_of(spans)).describe(nicks.__getitem__)
+
+    assert quote == f"carl: {expected}"

@@ -1,0 +1,113 @@
+"""Tests for replies to and from IRC clients."""
+
+import pytest
+
+from gossipchat.chat.bodies import Emote, Say
+from gossipchat.frontends.irc.protocol import parse_tags
+from gossipchat.frontends.irc.rendering import REPLY_TAGS
+from tests.unit.frontends.irc.builders import (
+    LOBBY,
+    FakeClient,
+    Server,
+    commands,
+    result_of,
+    texts,
+)
+
+
+def join(server: Server, nick: str, *capabilities: str) -> FakeClient:
+    client = server.register(nick, *capabilities)
+    client.send("JOIN #lobby")
+    return client
+
+
+def parents(line: str) -> list[str | None]:
+    tags = parse_tags(line.partition(" ")[0].removeprefix("@"))
+    return [tags.get(name) for name in REPLY_TAGS]
+
+
+@pytest.mark.parametrize("tag", REPLY_TAGS)
+def test_tagged_message_is_a_reply_with_tags_or_a_quote_for_each_client(
+    server: Server, tag: str
+) -> None:
+    anna = join(server, "anna", "message-tags")
+    tagged = join(server, "bert", "message-tags")
+    basic = join(server, "dora")
+    server.receive_remote("clara", "lunch?")
+    parent = server.node.stored_messages[-1].id
+
+    anna.send(f"@{tag}={parent} PRIVMSG #lobby :yes", "PRIVMSG #lobby :at noon")
+
+    assert texts(basic.receive()) == ["lunch?", "[re clara: lunch?] yes", "at noon"]
+    lines = tagged.receive()
+    assert texts(lines) == ["lunch?", "yes", "at noon"]
+    assert parents(lines[-2]) == [str(parent)] * 2
+    reply = server.node.stored_messages[-2]
+    assert reply.reply_to is not None
+    assert (reply.reply_to.id, reply.tags) == (parent, "")
+
+
+def test_multiline_batch_can_be_a_reply(server: Server) -> None:
+    anna = join(server, "anna", "message-tags", "batch", "draft/multiline")
+    basic = join(server, "dora")
+    server.receive_remote("clara", "lunch?")
+
+    anna.send(
+        f"@+reply={server.node.stored_messages[-1].id} BATCH +a draft/multiline #lobby",
+        "@batch=a PRIVMSG #lobby :yes",
+        "@batch=a PRIVMSG #lobby :at noon",
+        "BATCH -a",
+    )
+
+    assert texts(basic.receive())[1:] == ["[re clara: lunch?] yes", "at noon"]
+
+
+def test_history_and_replay_show_the_current_state_of_the_parent(
+    server: Server,
+) -> None:
+    clara = server.account("clara")
+    edited = result_of(clara.send(LOBBY, Say(text="helo")))
+    deleted = result_of(clara.send(LOBBY, Say(text="hunter2")))
+    result_of(clara.reply(edited, Emote(text="waves")))
+    result_of(clara.reply(deleted, Say(text="oops")))
+    result_of(clara.edit(edited, "hello"))
+    result_of(clara.delete(deleted))
+    server.advance()
+
+    replayed = server.register("dora").send("JOIN #lobby")
+    anna = join(server, "anna", "message-tags", "draft/chathistory")
+    history = [
+        line for line in anna.send("CHATHISTORY LATEST #lobby * 9") if texts([line])
+    ]
+
+    assert texts(replayed) == [
+        "hello",
+        "\1ACTION waves [re clara: hello (edited)]\1",
+        "[re a deleted message from clara] oops",
+    ]
+    assert [parents(line)[0] for line in history] == [None, str(edited), str(deleted)]
+
+
+def test_reply_to_a_message_in_another_conversation_is_refused(server: Server) -> None:
+    anna = join(server, "anna", "message-tags")
+    server.receive_remote("clara", "public")
+    parent = server.node.stored_messages[-1].id
+    anna.receive()
+
+    (error,) = anna.send(f"@+reply={parent} PRIVMSG clara :private")
+
+    assert commands([error]) == ["531"]
+    assert server.stored_texts == ["public"]
+
+
+def test_reply_does_not_overtake_its_parent_in_a_backlog(server: Server) -> None:
+    """Other messages from local clients do go first when many messages are waiting."""
+    anna = join(server, "anna", "message-tags")
+    basic = join(server, "dora")
+    server.node.add_user("clara", "clara", "lobby")
+    for number in range(200):
+        parent = server.node.receive_message("#lobby", "clara", str(number))
+
+    anna.send(f"@+reply={parent.id} PRIVMSG #lobby :yes")
+
+    assert texts(basic.receive())[-2:] == ["199", "[re clara: 199] yes"]
