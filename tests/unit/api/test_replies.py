@@ -133,7 +133,7 @@ def test_parent_that_may_have_replies_already_carries_its_quote() -> None:
     follower.request(1, "tail", follow=True)
 
     node.receive_message("lobby", "bob", "delayed")
-    node.clock.advance(2)
+    node.wall_ms += 2000
     node.receive_message("lobby", "bob", "punctual")
 
     delayed, punctual = items(follower.receive())
