@@ -23,7 +23,12 @@ MAX_CODES = 300
 _COLOR = "\x03"
 _MONOSPACE = "\x11"
 _RESET = "\x0f"
-_STYLES = {"\x02": Bold, "\x1d": Italic, "\x1f": Underline, "\x1e": Strikethrough}
+_STYLES: dict[str, type[Bold | Italic | Underline | Strikethrough]] = {
+    "\x02": Bold,
+    "\x1d": Italic,
+    "\x1f": Underline,
+    "\x1e": Strikethrough,
+}
 _STANDARD_COLORS = 16
 
 # Hex colors (\x04), reversed colors (\x16) and backgrounds are matched but ignored.

@@ -71,7 +71,11 @@ _NEXT_INLINE = re.compile(
 _LONG_MARKER_RUN = re.compile(r"\*{4,}|_{4,}|~{3,}")
 _LINK = re.compile(rf"\[[^\[\]\n]+\]\(\S{{1,{MAX_URL_CHARACTERS}}}+(?!\S)")
 _LANGUAGE = re.compile(r"[\w+#.-]{0,32}")
-_STYLES = {"strong": Bold, "em": Italic, "s": Strikethrough}
+_STYLES: dict[str, type[Bold | Italic | Strikethrough]] = {
+    "strong": Bold,
+    "em": Italic,
+    "s": Strikethrough,
+}
 
 
 def parse_markdown(text: str) -> Spans:
