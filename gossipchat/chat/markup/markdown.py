@@ -169,7 +169,9 @@ def _end_of_literal(source: str, start: int) -> int:
     if marker is None:
         return len(source)
     if marker["url"]:  # Underscores and asterisks in a URL are not emphasis.
-        return marker.start() + len(possible_url_at(source, marker.start()))
+        # The URL may be the text of a link, which ends at the bracket.
+        url, _, _ = possible_url_at(source, marker.start()).partition("](")
+        return marker.start() + len(url)
     return marker.start()
 
 

@@ -187,7 +187,7 @@ async def test_tail_formats_each_kind_of_message(served: ServedNode) -> None:
     assert one_room.lines == [
         "2023-11-14 22:13 <bob> hello",
         "2023-11-14 22:13 * bob waves",
-        "2023-11-14 22:13 -- bob set the topic: news",
+        "2023-11-14 22:13 -- bob changed the topic to: news",
         "2023-11-14 22:13 <bob> two",
         "        lines \\x1b[2J",
     ]

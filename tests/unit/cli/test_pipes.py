@@ -1,15 +1,13 @@
 """Tests for commands in a pipeline: streaming input, following and early exits."""
 
-import itertools
-from collections.abc import Callable
+from dataclasses import replace
 
 import pytest
 from twisted.internet import reactor
-from twisted.internet.defer import Deferred, fail
 
-from gossipchat.errors import RateLimitError, RefusedError
+from gossipchat.errors import RefusedError
 from gossipchat.frontends.socket import SocketFrontend
-from gossipchat.types import EntryId
+from tests.fakes import CHAT_CONFIG, FakeNode
 from tests.unit.api.builders import numbered_texts
 from tests.unit.cli.builders import run_on, start_on
 from tests.unit.frontends.conftest import ServedNode
@@ -17,6 +15,10 @@ from tests.unit.frontends.conftest import ServedNode
 
 def stored_texts(served: ServedNode) -> list[str]:
     return [message.text for message in served.node.stored_messages]
+
+
+def stored_ids(served: ServedNode) -> list[str]:
+    return [str(message.id) for message in served.node.stored_messages]
 
 
 # --- Sending standard input -----------------------------------------------------------
@@ -34,7 +36,7 @@ async def test_say_sends_each_input_line_without_waiting_for_the_next(
 
     assert await command.ended == 0
     assert stored_texts(served) == ["line 1", "line 2", "line 3"]
-    assert [row["seq"] for row in command.rows] == [1, 2, 3]
+    assert [row["id"] for row in command.rows] == stored_ids(served)
 
 
 async def test_say_sends_a_long_input_in_order_and_skips_blank_lines(
@@ -49,7 +51,7 @@ async def test_say_sends_a_long_input_in_order_and_skips_blank_lines(
 
     assert command.status == 0
     assert stored_texts(served) == texts
-    assert [row["seq"] for row in command.rows] == list(range(1, 2001))
+    assert [row["id"] for row in command.rows] == stored_ids(served)
 
 
 async def test_say_without_json_prints_how_many_input_lines_it_sent(
@@ -63,18 +65,8 @@ async def test_say_without_json_prints_how_many_input_lines_it_sent(
 async def test_say_retries_rate_limited_lines_without_reordering_or_duplicates(
     served: ServedNode,
 ) -> None:
-    original_say = served.node.say
-    attempts = itertools.count(1)
-
-    def limit_every_third_attempt(
-        room: str, text: str, kind: str, nick: str | None, token: str | None
-    ) -> Deferred[EntryId]:
-        if next(attempts) % 3 == 0:
-            return fail(RateLimitError("slow down", 0.01))
-        return original_say(room, text, kind, nick, token)
-
-    replacement: Callable[..., Deferred[EntryId]] = limit_every_third_attempt
-    served.node.say = replacement  # type: ignore[method-assign]
+    config = replace(CHAT_CONFIG, say_rate=100, say_burst=3)
+    await served.replace_node(FakeNode(reactor=reactor, config=config))
     texts = numbered_texts(40)
 
     stdin = "".join(f"{text}\n" for text in texts)
@@ -177,12 +169,13 @@ async def test_follower_prints_stored_and_new_messages_exactly_once(
 ) -> None:
     for text in numbered_texts(300):
         served.node.receive_message("lobby", "bob", text)
-    follower = start_on(served, "tail", "lobby", "--since", "100", "-f", "--json")
+    since = str(served.node.stored_messages[99].n)
+    follower = start_on(served, "tail", "lobby", "--since", since, "-f", "--json")
 
     await run_on(served, "say", "lobby", "-", stdin="x\n" * 1000)
 
     await follower.wait_for_lines(1200)
-    assert [row["n"] for row in follower.rows] == list(range(101, 1301))
+    assert [row["id"] for row in follower.rows] == stored_ids(served)[100:]
     await follower.interrupt()
 
 

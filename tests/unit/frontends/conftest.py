@@ -21,6 +21,13 @@ class ServedNode:
         self.path = data_dir / "api.sock"
         self.frontend = SocketFrontend(self.node, self.path, reactor)
 
+    async def replace_node(self, node: FakeNode) -> None:
+        """Serve another node instead, such as one with other settings."""
+        await self.frontend.stopService()
+        self.node = node
+        self.frontend = SocketFrontend(node, self.path, reactor)
+        self.frontend.startService()
+
 
 @pytest_twisted.async_yield_fixture
 async def served() -> AsyncIterator[ServedNode]:
