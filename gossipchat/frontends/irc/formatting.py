@@ -76,7 +76,7 @@ def _has_markdown(text: str, spans: Spans) -> bool:
 
 def _has_label(span: Span) -> bool:
     """Return whether a span is a link whose text does not show where it leads."""
-    if not isinstance(span, tree.Link):
+    if not isinstance(span, tree.Hyperlink):
         return False
     text = tree.plain_text(span.children)
     schemes = ("", "http://", "https://", "mailto:")
@@ -111,7 +111,7 @@ class _Writer:
             self._write(f"`` {span.text} ``" if "`" in span.text else f"`{span.text}`")
         elif isinstance(span, tree.Container):
             self._write_styled(span)
-            if isinstance(span, tree.Link) and _has_label(span):
+            if isinstance(span, tree.Hyperlink) and _has_label(span):
                 self._write(f" <{span.url}>")
         else:
             self._write(span.text)
