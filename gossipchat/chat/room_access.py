@@ -87,6 +87,30 @@ class RoomAccess:
         }
         return person == self._state.people.owner and ever_invited == {person}
 
+    def history_start(self, room: PrivateRoom, person: PersonId) -> int:
+        """
+        Return the hybrid timestamp before which a local member may read nothing.
+
+        Encryption keeps a node from reading what was sent before its invitation. That
+        does not separate the people on one node, because they share its keys and its
+        database. The result is 0 unless the node may have decrypted earlier messages
+        for someone else.
+        """
+        known = self.known(room)
+        own_starts = []
+        other_starts = []
+        for seat in known.members.seats.values():
+            if seat.node != self._local_key:
+                continue
+            if self.person_in(known, seat) != person:
+                # Shared keys can be older than the seat of the member who shared them.
+                has_old_keys = seat.invitation.shares_history
+                other_starts.append(0 if has_old_keys else seat.history_start)
+            elif seat.is_member:
+                own_starts.append(seat.history_start)
+        start = min(own_starts, default=0)
+        return start if any(other < start for other in other_starts) else 0
+
     def readable_rooms(self, person: PersonId) -> list[PrivateRoom]:
         """Return the private rooms that a local person may read, sorted by name."""
         rooms = map(PrivateRoom, sorted(self._rooms.by_name))

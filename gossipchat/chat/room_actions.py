@@ -271,13 +271,25 @@ class RoomActions:
         room, known, by = self._begin_change(message, ADDITION_SHARE)
         invitee = invitation.person
         self._check_invitee(room, known, invitee)
+        # The node's keys would include some that were not meant for the inviter.
+        if invitation.shares_history and self.access.history_start(
+            room, message.sender
+        ):
+            raise RefusedError(
+                f"you cannot share the history of {room.name}, because you were invited"
+                " without it; invite without history, or ask an earlier member"
+            )
         welcomes = list(islice(self._welcomes(room, invitation, topic), MAX_WELCOMES))
         steps: list[Step] = []
         for device in self._state.people.devices_of(invitee):
             account = self._state.people.account_on(invitee, device)
             if account is not None:
                 note = SeatNote(account=account, name=room.name.partition("~")[0])
-                steps += self._invite_device(known, by, device, note, welcomes)
+                change = replace(
+                    self._change(known, by, Act.INVITE, device),
+                    shares_history=invitation.shares_history,
+                )
+                steps += self._invite_device(known, change, note, welcomes)
         if not steps:
             raise RefusedError(
                 f"cannot invite {self._nick(invitee)}: none of their devices is known"
@@ -304,12 +316,12 @@ class RoomActions:
     def _invite_device(
         self,
         known: KnownRoom,
-        by: Seat,
-        device: AuthorKey,
+        change: RoomChange,
         note: SeatNote,
         welcomes: Iterable[RoomWelcome],
     ) -> Iterator[EntryDraft]:
-        """Yield the change that creates a seat, followed by the welcomes for it."""
+        """Complete and yield the change that creates a seat, and then its welcomes."""
+        device = AuthorKey(change.to)
         readers = [*known.members.nodes, device]
         _, encrypted_note = self.cipher.make_envelope(
             known.id, readers, msgpack.encode(note)
@@ -319,7 +331,7 @@ class RoomActions:
             for welcome in welcomes
         ]
         change = replace(
-            self._change(known, by, Act.INVITE, device),
+            change,
             note=encrypted_note,
             welcomes=tuple(sha256(envelope.box).digest() for envelope in envelopes),
         )

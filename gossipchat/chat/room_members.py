@@ -110,6 +110,8 @@ class RoomChange(Struct, frozen=True, kw_only=True, omit_defaults=True):
     """Likewise, that member's messages that remain valid."""
     welcomes: tuple[Bytes32, ...] = ()
     """In ``invite``, the SHA-256 of each welcome's box, so none can be added later."""
+    shares_history: bool = False
+    """In ``invite``, whether the new member may read what its inviter may."""
 
 
 def encode_change(author: Author, change: RoomChange) -> bytes:
@@ -141,6 +143,8 @@ class Seat(Struct, dict=True):
 
     id: bytes
     invitation: RoomChange
+    history_start: int = 0
+    """The hybrid timestamp from which on the room's messages are meant for the seat."""
     is_valid: bool = False
     ranks: list[bytes] = field(default_factory=list)
     """The IDs of the ``op`` changes that are still in force."""
@@ -255,7 +259,10 @@ class MemberList:
         ]
         for inviter in seats:  # The list grows during the loop.
             for id, change in self.changes_by(inviter, Act.INVITE):
-                seats.append(Seat(id=id, invitation=change))
+                # An inviter cannot give more than it has, even by backdating.
+                requested = 0 if change.shares_history else change.hlc
+                start = max(requested, inviter.history_start)
+                seats.append(Seat(id=id, invitation=change, history_start=start))
         return seats
 
     def _apply_founder(self) -> None:

@@ -2,17 +2,21 @@
 
 from __future__ import annotations
 
+from msgspec.structs import replace
+
 from gossipchat.chat.conversation import (
     Conversation,
     DirectConversation,
     PrivateRoom,
     PublicRoom,
 )
+from gossipchat.chat.message import ChatMessage
+from gossipchat.chat.replies import Parent, ParentState
 from gossipchat.errors import RefusedError
 from gossipchat.identity.person import PersonId
 from gossipchat.node.people import PeopleService
 from gossipchat.node.rooms import RoomService
-from gossipchat.store.reader import Readable
+from gossipchat.store.reader import ConversationScope, PartialRoom, Readable
 from gossipchat.types import AuthorKey
 
 
@@ -20,8 +24,9 @@ class Access:
     """
     One local person's right to read conversations.
 
-    Anyone may read a public room. A private room may be read by its members, and a
-    direct conversation by its two people. The node's owner has no special rights.
+    Anyone may read a public room. A private room may be read by its members, as far
+    back as their invitations allow, and a direct conversation by its two people. The
+    node's owner has no special rights.
     """
 
     def __init__(
@@ -51,6 +56,27 @@ class Access:
             return self.person in conversation.people
         return self._rooms.may_read(self.person, conversation)
 
+    def can_see(self, message: ChatMessage) -> bool:
+        """Return whether the person may read a message."""
+        conversation = message.conversation
+        return self.can_read(conversation) and message.hlc >= self.start_of(
+            conversation
+        )
+
+    def limit_quote(self, message: ChatMessage) -> ChatMessage:
+        """Return a message without its parent if the person may not read that."""
+        if message.parent is None or message.reply_to is None:
+            return message
+        if (message.reply_to.hlc or 0) >= self.start_of(message.conversation):
+            return message
+        return replace(message, parent=Parent(state=ParentState.UNAVAILABLE))
+
+    def start_of(self, conversation: Conversation) -> int:
+        """Return the hybrid timestamp at which a conversation begins for the person."""
+        if not isinstance(conversation, PrivateRoom):
+            return 0
+        return self._rooms.history_start(self.person, conversation)
+
     def require_active(self) -> None:
         """Raise ``RefusedError`` if the person has been removed."""
         if not self.is_active:
@@ -74,14 +100,29 @@ class Access:
     def readable(self) -> Readable:
         """Return everything that the person may read, as a scope for a query."""
         self.require_active()
-        rooms = frozenset(self._rooms.private_rooms(self.person))
-        return Readable(person=self.person, private_rooms=rooms)
+        rooms = self._rooms.private_rooms(self.person)
+        parts = map(self._readable_part, rooms)
+        return Readable(
+            person=self.person,
+            private_rooms=frozenset(rooms),
+            partial_rooms=tuple(
+                part for part in parts if isinstance(part, PartialRoom)
+            ),
+        )
 
-    def scope(self, conversation: Conversation | None) -> Conversation | Readable:
-        """Check a conversation and return it, or return ``readable`` for None."""
-        if conversation is None:
-            return self.readable()
+    def part_of(self, conversation: Conversation) -> ConversationScope:
+        """Check a conversation, and return as much of it as the person may read."""
         self.require(conversation)
+        return self._readable_part(conversation)
+
+    def scope(self, conversation: Conversation | None) -> ConversationScope | Readable:
+        """Return ``part_of`` a conversation, or ``readable`` for None."""
+        return self.readable() if conversation is None else self.part_of(conversation)
+
+    def _readable_part(self, conversation: Conversation) -> ConversationScope:
+        start = self.start_of(conversation)
+        if start and isinstance(conversation, PrivateRoom):
+            return PartialRoom(room=conversation, first_hlc=start)
         return conversation
 
     def name_of(self, conversation: Conversation) -> str:

@@ -91,7 +91,8 @@ class ChatNode(RunningMember):
         Call a watcher with every chat event of one type, whoever it belongs to.
 
         This and ``arrivals`` exist for a frontend that relays one stream to hundreds of
-        people. It must check ``PersonView.can_read`` for each recipient.
+        people. It must apply ``PersonView.can_see`` and ``limit_quote`` for each
+        recipient.
 
         Args:
             kind: One of ``WATCHABLE_TYPES``. A ``ChatMessage`` is reported when it

@@ -32,7 +32,7 @@ from gossipchat.node.access import Access
 from gossipchat.node.async_utils import CoalescedCall, Unsubscribe, Watchers, deferred
 from gossipchat.node.rooms import RoomService
 from gossipchat.node.user_files import Bookmark, Preferences
-from gossipchat.store.reader import ConversationSummary, Readable, Reader
+from gossipchat.store.reader import ConversationSummary, PartialRoom, Readable, Reader
 from gossipchat.store.unread import Unread, UnreadQuery, count_unread
 from gossipchat.types import AuthorKey
 
@@ -367,6 +367,9 @@ def _count(
 ) -> list[_Counted]:
     """Summarize and count conversations. This runs on the reader thread."""
     counts = []
+    parts: dict[Conversation, PartialRoom] = {
+        part.room: part for part in inputs.readable.partial_rooms
+    }
     for summary in _summarize(inputs, changed, reader):
         conversation = summary.conversation
         query = UnreadQuery(
@@ -375,6 +378,7 @@ def _count(
             read_marker=inputs.bookmarks.get(conversation, Bookmark()).read_marker,
             muted_people=inputs.muted_people,
             devices=inputs.devices,
+            part=parts.get(conversation),
         )
         previous = inputs.previous.get(conversation)
         unread = count_unread(reader, query, summary.newest, previous)

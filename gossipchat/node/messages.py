@@ -15,14 +15,14 @@ from twisted.internet.defer import Deferred
 from twisted.internet.task import deferLater
 
 from gossipchat.chat.bodies import MessageKind
-from gossipchat.chat.conversation import Conversation, PrivateRoom
+from gossipchat.chat.conversation import PrivateRoom
 from gossipchat.chat.events import InviteRequest, Receipt, ReceiptRequest, SendRequest
 from gossipchat.chat.message import ChatMessage
 from gossipchat.effects import BackfillRequest, Gap
 from gossipchat.identity.person import PersonId
 from gossipchat.node.async_utils import Signal, deferred
 from gossipchat.node.member import RunningMember
-from gossipchat.store.reader import Reader
+from gossipchat.store.reader import ConversationScope, Reader
 from gossipchat.types import EntryId, FeedId
 
 BACKFILL_TIMEOUT = 2.0
@@ -87,7 +87,7 @@ class MessageService:
     @deferred
     async def history(
         self,
-        conversation: Conversation,
+        conversation: ConversationScope,
         after: EntryId | None,
         before: EntryId | None,
         limit: int,

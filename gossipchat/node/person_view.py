@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Sequence
+from math import inf
 from typing import Protocol, TypeVar
 
 from msgspec import Struct
@@ -142,6 +143,14 @@ class PersonView:
     def can_read(self, conversation: Conversation) -> bool:
         """Return whether the person may read a conversation. This never raises."""
         return self._access.can_read(conversation)
+
+    def can_see(self, message: ChatMessage) -> bool:
+        """Return whether the person may read a message. This never raises."""
+        return self._access.can_see(message)
+
+    def limit_quote(self, message: ChatMessage) -> ChatMessage:
+        """Return a message without its parent if the person may not read that."""
+        return self._access.limit_quote(message)
 
     # --- Sending ----------------------------------------------------------------------
 
@@ -334,7 +343,9 @@ class PersonView:
         """Look up a message. The result is None if it is missing or unreadable."""
         scope = self._access.readable()
         message = await self._read(lambda reader: reader.message(target, scope))
-        return message if message and self.can_read(message.conversation) else None
+        if message is None or not self.can_see(message):
+            return None
+        return self.limit_quote(message)
 
     @deferred
     async def messages(
@@ -376,16 +387,15 @@ class PersonView:
             all_kinds: Whether to include every kind, not just those with text.
             after: Return the messages just after this one. This overrides ``before``.
         """
-        self._access.require(conversation)
         page = await self._messages.history(
-            conversation,
+            self._access.part_of(conversation),
             after=after,
             before=None if after else before,
             limit=min(limit, MAX_PAGE_SIZE),
             kinds=None if all_kinds else HISTORY_KINDS,
         )
         self._access.require(conversation)
-        return page
+        return self._still_readable(page)
 
     @deferred
     async def span(
@@ -411,11 +421,11 @@ class PersonView:
             oldest: Whether to return the oldest messages in the range or the newest.
             kinds: The kinds of message to include, or None for all.
         """
-        self._access.require(conversation)
+        scope = self._access.part_of(conversation)
         limit = min(limit, MAX_PAGE_SIZE)
         page = await self._read(
             lambda reader: reader.history(
-                conversation, after, before, limit, from_oldest=oldest, kinds=kinds
+                scope, after, before, limit, from_oldest=oldest, kinds=kinds
             )
         )
         return self._still_readable(page)
@@ -451,25 +461,26 @@ class PersonView:
 
     def watch_messages(self, watcher: Callable[[ChatMessage], None]) -> Unsubscribe:
         """Call a watcher with each new message of any kind, in order of arrival."""
-        return self._watch(ChatMessage, watcher, lambda message: message.conversation)
+        return self._watch(ChatMessage, watcher, self.can_see)
 
     def watch_receipts(self, watcher: Callable[[ReceiptChanged], None]) -> Unsubscribe:
         """Call a watcher when more members have stored this node's latest messages."""
-        return self._watch(ReceiptChanged, watcher, _room_of_receipt)
+        return self._watch(ReceiptChanged, watcher, self._can_see_receipt)
+
+    def _can_see_receipt(self, change: ReceiptChanged) -> bool:
+        name = change.receipt.room
+        if name is None:
+            return self._access.is_active
+        return self.can_read(PrivateRoom(name))
 
     def _watch(
         self,
         kind: type[T],
         watcher: Callable[[T], None],
-        conversation_of: Callable[[T], Conversation | None],
+        is_readable: Callable[[T], bool],
     ) -> Unsubscribe:
         def notify_if_readable(event: T) -> None:
-            conversation = conversation_of(event)
-            if conversation is None:
-                is_readable = self._access.is_active
-            else:
-                is_readable = self._access.can_read(conversation)
-            if is_readable:
+            if is_readable(event):
                 watcher(event)
 
         self._access.require_active()
@@ -481,12 +492,16 @@ class PersonView:
         return result
 
     def _still_readable(self, page: list[ChatMessage]) -> list[ChatMessage]:
-        """Drop the messages of rooms that the person lost while the page was read."""
+        """Filter a page by the person's rights, which may have changed meanwhile."""
         conversations = {message.conversation for message in page}
-        lost = {each for each in conversations if not self.can_read(each)}
-        if not lost:
+        starts = {
+            each: self._access.start_of(each) if self.can_read(each) else inf
+            for each in conversations
+        }
+        if not any(starts.values()):
             return page
-        return [message for message in page if message.conversation not in lost]
+        visible = (each for each in page if each.hlc >= starts[each.conversation])
+        return list(map(self.limit_quote, visible))
 
     async def _require_message(self, target: EntryId) -> ChatMessage:
         message = await self.message(target)
@@ -765,11 +780,6 @@ class PersonView:
     def is_mention(self, message: ChatMessage) -> bool:
         """Return whether a message alerts the person, as a mention or a reply does."""
         return is_mention(message, self.id) and not self.is_muted(message)
-
-
-def _room_of_receipt(change: ReceiptChanged) -> PrivateRoom | None:
-    name = change.receipt.room
-    return None if name is None else PrivateRoom(name)
 
 
 def _reference_to(message: ChatMessage) -> Reference:

@@ -140,6 +140,10 @@ class RoomService:
         """Return whether a local person may read a private room."""
         return self._access.may_read(room, person)
 
+    def history_start(self, person: PersonId, room: PrivateRoom) -> int:
+        """Return the hybrid timestamp before which a member may read nothing."""
+        return self._access.history_start(room, person)
+
     def member_counts(self) -> dict[Room, int]:
         """Count the reachable people in public rooms and members in private ones."""
         chat = self._member.peer.chat

@@ -115,14 +115,26 @@ Amendments = Mapping[EntryId, list[ChatMessage]]
 """The edits, redactions and reactions that apply to each message."""
 
 
+class PartialRoom(Struct, frozen=True, kw_only=True):
+    """A private room without its earlier messages."""
+
+    room: PrivateRoom
+    first_hlc: int
+
+
 class Readable(Struct, frozen=True, kw_only=True):
     """All the conversations that one person may read."""
 
     person: PersonId
     private_rooms: frozenset[PrivateRoom] = frozenset()
+    partial_rooms: tuple[PartialRoom, ...] = ()
+    """The private rooms of which the person may read only a part."""
 
 
-Scope = Conversation | Readable | None
+ConversationScope = Conversation | PartialRoom
+"""One conversation, or a part of it."""
+
+Scope = ConversationScope | Readable | None
 """The conversations that a query covers. None means all of them, whoever they belong
 to."""
 
@@ -198,7 +210,7 @@ class Reader:
 
     def history(
         self,
-        conversation: Conversation,
+        conversation: ConversationScope,
         after: EntryId | int | None,
         before: EntryId | int | None,
         limit: int,
@@ -246,7 +258,7 @@ class Reader:
 
     def _bound_condition(
         self,
-        conversation: Conversation,
+        conversation: ConversationScope,
         operator: Literal["<", ">"],
         bound: EntryId | int,
     ) -> str:
@@ -467,7 +479,7 @@ class Reader:
     def resolve(self, target: Reference, scope: Scope = None) -> list[ChatMessage]:
         """Return every entry that a reference could mean, preferring an exact match."""
         author, epoch, seq = target.id
-        in_scope, parameters = _conversations_in(scope)
+        in_scope, parameters = _without_early_messages(_conversations_in(scope), scope)
         candidates = self.select(
             f"feed IN (SELECT id FROM {_RELATED_FEEDS}) AND seq = :seq AND {in_scope}",
             MAX_SEQ,
@@ -642,9 +654,27 @@ def in_display_order(messages: Iterable[ChatMessage]) -> list[ChatMessage]:
 def scope_filter(scope: Scope) -> ScopeFilter:
     """Build the condition that selects the messages in some conversations."""
     condition, parameters = _conversations_in(scope)
-    if isinstance(scope, Conversation):
+    if isinstance(scope, ConversationScope):
         # This form lets SQLite use the indexes that start with the conversation.
         condition = f"conversation = (SELECT id FROM conversations WHERE {condition})"
+    whole = ScopeFilter(condition=condition, parameters=parameters)
+    return _without_early_messages(whole, scope)
+
+
+def _without_early_messages(whole: ScopeFilter, scope: Scope) -> ScopeFilter:
+    """Narrow a condition on whole conversations to the parts that are in a scope."""
+    condition, parameters = whole
+    if isinstance(scope, PartialRoom):
+        # The unary plus keeps SQLite from changing the index that a query uses.
+        condition += f" AND +hlc >= {to_signed(scope.first_hlc)}"
+    elif isinstance(scope, Readable) and scope.partial_rooms:
+        condition += """ AND NOT EXISTS (
+            SELECT 1 FROM json_each(:scope_starts) WHERE key = name AND hlc < value
+        )"""
+        starts = {
+            part.room.id: to_signed(part.first_hlc) for part in scope.partial_rooms
+        }
+        parameters = {**parameters, "scope_starts": json.dumps(starts)}
     return ScopeFilter(condition=condition, parameters=parameters)
 
 
@@ -652,6 +682,8 @@ def _conversations_in(scope: Scope) -> ScopeFilter:
     """Build the condition that selects rows of the ``conversations`` table."""
     if scope is None:
         return ScopeFilter(condition="TRUE", parameters={})
+    if isinstance(scope, PartialRoom):
+        return _conversations_in(scope.room)
     if not isinstance(scope, Readable):
         return ScopeFilter(condition="name = :scope", parameters={"scope": scope.id})
     return ScopeFilter(

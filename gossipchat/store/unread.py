@@ -22,7 +22,7 @@ from gossipchat.chat.message import ChatMessage
 from gossipchat.chat.spans import mentioned_people, mentions_here
 from gossipchat.identity.person import PersonId
 from gossipchat.store.database import kind_in
-from gossipchat.store.reader import Reader, scope_filter
+from gossipchat.store.reader import PartialRoom, Reader, scope_filter
 from gossipchat.store.rows import EVERYONE, reply_marker
 from gossipchat.types import AuthorKey
 
@@ -53,6 +53,8 @@ class UnreadQuery(Struct, frozen=True, kw_only=True):
     muted_people: frozenset[PersonId] = frozenset()
     devices: tuple[AuthorKey, ...] = ()
     """The person's devices, by which the replies to the person are found."""
+    part: PartialRoom | None = None
+    """The part of the conversation that the person may read, if not all of it."""
 
 
 class Unread(Struct, frozen=True, kw_only=True):
@@ -119,7 +121,7 @@ def _can_resume(previous: UnreadQuery, query: UnreadQuery) -> bool:
 def _find_unread(
     reader: Reader, query: UnreadQuery, newest: int, previous: Unread | None
 ) -> tuple[int, ...]:
-    in_conversation, parameters = scope_filter(query.conversation)
+    in_conversation, parameters = scope_filter(query.part or query.conversation)
     arrivals = reader.select(
         f"{in_conversation} AND n > :after AND n <= :newest AND {_UNREAD_KINDS}"
         f" AND {_FROM_OTHERS} ORDER BY n DESC",
@@ -138,7 +140,7 @@ def _find_unread(
 
 
 def _find_mentions(reader: Reader, query: UnreadQuery) -> tuple[int, ...]:
-    in_conversation, parameters = scope_filter(query.conversation)
+    in_conversation, parameters = scope_filter(query.part or query.conversation)
     words = [query.person, EVERYONE, *map(reply_marker, query.devices)]
     word_parameters = {f"word{index}": word for index, word in enumerate(words)}
     has_word = " OR ".join(f"instr(mentions, :{name})" for name in word_parameters)
@@ -159,7 +161,8 @@ def _find_mentions(reader: Reader, query: UnreadQuery) -> tuple[int, ...]:
     )
     candidates = _select_by_arrival(reader, tuple(n for (n,) in rows))
     found: set[int] = set()
-    for message in _still_visible(reader, _edits_as_targets(reader, candidates)):
+    targets = _edits_as_targets(reader, query, candidates)
+    for message in _still_visible(reader, targets):
         if message.n > query.read_marker and is_mention(message, query.person):
             found.add(message.n)
         if len(found) == MAX_COUNT:
@@ -168,12 +171,13 @@ def _find_mentions(reader: Reader, query: UnreadQuery) -> tuple[int, ...]:
 
 
 def _edits_as_targets(
-    reader: Reader, messages: Iterator[ChatMessage]
+    reader: Reader, query: UnreadQuery, messages: Iterator[ChatMessage]
 ) -> Iterator[ChatMessage]:
     """Replace each edit with the message that it edits, which is the one to count."""
     for message in messages:
         if isinstance(message.body, Edit):
-            targets = reader.resolve(message.body.target, message.conversation)
+            scope = query.part or query.conversation
+            targets = reader.resolve(message.body.target, scope)
             yield from (
                 target
                 for target in targets

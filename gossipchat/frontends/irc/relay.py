@@ -157,6 +157,10 @@ class MessageRelay:
         users = [user for user in directory.subscribers(room) if is_for(user, message)]
         if not users:
             return
+        if message.parent is not None:
+            # All recipients get the same lines, so each must be allowed the quote.
+            for user in users:
+                message = user.view.limit_quote(message)
         if isinstance(body, ModeChanges) and origin is None:
             # Clients apply changes in the order of receipt. After a partition, a change
             # can arrive after the newer change that overrides it.
@@ -263,7 +267,7 @@ def is_for(user: LocalUser, message: ChatMessage) -> bool:
     Changes to a room are delivered even from a muted person, because clients would
     otherwise show an outdated topic, mode or message.
     """
-    if not user.view.can_read(message.conversation):
+    if not user.view.can_see(message):
         return False
     if not user.view.is_person_muted(message.sender):
         return True
