@@ -121,13 +121,13 @@ def format_message(message: schema.Message, show_room: bool = False) -> str | No
     line = f"{format_time(message.time)}{room} {body}{format_annotations(message)}"
     if message.quote is None:
         return line
-    # The quote is indented less than a message's further lines, which could imitate it.
-    return f"      {format_quote(message.quote)}\n{line}"
+    return f"{format_quote(message.quote)}\n{line}"
 
 
 def format_quote(quote: schema.QuoteInfo) -> str:
     """Format the line above a reply, which shows the message that it answers."""
-    return f"┌ in reply to {escape_controls(quote.text)}"
+    # The quote is indented less than a message's further lines, which could imitate it.
+    return f"      ┌ in reply to {escape_controls(quote.text)}"
 
 
 def _format_body(message: schema.Message) -> str | None:

@@ -17,14 +17,24 @@ from __future__ import annotations
 
 from msgspec import Struct
 
+from gossipchat.identity.person import PersonId
+
 MAX_HISTORY = 200
 """Maximum number of submitted inputs per conversation that Up can recall. Unsent text
 does not count, because it is never evicted."""
 
 
+class ReplyTarget(Struct, frozen=True, kw_only=True):
+    """The message that some text answers. It has no copy of that message's text."""
+
+    id: str
+    sender: PersonId
+
+
 class _Entry(Struct, eq=False):
     text: str = ""
     is_unsent: bool = True
+    reply_to: ReplyTarget | None = None
 
 
 class Draft:
@@ -55,6 +65,15 @@ class Draft:
             self._shown.is_unsent = True
 
     @property
+    def reply_to(self) -> ReplyTarget | None:
+        """The message that the text in the input box answers, if any."""
+        return self._shown.reply_to
+
+    @reply_to.setter
+    def reply_to(self, target: ReplyTarget | None) -> None:
+        self._shown.reply_to = target
+
+    @property
     def unsent(self) -> list[str]:
         """Everything that was written here but not sent, oldest first."""
         entries = self._entries
@@ -81,9 +100,12 @@ class Draft:
     def set_aside(self) -> None:
         """Move the text in the box to the history, where it still counts as unsent."""
         is_unsent = self._shown.is_unsent
-        self.remember(self._take(), is_unsent=is_unsent)
+        reply_to = self._shown.reply_to
+        self.remember(self._take(), is_unsent=is_unsent, reply_to=reply_to)
 
-    def remember(self, text: str, *, is_unsent: bool) -> None:
+    def remember(
+        self, text: str, *, is_unsent: bool, reply_to: ReplyTarget | None = None
+    ) -> None:
         """Make text the latest entry in the history, without changing the box."""
         if not text.strip():
             return
@@ -91,7 +113,7 @@ class Draft:
         history = [
             entry for entry in history if entry.text != text or entry is self._shown
         ]
-        history.append(_Entry(text=text, is_unsent=is_unsent))
+        history.append(_Entry(text=text, is_unsent=is_unsent, reply_to=reply_to))
 
         evictable = [
             entry
@@ -107,6 +129,7 @@ class Draft:
         text = self._shown.text
         if self._shown is self._entries[-1]:
             self._shown.text = ""
+            self._shown.reply_to = None
         else:
             self._entries.remove(self._shown)
             self._shown = self._entries[-1]

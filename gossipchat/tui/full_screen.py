@@ -12,6 +12,7 @@ import textwrap
 from collections.abc import Callable, Iterable
 from datetime import datetime
 from functools import partial
+from itertools import islice
 from typing import NamedTuple
 
 from msgspec import Struct
@@ -27,6 +28,7 @@ from gossipchat.client.formatting import (
 from gossipchat.client.terminal import DEFAULT_COLUMNS
 from gossipchat.errors import GossipChatError
 from gossipchat.identity.person import PersonId
+from gossipchat.tui.drafts import ReplyTarget
 from gossipchat.tui.message_rows import Row, clock_time, pending_rows, search_result_row
 from gossipchat.tui.notices import NOTICE_PREFIX, ErrorNotice, notice
 from gossipchat.tui.render import (
@@ -44,6 +46,9 @@ from gossipchat.tui.views import ALIVE, DEAD, SUSPECT
 from gossipchat.types import escape_invisible
 
 MAX_SEARCH_RESULTS = 100
+
+MAX_REPLY_CHOICES = 50
+"""Maximum number of messages that the panel for choosing a reply's parent lists."""
 
 MAX_PENDING_SHOWN = 5
 """Maximum number of messages that are displayed while they wait to be sent."""
@@ -220,10 +225,10 @@ class FullScreenSession(ChatSession):
 
     # --- Events -----------------------------------------------------------------------
 
-    def handle_input(self, text: str) -> None:
+    def handle_input(self, text: str, reply_to: ReplyTarget | None = None) -> None:
         """Handle text from the input box."""
         self._ctrl_c_pressed = False
-        super().handle_input(text)
+        super().handle_input(text, reply_to)
 
     def handle_ctrl_c(self) -> None:
         """
@@ -233,7 +238,7 @@ class FullScreenSession(ChatSession):
         """
         if self.panel is not None:
             self.panel = None
-        elif self.draft.text:
+        elif self.draft.text or self.draft.reply_to:
             self._ctrl_c_pressed = False
             self._set_draft_aside()
         else:
@@ -323,6 +328,8 @@ class FullScreenSession(ChatSession):
         if previous is None or previous.nick != person.nick:
             for timeline in self._timelines.values():
                 timeline.rename(person.id, person.nick)
+                if previous is not None:
+                    timeline.reload_quotes(previous.nick)
 
     def _handle_status(self, status: schema.StatusInfo) -> None:
         """Store the node's status and report any warnings that are new."""
@@ -556,6 +563,35 @@ class FullScreenSession(ChatSession):
         self.go_to(conversation)
         self.timeline.jump_to_message(message)
 
+    def open_reply_chooser(self) -> None:
+        """Open a panel of this conversation's messages, to choose one to reply to."""
+        timeline = self.timeline
+        draft = self.draft
+        # New messages are not listed, because they would move the selection.
+        listed = {each.id for each in timeline.messages if not each.summary}
+
+        def choose(message: schema.Message) -> None:
+            draft.reply_to = ReplyTarget(id=message.id, sender=message.sender)
+
+        def get_rows(filter_text: str) -> list[PanelRow]:
+            matches = (
+                message
+                for message in reversed(timeline.messages)
+                if message.id in listed
+                and filter_text.casefold()
+                in f"{message.nick} {message.text}".casefold()
+            )
+            return [
+                PanelRow(search_result_row(message), partial(choose, message))
+                for message in islice(matches, MAX_REPLY_CHOICES)
+            ]
+
+        self.panel = Panel(
+            title="Reply to a message · Enter to choose, Esc to close",
+            prompt="Filter messages> ",
+            get_rows=get_rows,
+        )
+
     def open_cluster(self) -> None:
         """Open a panel of members, showing which ones have the user's last message."""
         last_sent = self.deliveries.last_sent
@@ -703,6 +739,12 @@ KEY_BINDINGS = (
         "Show everyone, online or not",
         keys=("meta p",),
         action=FullScreenSession.open_people,
+    ),
+    KeyBinding(
+        "Alt-R",
+        "Reply to a message",
+        keys=("meta r",),
+        action=FullScreenSession.open_reply_chooser,
     ),
     KeyBinding(
         "Ctrl-R",

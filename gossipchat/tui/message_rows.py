@@ -22,6 +22,7 @@ from gossipchat.client.formatting import (
     TAB_WIDTH,
     escape_controls,
     format_annotations,
+    format_quote,
     format_time,
     wrap_text,
 )
@@ -118,7 +119,10 @@ def message_rows(message: schema.Message, label: str, columns: int | None) -> li
     if label:
         suffix += f"  {label}"
     time: Row = [("meta", f"{clock_time(message.time)} ")]
-    return _lay_out_rows(time + heading, text, suffix, columns)
+    rows = _lay_out_rows(time + heading, text, suffix, columns)
+    if message.quote is None:
+        return rows
+    return [_quote_row(message.quote, columns), *rows]
 
 
 def pending_rows(nick: str, text: str, columns: int) -> list[Row]:
@@ -150,6 +154,15 @@ def single_row(text: Spans) -> str:
 def row_text(row: Row) -> str:
     """Return the text of a row without its styles."""
     return "".join(text for _, text in row)
+
+
+def _quote_row(quote: schema.QuoteInfo, columns: int | None) -> Row:
+    """Render the line above a reply, shortened to fit on one row."""
+    text = format_quote(quote)
+    if columns is not None:
+        first_row, is_shortened, _ = wrap_text(text, columns - 1).partition("\n")
+        text = f"{first_row}…" if is_shortened else first_row
+    return [("meta", text)]
 
 
 def _heading_and_text(message: schema.Message) -> tuple[Row, Spans] | None:

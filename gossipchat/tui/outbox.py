@@ -11,6 +11,7 @@ from gossipchat.api import schema
 from gossipchat.api.slash.lookalikes import strip_invisible
 from gossipchat.chat.conversation import ConversationId
 from gossipchat.errors import GossipChatError, RateLimitError
+from gossipchat.tui.drafts import ReplyTarget
 from gossipchat.tui.requests import PendingRequest, PendingRequests
 
 
@@ -20,6 +21,7 @@ class Outgoing(Struct, eq=False, kw_only=True):
     conversation: schema.ConversationInfo
     """The conversation in which the text was typed."""
     text: str
+    reply_to: ReplyTarget | None = None
     token: str = field(default_factory=lambda: secrets.token_hex(8))
     """Ensures that a message is sent once, even if the request has to be repeated."""
 
@@ -99,6 +101,7 @@ class Outbox:
             text=outgoing.text,
             token=outgoing.token,
             doubted=is_doubted,
+            reply_to=None if outgoing.reply_to is None else outgoing.reply_to.id,
         )
         self._in_flight = PendingRequest(
             request=request, on_result=self._handle_result, on_end=self._handle_end

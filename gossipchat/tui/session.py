@@ -23,12 +23,12 @@ from gossipchat.chat.conversation import ConversationId
 from gossipchat.client.connection import ApiResponse
 from gossipchat.client.formatting import TAB_WIDTH, escape_controls
 from gossipchat.tui.delivery import Deliveries
-from gossipchat.tui.drafts import Draft
+from gossipchat.tui.drafts import Draft, ReplyTarget
 from gossipchat.tui.notices import RECONNECTED, RECONNECTING, ErrorNotice, notice
 from gossipchat.tui.outbox import Outbox, Outgoing
 from gossipchat.tui.requests import PendingRequest, PendingRequests, Send
 from gossipchat.tui.views import MembersView, PeopleView, PrivateRoomsView
-from gossipchat.types import is_blank
+from gossipchat.types import escape_invisible, is_blank
 
 LOBBY = schema.ConversationInfo(
     id=ConversationId("#lobby"), name="#lobby", kind=schema.ConversationKind.PUBLIC
@@ -227,16 +227,17 @@ class ChatSession(ABC):
 
     def submit_draft(self) -> None:
         """Handle Enter in the input box."""
-        self.handle_input(self.draft.submit())
+        reply_to = self.draft.reply_to
+        self.handle_input(self.draft.submit(), reply_to)
 
-    def handle_input(self, text: str) -> None:
+    def handle_input(self, text: str, reply_to: ReplyTarget | None = None) -> None:
         """Pass text to the node. It is one input, even if it has several lines."""
         if is_blank(text):
             return
         if strip_invisible(text).rstrip().lower() in QUIT_COMMANDS:
             self.quit_requested = True
             return
-        outgoing = Outgoing(conversation=self.current, text=text)
+        outgoing = Outgoing(conversation=self.current, text=text, reply_to=reply_to)
         if outgoing.may_be_command and self._is_connected:
             self.awaited = outgoing
         self.outbox.add(outgoing)
@@ -319,7 +320,9 @@ class ChatSession(ABC):
         self.refusal_count += 1
         is_bare_command = outgoing.may_be_command and len(outgoing.text.split()) == 1
         draft = self._draft_of(outgoing.conversation)
-        draft.remember(outgoing.text, is_unsent=not is_bare_command)
+        draft.remember(
+            outgoing.text, is_unsent=not is_bare_command, reply_to=outgoing.reply_to
+        )
 
         is_current = outgoing.conversation.id == self.current.id
         where = "" if is_current else f" in {outgoing.conversation.name}"
@@ -342,6 +345,11 @@ class ChatSession(ABC):
         if line_count > 1:
             status = f"({line_count} lines)"
         name = escape_controls(self.current.name)
+        if self.draft.reply_to is not None:
+            sender = self.people.by_id.get(self.draft.reply_to.sender)
+            name += (
+                f" (reply to {escape_invisible(sender.nick)})" if sender else " (reply)"
+            )
         return f"{name} {status}> " if status else f"{name}> "
 
 

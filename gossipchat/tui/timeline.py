@@ -110,6 +110,8 @@ class Timeline:
         self._page_requests: list[PendingRequest] = []
         self._updates: dict[str, schema.Message] = {}
         """Messages that changed while a page, which may predate that, was loading."""
+        self._quotes: dict[str, schema.QuoteInfo] = {}
+        """Likewise, the quotes that changed, by the ID of the quoted message."""
         self.items: list[TimelineItem] = []
         self.is_loaded = False
         self.has_older = True
@@ -137,6 +139,7 @@ class Timeline:
         self.latest_number = max(self.latest_number, message.n)
         if message.updated is not None:
             self._update(message.updated)
+        self._update_quotes(message.updated or message)
         if message.target is not None or self._is_hidden(message):
             return
         key = SortKey(message.sort_key)
@@ -165,6 +168,31 @@ class Timeline:
                     spans=replace_leaves(message.spans, rename_mention),
                 )
                 self._replace(renamed)
+
+    def reload_quotes(self, old_nick: str) -> None:
+        """Fetch the loaded quotes again if they may contain a nick that has changed."""
+        messages = self.messages
+        if not any(each.quote and old_nick in each.quote.text for each in messages):
+            return
+
+        def replace_quote(reply: schema.Message) -> None:
+            item = self._find(SortKey(reply.sort_key))
+            if item and item.message and item.message.quote and reply.quote:
+                renamed = replace(item.message, quote=reply.quote)
+                self._replace(self._with_latest_quote(renamed))
+
+        request = schema.HistoryRequest(
+            room=self._conversation,
+            limit=min(len(messages), MAX_TIMELINE_ITEMS),
+            after=messages[0].id if self.has_newer else None,
+        )
+        pending = self._requests.call(
+            request,
+            "Could not load the messages",
+            replace_quote,
+            on_end=lambda: self._finish_request(pending),
+        )
+        self._page_requests.append(pending)
 
     def add_notice(self, text: str, *, is_error: bool = False) -> None:
         """Append a notice, merging it with the previous one if possible."""
@@ -197,6 +225,20 @@ class Timeline:
         if self._page_requests and len(self._updates) < MAX_TIMELINE_ITEMS:
             self._updates[message.id] = message
         self._replace(message)
+
+    def _update_quotes(self, parent: schema.Message) -> None:
+        if parent.as_quote is None:
+            return
+        if self._page_requests and len(self._quotes) < MAX_TIMELINE_ITEMS:
+            self._quotes[parent.id] = parent.as_quote
+        for reply in self.messages:
+            if reply.reply_to == parent.id:
+                self._replace(replace(reply, quote=parent.as_quote))
+
+    def _with_latest_quote(self, message: schema.Message) -> schema.Message:
+        if message.reply_to not in self._quotes:
+            return message
+        return replace(message, quote=self._quotes[message.reply_to])
 
     def _replace(self, message: schema.Message) -> None:
         item = self._find(SortKey(message.sort_key))
@@ -303,9 +345,9 @@ class Timeline:
         page: list[schema.Message] = []
 
         def on_end() -> None:
-            self._page_requests.remove(pending)
             visible = [message for message in page if not self._is_hidden(message)]
             self._insert_page(visible)
+            self._finish_request(pending)
             if visible or len(page) < PAGE_SIZE:
                 on_loaded(len(page))
             elif after is not None:
@@ -324,10 +366,14 @@ class Timeline:
     def _insert_page(self, page: list[schema.Message]) -> None:
         for message in page:
             self.latest_number = max(self.latest_number, message.n)
-            latest = self._updates.get(message.id, message)
+            latest = self._with_latest_quote(self._updates.get(message.id, message))
             self._insert(TimelineItem(key=SortKey(message.sort_key), message=latest))
+
+    def _finish_request(self, pending: PendingRequest) -> None:
+        self._page_requests.remove(pending)
         if not self._page_requests:
             self._updates.clear()
+            self._quotes.clear()
 
     def _finish_first_page(self, count: int) -> None:
         # Notices that were added to the empty timeline now sort before the whole page.

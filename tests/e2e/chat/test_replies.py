@@ -1,0 +1,107 @@
+"""Follow one thread of replies through every client, on two real nodes."""
+
+import shutil
+from contextlib import ExitStack, closing
+
+import pytest
+from selenium.webdriver.common.keys import Keys
+
+from tests.e2e.harness import Lab
+from tests.e2e.harness.browser import WEB_UI_OPTIONS, Browser, open_browsers
+from tests.e2e.harness.irc import WITH_GUESTS, Irc
+from tests.e2e.harness.terminal import PtyProcess, Tmux
+
+pytestmark = [
+    pytest.mark.processes,
+    pytest.mark.xdist_group("browser"),
+    pytest.mark.skipif(shutil.which("tmux") is None, reason="tmux is not installed"),
+]
+
+REPLIES = (
+    "from the web",
+    "from the terminal",
+    "from plain",
+    "from IRC",
+    "from the CLI",
+)
+
+
+def start_reply_to_first_message(web: Browser) -> None:
+    web.driver.execute_script("document.querySelector('.line .more').click()")
+    web.click_button("Reply")
+    web.wait_for_text("Replying to anna", "form")
+
+
+def reply_on_the_web(web: Browser) -> None:
+    """Cancel one reply, and leave the next one in #lobby for a while before sending."""
+    start_reply_to_first_message(web)
+    web.click_button("Cancel")
+    web.wait_for(lambda: "Replying" not in web.texts("form")[0], "it is canceled")
+    start_reply_to_first_message(web)
+    web.composer.send_keys(REPLIES[0])
+
+    open_conversation(web, "anna")
+    assert "Replying" not in web.texts("form")[0]
+    web.say("not a reply")
+    open_conversation(web, "lobby")
+    web.wait_for_text("Replying to anna", "form")
+    web.composer.send_keys(Keys.ENTER)
+
+
+def open_conversation(web: Browser, name: str) -> None:
+    script = """
+        const items = [...document.querySelectorAll(".rooms button, .rooms a")];
+        items.find((item) => item.innerText.includes(arguments[0])).click();
+    """
+    web.driver.execute_script(script, name)
+    web.wait_for_text(name, ".chat h1")
+
+
+def test_every_client_sends_replies_and_forgets_a_deleted_parent(lab: Lab) -> None:
+    anna, bert = lab.cluster("anna", "bert", options=(*WITH_GUESTS, *WEB_UI_OPTIONS))
+    anna.request("nick", nick="anna")
+    bert.request("nick", nick="bert")
+    plain_command = ("gossipchat", "chat", "--plain", "--data", str(bert.data_dir))
+    with ExitStack() as stack:
+        (web,) = stack.enter_context(open_browsers(bert))
+        screen = stack.enter_context(closing(Tmux(lab, bert, (80, 24))))
+        plain = stack.enter_context(closing(PtyProcess(lab, *plain_command)))
+        tagged = stack.enter_context(closing(Irc(bert, "ida", "CAP REQ message-tags")))
+        basic = stack.enter_context(closing(Irc(anna, "otto")))
+        tagged.send("JOIN #lobby")
+        basic.send("JOIN #lobby")
+        parent = anna.say("is it **hunter2**?")
+
+        web.wait_for_text("hunter2", ".line")
+        reply_on_the_web(web)
+        screen.wait_for("in reply to anna: is it hunter2?")
+        screen.press("M-r")
+        screen.type("anna")
+        screen.wait_for("(reply to anna)>")
+        screen.type(REPLIES[1])
+        plain.wait_for("in reply to anna: is it hunter2?")
+        plain.type(f"/reply anna {REPLIES[2]}")
+        tagged.send(f"@+draft/reply={parent} PRIVMSG #lobby :{REPLIES[3]}")
+        assert bert.run_cli("reply", parent, REPLIES[4]).returncode == 0
+
+        for text in REPLIES:
+            basic.wait_for(f":[re anna: is it hunter2?] {text}")
+        tagged.wait_for(f"+reply={parent}")
+        web.wait_for(lambda: len(web.texts(".parent")) == 5, "all replies are shown")
+        replies = anna.history()[1:]
+        assert [(row["reply_to"], row["is_mention"]) for row in replies] == [
+            (parent, True)
+        ] * 5
+        assert "reply_to" not in anna.history("@bert")[0]
+
+        anna.request("redact", target=parent)
+
+        web.wait_for_text("a deleted message from anna", ".parent")
+        screen.wait_for("in reply to a deleted message from anna")
+        assert "hunter2" not in web.texts("body")[0]
+        assert "hunter2" not in web.driver.execute_script(
+            "return JSON.stringify(localStorage)"
+        )
+        assert "hunter2" not in "".join(screen.rows)
+        assert "hunter2" not in bert.run_cli("history", "lobby").stdout
+        assert not web.console_errors()
