@@ -197,6 +197,8 @@ class _HttpConnection(Protocol):
     a subclass of the channel would not see that input.
     """
 
+    transport: Any
+
     def __init__(
         self, handle: Callable[[_HttpConnection, Any], None], slot: Slot
     ) -> None:
