@@ -306,6 +306,8 @@ class FullScreenSession(ChatSession):
         if timeline is not None:
             timeline.handle_message(message)
         changed = message.updated or message
+        if changed.as_quote is not None:
+            self._update_quotes_in_search_results(changed)
         if changed.redacted:
             self._search_results.pop(changed.id, None)
             if self.alert is not None and self.alert.id == changed.id:
@@ -314,6 +316,12 @@ class FullScreenSession(ChatSession):
         is_new = message.target is None and not message.redacted
         if message.is_mention and is_new and not is_in_view:
             self.alert = message
+
+    def _update_quotes_in_search_results(self, parent: schema.Message) -> None:
+        """Keep the quotes current, because opening a result puts it in the timeline."""
+        for id, (result, row) in self._search_results.items():
+            if result.reply_to == parent.id:
+                self._search_results[id] = (replace(result, quote=parent.as_quote), row)
 
     def _handle_person(self, person: schema.PersonInfo) -> None:
         previous = self.people.by_id.get(person.id)

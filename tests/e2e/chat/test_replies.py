@@ -88,6 +88,8 @@ def test_every_client_sends_replies_and_forgets_a_deleted_parent(lab: Lab) -> No
             basic.wait_for(f":[re anna: is it hunter2?] {text}")
         tagged.wait_for(f"+reply={parent}")
         web.wait_for(lambda: len(web.texts(".parent")) == 5, "all replies are shown")
+        web.click(".parent")
+        web.wait_for_text("is it hunter2?", ".found .text")
         replies = anna.history()[1:]
         assert [(row["reply_to"], row["is_mention"]) for row in replies] == [
             (parent, True)

@@ -264,7 +264,7 @@ function Quote({ app, message: { quote, reply_to: id, conversation, room } }) {
     disabled=${!isShown}
     aria-label=${`In reply to ${plain(quote.text)}`}
     onClick=${() => app.history.showById({ id, conversation, room })}
-  >┌ <bdi>${plain(quote.text)}</bdi></button>`;
+  ><bdi>${plain(quote.text)}</bdi></button>`;
 }
 
 /** The delivery status of a message. */

@@ -81,6 +81,9 @@ export class History {
       const older = await this.page(room, { limit, before: message.id });
       const newer = await this.page(room, { limit, after: message.id });
       if (!older || !newer) return;
+      // A search result is not kept current, so its quote may be of deleted text by now.
+      if (message.quote) message = await this.read(room, message.id, older.at(-1));
+      if (!message) return;
       Object.assign(room, { isRequested: true, messages: [message], fetching: null });
       room.addPage(older, "older", older.length < limit);
       room.addPage(newer, "newer", newer.length < limit);
@@ -92,15 +95,19 @@ export class History {
   /** Jump to a message of which only the ID and the conversation are known. */
   async showById(reference) {
     const room = this.app.chat.roomOf(reference);
-    const isWanted = ({ id }) => id === reference.id;
-    let message = room.messages.find(isWanted);
+    let message = room.messages.find(({ id }) => id === reference.id);
     if (!message) {
-      // Bounds are exclusive, so read the message as the one after its predecessor.
       const [previous] = (await this.page(room, { limit: 1, before: reference.id })) ?? [];
-      const from = previous ? { after: previous.id } : { oldest: true };
-      message = (await this.page(room, { limit: 1, ...from }))?.find(isWanted);
+      message = await this.read(room, reference.id, previous);
     }
     if (message) await this.show(message);
+  }
+
+  /** Read one message. Bounds are exclusive, so this needs its predecessor, if any. */
+  async read(room, id, previous) {
+    const from = previous ? { after: previous.id } : { oldest: true };
+    const page = await this.page(room, { limit: 1, ...from });
+    return page?.find((message) => message.id === id);
   }
 
   toEnd(room) {
