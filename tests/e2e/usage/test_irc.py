@@ -295,7 +295,8 @@ def test_chathistory_does_not_leak_a_direct_message_through_its_msgid(
     spy = Irc(node, "spy", REQUEST_IRCV3_CAPS)
     msgid = tag_value("msgid", writer.send("PRIVMSG writer :a secret")[0])
     spy.send("JOIN #spy")
-    assert spy.send(f"CHATHISTORY AROUND #spy msgid={msgid} 5") == []
+    (reply,) = spy.send(f"CHATHISTORY AROUND #spy msgid={msgid} 5")
+    assert "not found" in reply
     assert (
         "INVALID_PARAMS"
         in spy.send(f"CHATHISTORY TARGETS msgid={msgid} msgid={msgid} 5")[0]

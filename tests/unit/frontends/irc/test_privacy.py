@@ -5,6 +5,7 @@ from itertools import product
 import pytest
 
 from gossipchat.chat.bodies import Invitation, Say, Topic
+from gossipchat.chat.conversation import Conversation
 from gossipchat.frontends.irc.commands.capabilities import CAPABILITIES
 from gossipchat.frontends.irc.connection import COMMANDS
 from gossipchat.node.api import EntryId
@@ -48,7 +49,8 @@ class Secrets:
     def write(self) -> list[EntryId]:
         """Exchange, edit and react to messages everywhere, and return some IDs."""
         ids = []
-        for conversation in (self.direct, *self.rooms):
+        conversations: list[Conversation] = [self.direct, *self.rooms]
+        for conversation in conversations:
             ids.append(result_of(self.anna.send(conversation, Say(text="secret"))))
             answer = self.bert.send(conversation, Say(text="secret answer"))
             result_of(self.anna.edit(ids[-1], "secret edit"))
