@@ -55,6 +55,7 @@ PALETTE: list[Any] = [
     ("error", "light red", "default", "bold"),
     ("divider", "dark red", "default"),
     ("highlight", "standout", "default", "standout"),
+    ("highlight match", "standout,bold,underline", "default", "standout,underline"),
     ("bar", "standout", "default", "standout"),
     ("bar current", "standout,bold", "default", "standout,bold"),
     ("bar unread", "standout,bold", "default", "standout,bold"),

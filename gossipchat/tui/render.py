@@ -27,6 +27,8 @@ from gossipchat.tui.delivery import Deliveries
 from gossipchat.tui.message_rows import (
     CLOCK_WIDTH,
     Row,
+    RowStyle,
+    TextStyle,
     message_rows,
     row_text,
     single_row,
@@ -226,7 +228,13 @@ class Viewport:
 
 def highlight(rows: Iterable[Row]) -> list[Row]:
     """Restyle rows to mark a selection or a search result."""
-    return [[("highlight", text) for _, text in row] for row in rows]
+    return [[(_highlighted(style), text) for style, text in row] for row in rows]
+
+
+def _highlighted(style: RowStyle) -> RowStyle:
+    # A match is already in reverse video, so it needs another way to stand out.
+    is_match = isinstance(style, TextStyle) and "standout" in style.attributes
+    return "highlight match" if is_match else "highlight"
 
 
 def _divider(label: str, columns: int) -> Row:

@@ -39,7 +39,10 @@ def test_chat_session_works_end_to_end_with_a_child_node(
     screen.wait_for("who is there")
     screen.type("/react +1")
     lab.wait_for(
-        lambda: friend.history()[0].get("reactions") == {"+1": ["mia"]},
+        lambda: (
+            [each["nicks"] for each in friend.history()[0].get("reactions", ())]
+            == [["mia"]]
+        ),
         "the reaction arrives",
     )
 
@@ -47,7 +50,7 @@ def test_chat_session_works_end_to_end_with_a_child_node(
     screen.wait_for("<mia> me, ofcourse")
     screen.type("/edit me, of course")
     lab.wait_for(
-        lambda: friend.history()[-1].get("edited") == "me, of course",
+        lambda: friend.history()[-1]["text"] == "me, of course",
         "the edit arrives",
     )
     assert friend.history()[-1]["nick"] == "mia"
@@ -66,7 +69,7 @@ def test_chat_session_works_end_to_end_with_a_child_node(
     assert friend.history("garden")[0]["kind"] == "emote"
 
     screen.type("/who")
-    screen.wait_for("friend")
+    screen.wait_for("Offline: fay")
 
     node_pids = child_pids(screen.process.pid)
     assert len(node_pids) == 1

@@ -42,19 +42,19 @@ def test_hostile_text_cannot_break_the_layout_or_spoof_a_message(
         screen.wait_for("left with 0")
 
 
-def test_paste_is_sent_exactly_once_and_in_order_despite_a_node_crash(lab: Lab) -> None:
+def test_paste_is_sent_once_as_one_message_despite_a_node_crash(lab: Lab) -> None:
     node = lab.start("node", "--nick", "nina")
     indents = ("", "    ", "\t")
-    lines = [f"{indents[number % 3]}/line {number}" for number in range(60)]
+    text = "\n".join(f"{indents[number % 3]}/line {number}" for number in range(60))
     with closing(Tmux(lab, node, (80, 24))) as screen:
         screen.wait_for("You are nina")
-        screen.paste("/say " + "\n".join(lines))
+        screen.paste(f"/say {text}")
         screen.wait_for("/line 59")
         screen.press("Enter")
-        lab.wait_for(lambda: len(node.texts()) > 20, "some lines are sent")
+        screen.type("after")
         node.kill()
         node.restart()
-        lab.wait_for(lambda: node.texts() == lines, "all lines are sent")
+        lab.wait_for(lambda: node.texts() == [text, "after"], "both messages are sent")
 
 
 def test_status_bar_reports_a_stalled_node_until_it_resumes(lab: Lab) -> None:
@@ -72,19 +72,19 @@ def test_direct_message_reply_works_when_both_users_have_the_same_nick(
 ) -> None:
     """Shared nicks are common, because many hosts have a user named root or pi."""
     desk, laptop = lab.cluster("desk", "laptop", options=("--nick", "pi"))
-    lab.wait_for(
-        lambda: laptop.run_in_process("say", "@pi@desk", "lunch?").returncode == 0,
-        "the direct message is sent",
-    )
-    lab.wait_for(lambda: desk.texts("@pi") == ["lunch?"], "the message arrives")
-    with closing(Tmux(lab, desk, (80, 24))) as screen:
-        screen.wait_for("2 @pi 1!")
+    with (
+        closing(Tmux(lab, desk, (80, 24))) as screen,
+        closing(Tmux(lab, laptop, (80, 24))) as other_screen,
+    ):
+        other_screen.wait_for("so you appear as pi~")
+        other_screen.press("M-p", "Enter")
+        other_screen.type("lunch?")
+        screen.wait_for("1!")
         screen.press("M-a")
         screen.wait_for("lunch?")
         screen.type("yes")
-        lab.wait_for(
-            lambda: laptop.texts("@pi") == ["lunch?", "yes"], "the reply arrives"
-        )
-        laptop.say("at noon", "@pi@desk")
-        screen.wait_for("at noon")
-        screen.wait_for("@pi@laptop>")
+        other_screen.wait_for("> yes")
+
+        other_screen.type("/nick paula")
+        screen.wait_for("<paula> lunch?")
+        screen.wait_for("@paula>")

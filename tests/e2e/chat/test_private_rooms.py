@@ -382,9 +382,9 @@ def test_web_ui_and_terminal_users_can_share_private_rooms(lab: Lab) -> None:
             "the message is delivered",
         )
         screen.type("/msg &family psst")
-        screen.wait_for("/msg is for direct messages")
+        screen.wait_for("&family is a room, not a person")
         screen.type("/join Family")
-        screen.wait_for("Type &family for the private room")
+        screen.wait_for("'&family'")
         screen.type("/join &family")
         screen.wait_for("<anna> cake")
 

@@ -42,7 +42,7 @@ def test_slips_neither_publish_private_text_nor_lose_a_draft(
 
         # Enter after a refusal sends nothing, and Up recalls the recipient too.
         screen.type("/msg bret the gate opens with 4711")
-        screen.wait_for("Not sent to @bret")
+        screen.wait_for("Not sent: ")
         screen.press("Enter", "Up")
         screen.wait_for("> /msg bret the gate opens with 4711")
         screen.press("C-u", "Down")

@@ -1,58 +1,13 @@
 """Drive the full-screen mode with scripted keys, a fake node and a fake screen."""
 
-import itertools
 from typing import Any, cast
 
 from urwid.testing import ScriptedScreen
 
-from gossipchat.client.connection import Client, JsonObject
-from gossipchat.errors import NodeStoppedError
+from gossipchat.client.connection import Client
 from gossipchat.tui.display import FullScreenApp
 from tests.fakes import FakeNode
-from tests.unit.api.builders import InMemoryClient
-
-
-class FakeClient:
-    """A fake ``Client`` that responds immediately unless its node is marked as down."""
-
-    def __init__(self, node: FakeNode) -> None:
-        self.node = node
-        self.is_down = False
-        self._request_ids = itertools.count(1)
-        self._responses: list[JsonObject] = []
-        self.reconnect()
-
-    def reconnect(self) -> None:
-        self._connection = InMemoryClient(self.node)
-        self.hello = self._connection.hello
-
-    def fileno(self) -> int:
-        return 0  # The event loop never runs, so this is never polled.
-
-    @property
-    def has_buffered_responses(self) -> bool:
-        self._responses += self._connection.receive()
-        return bool(self._responses)
-
-    def send(self, request_name: str, **fields: object) -> int:
-        self._check_connected()
-        request_id = next(self._request_ids)
-        fields = {name: value for name, value in fields.items() if value is not None}
-        self._responses += self._connection.request(request_id, request_name, **fields)
-        return request_id
-
-    def receive(self) -> list[JsonObject]:
-        self._check_connected()
-        responses = self._responses + self._connection.receive()
-        self._responses = []
-        return responses
-
-    def latest_message_number(self) -> int:
-        return max((message.n for message in self.node.stored_messages), default=0)
-
-    def _check_connected(self) -> None:
-        if self.is_down:
-            raise NodeStoppedError("the node has stopped")
+from tests.unit.tui.session_driver import FakeClient
 
 
 class ScreenDriver:
@@ -94,12 +49,11 @@ class ScreenDriver:
 
     def disconnect(self) -> None:
         """Drop the connection, as if the node had stopped."""
-        self._client.is_down = True
+        self._client.disconnect()
         self.refresh()
 
     def reconnect(self) -> None:
         """Restore the connection, as if the node had restarted."""
-        self._client.is_down = False
         self._app.try_reconnect()
         self.refresh()
 

@@ -1,116 +1,133 @@
-"""Drive a ``ChatSession`` with scripted responses and record its requests."""
+"""Connect a session to a fake node, whose responses arrive only when the test asks."""
 
-from gossipchat.client.connection import JsonObject
-from gossipchat.tui.commands import ChatSession
+import itertools
+import re
 
-# The IDs of the requests that a session sends when it starts.
-LIVE_MESSAGES = 1
-MEMBERS = 2
-BACKLOG = 3
-LOGIN = 4
-JOIN = 5
-USERS = 6
-RECEIPTS = 7
+import msgspec
 
-STARTUP_REQUEST_COUNT = 8
-FIRST_REQUEST = STARTUP_REQUEST_COUNT + 1
-"""The ID of the first request that a test causes."""
+from gossipchat.api import schema
+from gossipchat.api.protocol import JsonObject
+from gossipchat.client.connection import ApiResponse
+from gossipchat.errors import NodeStoppedError, RateLimitError, RefusedError
+from gossipchat.tui.plain_session import PlainSession
+from tests.fakes import FakeNode
+from tests.unit.api.builders import InMemoryClient
 
-LOCAL_KEY = "a1" * 32
-TIMESTAMP = "2023-11-14T22:13:20.000Z"
+TIME = re.compile(r"^(\d{4}-\d\d-\d\d )?\d\d:\d\d ")
+
+
+class FakeClient:
+    """A fake ``Client`` whose node handles each request at once, unless it is down."""
+
+    def __init__(self, node: FakeNode) -> None:
+        self.node = node
+        self.is_down = False
+        self.requests: list[schema.Request] = []
+        self._request_ids = itertools.count(1)
+        self._requests_by_id: dict[int, schema.Request] = {}
+        self._responses: list[JsonObject] = []
+        self._connection = InMemoryClient(node)
+        self.hello = msgspec.convert(self._connection.hello, schema.Greeting)
+
+    def disconnect(self) -> None:
+        """Drop the connection, along with the responses that have not been read."""
+        self.is_down = True
+        self._connection.disconnect()
+        self._responses = []
+
+    def reconnect(self) -> None:
+        self.is_down = False
+        self._connection = InMemoryClient(self.node)
+
+    def fileno(self) -> int:
+        return 0  # The event loop never runs, so this is never polled.
+
+    @property
+    def has_buffered_responses(self) -> bool:
+        if self.is_down:
+            return False
+        self._responses += self._connection.receive()
+        if not self._responses:
+            self.node.clock.advance(1)  # The node counts unread messages on a timer.
+            self._responses += self._connection.receive()
+        return bool(self._responses)
+
+    def send(self, request: schema.Request) -> int:
+        self._check_connected()
+        request_id = next(self._request_ids)
+        self.requests.append(request)
+        self._requests_by_id[request_id] = request
+        fields = msgspec.to_builtins(request)
+        self._responses += self._connection.request(request_id, **fields)
+        return request_id
+
+    def receive(self) -> list[ApiResponse]:
+        self._check_connected()
+        responses = self._responses + self._connection.receive()
+        self._responses = []
+        return [self._decode(response) for response in responses]
+
+    def latest_message_number(self) -> int:
+        return max((message.n for message in self.node.stored_messages), default=0)
+
+    def _decode(self, response: JsonObject) -> ApiResponse:
+        request_id = response["id"]
+        if error := response.get("error"):
+            assert error["kind"] != "internal", error
+            if error["kind"] == "rate_limited":
+                limited = RateLimitError(error["text"], error["retry_after"])
+                return ApiResponse(request_id=request_id, error=limited)
+            return ApiResponse(request_id=request_id, error=RefusedError(error["text"]))
+        if "end" in response:
+            return ApiResponse(request_id=request_id)
+        result_type = schema.spec_of(self._requests_by_id[request_id]).result_type
+        result = msgspec.convert(response.get("ok", response.get("item")), result_type)
+        return ApiResponse(
+            request_id=request_id, result=result, is_last="ok" in response
+        )
+
+    def _check_connected(self) -> None:
+        if self.is_down:
+            raise NodeStoppedError("the node has stopped")
 
 
 class SessionDriver:
-    """
-    A test driver for the chat session of a user named Ann.
+    """A test driver that simulates Alice using the plain mode."""
 
-    The session is in #lobby, on a node named alice.
-
-    Attributes:
-        requests: The name and fields of each request, without the random token.
-        tokens: The idempotency tokens that were removed from those requests.
-    """
-
-    def __init__(self, *, backlog_loaded: bool = True) -> None:
-        self.requests: list[tuple[str, dict[str, object]]] = []
-        self.tokens: list[object] = []
-        greeting = {"name": "alice", "id": LOCAL_KEY, "nick": "ann"}
-        self.session = ChatSession(self._record_request, greeting)
-        for request_id in (LOGIN, JOIN):
-            self.respond(request_id, ok={"nick": "ann"})
-        if backlog_loaded:
-            self.respond(BACKLOG, end=True)
-
-    @property
-    def requests_since_startup(self) -> list[tuple[str, dict[str, object]]]:
-        return self.requests[STARTUP_REQUEST_COUNT:]
+    def __init__(self, node: FakeNode | None = None) -> None:
+        self.node = node or FakeNode()
+        self.client = FakeClient(self.node)
+        since = self.client.latest_message_number()
+        self.session = PlainSession(self.client.send, self.client.hello, since)
+        self.session.start()
+        self.first_output = self.refresh()
 
     def type(self, text: str) -> list[str]:
         """Enter a line and return the output."""
-        return self.session.handle_input(text)
+        self.session.handle_input(text)
+        return self.refresh()
 
-    def respond(self, request_id: int, **response: object) -> list[str]:
-        """Deliver a response from the node and return the output."""
-        return self.session.handle_response({"id": request_id, **response})
+    def receive(self, room: str, text: str) -> list[str]:
+        """Deliver a message from Bob and return the output."""
+        self.node.receive_message(room, "bob", text)
+        return self.refresh()
 
-    def receive(
-        self, number: int, text: str, *, stream: int = LIVE_MESSAGES, **fields: object
-    ) -> list[str]:
-        """Deliver a message from Bob and return the output without timestamps."""
-        message = {
-            "n": number,
-            "id": f"id-{number}",
-            "room": "#lobby",
-            "nick": "bob",
-            "kind": "say",
-            "text": text,
-            "time": TIMESTAMP,
-            "late": False,
-            **fields,
-        }
-        return without_times(self.respond(stream, item=message))
+    def refresh(self) -> list[str]:
+        """Handle all responses, and return the new output without its times."""
+        while self.client.has_buffered_responses:
+            for response in self.client.receive():
+                self.session.handle_response(response)
+        return [TIME.sub("", line) for line in self.session.take_output()]
 
-    def receive_from_ann(self, number: int, text: str, **fields: str) -> list[str]:
-        """Deliver a message that the local user sent."""
-        return self.receive(
-            number, text, stream=LIVE_MESSAGES, nick="ann", author=LOCAL_KEY, **fields
-        )
+    def disconnect(self) -> None:
+        self.client.disconnect()
+        self.session.handle_disconnect()
 
-    def update_member(
-        self, name: str, status: str, *, initial: bool = False
-    ) -> list[str]:
-        """Deliver a member update, optionally as part of the initial member list."""
-        member: JsonObject = {"name": name, "status": status}
-        if not initial:
-            member["time"] = TIMESTAMP
-        return without_times(self.respond(MEMBERS, item=member))
-
-    def update_user(
-        self, nick: str, *rooms: str, initial: bool = False, **fields: object
-    ) -> list[str]:
-        """Deliver a user update. The default user is Bob, on a node named ``n``."""
-        user: JsonObject = {
-            "id": "b0b",
-            "account": "bob",
-            "nick": nick,
-            "node": "n",
-            "rooms": list(rooms),
-            "away": None,
-            "reachable": True,
-            "online": True,
-            **fields,
-        }
-        if not initial:
-            user["time"] = TIMESTAMP
-        return without_times(self.respond(USERS, item=user))
-
-    def _record_request(self, name: str, **fields: object) -> int:
-        if "token" in fields:
-            self.tokens.append(fields.pop("token"))
-        self.requests.append((name, fields))
-        return len(self.requests)
+    def reconnect(self) -> None:
+        self.client.reconnect()
+        self.session.resume()
 
 
-def without_times(lines: list[str]) -> list[str]:
-    """Remove the date and time from the start of each line."""
-    return [line.split(" ", 2)[2] for line in lines]
+def stored_texts(node: FakeNode) -> list[str]:
+    """Return the text of each message that a node has."""
+    return [message.text for message in node.stored_messages]

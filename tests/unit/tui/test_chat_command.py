@@ -62,7 +62,7 @@ async def test_plain_mode_shows_the_backlog_and_sends_and_receives_messages(
     served.node.receive_message("garden", "carol", "over here")
     await terminal.wait_for("#garden <carol> over here")
     terminal.press(b"/nonsense\r")
-    await terminal.wait_for("Unknown command /nonsense")
+    await terminal.wait_for("unknown command '/nonsense'")
     terminal.press(b":q\r")
     assert await terminal.ended == 0
     new_messages = list(served.node.stored_messages)[30:]
@@ -98,16 +98,15 @@ async def test_ctrl_c_prints_the_draft_and_exits_with_status_130(
     assert "-- Unsent in #lobby: half a" in terminal.text
 
 
-@pytest.mark.parametrize("command", ["/jion &club", "/join a,b", "/private club"])
+@pytest.mark.parametrize("command", ["/jion &club", "/join a,b", "/query nobody"])
 async def test_script_stops_if_it_fails_to_switch_rooms(
     served: ServedNode, command: str
 ) -> None:
-    """The fake node refuses to create private rooms."""
-    script = f"hello\n{command}\npsst\n"
+    script = f"hello\n{command}\npsst\nand more\n"
     chat = await run("chat", *data_option(served), stdin=script)
     assert chat.status == 1
     assert "not sent" in chat.error_line
-    assert chat.lines[-1] == "-- Unsent: psst"
+    assert chat.lines[-2:] == ["-- Unsent in #lobby: psst", "-- Unsent: and more"]
     assert [message.text for message in served.node.stored_messages] == ["hello"]
 
 
@@ -115,8 +114,8 @@ async def test_dumb_terminal_drops_lines_typed_ahead_of_a_failed_switch(
     served: ServedNode,
 ) -> None:
     terminal = open_chat(*data_option(served), term="dumb")
-    terminal.press(b"/private club\rpsst\r")
-    await terminal.wait_for("Could not create the room", "-- Unsent: psst")
+    terminal.press(b"/query nobody\rpsst\rand more\r")
+    await terminal.wait_for("still in #lobby", "-- Unsent: and more")
     terminal.press(b"hello\r")
     await terminal.wait_for("<alice> hello")
     terminal.press(b":q\r")

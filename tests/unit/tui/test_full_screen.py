@@ -1,15 +1,18 @@
 """Tests for the full-screen mode, which press keys and inspect the rendered screen."""
 
 import pytest
-from msgspec.structs import replace
 from urwid import ExitMainLoop
 
+from gossipchat.api import schema
+from gossipchat.chat.conversation import parse_room
 from gossipchat.errors import StoreError
 from gossipchat.membership.events import Status
-from gossipchat.tui.conversations import MAX_TIMELINE_ITEMS, PAGE_SIZE
 from gossipchat.tui.drafts import MAX_HISTORY
+from gossipchat.tui.message_rows import MAX_LINES, TRUNCATED
+from gossipchat.tui.timeline import MAX_TIMELINE_ITEMS, PAGE_SIZE
 from tests.fakes import FakeNode
 from tests.unit.tui.screen_driver import ScreenDriver
+from tests.unit.tui.session_driver import stored_texts
 
 
 def node_with_history(*texts: str, room: str = "lobby") -> FakeNode:
@@ -28,8 +31,11 @@ def message_number(row: str) -> int:
     return int(row.split()[-1])
 
 
-def stored_texts(node: FakeNode) -> list[str]:
-    return [message.text for message in node.stored_messages]
+def open_room(node: FakeNode, room: str, read: int = 0) -> None:
+    """Join a room in another of Alice's clients, and read up to a message there."""
+    node.owner.open(parse_room(room))
+    if read:
+        node.owner.mark_read(parse_room(room), read)
 
 
 # --- Layout ---------------------------------------------------------------------------
@@ -94,11 +100,11 @@ def test_message_sent_to_a_conversation_that_is_not_loaded_is_displayed_once() -
 
     ui.type("/msg bob yes")
     message_id = str(ui.node.stored_messages[-1].id)
-    receipt = {"id": message_id, "have": ["alice", "bob"], "of": 2, "members": 2}
-    ui.session.conversations.handle_receipt(receipt)
+    receipt = schema.ReceiptInfo(id=message_id, have=("alice", "bob"), of=2, members=2)
+    ui.session.deliveries.handle_receipt(receipt)
     ui.press("meta 2")
 
-    assert [row for row in ui.body if "yes" in row] == ["<alice> yes"]
+    assert [row for row in ui.body if "yes" in row] == ["<alice> yes  ✓"]
 
 
 def test_message_in_a_single_node_cluster_is_marked_as_not_delivered() -> None:
@@ -117,7 +123,7 @@ def test_refused_message_is_reported_and_can_be_recalled() -> None:
 
     ui.type("hello")
     assert ui.body[-2:] == [
-        '-- Not sent to #lobby: "hello" (the disk is full)',
+        "-- Not sent: the disk is full",
         "-- Press Up to get your text back.",
     ]
     assert ui.input_box == "#lobby>"
@@ -127,7 +133,7 @@ def test_refused_message_is_reported_and_can_be_recalled() -> None:
     assert ui.session.describe_unsent() == []
 
 
-def test_paste_is_sent_verbatim_and_only_after_enter() -> None:
+def test_paste_is_sent_as_one_message_and_only_after_enter() -> None:
     """Indentation is preserved, and a path does not count as a command."""
     lines = ["def f():", "\tif x:", "    return 1", "/usr/bin", "//end", "last"]
     ui = ScreenDriver()
@@ -138,7 +144,7 @@ def test_paste_is_sent_verbatim_and_only_after_enter() -> None:
     assert stored_texts(ui.node) == []
 
     ui.press("enter")
-    assert stored_texts(ui.node) == lines
+    assert stored_texts(ui.node) == ["\n".join(lines)]
 
 
 def test_slash_that_closely_follows_escape_still_starts_a_command() -> None:
@@ -150,7 +156,7 @@ def test_slash_that_closely_follows_escape_still_starts_a_command() -> None:
 
 
 def test_undo_does_not_bring_back_text_from_another_conversation() -> None:
-    ui = ScreenDriver()
+    ui = ScreenDriver(node_with_history("hello"))
     ui.type("/query bob")
 
     ui.press(*"psst", "ctrl u", "meta 1", "ctrl _")
@@ -196,62 +202,78 @@ def test_unsent_text_is_kept_when_old_input_is_evicted_from_the_history() -> Non
 def test_alt_a_visits_unread_rooms_in_priority_order() -> None:
     """Rooms with mentions come first. The last press returns to the starting room."""
     ui = ScreenDriver()
+    open_room(ui.node, "ops")
     ui.node.receive_message("ops", "bob", "one")
     ui.node.receive_message("ops", "bob", "two")
-    ui.node.receive_message("garden", "bob", "Alice: look")
+    ui.node.receive_message("pond", "bob", "Alice: look")
     ui.refresh()
-    assert ui.status_bar == "1 #lobby 2 #ops 2 3 #garden 1! Only you"
+    assert ui.status_bar == "1 #lobby 2 #ops 2 3 #pond 1! Only you"
 
     ui.press("meta a")
-    assert ui.title_bar == " #garden"
+    assert ui.title_bar == " #pond"
     assert ui.body == ["─" * 32 + " New messages " + "─" * 33, "<bob> Alice: look"]
 
     ui.press("meta a")
     assert ui.title_bar == " #ops"
-    assert ui.status_bar == "1 #lobby 2 #ops 3 #garden Only you"
+    assert ui.status_bar == "1 #lobby 2 #ops 3 #pond Only you"
 
     ui.press("meta a")
     assert ui.title_bar == " #lobby"
 
 
-def test_go_with_a_bare_nick_opens_the_person_unless_that_room_is_open() -> None:
-    node = FakeNode()
-    node.add_user("bob", "desk")
-    ui = ScreenDriver(node)
+def test_keys_that_follow_a_switch_go_to_the_new_conversation() -> None:
+    ui = ScreenDriver(node_with_history("hello"))
 
-    ui.type("/go Bob")
-    assert ui.session.prompt == "@bob> "
-
-    ui.type("/join bob")
-    ui.type("/go lobby")
-    ui.type("/go bob")
-    assert ui.session.prompt == "#bob> "
-
-
-def test_automatic_opening_of_rooms_is_limited() -> None:
-    """At most ten rooms open automatically. Only a mention reopens a closed room."""
-    ui = ScreenDriver(size=(150, 24))
-    for number in range(12):
-        ui.node.receive_message(f"room{number}", "bob", "hello")
+    ui.press_ahead(*"/query bob", "enter", *"psst", "enter", *"half a")
     ui.refresh()
-    assert "10 #room8" in ui.status_bar
-    assert "#room9" not in ui.status_bar
+    ui.refresh()
 
-    ui.type("/go 2")
+    assert ui.node.owner.name_of(ui.node.stored_messages[-1].conversation) == "@bob"
+    assert ui.input_box == "@bob> half a"
+
+
+def test_closed_room_returns_to_the_status_bar_only_for_a_mention() -> None:
+    ui = ScreenDriver()
+    ui.type("/join ops")
     ui.type("/part")
-    ui.node.receive_message("room0", "bob", "anybody?")
+    ui.node.receive_message("ops", "bob", "anybody?")
     ui.refresh()
-    assert "#room0" not in ui.status_bar
+    assert ui.status_bar == "1 #lobby Only you"
 
-    ui.node.receive_message("room0", "bob", "alice?")
+    ui.node.receive_message("ops", "bob", "alice?")
     ui.refresh()
-    assert "2 #room0 1!" in ui.status_bar
+    assert ui.status_bar == "1 #lobby 2 #ops 2! Only you"
+
+
+def test_room_that_is_closed_elsewhere_stays_on_the_screen_with_its_draft() -> None:
+    ui = ScreenDriver()
+    ui.type("/private club")
+    ui.press(*"half a")
+
+    ui.node.owner.close(ui.node.owner.conversation("&club"))
+    ui.refresh()
+
+    assert ui.input_box == "&club> half a"
+    assert ui.status_bar == "1 #lobby &club Only you"
+
+
+def test_deleted_mention_no_longer_counts_as_unread() -> None:
+    ui = ScreenDriver()
+    ui.type("/join ops")
+    message = ui.node.receive_message("lobby", "bob", "alice: sorry, wrong window")
+    ui.refresh()
+    assert ui.status_bar == "1 #lobby 1! 2 #ops Only you"
+
+    ui.node.remote("bob").view.delete(message.id)
+    ui.refresh()
+
+    assert ui.status_bar == "1 #lobby 2 #ops Only you"
 
 
 def test_alt_number_switches_rooms_and_each_room_keeps_its_draft() -> None:
     """Pressing the same shortcut twice does not toggle back to the previous room."""
     ui = ScreenDriver(node_with_history("here"))
-    ui.node.receive_message("ops", "bob", "there")
+    open_room(ui.node, "ops")
     ui.refresh()
 
     ui.press(*"half a", "meta 2", "meta 2")
@@ -264,17 +286,17 @@ def test_alt_number_switches_rooms_and_each_room_keeps_its_draft() -> None:
 
 def test_read_marks_are_shared_with_the_users_other_clients() -> None:
     node = node_with_history("one", "two", room="ops")
-    node.read_marks.mark_read("alice", "#ops", 1)
+    open_room(node, "ops", read=node.stored_messages[0].n)
     ui = ScreenDriver(node)
     assert ui.status_bar == "1 #lobby 2 #ops 1 Only you"
 
-    node.read_marks.mark_read("alice", "#ops", 2)
+    open_room(node, "ops", read=node.stored_messages[1].n)
     ui.refresh()
     assert ui.status_bar == "1 #lobby 2 #ops Only you"
 
     node.receive_message("lobby", "bob", "three")
     ui.refresh()
-    assert node.read_marks.of("alice")["#lobby"] == 3
+    assert ui.session.current.read == node.stored_messages[-1].n
 
 
 def test_unread_mentions_from_before_startup_are_flagged() -> None:
@@ -285,11 +307,11 @@ def test_unread_mentions_from_before_startup_are_flagged() -> None:
     though Alice has never visited that room. The word "malice" is not a mention.
     """
     node = node_with_history("alice: old", "other", room="garden")
-    node.read_marks.mark_read("alice", "#garden", 1)
+    open_room(node, "garden", read=node.stored_messages[0].n)
     node.receive_message("ops", "bob", "alice: look")
     node.receive_message("music", "bob", "no malice")
 
-    assert ScreenDriver(node).status_bar == "1 #lobby 2 #garden 1 3 #ops 1! Only you"
+    assert ScreenDriver(node).status_bar == "1 #garden 1 2 #lobby 3 #ops 1! Only you"
 
 
 def test_own_message_is_not_shown_as_new_after_a_nick_change() -> None:
@@ -298,58 +320,79 @@ def test_own_message_is_not_shown_as_new_after_a_nick_change() -> None:
     ui.type("/join lobby")
     ui.type("mine")
 
-    (alice,) = ui.node.users()
-    ui.node.update_user(replace(alice, nick="alicia"))
+    ui.node.people.rename(ui.node.owner.id, handle="alicia")
     ui.refresh()
 
-    assert ui.body[-2:] == ["<bob> hello", "<alice> mine"]
+    assert ui.body[-2:] == ["<bob> hello", "<alicia> mine"]
 
 
-@pytest.mark.parametrize("message_arrives_first", [False, True])
-def test_direct_conversation_is_renamed_when_the_other_user_changes_nick(
-    message_arrives_first: bool,
-) -> None:
-    """Messages and nick changes travel separately, so they can arrive in any order."""
+def test_direct_conversation_follows_the_person_and_not_the_nick() -> None:
     ui = ScreenDriver()
-    bob = ui.node.add_user("bob", "bob")
-    ui.node.receive_message("@bob", "bob", "one")
+    ui.node.receive_message("@alice", "bob", "one")
+    ui.refresh()
+    ui.press("meta 2", *"half a")
+
+    ui.node.remote("bob").rename("rob")
+    ui.node.remote("carol").rename("bob")
+    ui.node.receive_message("@alice", "carol", "I am a different Bob")
     ui.refresh()
 
-    if not message_arrives_first:
-        ui.node.update_user(replace(bob, nick="Rob"))
-    ui.node.receive_message("@rob", "bob", "two")
-    ui.refresh()
-    ui.node.update_user(replace(bob, nick="Rob"))
-    ui.refresh()
-    ui.node.receive_message("@bob", "bob", "slow")
-    ui.refresh()
-    assert ui.status_bar == "1 #lobby 2 @rob 3! Only you"
-
-    # Reading the conversation marks it as read under both nicks.
-    ui.press("meta 2")
-    assert ui.body[-3:] == ["<bob> one", "<bob> two", "<bob> slow"]
-    assert ScreenDriver(ui.node).status_bar == "1 #lobby Only you"
-
-    # Another user who takes the old nick gets a separate conversation.
-    ui.node.add_user("bob", "bob2")
-    ui.node.receive_message("@bob", "bob2", "I am a different Bob")
-    ui.refresh()
-    assert ui.status_bar == "1 #lobby 2 @rob 3 @bob 1! Only you"
-
-
-def test_nick_change_by_an_impostor_does_not_rename_the_conversation() -> None:
-    ui = ScreenDriver()
-    ui.node.receive_message("@bob", "bob", "one")
-    impostor = ui.node.add_user("bob", "mallory")
-    ui.refresh()
-
-    ui.node.update_user(replace(impostor, nick="rob"))
-    ui.refresh()
-
-    assert ui.status_bar == "1 #lobby 2 @bob 1! Only you"
+    assert ui.status_bar == "1 #lobby 2 @bob 1! 3 @rob Only you"
+    assert ui.input_box == "@rob> half a"
+    assert ui.body[-1] == "<rob> one"
 
 
 # --- The timeline ---------------------------------------------------------------------
+
+
+def test_edits_reactions_and_deletions_change_a_message_in_place() -> None:
+    node = node_with_history("frist", "second")
+    ui = ScreenDriver(node)
+    bob = node.remote("bob").view
+    first = node.stored_messages[0].id
+
+    bob.edit(first, "first")
+    bob.react(first, "+1")
+    ui.refresh()
+    assert ui.body == ["<bob> first (edited) [+1 1]", "<bob> second"]
+
+    bob.delete(first)
+    ui.refresh()
+    assert ui.body == ["-- a message from bob was deleted", "<bob> second"]
+
+
+def test_irc_colors_do_not_hide_the_text_or_a_mention() -> None:
+    ui = ScreenDriver()
+    text = "\x02nightly\x02 \x0304failed\x03 for \x0307alice\x0f"
+
+    ui.node.receive_message("ops", "builder", text)
+    ui.refresh()
+    assert "#ops 1!" in ui.status_bar
+
+    ui.press("meta a")
+    assert ui.body[-1] == "<builder> nightly failed for alice"
+
+
+def test_code_block_keeps_its_indentation_and_a_very_long_one_is_shortened() -> None:
+    ui = ScreenDriver(node_with_history("```\nif x:\n    y()\n```"))
+    assert ui.body == ["<bob>", "        | if x:", "        |     y()"]
+
+    ui.node.receive_message("lobby", "bob", "line\n" * MAX_LINES + "end")
+    ui.refresh()
+    assert ui.body[-1].strip() == TRUNCATED
+
+
+def test_muted_person_stays_muted_after_changing_nick() -> None:
+    ui = ScreenDriver(node_with_history("good morning"))
+    ui.type("/mute @bob")
+
+    ui.node.remote("bob").rename("bob_lunch")
+    ui.node.receive_message("lobby", "bob", "alice: it is me again")
+    ui.node.receive_message("ops", "bob", "alice: and here")
+    ui.refresh()
+
+    assert ui.body == ["-- Muted: @bob"]
+    assert ui.status_bar == "1 #lobby Only you"
 
 
 def test_scrolling_through_a_long_history_skips_no_messages() -> None:
@@ -365,7 +408,7 @@ def test_scrolling_through_a_long_history_skips_no_messages() -> None:
         ui.press("page up")
     assert ui.body[0] == "<bob> message 0"
 
-    conversation = ui.session.conversations.current
+    conversation = ui.session.timeline
     for _ in range(page_count):
         last_visible = message_number(ui.body[-1])
         ui.press("page down")
@@ -394,7 +437,7 @@ def test_new_message_does_not_move_the_view_when_scrolled_up() -> None:
 @pytest.mark.parametrize("keys", [("meta u",), ("esc", "u")], ids=["alt", "escape"])
 def test_alt_u_scrolls_to_the_first_unread_message(keys: tuple[str, ...]) -> None:
     node = node_with_history(*numbered_texts(80), room="ops")
-    node.read_marks.mark_read("alice", "#ops", 30)
+    open_room(node, "ops", read=node.stored_messages[29].n)
     ui = ScreenDriver(node)
     ui.press("meta 2")
     assert "<bob> message 30" not in ui.body
@@ -442,12 +485,12 @@ def test_simultaneous_member_changes_are_merged_into_one_notice() -> None:
     for name in ("bob", "carol", "dave"):
         node.update_member(node.member(name, Status.DEAD))
     ui.refresh()
-    assert ui.body[0].endswith(" -- bob, carol, dave are unreachable")
+    assert ui.body[0].endswith(" -- Nodes bob, carol, dave are unreachable")
 
     node.update_member(node.member("dave"))
     node.update_member(node.member("bob"))
     ui.refresh()
-    assert ui.body[1].endswith(" -- dave, bob are back online")
+    assert ui.body[1].endswith(" -- Nodes dave, bob are back online")
 
 
 def test_flood_of_notices_does_not_grow_the_timeline_without_limit() -> None:
@@ -457,7 +500,7 @@ def test_flood_of_notices_does_not_grow_the_timeline_without_limit() -> None:
         ui.session.show_notice(f"notice {number}")
     ui.refresh()
 
-    assert len(ui.session.conversations.current.items) == MAX_TIMELINE_ITEMS
+    assert len(ui.session.timeline.items) == MAX_TIMELINE_ITEMS
 
 
 def test_different_notices_that_end_with_the_same_words_are_not_merged() -> None:
@@ -469,7 +512,7 @@ def test_different_notices_that_end_with_the_same_words_are_not_merged() -> None
         ui.node.add_user("bob", "bob", "lobby", away=away_message)
         ui.refresh()
 
-    actions = [row.partition("(on bob) ")[2] for row in ui.body if "bob" in row]
+    actions = [row.partition("bob ")[2] for row in ui.body if "bob" in row]
     assert actions == ["joined", "is away: until mom is back", "is back"]
 
 
@@ -486,7 +529,7 @@ def test_join_notice_is_placed_before_a_message_that_overtook_it() -> None:
 
     old_message, notice, new_message = (row for row in ui.body if "bob" in row)
     assert old_message == "<bob> earlier"
-    assert notice.endswith("bob (on bob) joined")
+    assert notice.endswith("bob joined")
     assert new_message == "<bob> hello"
 
 
@@ -509,6 +552,7 @@ def test_status_bar_names_a_member_while_it_is_not_responding() -> None:
 def test_member_panel_lists_unhealthy_members_first() -> None:
     """Pressing Enter on a member opens a direct conversation with that member."""
     node = FakeNode()
+    node.remote("bob")
     ui = ScreenDriver(node)
     node.update_member(node.member("bob", Status.DEAD))
     node.update_member(node.member("carol", Status.SUSPECT))
@@ -521,7 +565,21 @@ def test_member_panel_lists_unhealthy_members_first() -> None:
     assert ui.body[3].endswith("Delivered")
 
     ui.press("enter")
-    assert ui.title_bar == " @bob"
+    assert ui.title_bar == " @bob  offline"
+
+
+def test_people_panel_lists_offline_people_last_and_opens_a_conversation() -> None:
+    node = FakeNode()
+    node.remote("bob")
+    node.add_user("carol", "carol", "lobby")
+    ui = ScreenDriver(node)
+
+    ui.press("meta p")
+    listed = [row.split()[:2] for row in ui.body[1:3]]
+    assert listed == [["carol", "online"], ["bob", "offline"]]
+
+    ui.press("down", "enter")
+    assert ui.input_box == "@bob>"
 
 
 def test_panels_fit_a_narrow_screen() -> None:
@@ -616,14 +674,14 @@ def test_tab_completes_nicks_rooms_and_commands(typed: str, completed: str) -> N
     ("command", "expected"),
     [
         ("/ignore bob", "Muted: @bob"),
-        ("/whois Alice", "alice has been online on alice since"),
-        ("/whois zoe", "zoe is not online"),
-        ("/win close", "#lobby>"),
+        ("/whois Alice", "alice is online on alice"),
+        ("/whois bob", "bob is offline"),
+        ("/wc", "#lobby>"),
         ("/part Ops", "#lobby>"),
     ],
 )
 def test_irssi_commands_work_as_they_do_in_irssi(command: str, expected: str) -> None:
-    ui = ScreenDriver()
+    ui = ScreenDriver(node_with_history("hello"))
     ui.type("/j ops")
 
     ui.type(command)
@@ -664,9 +722,9 @@ def test_reconnect_restores_presence_and_delivers_each_message_once() -> None:
         "<bob> sent meanwhile",
     ]
     assert stored_texts(ui.node)[-1] == "typed meanwhile"
-    joined_rooms = {room for user in ui.node.users() for room in user.rooms}
-    assert joined_rooms == {"#lobby"}, "a direct conversation must not be joined"
-    assert [user.away for user in ui.node.users()] == ["lunch"]
+    presence = ui.node.people.presence(ui.node.owner.id)
+    assert presence is not None
+    assert (list(presence.rooms), presence.away) == (["#lobby"], "lunch")
 
 
 def test_reconnect_does_not_count_unread_messages_twice() -> None:
@@ -678,11 +736,3 @@ def test_reconnect_does_not_count_unread_messages_twice() -> None:
     ui.node.receive_message("ops", "bob", "alice: meanwhile")
     ui.reconnect()
     assert ui.status_bar == "1 #lobby 2 #ops 2! Only you"
-
-    # A stale count from the node arrives after a newer message.
-    ui.node.receive_message("ops", "bob", "after")
-    ui.refresh()
-    stale_mark = {"room": "#ops", "n": 0, "unread": 2, "newest": 2}
-    ui.session.conversations.handle_read_mark(stale_mark)
-    ui.press("end")
-    assert ui.status_bar == "1 #lobby 2 #ops 3! Only you"

@@ -2,7 +2,7 @@
 Generative tests of input handling in both modes of the terminal UI.
 
 Hypothesis presses real keys in any order, while the node refuses messages, responds
-late, restarts and reports nick changes. Every word that is typed is unique, so the test
+late or too late, restarts and reports nick changes. Every word that is typed is unique, so the test
 can follow it. Two properties must always hold:
 
 - A word reaches only the recipient that it was written for.
@@ -12,16 +12,20 @@ can follow it. Two properties must always hold:
 import re
 from typing import Any
 
+import msgspec
 from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
-from msgspec.structs import replace
 
+from gossipchat.api import schema
 from gossipchat.errors import RefusedError
-from gossipchat.tui.commands import ChatSession
+from gossipchat.tui.full_screen import FullScreenSession
 from gossipchat.tui.plain import LineEditor
+from gossipchat.tui.plain_session import PlainSession
 from tests.fakes import FakeNode
-from tests.unit.tui.screen_driver import FakeClient, ScreenDriver, paste_keys
+from tests.unit.api.builders import InMemoryClient
+from tests.unit.tui.screen_driver import ScreenDriver, paste_keys
+from tests.unit.tui.session_driver import SessionDriver
 
 WORD = re.compile(r"w\d+x")
 DIRECT_MESSAGE = re.compile(r"/msg (bob|carol)")
@@ -54,18 +58,36 @@ def identity(conversation: str) -> str:
 class InputMachine(RuleBasedStateMachine):
     """The rules and invariants that apply to both modes."""
 
-    session: ChatSession
+    session: FullScreenSession | PlainSession
 
     def __init__(self) -> None:
         super().__init__()
         self.node = FakeNode()
+        self.bob = self.node.add_user("bob", "bob")
+        self.node.remote("carol", "bob")
+        self.node.owner.create_private_room("club")
+        self.rename_count = 0
         self.is_connected = True
+        self.is_slow = False
         self.written_for: dict[str, str] = {}
         self.written_in: dict[str, str] = {}
         self.deleted: set[str] = set()
 
     def press(self, *keys: str) -> None:
+        """Press keys. If they enter a command, let it finish or time out."""
+        self.press_ahead(*keys)
+        while self.session.awaited is not None:
+            if self.is_slow:
+                self.session.stop_waiting()
+                self.apply_typeahead()
+            else:
+                self.handle_responses()
+
+    def press_ahead(self, *keys: str) -> None:
         """Press keys, given by their urwid names, without handling any responses."""
+        raise NotImplementedError
+
+    def apply_typeahead(self) -> None:
         raise NotImplementedError
 
     def handle_responses(self) -> None:
@@ -75,7 +97,9 @@ class InputMachine(RuleBasedStateMachine):
         raise NotImplementedError
 
     def go_to(self, conversation: str) -> None:
-        raise NotImplementedError
+        room = f"@{self.bob.id}" if conversation == "@bob" else conversation
+        joined = InMemoryClient(self.node).call("join", room=room)
+        self.session.switch_to(msgspec.convert(joined, schema.ConversationInfo))
 
     @property
     def box(self) -> str:
@@ -172,10 +196,21 @@ class InputMachine(RuleBasedStateMachine):
         self.press("ctrl u")
 
     @precondition(lambda self: not self.box)
-    @rule(room=st.sampled_from(["#lobby", "#ops", "&club"]))
-    def join(self, room: str) -> None:
-        self.press(*f"/join {room}", "enter")
-        assert self.conversation == room
+    @rule(
+        room=st.sampled_from(["#lobby", "#ops", "&club", "@carol", "&unknown"]),
+        line_count=st.integers(0, 2),
+    )
+    def join_and_type_ahead(self, room: str, line_count: int) -> None:
+        """Type messages for another conversation before the node has opened it."""
+        if room in self.written_in.values():
+            line_count = 0  # The words could be added to a draft that is waiting there.
+        words = [self.new_word() for _ in range(line_count)]
+        lines = [f"/join {room}", *words]
+        self.press_ahead(*[key for line in lines for key in (*line, "enter")])
+        self.press()
+        for word in words:
+            self.written_for[word] = room
+            self.written_in[word] = self.conversation
 
     # --- What the node does -----------------------------------------------------------
 
@@ -190,6 +225,16 @@ class InputMachine(RuleBasedStateMachine):
         assert self.box == box_before, "only the user may change the input box"
 
     @rule()
+    def slow_down_or_recover(self) -> None:
+        self.is_slow = not self.is_slow
+
+    @rule()
+    def bob_changes_nick(self) -> None:
+        self.rename_count += 1
+        self.bob.rename(f"bob{self.rename_count}" if self.rename_count % 2 else "bob")
+        self.respond()
+
+    @rule()
     def stop_or_restart(self) -> None:
         self.is_connected = not self.is_connected
         self.set_connected(is_connected=self.is_connected)
@@ -202,7 +247,8 @@ class InputMachine(RuleBasedStateMachine):
         conversations: dict[str, set[str]] = {}
         for message in self.node.stored_messages:
             for word in WORD.findall(message.text):
-                conversations.setdefault(word, set()).add(identity(str(message.room)))
+                name = self.node.owner.name_of(message.conversation)
+                conversations.setdefault(word, set()).add(identity(name))
         return conversations
 
     @invariant()
@@ -236,18 +282,12 @@ class InputMachine(RuleBasedStateMachine):
         self.handle_responses()
         self.words_reach_only_their_recipient()
         for conversation in sorted({self.written_in[w] for w in self.unsent_words}):
-            found: set[str] = set()
-            for name in self.names_of(conversation):
-                self.go_to(name)
-                found.update(self.words_in_history())
+            self.go_to(conversation)
+            found = self.words_in_history()
             missing = {
                 w for w in self.unsent_words if self.written_in[w] == conversation
             }
             assert missing <= found
-
-    def names_of(self, conversation: str) -> list[str]:
-        """Return the names under which the UI shows a conversation."""
-        return [conversation]
 
     def words_in_history(self) -> set[str]:
         words = set(WORD.findall(self.box))
@@ -261,16 +301,17 @@ class InputMachine(RuleBasedStateMachine):
 class FullScreenMachine(InputMachine):
     def __init__(self) -> None:
         super().__init__()
-        self.bob = self.node.add_user("bob", "bob")
         self.ui = ScreenDriver(self.node, size=(80, 6))
         self.session = self.ui.session
-        self.rename_count = 0
         self.node.receive_message("@bob", "bob", "hello")
         self.node.receive_message("#ops", "bob", "hello")
         self.ui.refresh()
 
-    def press(self, *keys: str) -> None:
+    def press_ahead(self, *keys: str) -> None:
         self.ui.press_ahead(*keys)
+
+    def apply_typeahead(self) -> None:
+        self.ui.press_ahead("focus in")
 
     def handle_responses(self) -> None:
         self.ui.refresh()
@@ -280,15 +321,6 @@ class FullScreenMachine(InputMachine):
             self.ui.reconnect()
         else:
             self.ui.disconnect()
-
-    def go_to(self, conversation: str) -> None:
-        self.ui.session.do_go(conversation)
-
-    def names_of(self, conversation: str) -> list[str]:
-        # A message to Bob's former nick opens a second conversation.
-        open_names = self.ui.session.conversations.by_name
-        matches = [name for name in open_names if identity(name) == conversation]
-        return matches or [conversation]
 
     @rule(key=st.sampled_from(["meta 1", "meta 2", "meta 3", "ctrl n", "ctrl p"]))
     def switch(self, key: str) -> None:
@@ -311,43 +343,30 @@ class FullScreenMachine(InputMachine):
     def close_conversation(self) -> None:
         self.press(*"/part", "enter")
 
-    @precondition(lambda self: self.is_connected)
-    @rule()
-    def bob_changes_nick(self) -> None:
-        # The fake node identifies the peer only in messages that it receives.
-        self.handle_responses()
-        self.node.receive_message(f"@{self.bob.nick}", "bob", "hello")
-        self.rename_count += 1
-        self.bob = self.node.update_user(
-            replace(self.bob, nick=f"bob{self.rename_count}")
-        )
-        self.respond()
-
 
 class PlainMachine(InputMachine):
     def __init__(self) -> None:
         super().__init__()
-        self.client = FakeClient(self.node)
-        self.session = ChatSession(self.client.send, self.client.hello)
+        self.chat = SessionDriver(self.node)
+        self.session = self.chat.session
         self.editor = LineEditor(self.session)
 
-    def press(self, *keys: str) -> None:
+    def press_ahead(self, *keys: str) -> None:
         text = "".join(TERMINAL_SEQUENCES.get(key, key) for key in keys)
         self.editor.feed(text.encode())
 
+    def apply_typeahead(self) -> None:
+        self.editor.apply_typeahead()
+
     def handle_responses(self) -> None:
-        while not self.client.is_down and self.client.has_buffered_responses:
-            for response in self.client.receive():
-                self.session.handle_response(response)
+        self.chat.refresh()
+        self.apply_typeahead()
 
     def set_connected(self, *, is_connected: bool) -> None:
-        self.client.is_down = not is_connected
         if is_connected:
-            self.client.reconnect()
-            self.session.resume()
-
-    def go_to(self, conversation: str) -> None:
-        self.session.do_join(conversation)
+            self.chat.reconnect()
+        else:
+            self.chat.disconnect()
 
 
 TestFullScreenInput: Any = FullScreenMachine.TestCase

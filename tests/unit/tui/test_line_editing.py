@@ -45,6 +45,19 @@ def test_editing_keys_work_whether_input_arrives_at_once_or_byte_by_byte(
         assert sent == submitted_lines
 
 
+def test_keys_that_follow_a_command_wait_for_its_result() -> None:
+    chat = SessionDriver()
+    editor = LineEditor(chat.session)
+
+    editor.feed(b"/join ops\rhalf a")
+    assert chat.session.draft.text == ""
+    assert chat.session.describe_unsent()[-1] == "-- Unsent: half a"
+
+    chat.refresh()
+    editor.apply_typeahead()
+    assert chat.session.describe_unsent() == ["-- Unsent in #ops: half a"]
+
+
 def test_ctrl_d_ends_the_input_only_on_an_empty_line() -> None:
     editor = LineEditor(SessionDriver().session)
 
