@@ -13,7 +13,7 @@ from inspect import Parameter, Signature, iscoroutinefunction, signature
 from types import NoneType, UnionType
 from typing import Any, Generic, ParamSpec, TypeVar, Union, get_args, get_type_hints
 
-from twisted.internet.defer import Deferred, succeed
+from twisted.internet.defer import Deferred, fail, succeed
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
 from twisted.logger import Logger
 from twisted.python.failure import Failure
@@ -82,7 +82,9 @@ class Signal(Generic[T]):
     def wait(self) -> Deferred[T]:
         """Return a new Deferred that fires with the result."""
         if self._has_fired:
-            return succeed(self._result)
+            # Awaiting ``succeed(failure)`` would raise an AssertionError instead.
+            is_failure = isinstance(self._result, Failure)
+            return fail(self._result) if is_failure else succeed(self._result)
         waiter: Deferred[T] = Deferred(canceller=self._waiters.remove)
         self._waiters.append(waiter)
         return waiter
