@@ -376,6 +376,8 @@ class FullScreenSession(ChatSession):
         self.mark_read_if_visible()
         self._reset_divider()
         super().switch_to(conversation)
+        if self._unread_count(self.current):
+            self.timeline.divider_after = self.current.read
 
     def go_to(self, conversation: schema.ConversationInfo) -> None:
         """Switch to a conversation at once, and have the node keep it in the list."""

@@ -195,7 +195,7 @@ class InputMachine(RuleBasedStateMachine):
         self.deleted.update(WORD.findall(self.box))
         self.press("ctrl u")
 
-    @precondition(lambda self: not self.box)
+    @precondition(lambda self: self.is_connected and not self.box)
     @rule(
         room=st.sampled_from(["#lobby", "#ops", "&club", "@carol", "&unknown"]),
         line_count=st.integers(0, 2),
@@ -206,11 +206,19 @@ class InputMachine(RuleBasedStateMachine):
             line_count = 0  # The words could be added to a draft that is waiting there.
         words = [self.new_word() for _ in range(line_count)]
         lines = [f"/join {room}", *words]
-        self.press_ahead(*[key for line in lines for key in (*line, "enter")])
-        self.press()
+        self.press(*[key for line in lines for key in (*line, "enter")])
+        while self.session.outbox.queue:
+            self.handle_responses()
         for word in words:
-            self.written_for[word] = room
+            assert self.sent_words.get(word, {room}) == {room}, word
+            # If the word was held back, the user may now choose to send it here.
+            self.written_for[word] = self.conversation
             self.written_in[word] = self.conversation
+
+    @precondition(lambda self: not self.is_connected and not self.box)
+    @rule(room=st.sampled_from(["#lobby", "#ops", "&club"]))
+    def join_while_disconnected(self, room: str) -> None:
+        self.press(*f"/join {room}", "enter")
 
     # --- What the node does -----------------------------------------------------------
 
