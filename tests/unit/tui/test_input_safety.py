@@ -2,8 +2,8 @@
 Generative tests of input handling in both modes of the terminal UI.
 
 Hypothesis presses real keys in any order, while the node refuses messages, responds
-late or too late, restarts and reports nick changes. Every word that is typed is unique, so the test
-can follow it. Two properties must always hold:
+late or too late, restarts and reports nick changes. Every word that is typed is unique,
+so the test can follow it. Two properties must always hold:
 
 - A word reaches only the recipient that it was written for.
 - A word that the user has not deleted has been sent, or can still be recovered.
@@ -33,8 +33,6 @@ DIRECT_MESSAGE = re.compile(r"/msg (bob|carol)")
 MISTYPED_COMMANDS = ("/mgs bob ", "\\msg bob ", "/ msg bob ", " ./msg bob ")
 NOBODY = "nobody"
 """The recipient of words in a mistyped command, which must never be sent."""
-
-MAX_HISTORY_STEPS = 250
 
 TERMINAL_SEQUENCES = {
     "enter": "\r",
@@ -69,12 +67,14 @@ class InputMachine(RuleBasedStateMachine):
         self.rename_count = 0
         self.is_connected = True
         self.is_slow = False
+        self.entered_count = 0
         self.written_for: dict[str, str] = {}
         self.written_in: dict[str, str] = {}
         self.deleted: set[str] = set()
 
     def press(self, *keys: str) -> None:
         """Press keys. If they enter a command, let it finish or time out."""
+        self.entered_count += keys.count("enter") + keys.count("ctrl c")
         self.press_ahead(*keys)
         while self.session.awaited is not None:
             if self.is_slow:
@@ -300,7 +300,7 @@ class InputMachine(RuleBasedStateMachine):
     def words_in_history(self) -> set[str]:
         words = set(WORD.findall(self.box))
         for key in ("down", "up"):
-            for _ in range(MAX_HISTORY_STEPS):
+            for _ in range(self.entered_count + len(self.written_for) + 1):
                 self.press(key)
                 words.update(WORD.findall(self.box))
         return words
