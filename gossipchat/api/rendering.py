@@ -126,12 +126,11 @@ class MessageRenderer:
         return replace(self.render(amendment), updated=updated)
 
     async def _find_affected(self, amendment: ChatMessage) -> ChatMessage | None:
-        target = amendment.target
         for _ in range(MAX_TARGET_DEPTH):
-            message = None if target is None else await self._view.message(target.id)
+            message = await self._view.target_of(amendment)
             if message is None or message.target is None:
                 return message
-            target = message.target
+            amendment = message
         return None
 
     def _nick_of(self, person: PersonId) -> str:

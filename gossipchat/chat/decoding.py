@@ -11,6 +11,7 @@ from gossipchat.chat.bodies import (
     Body,
     Edit,
     Hide,
+    Redaction,
     RuleChange,
     Topic,
     Void,
@@ -23,7 +24,7 @@ from gossipchat.chat.entries import MAX_TEXT_BYTES, MessagePayload, try_decode
 from gossipchat.chat.markup import parse_markup
 from gossipchat.chat.message import ChatMessage
 from gossipchat.chat.spans import Spans
-from gossipchat.chat.validation import clean_body
+from gossipchat.chat.validation import clean_body, is_oversized
 from gossipchat.identity.person import PersonId
 from gossipchat.log.clock import MAX_FUTURE_MS, SKEW_MARGIN_MS, milliseconds
 from gossipchat.log.entry import MAX_SEQ, Entry
@@ -47,6 +48,8 @@ def decode_payload(packed: bytes) -> MessagePayload | None:
     body = payload.body
     if len(packed) > MAX_TEXT_BYTES and len(text_of(body).encode()) > MAX_TEXT_BYTES:
         return None
+    if is_oversized(body):
+        return None
     if isinstance(body, Amendment) and not _is_valid_reference(body.target):
         return None
     return payload
@@ -61,7 +64,8 @@ def build_message(
     sender: PersonId,
 ) -> ChatMessage:
     """Build a message from a remote entry, cleaning and parsing its text."""
-    body = clean_body(payload.body) if is_allowed_in(entry, payload.body) else Void()
+    is_valid = is_allowed_in(entry, payload.body) and not _is_forged(id, payload.body)
+    body = clean_body(payload.body) if is_valid else Void()
     if isinstance(body, Written) and not _can_precede(body.reply_to, entry):
         # The message is kept, but must not be shown as an answer to a later one.
         body = replace(body, reply_to=None)
@@ -88,6 +92,16 @@ def formatting_of(body: Body) -> Spans | None:
     if isinstance(body, Written | Edit):
         return parse_markup(body.text, body.mentions)
     return None
+
+
+def _is_forged(id: EntryId, body: Body) -> bool:
+    """
+    Return whether a body edits or deletes a message that another device has signed.
+
+    The store would not apply it, but IRC clients and scripts that follow new messages
+    cannot tell, and would remove or replace the message.
+    """
+    return isinstance(body, Edit | Redaction) and body.target.id.author != id.author
 
 
 def _can_precede(parent: Reference | None, reply: Entry) -> bool:

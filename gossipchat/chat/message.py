@@ -8,8 +8,10 @@ from msgspec.structs import replace
 from gossipchat.chat.bodies import (
     Amendment,
     Body,
+    Edit,
     Emote,
     MessageKind,
+    ModeChanges,
     Void,
     Written,
     text_of,
@@ -22,6 +24,7 @@ from gossipchat.types import EntryId, Reference
 
 _REACTION_BYTES = 100
 _PARENT_BYTES = 1000
+_ITEM_BYTES = 150
 _BYTES_PER_FORMATTED_CHARACTER = 24
 
 
@@ -107,11 +110,8 @@ class ChatMessage(Struct, frozen=True, kw_only=True):
 
     @property
     def content_size(self) -> int:
-        """The approximate memory in bytes that the text, tags and reactions take."""
-        # A string takes four bytes per character if it contains an emoji.
-        size = sum(
-            len(text) * (1 if text.isascii() else 4) for text in (self.text, self.tags)
-        )
+        """The approximate memory in bytes that the body, tags and reactions take."""
+        size = _size_of(self.text) + _size_of(self.tags) + _size_of_items(self.body)
         if self.formatting is not None:
             size += _BYTES_PER_FORMATTED_CHARACTER * len(self.text)
         if self.parent is not None:
@@ -134,3 +134,19 @@ class ChatMessage(Struct, frozen=True, kw_only=True):
     def with_arrival(self, n: int, wall_ms: int) -> ChatMessage:
         """Return the message as it is shown after being persisted as number ``n``."""
         return replace(self, n=n, arrived_ms=wall_ms, token=None, due_ms=None)
+
+
+def _size_of(text: str) -> int:
+    # A string takes four bytes per character if it contains an emoji.
+    return len(text) * (1 if text.isascii() else 4)
+
+
+def _size_of_items(body: Body) -> int:
+    """Estimate the memory for mentions or mode changes, which a sender can inflate."""
+    if isinstance(body, ModeChanges):
+        texts = [change.mode + change.value for change in body.changes]
+    elif isinstance(body, Written | Edit) and body.mentions:
+        texts = list(body.mentions)
+    else:
+        return 0
+    return sum(_ITEM_BYTES + _size_of(text) for text in texts)

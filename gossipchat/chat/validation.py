@@ -93,6 +93,15 @@ def validate_token_and_tags(token: str | None, tags: str) -> None:
         raise UsageError(f"tags are too long (at most {MAX_TAGS_BYTES} bytes)")
 
 
+def is_oversized(body: SendableBody) -> bool:
+    """Return whether a remote body has a longer emoji or reason than nodes send."""
+    if isinstance(body, Reaction):
+        return len(body.emoji) > MAX_EMOJI_CHARACTERS
+    if isinstance(body, Hide | Kick):
+        return len(body.reason.encode()) > MAX_REASON_BYTES
+    return False
+
+
 def clean_body(body: SendableBody) -> SendableBody:
     """Return the body of a remote message with its text, emoji or reason cleaned."""
     text = text_of(body)

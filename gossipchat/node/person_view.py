@@ -342,7 +342,17 @@ class PersonView:
     async def message(self, target: EntryId) -> ChatMessage | None:
         """Look up a message. The result is None if it is missing or unreadable."""
         scope = self._access.readable()
-        message = await self._read(lambda reader: reader.message(target, scope))
+        return await self._read_one(lambda reader: reader.message(target, scope))
+
+    @deferred
+    async def target_of(self, amendment: ChatMessage) -> ChatMessage | None:
+        """Look up the message that an amendment applies to. See ``message``."""
+        return await self._read_one(lambda reader: reader.target_of(amendment))
+
+    async def _read_one(
+        self, query: Callable[[Reader], ChatMessage | None]
+    ) -> ChatMessage | None:
+        message = await self._read(query)
         if message is None or not self.can_see(message):
             return None
         return self.limit_quote(message)

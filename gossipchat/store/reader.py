@@ -26,6 +26,7 @@ from gossipchat.chat.bodies import (
     Edit,
     Hide,
     MessageKind,
+    ModeChanges,
     Reaction,
     Redaction,
     TagsOnly,
@@ -338,6 +339,18 @@ class Reader:
             return None
         return self.apply_amendments([self._require_message(entry_id, scope)])[0]
 
+    def target_of(self, amendment: ChatMessage) -> ChatMessage | None:
+        """
+        Return the message that an amendment applies to, if there is one.
+
+        Anyone can send an amendment, so a target that is ambiguous or in another
+        conversation counts as missing instead of being an error.
+        """
+        if amendment.target is None:
+            return None
+        matches = self.resolve(amendment.target, amendment.conversation)
+        return self.apply_amendments(matches)[0] if len(matches) == 1 else None
+
     def find_by_token(self, sender: PersonId, token: str) -> EntryId | None:
         """Return the ID of a local person's first message with an idempotency token."""
         where = "token = :token AND sender = :sender ORDER BY n"
@@ -637,13 +650,15 @@ class Reader:
         # The unary plus makes SQLite use the index on target.
         same_conversation = "target = :target AND +name = :name"
         for condition, limit in _AMENDMENT_QUERIES:
-            yield from self.select(
+            for amendment in self.select(
                 f"{same_conversation} AND {condition}",
                 limit,
                 target=reference,
                 name=message.conversation.id,
                 sender=message.sender,
-            )
+            ):
+                # Thousands of reactions are in memory at once, and tags can be long.
+                yield replace(amendment, tags="") if amendment.tags else amendment
 
 
 def in_display_order(messages: Iterable[ChatMessage]) -> list[ChatMessage]:
@@ -773,7 +788,12 @@ def _group_reactions(
 def _without_content(message: ChatMessage) -> ChatMessage:
     """Return a message without its text, formatting, tags and reactions."""
     body = message.body
-    body = replace(body, text="") if isinstance(body, Topic) else empty_body(body)
+    if isinstance(body, Topic):
+        body = replace(body, text="")
+    elif isinstance(body, ModeChanges):
+        body = replace(body, changes=())
+    else:
+        body = empty_body(body)
     return replace(
         message, body=body, formatting=None, tags="", reactions=(), parent=None
     )

@@ -246,8 +246,7 @@ def _message_showing(
     """Return the message whose current text comes from a matching entry, if any."""
     if not isinstance(entry.body, Edit):
         return None if entry.edited or entry.redacted else entry
-    # The scope matters: an edit in a public room can name a private message.
-    message = reader.message(entry.body.target.id, entry.conversation)
+    message = reader.target_of(entry)
     if message is not None and message.edited and message.text == matched_text:
         return message
     return None

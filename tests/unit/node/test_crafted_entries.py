@@ -1,0 +1,153 @@
+"""Test what readers get when a modified node signs entries that no real node would."""
+
+import pytest
+from msgspec import msgpack
+from twisted.internet.defer import maybeDeferred
+
+from gossipchat.api.rendering import MessageRenderer
+from gossipchat.chat.bodies import (
+    MAX_MENTIONS,
+    MAX_MODE_CHANGES,
+    Edit,
+    Hide,
+    Kick,
+    ModeChange,
+    ModeChanges,
+    Reaction,
+    Redaction,
+    Say,
+    SendableBody,
+)
+from gossipchat.chat.conversation import PublicRoom
+from gossipchat.chat.entries import EntryKind, MessagePayload
+from gossipchat.chat.events import Persist, StoredBatch
+from gossipchat.chat.message import ChatMessage
+from gossipchat.identity.person import OWNER, PersonId
+from gossipchat.log.batch import Batch
+from gossipchat.log.entry import Entry
+from gossipchat.log.feed import Author
+from gossipchat.types import Reference, room_name
+from tests.fakes import FakeNode, identity_of, key_of
+from tests.unit.node.builders import outcome
+
+LOBBY = PublicRoom(room_name("#lobby"))
+SOMEONE = PersonId("a" * 32)
+SOMETHING = Reference(id=Author(identity_of("bob"), 1).feed.entry(5), hlc=1)
+HUGE = "x" * 20_000
+
+
+def crafted(node: FakeNode, *bodies: SendableBody, epoch: int = 50) -> Batch:
+    """Sign a feed of Mallory's that has the given bodies."""
+    entries = [
+        Entry(
+            hlc=(node.wall_ms << 16) + 1000 + index,
+            wall_ms=node.wall_ms,
+            after=(),
+            kind=EntryKind.MESSAGE,
+            body=msgpack.encode(MessagePayload(body=body, room=LOBBY.name)),
+        )
+        for index, body in enumerate(bodies)
+    ]
+    return Author(identity_of("mallory"), epoch).compose(entries)
+
+
+@pytest.mark.parametrize("is_edit", [True, False])
+def test_edit_or_deletion_of_another_nodes_message_reaches_no_client(
+    is_edit: bool,
+) -> None:
+    """An IRC client removes any message that the server names in a REDACT line."""
+    node = FakeNode()
+    victim = node.receive_message("#lobby", "bob", "hello")
+    target = Reference(id=victim.id, hlc=victim.hlc)
+    body = Edit(target=target, text="forged") if is_edit else Redaction(target=target)
+
+    node.receive_batch(crafted(node, body))
+
+    assert [message.target for message in node.stored_messages] == [None, None]
+
+
+@pytest.mark.parametrize(
+    "body",
+    [
+        Reaction(target=SOMETHING, emoji=HUGE),
+        Hide(target=SOMETHING, reason=HUGE),
+        Kick(person=SOMEONE, reason=HUGE),
+    ],
+    ids=lambda body: body.kind,
+)
+def test_oversized_emoji_or_reason_is_ignored(body: SendableBody) -> None:
+    node = FakeNode()
+
+    node.receive_batch(crafted(node, body, Say(text="next")))
+
+    assert [message.text for message in node.stored_messages] == ["next"]
+
+
+@pytest.mark.parametrize(
+    "body",
+    [
+        Say(text="hi", mentions={f"{i:0900}": SOMEONE for i in range(MAX_MENTIONS)}),
+        ModeChanges(
+            changes=(ModeChange(mode="b", is_set=True, value="x" * 1400),)
+            * MAX_MODE_CHANGES
+        ),
+    ],
+    ids=lambda body: body.kind,
+)
+def test_page_limit_covers_the_fields_that_are_not_text(body: SendableBody) -> None:
+    node = FakeNode()
+    for epoch in range(100, 130):
+        node.receive_batch(crafted(node, *[body] * 4, epoch=epoch))
+
+    (page,) = outcome(node.owner.messages(LOBBY, since=0, limit=1000))
+
+    assert len(page) == 120
+    assert page[-1].is_elided
+    assert len(msgpack.encode(page[-1].body)) < 100
+
+
+def node_with_an_ambiguous_target() -> tuple[FakeNode, Reference]:
+    """Store two branches of a feed, so that its old ID means two messages."""
+    node = FakeNode()
+    signed = crafted(node, Say(text="unused")).signed
+    for branch in (1001, 1002):
+        batch = crafted(node, Say(text=f"branch {branch}"))
+        batch = batch.with_feed(signed._replace(epoch=branch))
+        (entry,) = batch.entries()
+        message = ChatMessage(
+            id=batch.feed.entry(1),
+            hlc=entry.hlc,
+            wall_ms=entry.wall_ms,
+            conversation=LOBBY,
+            sender=node.people.sender_of(key_of("mallory"), OWNER),
+            body=Say(text=f"branch {branch}"),
+        )
+        stored = StoredBatch(batch=batch, messages=(message,))
+        write = Persist(
+            number=branch, batches=(stored,), is_local=False, arrived_ms=node.wall_ms
+        )
+        node.store.persist(write, lambda _: None)
+    return node, Reference(id=signed.entry(1), hlc=entry.hlc)
+
+
+def test_reaction_to_an_ambiguous_id_does_not_end_the_stream_of_messages() -> None:
+    node, target = node_with_an_ambiguous_target()
+    node.receive_batch(crafted(node, Reaction(target=target, emoji="x"), epoch=51))
+    renderer = MessageRenderer(node.owner, node.people)
+
+    reaction = node.stored_messages[-1]
+    (rendered,) = outcome(maybeDeferred(renderer.render_with_update, reaction))
+
+    assert not isinstance(rendered, Exception)
+    assert rendered.updated is None
+
+
+def test_edit_of_an_ambiguous_id_does_not_make_searches_fail() -> None:
+    node, target = node_with_an_ambiguous_target()
+    node.receive_batch(crafted(node, Edit(target=target, text="lunch"), epoch=51))
+    node.receive_message("#lobby", "bob", "lunch at noon?")
+
+    (found,) = outcome(node.owner.search("lunch", None, limit=10))
+
+    assert not isinstance(found, Exception)
+    assert [message.text for message in found] == ["lunch at noon?"]
