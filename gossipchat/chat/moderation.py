@@ -32,11 +32,12 @@ from gossipchat.chat.rules import (
     MAX_MASKS,
     PRIVATE_ROOM_MODES,
     RoomRules,
+    RuleKey,
     RuleSubject,
 )
 from gossipchat.chat.state import ChatState
 from gossipchat.errors import NotAdmittedError, RefusedError, UsageError
-from gossipchat.identity.person import PersonId
+from gossipchat.identity.person import PersonId, PersonKind
 
 MAX_REASON_BYTES = 400
 
@@ -155,6 +156,22 @@ class Moderation:
             raise RefusedError(f"cannot send to {room.name}: {reason} (+{mode})")
         if isinstance(body, Hide) or (isinstance(body, Topic) and rules.has("t")):
             self._check_operator(sender, room)
+        if isinstance(body, Hide) and isinstance(room, PublicRoom):
+            self._check_guest_may_hide(sender, room, body)
+
+    def _check_guest_may_hide(
+        self, operator: PersonId, room: PublicRoom, body: Hide
+    ) -> None:
+        """Keep a stranger who claims an unattended room from wiping out its history."""
+        if self._state.people.get(operator).kind is not PersonKind.GUEST:
+            return
+        rank = self.rules(room).registers[RuleKey(name="o", person=operator)]
+        promoted_hlc, _ = rank.position
+        if (body.target.hlc or 0) < promoted_hlc:
+            raise RefusedError(
+                "a guest cannot hide messages that were sent before they became an"
+                f" operator of {room.name}"
+            )
 
     def _check_invitation(self, sender: PersonId, room: PublicRoom) -> None:
         rules = self.rules(room)

@@ -51,6 +51,10 @@ AUTOMATIC_SHARE = 1 / 3
 """How much of that limit can be in use before each type of change is refused. Removals
 have the largest share, so that a node at its limit can still remove members."""
 
+HOSTED_SHARE = 0.5
+"""The fraction of those shares that applies to everyone but the node's owner. An
+account could otherwise use up the limit, and so prevent its own removal from a room."""
+
 MAX_RETAINED_CHANGES = 400
 MAX_REMOVAL_BYTES = 30_000
 """A removal must fit in one entry, so it retains at most ``MAX_RETAINED_CHANGES``
@@ -234,19 +238,21 @@ class RoomActions:
         room = message.conversation
         if not isinstance(room, PrivateRoom):
             raise TypeError(f"expected a private room, not {room!r}")
-        self._check_quota(share)
+        self._check_quota(message.sender, share)
         known, seat = self.access.require_member(room, message.sender)
         self._check_unambiguous(room, message.sender)
         return room, known, seat
 
-    def _check_quota(self, share: float) -> None:
+    def _check_quota(self, person: PersonId, share: float) -> None:
+        if person != self._state.people.owner:
+            share *= HOSTED_SHARE
         if self._rooms.local_change_bytes > share * MAX_LOCAL_CHANGE_BYTES:
             raise RefusedError(
                 "this node has reached its limit on membership changes in private rooms"
             )
 
     def _create(self, request: CreateRoomRequest) -> EntryDraft:
-        self._check_quota(ADDITION_SHARE)
+        self._check_quota(request.sender, ADDITION_SHARE)
         note = SeatNote(
             account=self.access.require_account(request.sender),
             name=new_private_room_name(request.name),
@@ -440,7 +446,7 @@ class RoomActions:
             yield self._signed(replace(ending, to=rank, spans=()))
 
     def _leave_all_seats(self, request: LeaveRoomRequest) -> list[Step]:
-        self._check_quota(REMOVAL_SHARE)
+        self._check_quota(request.sender, REMOVAL_SHARE)
         known, _ = self.access.require_member(request.room, request.sender)
         local_seats = self.access.local_seats(known)
         seats = self.access.seats_of(known, request.sender, local_seats)

@@ -135,7 +135,9 @@ class ChatNode(RunningMember):
 
     def _open_chat(self, stored: StoredState) -> None:
         super()._open_chat(stored)
-        self.people = PeopleService(self.peer.chat, self.driver.feed)
+        self.people = PeopleService(
+            self.peer.chat, self.driver.feed, self._reactor.seconds
+        )
         self.people.watch(PersonChanged, self._person_changed)
         self.accounts = Accounts(
             self.settings.data, self.people, self.transport.in_thread, wall_ms

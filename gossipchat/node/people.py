@@ -16,7 +16,8 @@ from gossipchat.chat.presence_types import (
     SessionsChanged,
     SessionState,
 )
-from gossipchat.errors import HandleTakenError
+from gossipchat.chat.token_bucket import TokenBucket
+from gossipchat.errors import HandleTakenError, RateLimitError
 from gossipchat.identity.person import (
     AccountId,
     Person,
@@ -34,6 +35,11 @@ Watchable = TypeVar("Watchable", PersonChanged, Presence, Kicked)
 
 ACCOUNT_ID_BYTES = 8
 
+RENAME_BURST = 20
+RENAME_INTERVAL = 1.0
+"""Seconds between two renames of anyone but the owner, once the burst is used up. Each
+rename is an entry that every node stores and announces to its clients."""
+
 
 class PeopleService:
     """
@@ -45,17 +51,23 @@ class PeopleService:
     Args:
         chat: The chat state machine.
         feed: Passes an event to that state machine.
+        now: Returns the reactor's time in seconds.
 
     Attributes:
         owner: The ID of this node's own person.
     """
 
     def __init__(
-        self, chat: Chat, feed: Callable[[PeopleEdited | SessionsChanged], None]
+        self,
+        chat: Chat,
+        feed: Callable[[PeopleEdited | SessionsChanged], None],
+        now: Callable[[], float],
     ) -> None:
         self._chat = chat
         self._people = chat.people
         self._feed = feed
+        self._now = now
+        self._rename_limiters: dict[PersonId, TokenBucket] = {}
         self.owner = chat.people.owner
         self._sessions: dict[PersonId, list[OnlineSession]] = {}
         self._watchers: dict[type, Watchers[Any]] = {
@@ -182,14 +194,27 @@ class PeopleService:
         Raises:
             UsageError: The handle or display name is invalid.
             HandleTakenError: Someone else has the handle.
+            RateLimitError: The person has been renamed too often.
         """
+        limiter = self._rename_limiters.get(id) or TokenBucket(
+            burst=RENAME_BURST, interval=RENAME_INTERVAL
+        )
+        if wait := limiter.time_until_token(self._now()):
+            raise RateLimitError(
+                f"you are changing your name too often; try again in {wait:.1f} s",
+                retry_after=wait,
+            )
         person = self._people.rename(id, handle, name)
+        if id != self.owner:
+            limiter.spend(self._now())
+            self._rename_limiters[id] = limiter
         self._feed(PeopleEdited())
         return person
 
     def remove(self, id: PersonId) -> None:
         """Remove an account, bot or guest, end its sessions, and release its handle."""
         self._people.remove(id)
+        self._rename_limiters.pop(id, None)
         self._sessions.pop(id, None)
         self._publish(id)
 

@@ -1,4 +1,4 @@
-"""Test what the people who share a node can read of a private room's history."""
+"""Test what the people who share a node can do to each other."""
 
 from typing import TypeVar
 
@@ -6,13 +6,15 @@ import pytest
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
-from gossipchat.chat.bodies import Invitation, Kick, Say
+from gossipchat.chat.bodies import Invitation, Kick, ModeChange, ModeChanges, Say
 from gossipchat.chat.conversation import PrivateRoom
 from gossipchat.chat.message import ChatMessage
 from gossipchat.chat.replies import ParentState
-from gossipchat.errors import RefusedError
+from gossipchat.chat.room_actions import MAX_LOCAL_CHANGE_BYTES
+from gossipchat.errors import RateLimitError, RefusedError
 from gossipchat.identity.person import PersonKind
 from gossipchat.node.api import PersonView
+from gossipchat.node.people import RENAME_BURST, RENAME_INTERVAL
 from tests.fakes import FakeNode
 
 T = TypeVar("T")
@@ -135,3 +137,46 @@ def test_history_cannot_be_obtained_through_an_inviter_who_lacks_it() -> None:
     shared.invite(bob, shared.eve, history=True)
 
     assert shared.texts_for(shared.eve) == {"new word"}
+
+
+def test_account_cannot_use_up_the_changes_that_its_removal_needs() -> None:
+    shared = SharedNode()
+    shared.invite(shared.alice, shared.eve, history=False)
+    own_room = shared.wait(shared.eve.create_private_room("&mine"))
+    # This stands for thousands of rooms that Eve has created and left.
+    shared.node.peer.chat.private_rooms.local_change_bytes = MAX_LOCAL_CHANGE_BYTES // 2
+
+    with pytest.raises(RefusedError, match="limit on membership changes"):
+        shared.wait(shared.eve.create_private_room("&more"))
+    with pytest.raises(RefusedError, match="limit on membership changes"):
+        shared.wait(shared.eve.leave_private_room(own_room))
+    shared.wait(shared.alice.send(shared.room, Kick(person=shared.eve.id)))
+
+    assert not shared.eve.can_read(shared.room)
+
+
+def test_account_cannot_flood_the_log_with_renames() -> None:
+    shared = SharedNode()
+    people = shared.node.people
+    for number in range(RENAME_BURST):
+        people.rename(shared.eve.id, name=f"Eve {number}")
+
+    with pytest.raises(RateLimitError):
+        people.rename(shared.eve.id, handle="eva")
+    shared.node.clock.advance(RENAME_INTERVAL)
+
+    assert people.rename(shared.eve.id, handle="eva").nick == "eva"
+
+
+def test_guest_who_claims_a_room_cannot_hide_its_earlier_messages() -> None:
+    shared = SharedNode()
+    node = shared.node
+    guest = node.view(node.people.create(PersonKind.GUEST, "stranger").id)
+    earlier = node.receive_message("#lobby", "bob", "earlier")
+    claim = ModeChange(mode="o", is_set=True, person=guest.id)
+    shared.wait(guest.send(earlier.conversation, ModeChanges(changes=(claim,))))
+    later = node.receive_message("#lobby", "bob", "later")
+
+    shared.wait(guest.delete(later.id))
+    with pytest.raises(RefusedError, match="a guest cannot hide"):
+        shared.wait(guest.delete(earlier.id))
