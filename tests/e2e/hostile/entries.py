@@ -367,10 +367,10 @@ class Attacker:
             bodies.Edit(target=target, text=text, mentions=mentions),
             bodies.Reaction(target=target, emoji=self._word()),
             bodies.Redaction(target=target),
-            bodies.Hide(target=Reference(self._invented_id()), reason=text),
+            bodies.Hide(target=Reference(self._invented_id()), reason=text[:100]),
             bodies.ModeChanges(changes=self._mode_changes(len(text) // 200 + 1)),
             bodies.Invitation(person=stranger),
-            bodies.Kick(person=stranger, reason=text),
+            bodies.Kick(person=stranger, reason=text[:100]),
             bodies.Archive(is_archived=True),
         ]
         (body,) = (body for body in every_body if body.kind is kind)

@@ -182,10 +182,10 @@ ROOM_BODIES: dict[str, Callable[[str], bodies.SendableBody]] = {
     "edit": lambda text: bodies.Edit(target=some_target(), text=text),
     "react": lambda text: bodies.Reaction(target=some_target(), emoji=text[:32]),
     "redact": lambda text: bodies.Redaction(target=some_target()),
-    "hide": lambda text: bodies.Hide(target=some_target(), reason=text),
+    "hide": lambda text: bodies.Hide(target=some_target(), reason=text[:100]),
     "mode": mode_changes,
     "invite": lambda text: bodies.Invitation(person=some_person()),
-    "kick": lambda text: bodies.Kick(person=some_person(), reason=text),
+    "kick": lambda text: bodies.Kick(person=some_person(), reason=text[:100]),
     "archive": lambda text: bodies.Archive(is_archived=True),
 }
 """Builds a body of each kind from a unique text."""
