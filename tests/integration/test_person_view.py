@@ -5,7 +5,15 @@ from inspect import getmembers, isawaitable, isfunction
 from pathlib import Path
 from typing import Any
 
-from gossipchat.chat.bodies import Archive, Invitation, Kick, Redaction, Say, Topic
+from gossipchat.chat.bodies import (
+    Archive,
+    Invitation,
+    Kick,
+    Reaction,
+    Redaction,
+    Say,
+    Topic,
+)
 from gossipchat.chat.conversation import Conversation, PrivateRoom, PublicRoom
 from gossipchat.chat.message import ChatMessage
 from gossipchat.errors import RefusedError, UsageError
@@ -289,6 +297,8 @@ Call = Callable[[], object]
 TAKE_NO_DATA_FROM_THE_NODE = {
     "name_of",
     "can_read",
+    "can_see",
+    "limit_quote",
     "is_person_muted",
     "is_muted",
     "is_mention",
@@ -303,6 +313,7 @@ def calls_about(
     return {
         "conversation": lambda: view.conversation(conversation.id),
         "send": lambda: view.send(conversation, Say(text="hello")),
+        "reply": lambda: view.reply(target, Say(text="hello")),
         "edit": lambda: view.edit(target, "changed"),
         "react": lambda: view.react(target, "+"),
         "unreact": lambda: view.unreact(target, "+"),
@@ -331,9 +342,18 @@ def calls_about(
 
 def other_calls(view: PersonView, target: EntryId) -> dict[str, Call]:
     """Return a call of each remaining method."""
+    reaction = ChatMessage(
+        id=target,
+        hlc=0,
+        wall_ms=0,
+        conversation=LOBBY,
+        sender=view.id,
+        body=Reaction(target=Reference(target), emoji="+"),
+    )
     return {
         "direct": lambda: view.direct(view.id),
         "message": lambda: view.message(target),
+        "target_of": lambda: view.target_of(reaction),
         "rooms": view.rooms,
         "invitations": view.invitations,
         "create_private_room": lambda: view.create_private_room("new"),

@@ -376,7 +376,8 @@ def test_superseded_and_redacted_text_is_hidden_in_edit_entries_too(
     ]
     store.write(amendment(removal_kind, "", 3), amendment("edit", "33", 4))
     store.write(amendment("edit", "it was 11", 5), by=make_author(BOB))
-    assert displayed() == [("", False, True)] * 5
+    # Another device's edit is void.
+    assert displayed() == [("", False, True)] * 4 + [("", False, False)]
 
 
 def test_reactions_are_grouped_by_emoji_and_can_be_withdrawn(
