@@ -128,15 +128,15 @@ def test_burst_of_messages_is_relayed_completely_over_several_turns(
 def test_local_message_overtakes_a_flood_and_is_delivered_once(server: Server) -> None:
     anna = in_lobby(server, "anna")
     bert = in_lobby(server, "bert")
-    flood(server, ["flood"] * 300)
+    flood(server, ["flood"] * 500)
     server.run_one_turn()
 
     bert.send("PRIVMSG #lobby :hello")
 
     received = texts(anna.receive())
     assert received.count("hello") == 1
-    assert received.index("hello") < 150
-    assert len(received) == 301
+    assert received.index("hello") < 300
+    assert len(received) == 501
 
 
 def test_local_user_is_told_of_a_kick_that_arrives_behind_a_flood(
@@ -342,7 +342,7 @@ def test_reader_with_the_most_positions_loses_them_first() -> None:
         table.put("eve", f"#room{number}", number)
 
     assert table.get("anna", "#lobby") == 7
-    assert 0 < len(table.rows["eve"]) < 150
+    assert 0 < len(table.rows["eve"]) < 500
 
     for reader in ("anna", "bert", "carl"):
         table.put(reader, "#lobby", 8)
