@@ -51,7 +51,7 @@ def test_reply_target_stays_with_its_conversation_until_it_is_canceled() -> None
     ui.press("esc")
     ui.press("enter")
 
-    sent = ui.node.stored_messages[-2:]
+    sent = list(ui.node.stored_messages)[-2:]
     assert [(each.conversation.id, each.text, each.reply_to) for each in sent] == [
         ("#ops", "elsewhere", None),
         ("#lobby", "draft", None),
