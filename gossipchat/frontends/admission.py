@@ -18,7 +18,14 @@ from dataclasses import dataclass
 from typing import Any, NamedTuple, TypeVar
 
 from twisted.internet.defer import Deferred
-from twisted.internet.interfaces import IDelayedCall, IReactorTime, ISSLTransport
+from twisted.internet.interfaces import (
+    IDelayedCall,
+    IProtocolNegotiationFactory,
+    IReactorTime,
+    ISSLTransport,
+)
+from twisted.internet.protocol import Factory, Protocol
+from zope.interface import implementer
 
 from gossipchat.types import BoundedDict
 
@@ -43,6 +50,21 @@ MAX_TRACKED = 4096
 """Maximum number of sources, and of names, whose recent logins are remembered."""
 
 MAX_NAME_CHARACTERS = 64
+
+APPLICATION_PROTOCOLS = (b"http/1.1", b"irc")
+"""The protocols that frontends accept in a TLS handshake (ALPN, RFC 7301). Browsers
+always offer some, and Twisted fails the handshake unless one of them is accepted."""
+
+
+@implementer(IProtocolNegotiationFactory)
+class FrontendFactory(Factory[Protocol]):
+    """A factory that browsers can also connect to through an ``ssl:`` endpoint."""
+
+    noisy = False
+
+    def acceptableProtocols(self) -> list[bytes]:
+        """Return the protocols to accept in a TLS handshake."""
+        return list(APPLICATION_PROTOCOLS)
 
 
 class ClientSource(NamedTuple):

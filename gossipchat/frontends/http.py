@@ -15,13 +15,13 @@ from io import BytesIO
 from typing import Any
 
 from twisted.internet.interfaces import IAddress, IReactorTime
-from twisted.internet.protocol import Factory, Protocol, connectionDone
+from twisted.internet.protocol import Protocol, connectionDone
 from twisted.python.failure import Failure
 from twisted.web.http import HTTPChannel, Request
 from twisted.web.http_headers import Headers
 from twisted.web.websocket import WebSocketResource
 
-from gossipchat.frontends.admission import ConnectionSlots, SlotLimits
+from gossipchat.frontends.admission import ConnectionSlots, FrontendFactory, SlotLimits
 
 MAX_HTTP_REQUEST_BYTES = 16 * 1024
 """Maximum size of a request, including its headers and body. Browsers send the cookies
@@ -70,7 +70,7 @@ class SingleRequestChannel(HTTPChannel):
         return False
 
 
-class AnonymousHttpFactory(Factory[Protocol]):
+class AnonymousHttpFactory(FrontendFactory):
     """
     Serve HTTP on a port whose connections never authenticate.
 
@@ -80,8 +80,6 @@ class AnonymousHttpFactory(Factory[Protocol]):
         limits: The number of connections, and the lifetime of each.
         clock: The reactor.
     """
-
-    noisy = False
 
     def __init__(
         self, name: str, handle: RequestHandler, limits: SlotLimits, clock: IReactorTime

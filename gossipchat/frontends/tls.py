@@ -10,6 +10,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 from OpenSSL.crypto import X509
 from twisted.internet.ssl import CertificateOptions, PrivateCertificate
 
+from gossipchat.frontends.admission import APPLICATION_PROTOCOLS
 from gossipchat.node.api import replace_file
 
 
@@ -28,6 +29,7 @@ def load_tls_options(path: Path) -> CertificateOptions:
         privateKey=certificate.privateKey.original,
         certificate=certificate.original,
         extraCertChain=list(map(X509.from_cryptography, intermediates)),
+        acceptableProtocols=list(APPLICATION_PROTOCOLS),
     )
 
 

@@ -17,14 +17,19 @@ from OpenSSL.SSL import Error as SslError
 from twisted.application.service import Service
 from twisted.internet.defer import Deferred, maybeDeferred, succeed
 from twisted.internet.interfaces import IAddress, IListeningPort
-from twisted.internet.protocol import Factory, Protocol, connectionDone
+from twisted.internet.protocol import Protocol, connectionDone
 from twisted.internet.task import LoopingCall
 from twisted.internet.threads import deferToThreadPool
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from gossipchat.api.irc_settings import CERTIFICATE_FILE
-from gossipchat.frontends.admission import ConnectionSlots, Slot, SlotLimits
+from gossipchat.frontends.admission import (
+    ConnectionSlots,
+    FrontendFactory,
+    Slot,
+    SlotLimits,
+)
 from gossipchat.frontends.irc.config import IrcSettings
 from gossipchat.node.api import (
     ChatNode,
@@ -212,9 +217,7 @@ class IrcFrontend(Service):
         return self._tls_options
 
 
-class _IrcFactory(Factory[Protocol]):
-    noisy = False
-
+class _IrcFactory(FrontendFactory):
     def __init__(self, admit: Callable[[_PendingConnection], None]) -> None:
         self._admit = admit
 

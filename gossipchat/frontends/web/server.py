@@ -25,7 +25,12 @@ from twisted.logger import Logger
 from twisted.protocols.tls import TLSMemoryBIOFactory
 from twisted.python.failure import Failure
 
-from gossipchat.frontends.admission import ConnectionSlots, Slot, SlotLimits
+from gossipchat.frontends.admission import (
+    ConnectionSlots,
+    FrontendFactory,
+    Slot,
+    SlotLimits,
+)
 from gossipchat.node.api import (
     DOCUMENTATION_ADDRESSES,
     ChatNode,
@@ -181,7 +186,7 @@ class WebFrontend(Service):
         return deferToThreadPool(self._reactor, self._reactor.getThreadPool(), load)
 
 
-class BrowserFactory(Factory[Protocol]):
+class BrowserFactory(FrontendFactory):
     """
     Track the connections to the web port, and load the site on first use.
 
@@ -193,8 +198,6 @@ class BrowserFactory(Factory[Protocol]):
     Attributes:
         tls: The certificate for connections that start a TLS handshake, if any.
     """
-
-    noisy = False
 
     def __init__(
         self,

@@ -299,7 +299,7 @@ def test_message_actions_work_with_the_keyboard_alone(lab: Lab) -> None:
         for selector in (".menu :focus", ".reactions", ".menu :focus"):
             ui.press(Keys.ENTER)
             ui.wait_for(partial(ui.texts, selector), f"{selector} appears")
-        ui.press(Keys.TAB * 7, Keys.ENTER)
+        ui.press(Keys.TAB * 8, Keys.ENTER)
         ui.wait_for(
             lambda: ui.messages == ["This message was deleted."], "the deletion"
         )
@@ -388,7 +388,7 @@ def test_formatting_and_links_are_rendered_from_the_nodes_spans(lab: Lab) -> Non
     """IRC's control codes do not break a mention or a search."""
     anna = lab.start("anna", "--nick", "anna", *WEB_UI_OPTIONS)
     texts = (
-        "\x02anna\x02: \x0304de\x03ploy **now**",
+        "\x02anna\x02: \x0304de\x03ploy \x02now",
         "```sh\nmake  *all*\n```\n> quoted\n\n1. one\n2. `two`",
         "请看https://a.example/x。 (https://b.example/y_(z)), «https://c.example/»",
         "[https://bank.example](https://evil.example/)",

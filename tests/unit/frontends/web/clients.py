@@ -81,6 +81,7 @@ class WebSocketClient:
             context = ssl.create_default_context()
             context.check_hostname = False
             context.verify_mode = ssl.CERT_NONE
+            context.set_alpn_protocols(["h2", "http/1.1"])  # As browsers do.
             self.socket = context.wrap_socket(self.socket)
         self._connection = WSConnection(ConnectionType.CLIENT)
         self._events: list[Event] = []
