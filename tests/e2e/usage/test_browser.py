@@ -439,8 +439,10 @@ def test_two_tabs_follow_deletions_edits_mutes_and_renames(lab: Lab) -> None:
         ben.request("say", room="#lobby", text="hello")
         ben.request("redact", target=mention())
         wait_for_badges()
-        ben.request("edit", target=mention(), text="never mind")
+        edited = mention()
+        ben.request("edit", target=edited, text="never mind")
         wait_for_badges()
+        ben.request("redact", target=edited)
 
         mention()
         first.say("/mute @ben")
