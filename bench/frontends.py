@@ -25,6 +25,7 @@ import time
 from argparse import Namespace
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager
+from select import select
 from statistics import median
 
 from bench.harness import options
@@ -236,6 +237,8 @@ def _send_messages(node: NodeProcess, count: int, interval: float = 0.0) -> None
             in_flight += 1
             limit = MAX_IN_FLIGHT if number < count else 0
             while in_flight > limit:
+                if not client.has_buffered_responses:
+                    select([client], [], [], TIMEOUT)
                 responses = client.receive()
                 assert all("ok" in response for response in responses), responses
                 in_flight -= len(responses)
