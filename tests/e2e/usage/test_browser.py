@@ -303,12 +303,12 @@ def test_message_actions_work_with_the_keyboard_alone(lab: Lab) -> None:
         ui.wait_for(
             lambda: ui.messages == ["This message was deleted."], "the deletion"
         )
-        ui.say("/join no such room")
+        ui.say("/join a,b")
         ui.wait_for(
             lambda: ui.texts(".problem") and "#lobby" in ui.driver.title, "an error"
         )
         assert ui.texts(".rooms bdi") == ["#lobby"]
-        assert ui.composer.get_attribute("value") == "/join no such room"
+        assert ui.composer.get_attribute("value") == "/join a,b"
         assert not ui.console_errors()
 
 
