@@ -7,10 +7,9 @@ from gossipchat.api import schema
 from gossipchat.api.times import iso_time
 from gossipchat.chat.bodies import RuleChange, Topic, Void
 from gossipchat.chat.conversation import Conversation, DirectConversation
-from gossipchat.chat.replies import Parent, ParentState
+from gossipchat.chat.replies import ParentState, ReplyParent
 from gossipchat.chat.spans import with_current_nicks
 from gossipchat.identity.person import PersonId
-from gossipchat.log.clock import COUNTER_BITS
 from gossipchat.node.api import (
     ChatMessage,
     PeopleService,
@@ -52,8 +51,8 @@ class MessageRenderer:
     ) -> None:
         self._view = view
         self._people = people
-        self._newest_hlc = following_since_ms and following_since_ms << COUNTER_BITS
-        """The latest timestamp of any message that the reader may have."""
+        self._following_since_ms = following_since_ms
+        self._newest_hlc = 0
 
     def render(self, message: ChatMessage) -> schema.Message:
         """Render one message. This runs for every message and client."""
@@ -102,22 +101,25 @@ class MessageRenderer:
             return Deferred.fromCoroutine(self._render_amendment(message))
         # A parent is dated before its replies. A message that is newer than all others
         # therefore has no replies yet, and needs no quote. That is the usual case.
-        if self._newest_hlc is not None:
-            if message.hlc <= self._newest_hlc:
-                return self._render_quotable(message)
-            self._newest_hlc = message.hlc
-        return self.render(message)
+        since_ms = self._following_since_ms
+        is_newest = message.hlc > self._newest_hlc
+        self._newest_hlc = max(self._newest_hlc, message.hlc)
+        if since_ms is None or (is_newest and message.wall_ms > since_ms):
+            return self.render(message)
+        return self._render_quotable(message)
 
     def _render_quotable(self, message: ChatMessage) -> schema.Message:
         quote = self._quote(message.as_parent(), message.conversation)
         return replace(self.render(message), as_quote=quote)
 
-    def _quote(self, parent: Parent, conversation: Conversation) -> schema.QuoteInfo:
+    def _quote(
+        self, parent: ReplyParent, conversation: Conversation
+    ) -> schema.QuoteInfo:
         is_muted = parent.sender and self._view.is_person_muted(parent.sender)
         # A person who opens the direct conversation with a muted person can read it.
         is_direct = isinstance(conversation, DirectConversation)
         if is_muted and not is_direct and parent.state is not ParentState.DELETED:
-            parent = Parent(state=ParentState.MUTED, sender=parent.sender)
+            parent = ReplyParent(state=ParentState.MUTED, sender=parent.sender)
         return schema.QuoteInfo(state=parent.state, text=parent.describe(self._nick_of))
 
     async def _render_amendment(self, amendment: ChatMessage) -> schema.Message:

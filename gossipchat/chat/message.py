@@ -17,7 +17,7 @@ from gossipchat.chat.bodies import (
     text_of,
 )
 from gossipchat.chat.conversation import Conversation
-from gossipchat.chat.replies import Parent, ParentState, excerpt_of
+from gossipchat.chat.replies import ParentState, ReplyParent, excerpt_of
 from gossipchat.chat.spans import Spans, Text
 from gossipchat.identity.person import PersonId
 from gossipchat.types import EntryId, Reference
@@ -65,7 +65,7 @@ class ChatMessage(Struct, frozen=True, kw_only=True):
     """Whether it is redacted only by an operator, so its sender can still erase it."""
     reactions: tuple[tuple[str, tuple[PersonId, ...]], ...] = ()
     """Each emoji and the people who reacted with it, in message order."""
-    parent: Parent | None = None
+    parent: ReplyParent | None = None
     """The message that a reply answers. Set only if the reply was read from disk."""
     token: str | None = None
     """The sender's idempotency token. Set only until the message is persisted."""
@@ -118,13 +118,13 @@ class ChatMessage(Struct, frozen=True, kw_only=True):
             size += _PARENT_BYTES
         return size + _REACTION_BYTES * sum(len(people) for _, people in self.reactions)
 
-    def as_parent(self) -> Parent:
+    def as_parent(self) -> ReplyParent:
         """Return the message as it is quoted in the replies to it."""
         if self.redacted or isinstance(self.body, Void):
-            return Parent(state=ParentState.DELETED, sender=self.sender)
+            return ReplyParent(state=ParentState.DELETED, sender=self.sender)
         if not isinstance(self.body, Written):
-            return Parent(state=ParentState.UNAVAILABLE)
-        return Parent(
+            return ReplyParent(state=ParentState.UNAVAILABLE)
+        return ReplyParent(
             state=ParentState.EDITED if self.edited else ParentState.PRESENT,
             sender=self.sender,
             excerpt=excerpt_of(self.spans),

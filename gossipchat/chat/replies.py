@@ -43,7 +43,7 @@ class ParentState(StrEnum):
     conversation. Telling these apart would reveal that an unreadable message exists."""
 
 
-class Parent(Struct, frozen=True, kw_only=True):
+class ReplyParent(Struct, frozen=True, kw_only=True):
     """The state of a reply's parent at the time when the reply was read."""
 
     state: ParentState

@@ -11,7 +11,7 @@ from gossipchat.chat.conversation import (
     PublicRoom,
 )
 from gossipchat.chat.message import ChatMessage
-from gossipchat.chat.replies import Parent, ParentState
+from gossipchat.chat.replies import ParentState, ReplyParent
 from gossipchat.errors import RefusedError
 from gossipchat.identity.person import PersonId
 from gossipchat.node.people import PeopleService
@@ -69,7 +69,7 @@ class Access:
             return message
         if (message.reply_to.hlc or 0) >= self.start_of(message.conversation):
             return message
-        return replace(message, parent=Parent(state=ParentState.UNAVAILABLE))
+        return replace(message, parent=ReplyParent(state=ParentState.UNAVAILABLE))
 
     def start_of(self, conversation: Conversation) -> int:
         """Return the hybrid timestamp at which a conversation begins for the person."""

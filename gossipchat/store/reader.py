@@ -36,7 +36,7 @@ from gossipchat.chat.bodies import (
 from gossipchat.chat.conversation import Conversation, PrivateRoom
 from gossipchat.chat.deletions import empty_body
 from gossipchat.chat.message import ChatMessage
-from gossipchat.chat.replies import Parent, ParentState
+from gossipchat.chat.replies import ParentState, ReplyParent
 from gossipchat.effects import Gap
 from gossipchat.errors import UsageError
 from gossipchat.identity.person import PersonId
@@ -550,7 +550,9 @@ class Reader:
     def apply_amendments(self, entries: Iterable[ChatMessage]) -> list[ChatMessage]:
         """Return the current state of messages, including the parents of replies."""
         messages = self._amend_all(entries)
-        parents: dict[tuple[Reference, Conversation], tuple[Reference, Parent]] = {}
+        parents: dict[
+            tuple[Reference, Conversation], tuple[Reference, ReplyParent]
+        ] = {}
         for position, message in enumerate(messages):
             body = message.body
             if not isinstance(body, Written) or body.reply_to is None:
@@ -566,11 +568,11 @@ class Reader:
 
     def _find_parent(
         self, reference: Reference, conversation: Conversation
-    ) -> tuple[Reference, Parent]:
+    ) -> tuple[Reference, ReplyParent]:
         """Return the current reference to a reply's parent, and the parent's state."""
         matches = self.resolve(reference, conversation)
         if len(matches) != 1:
-            return reference, Parent(state=ParentState.UNAVAILABLE)
+            return reference, ReplyParent(state=ParentState.UNAVAILABLE)
         (parent,) = self._amend_all(matches)
         return Reference(id=parent.id, hlc=parent.hlc), parent.as_parent()
 

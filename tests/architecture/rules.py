@@ -53,6 +53,7 @@ SCHEMA = "gossipchat.api.schema"
 SCHEMA_VALUES = (
     "gossipchat.chat.bodies",
     "gossipchat.chat.conversation",
+    "gossipchat.chat.replies",
     "gossipchat.chat.spans",
     "gossipchat.identity.person",
 )

@@ -8,8 +8,8 @@ from gossipchat.chat.markup import parse_markup
 from gossipchat.chat.message import ChatMessage
 from gossipchat.chat.replies import (
     MAX_EXCERPT_CHARACTERS,
-    Parent,
     ParentState,
+    ReplyParent,
     excerpt_of,
 )
 from gossipchat.chat.spans import Text
@@ -112,7 +112,7 @@ def test_remote_reply_to_a_later_or_invalid_message_becomes_an_ordinary_message(
 )
 def test_quote_is_one_short_line_with_current_nicks(text: str, expected: str) -> None:
     spans = parse_markup(text, {"bob": owner_of(BOB)}) or (Text(text),)
-    parent = Parent(state=ParentState.PRESENT, sender=owner_of(CARL))
+    parent = ReplyParent(state=ParentState.PRESENT, sender=owner_of(CARL))
     nicks = {owner_of(BOB): "robert", owner_of(CARL): "carl"}
 
     quote = replace(parent, excerpt=excerpt_of(spans)).describe(nicks.__getitem__)
