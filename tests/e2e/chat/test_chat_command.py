@@ -69,7 +69,7 @@ def test_chat_session_works_end_to_end_with_a_child_node(
     assert friend.history("garden")[0]["kind"] == "emote"
 
     screen.type("/who")
-    screen.wait_for("Offline: fay")
+    screen.wait_for("Online in #garden: mia")
 
     node_pids = child_pids(screen.process.pid)
     assert len(node_pids) == 1

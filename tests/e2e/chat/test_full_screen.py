@@ -67,7 +67,7 @@ def test_status_bar_reports_a_stalled_node_until_it_resumes(lab: Lab) -> None:
         screen.wait_for("2 online")
 
 
-def test_direct_message_reply_works_when_both_users_have_the_same_nick(
+def test_people_with_the_same_nick_are_asked_to_rename_and_can_then_talk(
     lab: Lab,
 ) -> None:
     """Shared nicks are common, because many hosts have a user named root or pi."""
@@ -77,14 +77,15 @@ def test_direct_message_reply_works_when_both_users_have_the_same_nick(
         closing(Tmux(lab, laptop, (80, 24))) as other_screen,
     ):
         other_screen.wait_for("so you appear as pi~")
-        other_screen.press("M-p", "Enter")
-        other_screen.type("lunch?")
-        screen.wait_for("1!")
-        screen.press("M-a")
-        screen.wait_for("lunch?")
-        screen.type("yes")
-        other_screen.wait_for("> yes")
-
+        screen.wait_for("so you appear as pi~")
         other_screen.type("/nick paula")
+        screen.wait_for("-- paula ")
+
+        other_screen.press("M-p", "Enter")
+        other_screen.wait_for("@pi>")
+        other_screen.type("lunch?")
+        screen.wait_for("@paula 1!")
+        screen.press("M-a")
         screen.wait_for("<paula> lunch?")
-        screen.wait_for("@paula>")
+        screen.type("yes")
+        other_screen.wait_for("<pi> yes")

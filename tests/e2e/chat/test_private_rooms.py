@@ -400,7 +400,7 @@ def test_web_ui_and_terminal_users_can_share_private_rooms(lab: Lab) -> None:
             "the message is deleted",
         )
         page.say("/mode +m")
-        screen.wait_for("set mode +m")
+        screen.wait_for("anna made the room moderated")
 
         screen.type("/search pie")
         screen.wait_for("&family <anna> apple pie")

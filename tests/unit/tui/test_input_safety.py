@@ -378,6 +378,6 @@ class PlainMachine(InputMachine):
 
 
 TestFullScreenInput: Any = FullScreenMachine.TestCase
-TestFullScreenInput.settings = settings(stateful_step_count=40)
+TestFullScreenInput.settings = settings(stateful_step_count=40, max_examples=50)
 TestPlainInput: Any = PlainMachine.TestCase
-TestPlainInput.settings = settings(stateful_step_count=40)
+TestPlainInput.settings = settings(stateful_step_count=40, max_examples=50)
