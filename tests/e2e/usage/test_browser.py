@@ -320,7 +320,8 @@ def test_phone_signs_in_over_https_and_is_signed_out_from_the_laptop(
     tab covers the phone's chat must stay unread.
     """
     wired.add_default_route("anna")
-    anna = wired.start("anna", *OPEN, "--web", "tcp:8080:interface=0.0.0.0")
+    web = ("--web", "tcp:8080:interface=0.0.0.0")
+    anna = wired.start("anna", "--nick", "anna", *OPEN, *web)
     accept_certificate = ("--ignore-certificate-errors",)
     with open_browsers(anna, anna, arguments=accept_certificate, sign_in=False) as uis:
         laptop, phone = uis
@@ -336,7 +337,7 @@ def test_phone_signs_in_over_https_and_is_signed_out_from_the_laptop(
         assert phone.driver.execute_script("return document.body.scrollWidth") == 360
         phone.click(".tabs button:nth-child(2)")
         phone.wait_for(lambda: phone.texts(".show-rooms"), "the Rooms tab")
-        anna.run_json("say", "lobby", "lab: look", "--nick", "ben")
+        anna.run_json("say", "lobby", "anna: look", "--nick", "ben")
         phone.wait_for(lambda: phone.texts(".hot") == ["1"], "an unread mention")
 
         laptop.sign_in()
@@ -388,7 +389,7 @@ def test_formatting_and_links_are_rendered_from_the_nodes_spans(lab: Lab) -> Non
     """IRC's control codes do not break a mention or a search."""
     anna = lab.start("anna", "--nick", "anna", *WEB_UI_OPTIONS)
     texts = (
-        "\x02anna\x02: \x0304de\x03ploy \x02now",
+        "\x02anna\x02: \x0304deploy\x03 \x02now",
         "```sh\nmake  *all*\n```\n> quoted\n\n1. one\n2. `two`",
         "请看https://a.example/x。 (https://b.example/y_(z)), «https://c.example/»",
         "[https://bank.example](https://evil.example/)",
