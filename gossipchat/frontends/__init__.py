@@ -1,1 +1,1 @@
-"""What people and programs see of a node; each face knows node.api alone."""
+"""The servers for a node's clients. They access the node only through ``node.api``."""

@@ -31,7 +31,7 @@ class Outgoing(Struct, eq=False, kw_only=True):
         return strip_invisible(self.text).startswith("/")
 
 
-class Outbox:
+class InputQueue:
     """
     A queue of inputs, of which only the first has been passed to the node.
 

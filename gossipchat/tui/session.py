@@ -25,7 +25,7 @@ from gossipchat.client.formatting import TAB_WIDTH, escape_controls
 from gossipchat.tui.delivery import Deliveries
 from gossipchat.tui.drafts import Draft, ReplyTarget
 from gossipchat.tui.notices import RECONNECTED, RECONNECTING, ErrorNotice, notice
-from gossipchat.tui.outbox import Outbox, Outgoing
+from gossipchat.tui.outbox import InputQueue, Outgoing
 from gossipchat.tui.requests import PendingRequest, PendingRequests, Send
 from gossipchat.tui.views import MembersView, PeopleView, PrivateRoomsView
 from gossipchat.types import escape_invisible, is_blank
@@ -83,7 +83,9 @@ class ChatSession(ABC):
         self.people = PeopleView()
         self.deliveries = Deliveries()
         self._requests = PendingRequests(send, self.show)
-        self.outbox = Outbox(self._requests, self._handle_result, self._handle_refusal)
+        self.outbox = InputQueue(
+            self._requests, self._handle_result, self._handle_refusal
+        )
         self._members = MembersView(greeting.name)
         self._private_rooms = PrivateRoomsView()
         self._drafts: dict[ConversationId, Draft] = {}
