@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-import socket
 from base64 import b64encode
 
 from tests.e2e.harness.node import NodeProcess
@@ -29,7 +28,7 @@ class Irc:
     def __init__(self, node: NodeProcess, nick: str, *extra_commands: str) -> None:
         self._lab = node.lab
         self.received: list[str] = []
-        self._socket = socket.create_connection(("127.0.0.1", irc_port(node)), 20)
+        self._socket = node.lab.connect_locally(node.name, irc_port(node))
         self._lines = self._socket.makefile("r", encoding="utf-8", newline="\r\n")
         self._pings = 0
         self.send(

@@ -45,6 +45,10 @@ TRACEBACK_LINES = 30
 NO_FRONTENDS = ("--irc", "none", "--web", "none")
 
 
+CONNECT_TIMEOUT = 20.0
+"""Seconds for which a connection from a test waits to connect or to read."""
+
+
 class Lab:
     """
     A group of test processes with a private temporary directory and loopback address.
@@ -60,6 +64,10 @@ class Lab:
         """Arguments to prepend to a node's command, keyed by node name."""
         self._processes: list[subprocess.Popen[bytes]] = []
         self._config_count = 0
+
+    def connect_locally(self, name: str, port: int) -> socket.socket:
+        """Open a TCP connection to a loopback port on the named node's host."""
+        return socket.create_connection(("127.0.0.1", port), CONNECT_TIMEOUT)
 
     def start(
         self, name: str, *options: str, seeds: Sequence[MemberProcess] = ()

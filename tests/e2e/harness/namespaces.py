@@ -8,7 +8,9 @@ namespace. The bridge counts traffic and can drop packets to simulate a partitio
 import json
 import os
 import shutil
+import socket
 import subprocess
+import sys
 from collections.abc import Callable, Iterable
 from functools import cache
 from random import SystemRandom
@@ -16,10 +18,17 @@ from typing import Any
 
 from gossipchat.wire.keyring import format_keyring_file
 from tests.e2e.harness import NO_FRONTENDS, Lab, NodeProcess
+from tests.e2e.harness.lab import CONNECT_TIMEOUT
 
 INTERFACE = "card0"
 TABLE = "bridge gossipchat"
 CHAIN = "partitions"
+
+CONNECT_SCRIPT = """
+import socket, sys
+connection = socket.create_connection(("127.0.0.1", int(sys.argv[1])))
+socket.send_fds(socket.socket(fileno=0), [b"."], [connection.fileno()])
+"""
 OPEN = ("--open",)
 """Disables encryption. A node on a non-loopback address needs this option or a key."""
 
@@ -73,6 +82,18 @@ class NamespaceLab(Lab):
         """Return the prefix that runs a command in the named node's namespace."""
         netns_exec = ("ip", "netns", "exec", self._namespace(name))
         return (*netns_exec, *super().command_prefix(name))
+
+    def connect_locally(self, name: str, port: int) -> socket.socket:
+        """Connect from inside the node's namespace, through a child that exits."""
+        receiver, sender = socket.socketpair()
+        with receiver, sender:
+            script = (sys.executable, "-c", CONNECT_SCRIPT, str(port))
+            command = ("ip", "netns", "exec", self._namespace(name), *script)
+            subprocess.run(command, stdin=sender, check=True)
+            _, (descriptor,), _, _ = socket.recv_fds(receiver, 1, 1)
+        connection = socket.socket(fileno=descriptor)
+        connection.settimeout(CONNECT_TIMEOUT)
+        return connection
 
     def start_with_key(
         self,

@@ -1,0 +1,165 @@
+"""Check that the clients of one person agree, whatever happens to the person."""
+
+import shutil
+from collections.abc import Iterator
+from contextlib import ExitStack, closing
+
+import pytest
+
+from tests.e2e.harness import NodeProcess
+from tests.e2e.harness.browser import Browser, open_browsers
+from tests.e2e.harness.irc import Irc, connect_as_owner
+from tests.e2e.harness.namespaces import OPEN, NamespaceLab
+from tests.e2e.harness.terminal import Tmux
+
+pytestmark = [
+    pytest.mark.processes,
+    pytest.mark.minute,
+    pytest.mark.xdist_group("browser"),
+    pytest.mark.skipif(shutil.which("tmux") is None, reason="tmux is not installed"),
+]
+
+FRONTENDS = ("--web", "tcp:8080", "--irc", "tcp:6667")
+"""Fixed ports, so that clients can reconnect. Each node has its own namespace."""
+
+READ_MARKER_CAPABILITIES = "CAP REQ :draft/read-marker draft/chathistory batch"
+
+
+class Clients:
+    """Two browser tabs, a terminal and an IRC client, all showing #lobby."""
+
+    def __init__(self, node: NodeProcess, stack: ExitStack) -> None:
+        self._node = node
+        self._stack = stack
+        (self._browser,) = stack.enter_context(open_browsers(node))
+        self._browser.driver.switch_to.new_window("tab")
+        self._browser.open()
+        self.terminal = stack.enter_context(closing(Tmux(node.lab, node, (120, 30))))
+        self.irc = self.connect_irc()
+
+    def connect_irc(self) -> Irc:
+        irc = connect_as_owner(self._node, READ_MARKER_CAPABILITIES)
+        return self._stack.enter_context(closing(irc))
+
+    def tabs(self) -> Iterator[Browser]:
+        """Bring each tab to the front in turn."""
+        for handle in self._browser.driver.window_handles:
+            self._browser.driver.switch_to.window(handle)
+            yield self._browser
+
+    def expect_unread(self, name: str, count: int, *, is_alerting: bool) -> None:
+        """Wait until the tabs and the terminal show this count for a conversation."""
+        buttons = ".rooms button:has(b.hot)" if is_alerting else ".rooms button"
+        expected = [name.lstrip("#@"), str(count)]
+        for tab in self.tabs():
+            tab.wait_for(
+                lambda: any(
+                    text.lstrip("#@").split() == expected
+                    for text in self._browser.texts(buttons)
+                ),
+                f"{name} has {count} unread",
+            )
+        self.terminal.wait_for(f"{name} {count}{'!' if is_alerting else ' '}")
+
+    def expect_nothing_unread(self) -> None:
+        for tab in self.tabs():
+            tab.wait_for(lambda: not self._browser.texts(".rooms b"), "no badges")
+        self._node.lab.wait_for(
+            lambda: not any("#ops 3" in row for row in self.terminal.rows),
+            "the terminal has no count",
+        )
+
+    def expect_in_lobby(self, nick: str, text: str) -> None:
+        """Wait until every client attributes a message to this nick."""
+        for tab in self.tabs():
+            tab.wait_for(
+                lambda: any(
+                    nick in line and text in line
+                    for line in self._browser.texts(".line")
+                ),
+                f"{nick} said {text!r}",
+            )
+        self._node.lab.wait_for(
+            lambda: any(nick in row and text in row for row in self.terminal.rows),
+            f"the terminal shows that {nick} said {text!r}",
+        )
+        history = self.irc.send("CHATHISTORY LATEST #lobby * 50")
+        assert any(f":{nick}!" in line and text in line for line in history)
+
+    def expect_hidden(self, text: str) -> None:
+        for tab in self.tabs():
+            assert text not in tab.messages
+        assert not any(text in row for row in self.terminal.rows)
+        assert not any(text in line for line in self.irc.received)
+
+
+def test_person_keeps_everything_after_a_rename_a_partition_and_a_restart(
+    wired: NamespaceLab,
+) -> None:
+    """
+    Anna is an operator of #ops, has muted Carl, and has unread messages from Bert.
+
+    All three change their nicks while Anna's node is partitioned from the others.
+    """
+    anna = wired.start("laptop", *OPEN, *FRONTENDS, "--nick", "anna")
+    bert = wired.start("desk", *OPEN, "--nick", "bert", seeds=[anna])
+    wired.wait_for(lambda: len(anna.stream("people")) == 2, "Anna knows Bert")
+    anna.request("create_room", room="ops")
+    first = anna.say("my first message")
+    bert.request("say", room="lobby", text="noise", nick="carl")
+    wired.wait_for(lambda: len(anna.stream("people")) == 3, "Anna knows Carl")
+    anna.request("mute", room="@carl")
+    bert.say("anna: the disk is full", "ops")
+    bert.say("psst", "@anna")
+
+    with ExitStack() as stack:
+        clients = Clients(anna, stack)
+        clients.expect_unread("#ops", 1, is_alerting=True)
+        clients.expect_unread("@bert", 1, is_alerting=True)
+
+        wired.partition(["laptop"], ["desk"])
+        anna.wait_for_status("desk", "dead")
+        clients.terminal.type("/nick annie")
+        clients.irc.wait_for("NICK")
+        bert.request("nick", nick="robert")
+        with bert.connect() as carl:
+            carl.request("login", nick="carl")
+            carl.request("nick", nick="charles")
+            carl.request("say", room="lobby", text="more noise")
+            carl.request("say", room="ops", text="anna: more noise")
+        bert.say("anna: it is still full", "ops")
+        bert.say("never mind", "ops")
+        bert.say("psst again", "@anna")
+        bert.say("hello from the other side")
+        wired.heal()
+        wired.wait_for(lambda: "hello from the other side" in anna.texts(), "healed")
+        expect_everything(clients)
+
+        anna.stop()
+        anna.options = tuple(anna.options[:-2])  # Restart without --nick.
+        anna.restart()
+        clients.irc = clients.connect_irc()
+        bert.say("welcome back")
+        wired.wait_for(lambda: "welcome back" in anna.texts(), "Anna has rejoined")
+        clients.expect_in_lobby("robert", "welcome back")
+        expect_everything(clients)
+
+        anna.request("edit", target=first, text="my edited message")
+        clients.expect_in_lobby("annie", "my edited message")
+        assert bert.request("mode", room="ops")["operators"] == ["annie"]
+        clients.irc.send(
+            "MARKREAD #ops timestamp=2999-01-01T00:00:00.000Z",
+            "MARKREAD robert timestamp=2999-01-01T00:00:00.000Z",
+        )
+        clients.expect_nothing_unread()
+
+
+def expect_everything(clients: Clients) -> None:
+    clients.expect_in_lobby("annie", "my first message")
+    clients.expect_in_lobby("robert", "hello from the other side")
+    clients.expect_unread("#ops", 3, is_alerting=True)
+    clients.expect_unread("@robert", 2, is_alerting=True)
+    clients.expect_hidden("more noise")
+    assert any("@annie" in line for line in clients.irc.send("NAMES #ops"))
+    for tab in clients.tabs():
+        tab.wait_for_text("annie", ".self")
