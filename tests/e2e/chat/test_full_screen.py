@@ -81,6 +81,8 @@ def test_people_with_the_same_nick_are_asked_to_rename_and_can_then_talk(
         other_screen.type("/nick paula")
         screen.wait_for("-- paula ")
 
+        other_screen.type("/verify pi accept")
+        other_screen.wait_for("You accepted the key")
         other_screen.press("M-p", "Enter")
         other_screen.wait_for("@pi>")
         other_screen.type("lunch?")

@@ -434,7 +434,7 @@ def test_web_ui_and_terminal_users_can_share_private_rooms(lab: Lab) -> None:
         page.wait_for(
             lambda: "invited" in page.texts(".rooms")[0], "the invitation is shown"
         )
-        page.say("/join club")
+        page.say("/go &club")
         page.wait_for(
             lambda: "bert has invited you" in page.texts(".standing")[0],
             "the inviter is shown",
@@ -505,7 +505,8 @@ def test_every_frontend_retracts_voided_actions_and_offers_to_redo_them(
         lab.wait_for(lambda: "dan" in member_ranks(anna), "dan is invited again")
 
         page.click("dialog summary")
-        page.click("input[value^=dan]")
+        ids = {person["nick"]: person["id"] for person in cleo.run_json("people")}
+        page.click(f"input[value='{ids['dan']}']")
         page.click("dialog details .act")
         lab.wait_for(
             lambda: "&family~" in repr(dan.run_json("rooms")), "the room is recreated"
