@@ -299,7 +299,7 @@ class Routing:
         link = self.state.links.get(peer)
         if link is None:
             return []
-        link.heard_at = now
+        link.received_at = now
         match frame:
             case frames.Keepalive():
                 return relays.handle_keepalive(link, frame)

@@ -11,6 +11,7 @@ a LAN it takes three round trips. A test whose request fails has no result, so a
 partition does not turn anyone into a relayed member.
 """
 
+from collections.abc import Sequence
 from math import inf
 
 from msgspec import Struct
@@ -334,21 +335,35 @@ def _record_evidence(
 def _should_be_relayed(
     state: RoutingState, test: ReachabilityTest, reply: ReplyFromTester
 ) -> bool:
-    schedule = state.schedule
+    """Return whether this node should use relays, given the result of a test."""
     if state.setting is not Reachable.AUTO:
         return state.is_relayed
+    if state.is_relayed:
+        # Only a connection from a reachable member can show that relays are not needed.
+        is_conclusive = reply.is_connecting and not reply.is_relayed
+        if not is_conclusive or not test.was_reached:
+            return True
+        return not _speaks_for_everyone(state, test, reply)
+    return _should_start_relaying(state, test, reply)
+
+
+def _should_start_relaying(
+    state: RoutingState, test: ReachabilityTest, reply: ReplyFromTester
+) -> bool:
+    """Return whether a test shows that a node without relays needs them."""
+    is_confirmed = state.schedule.is_confirmed
     if not reply.is_connecting:
         # The tester is too busy. Relays always work, so they are the safe guess.
-        return state.is_relayed or (_shows_nat(test) and not schedule.is_confirmed)
+        return _shows_nat(test) and not is_confirmed
     if reply.is_relayed:
         # A neighbor behind the same router can always connect to us. Assume that we
         # need relays as it does, until a reachable member shows otherwise.
-        return state.is_relayed or (reply.has_relay and _is_newcomer(state))
+        return reply.has_relay and _is_newcomer(state)
     if test.was_reached:
-        return state.is_relayed and not _speaks_for_everyone(state, test, reply)
-    if state.is_relayed or not schedule.is_confirmed:
+        return False
+    if not is_confirmed:
         return True
-    # Other members can connect to us, so this one may be broken or lying. Believe it
+    # Other members can connect to us, so this tester may be broken or lying. Believe it
     # only if it is evidently on the far side of a NAT.
     is_public = test.address.is_private and not test.tester.is_private
     return _shows_nat(test) and (test.is_join or is_public)
@@ -498,49 +513,86 @@ def _schedule(state: RoutingState, delay: float, now: float) -> list[Effect]:
 
 
 def _run_scheduled_test(state: RoutingState, due: float, now: float) -> list[Effect]:
+    """Start a test if one is still needed, and schedule the next one."""
     schedule = state.schedule
     if due != schedule.due or state.is_leaving:
-        return []
+        return []  # An earlier timer has replaced this one, or the node is stopping.
     schedule.due = inf
-    is_periodic = state.is_relayed and state.setting is Reachable.AUTO
-    if not (is_periodic or schedule.is_outdated or state.next_testers):
+    if not (_tests_periodically(state) or schedule.is_outdated or state.next_testers):
         return []
 
-    effects: list[Effect] = []
-    tester = _choose_tester(state, now)
-    address = relays.address_to_dial(state, tester, now) if tester else None
-    if address is not None and (state.is_relayed or _is_testable(state, address)):
-        effects += _start(state, address, now, is_join=False)
-    elif not state.is_relayed and not state.next_testers:
-        # There is nobody to ask. The next join will include a test.
-        return []
-    delay = max(0.0 if state.next_testers else schedule.interval, FIRST_INTERVAL)
-    is_settled = is_periodic and not schedule.is_outdated
+    address = _address_of_next_tester(state, now)
+    if address is not None:
+        effects = _start(state, address, now, is_join=False)
+        return effects + _schedule_with_backoff(state, now)
+    if state.is_relayed or state.next_testers:
+        return _schedule_with_backoff(state, now)
+    # There is nobody to ask. The next join will include a test.
+    return []
+
+
+def _tests_periodically(state: RoutingState) -> bool:
+    """Return whether this node keeps checking if it can stop using relays."""
+    return state.is_relayed and state.setting is Reachable.AUTO
+
+
+def _schedule_with_backoff(state: RoutingState, now: float) -> list[Effect]:
+    """Schedule the next test, and double the interval for the one after it."""
+    schedule = state.schedule
+    if state.next_testers:
+        delay = FIRST_INTERVAL
+    else:
+        delay = max(schedule.interval, FIRST_INTERVAL)
+    is_settled = _tests_periodically(state) and not schedule.is_outdated
     limit = MAX_RELAYED_INTERVAL if is_settled else MAX_DIRECT_INTERVAL
     schedule.interval = min(2 * delay, limit)
-    return effects + _schedule(state, delay, now)
+    return _schedule(state, delay, now)
 
 
-def _choose_tester(state: RoutingState, now: float) -> AuthorKey | None:
-    schedule = state.schedule
-    schedule.turn += 1
+def _address_of_next_tester(state: RoutingState, now: float) -> Address | None:
+    """Choose a tester and return its address, or None if it cannot run a test."""
+    tester = _choose_tester(state)
+    if tester is None:
+        return None
+    address = relays.address_to_dial(state, tester, now)
+    if address is None:
+        return None
+    return address if state.is_relayed or _is_testable(state, address) else None
+
+
+def _choose_tester(state: RoutingState) -> AuthorKey | None:
+    """Choose the next tester, starting with the members that have been queued."""
+    state.schedule.turn += 1
     if state.next_testers:
-        return state.next_testers.pop_oldest()[0]
+        key, _ = state.next_testers.pop_oldest()
+        return key
     if state.is_relayed:
+        # A connection from the member that once failed to connect is the best evidence.
         witness = _witness(state)
         if witness is not None and witness.is_live:
             return witness.key
-        outsiders = [member.key for member in _outsiders(state) if member.is_live]
-        linked = [key for key in outsiders if key in state.links]
-        candidates = linked or outsiders or state.linked_relays()
+        candidates = _testers_for_relayed_node(state)
     else:
-        reachable = [member for member in state.members if member.can_relay]
-        live = [member for member in reachable if member.status is Status.ALIVE]
-        # After a move, the members that we can still reach are probably public ones.
-        public = [member for member in reachable if not member.address.is_private]
-        preferred = (public or live) if schedule.turn % 2 == 1 else live
-        candidates = [member.key for member in preferred or reachable]
+        candidates = _testers_for_direct_node(state)
     return state.rng.choice(candidates) if candidates else None
+
+
+def _testers_for_relayed_node(state: RoutingState) -> Sequence[AuthorKey]:
+    """Return the candidates, preferring linked members outside of our network."""
+    outsiders = [member.key for member in _outsiders(state) if member.is_live]
+    linked_outsiders = [key for key in outsiders if key in state.links]
+    return linked_outsiders or outsiders or state.linked_relays()
+
+
+def _testers_for_direct_node(state: RoutingState) -> Sequence[AuthorKey]:
+    """Return the candidates: public members on odd turns, and otherwise alive ones."""
+    reachable = [member for member in state.members if member.can_relay]
+    # After a move, the members that we can still reach are probably public ones.
+    public = [member for member in reachable if not member.address.is_private]
+    if public and state.schedule.turn % 2 == 1:
+        return [member.key for member in public]
+    alive = [member for member in reachable if member.status is Status.ALIVE]
+    return [member.key for member in alive or reachable]
 
 
 def _is_testable(state: RoutingState, tester: Address) -> bool:

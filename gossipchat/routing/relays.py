@@ -76,7 +76,9 @@ def record_link(state: RoutingState, event: LinkOpened, now: float) -> None:
     previous = state.links.get(event.peer)
     if previous is not None:
         del state.peers_by_link[previous.number]
-    state.links[event.peer] = OpenLink(number=event.link, opened_at=now, heard_at=now)
+    state.links[event.peer] = OpenLink(
+        number=event.link, opened_at=now, received_at=now
+    )
     state.peers_by_link[event.link] = event.peer
 
 
@@ -268,8 +270,8 @@ def _choose_relays(state: RoutingState, now: float) -> list[AuthorKey]:
     # While the preferred ones are being dialed, any link is better than none.
     chosen = [key for key in preferred if key in working] or working[:1]
     if not set(chosen) <= set(state.relays):
-        kept = [key for key in state.relays if key in candidates]
-        state.relays = tuple(dict.fromkeys([*chosen, *kept]))[:RELAY_COUNT]
+        still_usable = [key for key in state.relays if key in candidates]
+        state.relays = tuple(dict.fromkeys([*chosen, *still_usable]))[:RELAY_COUNT]
     if working:
         state.had_relay_at = now
         return [*chosen, *preferred]
@@ -403,7 +405,7 @@ def _close_unresponsive_links(
         return []
     effects: list[Effect] = []
     for peer, link in state.links.items():
-        if link.heard_at < sent_at:
+        if link.received_at < sent_at:
             # Count the link as a failed dial, so that another relay is preferred.
             link.opened_at = now
             effects.append(PassUp(CloseLink(peer=peer, reason="silent")))

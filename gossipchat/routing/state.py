@@ -62,7 +62,7 @@ class OpenLink(Struct):
 
     number: Link
     opened_at: float
-    heard_at: float
+    received_at: float
     """When the link opened, or last delivered a routing frame."""
     silent_at: float = -inf
     """When TCP last reported that the peer's host is not acknowledging data."""
