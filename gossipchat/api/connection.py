@@ -398,7 +398,7 @@ def _parse_envelope(request: JsonObject) -> tuple[str, int | None]:
         raise UsageError(f"unsupported API version; this node needs v = {API_VERSION}")
     name = request.get("do")
     if not isinstance(name, str):
-        raise UsageError('do must be the name of a request, such as "status"')
+        raise UsageError('the field "do" must name a request, such as "status"')
     chain = request.get("chain")
     if chain is not None and not _is_integer(chain):
         raise UsageError("chain must be an integer")

@@ -162,7 +162,7 @@ class Kick(_Body, frozen=True, kw_only=True, tag="kick"):
 
 
 class Archive(_Body, frozen=True, kw_only=True, tag="archive"):
-    """The archiving of a room, which removes it from everyone's list, or its return."""
+    """A change that archives a room, which hides it from all lists, or restores it."""
 
     kind = MessageKind.ARCHIVE
     is_archived: bool

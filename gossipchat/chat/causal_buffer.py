@@ -39,14 +39,14 @@ class IncomingBatch(Struct, eq=False):
 
     batch: Batch
     is_recent: bool
-    """Whether its missing dependencies are probably in transit and worth a wait."""
+    """Whether any missing dependencies are probably in transit, and worth a wait."""
     records: tuple[RoomRecord, ...]
     missing: set[EntryId] = field(default_factory=set)
-    """Its missing dependencies. After release, those that did not arrive in time."""
+    """The missing dependencies. After release, these did not arrive in time."""
 
 
 def dependencies_of(batch: Batch, seq: int) -> tuple[EntryId, ...]:
-    """Return an entry's causal references, plus its predecessor if in another batch."""
+    """Return an entry's causal references, and its predecessor in an earlier batch."""
     after = batch.entries()[seq - batch.first].after
     if seq == batch.first and seq > 1:
         return (batch.feed.entry(seq - 1), *after)
@@ -87,7 +87,7 @@ class CausalBuffer:
 
     @property
     def deadline(self) -> float:
-        """The time at which the next held batch is due, or infinity without one."""
+        """The time at which the next held batch is due, or infinity if none is held."""
         return next(iter(self._held.values()), inf)
 
     def waiting(self, feed: FeedId) -> list[Batch]:
@@ -172,7 +172,8 @@ class CausalBuffer:
             return self._is_held_back(id) or not self._holds(id)
         # History is backfilled newest first, so a gap before an old batch is normal.
         is_gap = self._is_held_back(id) or (incoming.is_recent and not self._holds(id))
-        return is_gap and id.seq == incoming.batch.first - 1
+        is_predecessor = id.seq == incoming.batch.first - 1
+        return is_gap and is_predecessor
 
     def _is_held_back(self, id: EntryId) -> bool:
         batches = self._feeds.get(id.feed, ())

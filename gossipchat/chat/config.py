@@ -36,21 +36,21 @@ class ChatConfig:
     this limit, the oldest batch is shown without waiting any longer."""
 
     say_rate: float = field(default=5.0, metadata={"least": 0})
-    """Sustained number of messages per second that each local user can send. Set to 0
-    for no limit."""
+    """Sustained number of messages per second that each local person can send. Set to
+    0 for no limit."""
 
     say_burst: int = field(default=20, metadata={"least": 1})
-    """Number of messages that a user can send in a burst after an idle period."""
+    """Number of messages that a person can send in a burst after an idle period."""
 
     user_grace: float = field(default=30.0, metadata={"least": 0})
-    """Seconds for which the users of a dead node stay listed, marked as unreachable."""
+    """Seconds for which the people on a dead node stay listed as unreachable."""
 
     speaker_linger: float = 600.0
-    """Seconds for which a user who sends a message without logging in is listed as
-    present. Set to 0 to never list such users."""
+    """Seconds for which a person who sends a message without having a client open is
+    listed as online. Set to 0 to never list such people."""
 
     max_local_users: int = field(default=500, metadata={"least": 1})
-    """Maximum number of users who can be logged in on this node, at most 1024."""
+    """Maximum number of people who can be online on this node, at most 1024."""
 
     def __post_init__(self) -> None:
         if self.max_text_bytes > MAX_TEXT_BYTES:

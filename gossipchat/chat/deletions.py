@@ -66,7 +66,7 @@ class Locksmith:
         self._random_bytes = random_bytes
 
     def complete(self, entry: Entry, entry_id: EntryId, body: Body) -> Entry:
-        """Return an entry with the header for the message in it, given as ``body``."""
+        """Return the entry with the lock or deletion key that its ``body`` needs."""
         if isinstance(body, Deletable):
             return self._lock(entry, self._author.deletion_key(entry_id, entry.hlc))
         if not isinstance(body, Edit | Redaction):
@@ -110,7 +110,16 @@ def without_content(message: ChatMessage) -> ChatMessage:
 
 
 def erase_batch(stored: StoredBatch, keys: Mapping[bytes, bytes]) -> StoredBatch:
-    """Apply deletion keys, given by lock. The result is ``stored`` if none applies."""
+    """
+    Erase the entries of a batch that have been deleted.
+
+    Args:
+        stored: The batch and its messages.
+        keys: The known deletion keys, by lock.
+
+    Returns:
+        The erased copy, or ``stored`` itself if none of the keys applies.
+    """
     batch = stored.batch.erase(keys)
     if batch is stored.batch:
         return stored
@@ -129,9 +138,9 @@ def erased_arrivals(batches: Iterable[StoredBatch], first_n: int) -> frozenset[i
     numbers: set[int] = set()
     for stored in batches:
         offset = first_n - stored.batch.first
-        numbers.update(
-            offset + each.id.seq for each in stored.messages if each.redacted
-        )
+        for message in stored.messages:
+            if message.redacted:
+                numbers.add(offset + message.id.seq)
         first_n += stored.batch.count
     return frozenset(numbers)
 

@@ -1,7 +1,7 @@
 """
 Validate and encode the requests of local people, before they wait to be signed.
 
-A public or direct message is encoded immediately. What goes to a private room is left
+A public or direct message is encoded immediately. A request for a private room is left
 unfinished, because it depends on the members that the room has at the time of signing.
 """
 
@@ -221,7 +221,7 @@ class Drafter:
 def ready_entry(
     draft: EntryDraft, content: SendRequest | BroadcastRequest | None = None
 ) -> ReadyEntry:
-    """Wrap a finished entry. It completes the request ``content``, if there is one."""
+    """Build a queue item for a finished entry and the request that it came from."""
     return ReadyEntry(
         request_id=None if content is None else content.request_id,
         size=len(draft.body),

@@ -98,13 +98,3 @@ def try_decode(packed: bytes, kind: type[Value]) -> Value | None:
         return msgpack.decode(packed, type=kind)
     except (DecodeError, ValueError, RecursionError):
         return None
-
-
-def decode_introduction(body: bytes) -> AuthorIntroduction | None:
-    """
-    Decode an introduction, or return None if it is malformed.
-
-    Only the name is returned, because the other fields can be arbitrarily large.
-    """
-    introduction = try_decode(body, AuthorIntroduction)
-    return None if introduction is None else AuthorIntroduction(introduction.name)

@@ -124,7 +124,7 @@ class StoredChat(Struct, frozen=True, kw_only=True):
     """The highest timestamp among the visible entries, or 0 if there are none. Local
     entries are left out if the newest of them is dated more than a day ahead."""
     highest_local_hlc: int = 0
-    """In that case, the highest timestamp of a local entry that is not so far ahead."""
+    """If local entries are left out, the highest plausible timestamp among them."""
     people: Sequence[PersonRecord] = ()
     """Everyone that this node knows, in any order."""
     next_due_ms: int | None = None
@@ -137,7 +137,8 @@ class StoredChat(Struct, frozen=True, kw_only=True):
     """All records of some of those rooms. The other rooms need a ``LoadRoom``."""
     room_names: tuple[RememberRoom, ...] = ()
     needs_reread: bool = False
-    """This field and the three above it initialize ``PrivateRooms``."""
+    """Whether stored messages may still have to be decoded again. See
+    ``Persist.needs_reread``."""
 
 
 # --- Events ---------------------------------------------------------------------------
@@ -376,10 +377,10 @@ class DeliverBroadcasts(Struct, frozen=True):
 
 class Reveal(Struct, frozen=True):
     """
-    Ask the store for future-dated messages that are now due. It responds ``Revealed``.
+    Ask the store for the future-dated messages that are now due.
 
-    ``now_ms`` is the reference time, which decides what is due. ``wall_ms`` is the
-    local time, which is recorded as the arrival time.
+    The store responds with ``Revealed``. ``now_ms`` is the reference time, which
+    decides what is due. ``wall_ms`` is the local time, recorded as the arrival time.
     """
 
     now_ms: int

@@ -42,7 +42,7 @@ class Heads:
                 self.add(conversation, position, after=())
 
     def has_newer(self, message: ChatMessage) -> bool:
-        """Return whether a known message in its conversation sorts after a message."""
+        """Return whether the message's conversation already has a later message."""
         heads = self._heads.get(message.conversation.id)
         return heads is not None and position_of(message) < heads[-1]
 
@@ -62,6 +62,7 @@ class Heads:
             return  # A backfilled entry that is older than all of the current heads.
 
         heads = []
+        # The budget is charged once per feed, so replacing a feed's head is free.
         is_charged = False
         for head in known:
             if head.epoch == position.epoch and head.author == position.author:

@@ -149,7 +149,7 @@ class BatchDecoder:
                 return
 
     def _decode_entry(self, current: _PartialBatch, id: EntryId, entry: Entry) -> None:
-        """Add the value that an entry stands for to its batch, if it has one."""
+        """Decode an entry as a message, a broadcast or a name statement."""
         self._microseconds_left -= ENTRY_MICROSECONDS
         ahead_ms = milliseconds(entry.hlc) - self._state.reference_ms
         if ahead_ms <= MAX_CLOCK_ADVANCE_MS:
@@ -221,7 +221,7 @@ class BatchDecoder:
 
 
 def receive_batch(state: ChatState, rooms: PrivateRooms, batch: Batch) -> IncomingBatch:
-    """Take in a batch's private room records, and determine whether it is recent."""
+    """Add a batch's private room records, and determine whether it is recent."""
     newest_ms = milliseconds(state.clock.highest_seen)
     behind_ms = newest_ms - milliseconds(batch.entries()[-1].hlc)
     return IncomingBatch(
@@ -244,7 +244,7 @@ def index_batch(state: ChatState, stored: StoredBatch) -> None:
 def messages_of(
     stored: StoredBatch, first_n: int, arrived_ms: int
 ) -> list[ChatMessage]:
-    """Return a batch's visible messages. Its first entry has the number ``first_n``."""
+    """Return a batch's visible messages, with arrival numbers from ``first_n`` on."""
     offset = first_n - stored.batch.first
     return [
         message.with_arrival(offset + message.id.seq, arrived_ms)

@@ -25,7 +25,11 @@ RECORD_OVERHEAD_BYTES = 1200
 
 
 class SeatNote(Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """A member's identity, encrypted in an invitation or in the envelope of a key."""
+    """
+    The details of a seat that only the room's members may see.
+
+    The note travels encrypted, in the member's invitation and with each of their keys.
+    """
 
     account: CheckedAccountId = OWNER
     """The member's account on the invited node."""
@@ -51,7 +55,8 @@ class KnownRoom(Struct, eq=False, kw_only=True):
     name: RoomName | None = None
     """The room's permanent name on this node, or None if nobody here was invited."""
     inviter: AuthorKey = AuthorKey(b"")
-    """The node that published our invitation. Until we join, it pays for the room."""
+    """The node that published our invitation. The room's memory is charged to that
+    node until we join."""
     is_joined: bool = False
     """Whether this node has published a record in the room."""
     is_loading: bool = False
@@ -69,6 +74,7 @@ class KnownRoom(Struct, eq=False, kw_only=True):
     )
     """The size of the changes and opened welcomes of each member but the founder."""
     founder_items: set[object] = set()
+    """The founder's changes and opened welcomes, which are never refused."""
     founder_bytes: int = 0
     changes: dict[bytes, RoomChange] = {}
     records: dict[bytes, RoomRecord] = {}
@@ -103,10 +109,16 @@ class KnownRoom(Struct, eq=False, kw_only=True):
 
     def admits(self, signer: bytes, size: int, *, seat: bytes = b"") -> bool:
         """
-        Return whether to keep a member's record in memory, and remember if not.
+        Return whether a member's record fits in memory. If not, set ``has_skipped``.
 
-        Only the founder and the operators can remove members, so a flood by anyone else
-        never causes their changes to be refused.
+        The founder and the operators are the only ones who can remove members. They
+        have allowances of their own, so that a flood by anyone else cannot cause their
+        changes to be refused.
+
+        Args:
+            signer: The key of the node that signed the record.
+            size: The memory that the record would use.
+            seat: The ID of the seat for which the signer claims to act.
         """
         if signer == self.founder:
             return True
@@ -137,7 +149,7 @@ class KnownRoom(Struct, eq=False, kw_only=True):
 
     def precedence(self, seat: Seat) -> tuple[bool, ...]:
         """
-        Return a sort key for a person's seats, with the seat in use first.
+        Return a sort key for a person's seats that puts the seat in use first.
 
         An ordinary member cannot displace that seat by inviting the person again.
         """

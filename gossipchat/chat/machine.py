@@ -117,13 +117,14 @@ class Chat:
         self._pending_writes: dict[int, Persist] = {}
         """The writes in progress, by number."""
         self._rule_backlog: deque[ChatMessage | effects.BatchesPersisted] = deque()
-        """Rule changes that have yet to be applied. Those of each write are followed by
-        its notice to replication. Until that is sent, the batches count as pending,
-        which limits the size of the backlog."""
+        """Rule changes that have yet to be applied. Each write's changes are followed
+        by its ``BatchesPersisted``. Replication counts the batches as pending until it
+        receives that effect, which limits the size of the backlog."""
         self._next_write_number = 1
         self._last_write_at_risk = 0.0
-        """The last write whose batches had left the causal buffer when an earlier write
-        failed. It is infinite while such batches are still being decoded."""
+        """The number of the last write that may depend on a failed one, because its
+        batches had already left the causal buffer at the time of the failure. This is
+        infinite while such batches are still being decoded."""
         self._handlers = self._build_handlers()
 
     def handle(self, event: events.Event, moment: Moment) -> list[Effect]:
@@ -264,7 +265,8 @@ class Chat:
         """Sign and persist the queued entries, as soon as the signing rate allows."""
         if self._state.is_scheduled(self._sign):
             return []
-        if wait := self._local_feed.signing_delay():
+        wait = self._local_feed.signing_delay()
+        if wait:
             return self._state.call_later(wait, self._sign)
         stored, rejections = self._local_feed.sign()
         if stored is None:
@@ -383,7 +385,7 @@ class Chat:
         self._local_feed.enqueue_entries(changes)
 
     def _reread(self) -> list[Effect]:
-        """Start the next load and reread, or tell the store that none is left."""
+        """Start the next reads for private rooms, or report that none are left."""
         # The first part of a half-decoded batch may have lacked a key that has arrived
         # since. A reread that started before the batch is written would miss it.
         if self._decoder.is_mid_batch or self._state.is_scheduled(self._reread):
@@ -534,7 +536,7 @@ class Chat:
     def _apply_rules(
         self, changes: list[ChatMessage], *, is_local: bool
     ) -> list[Effect]:
-        """Apply a write's rule changes. Too many remote ones go to the backlog."""
+        """Apply a write's rule changes. Excess remote changes wait in the backlog."""
         if not is_local:
             self._rule_backlog += changes[RULE_ENTRIES_PER_TURN:]
             changes = changes[:RULE_ENTRIES_PER_TURN]
@@ -629,8 +631,8 @@ def _last_entry_by_audience(stored: StoredBatch) -> dict[PrivateRoom | None, Ent
     """
     Return the entries of a local batch for which receipts are tracked.
 
-    Those are the last message in each private room, since only its members count, and
-    under the key None the last entry that concerns the whole cluster.
+    Each private room maps to its last message, because only the room's members are
+    counted. The key None maps to the last entry that concerns the whole cluster.
     """
     batch = stored.batch
     last_entries: dict[PrivateRoom | None, EntryId] = {

@@ -20,8 +20,8 @@ def login_of(person: Person, username: str = "") -> str:
     """
     Return the user part of a person's mask, which does not change with their handle.
 
-    A guest's is the ``username`` that their client sent, after the ``~`` with which IRC
-    marks an unverified user. ``*!~*@*`` therefore matches all guests.
+    For a guest, this is the ``username`` that their client sent, prefixed with the
+    ``~`` that marks an unverified user on IRC. ``*!~*@*`` therefore matches all guests.
     """
     if person.kind is not PersonKind.GUEST:
         return person.id[:8]
@@ -38,7 +38,8 @@ def full_mask(mask: str) -> str:
     """Expand a mask to ``nick!user@host``, using ``*`` for the missing parts."""
     nick, bang, rest = mask.partition("!")
     if not bang and "@" in nick:
-        nick, rest = "*", nick
+        rest = nick
+        nick = "*"
     user, _, host = rest.partition("@")
     return f"{nick or '*'}!{user or '*'}@{host or '*'}"
 
@@ -53,6 +54,7 @@ def matches(mask: str, text: str) -> bool:
     lengths = 1
     for character in _STARS.sub("*", mask.casefold()):
         if character == "*":
+            # A star extends the shortest match, the lowest set bit, to any length.
             shortest = lengths & -lengths
             lengths = all_lengths & -shortest
         elif character == "?":

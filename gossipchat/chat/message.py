@@ -62,7 +62,7 @@ class ChatMessage(Struct, frozen=True, kw_only=True):
     redacted: bool = False
     """Whether the message has been deleted or hidden. Its text is then empty."""
     is_hidden: bool = False
-    """Whether it is redacted only by an operator, so its sender can still erase it."""
+    """Whether an operator hid the message. Its sender can then still delete it."""
     reactions: tuple[tuple[str, tuple[PersonId, ...]], ...] = ()
     """Each emoji and the people who reacted with it, in message order."""
     parent: ReplyParent | None = None

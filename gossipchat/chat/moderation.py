@@ -36,10 +36,9 @@ from gossipchat.chat.rules import (
     RuleSubject,
 )
 from gossipchat.chat.state import ChatState
+from gossipchat.chat.validation import MAX_REASON_BYTES
 from gossipchat.errors import NotAdmittedError, RefusedError, UsageError
 from gossipchat.identity.person import PersonId, PersonKind
-
-MAX_REASON_BYTES = 400
 
 REFUSAL_REASONS = {
     "b": "you are banned",
@@ -68,7 +67,7 @@ class Moderation:
         return self._state.rules.for_room(room.name)
 
     def check_join(self, person: PersonId, room: Room, key: str | None) -> None:
-        """Raise NotAdmittedError if a local person may not join a room with a key."""
+        """Raise NotAdmittedError if a local person may not join a room."""
         self._room_actions.access.require_account(person)
         if isinstance(room, PrivateRoom):
             self._room_actions.access.require_member(room, person)
@@ -169,8 +168,8 @@ class Moderation:
         promoted_hlc, _ = rank.position
         if (body.target.hlc or 0) < promoted_hlc:
             raise RefusedError(
-                "a guest cannot hide messages that were sent before they became an"
-                f" operator of {room.name}"
+                "as a guest, you cannot hide messages that were sent before you became"
+                f" an operator of {room.name}"
             )
 
     def _check_invitation(self, sender: PersonId, room: PublicRoom) -> None:

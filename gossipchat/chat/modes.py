@@ -116,7 +116,7 @@ def split_mode_command(text: str) -> list[ModeWord]:
             raise UsageError(f"unknown mode {letter}; the modes are {' '.join(MODES)}")
         is_set = sign == "+"
         argument = ""
-        if letter not in FLAG_MODES and (is_set or letter not in VALUE_MODES):
+        if _needs_argument(letter, is_set=is_set):
             if not arguments:
                 raise UsageError(f"mode {sign}{letter} needs an argument")
             argument = arguments.pop(0)
@@ -179,6 +179,12 @@ def describe_rule_change(body: RuleChange, people: PeopleLookup) -> str:
             return f"removed {people.get(body.person).nick}{reason}"
         case Archive():
             return "archived the room" if body.is_archived else "restored the room"
+
+
+def _needs_argument(mode: str, *, is_set: bool) -> bool:
+    if mode in VALUE_MODES:
+        return is_set
+    return mode not in FLAG_MODES
 
 
 def _describe_change(change: ModeChange, people: PeopleLookup) -> str:

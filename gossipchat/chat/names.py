@@ -32,7 +32,7 @@ MAX_TRACKED_SENDERS = 2048
 
 class Names:
     """
-    Carries out the changes to ``state.people``.
+    Persists, publishes and reports the changes to ``state.people``.
 
     Args:
         state: The shared state of chat.
@@ -55,7 +55,7 @@ class Names:
         return self._republish_missing()
 
     def flush(self) -> list[Effect]:
-        """Persist, publish and report the changes to the table. Call this often."""
+        """Persist, publish and report the pending changes to the table of people."""
         effects: list[Effect] = []
         # Signing a statement changes its record again, by giving it an entry.
         while self._people.has_changes:
@@ -74,9 +74,10 @@ class Names:
         Names have to reach the disk no later than the batches that they came in, which
         will never be fetched again. ``incoming`` has applied any remote statements.
         """
-        for stored in request.batches if request.is_local else ():
-            for entry_id, statement in _statements_in(stored.batch):
-                self._people.apply(statement, entry_id)
+        if request.is_local:
+            for stored in request.batches:
+                for entry_id, statement in _statements_in(stored.batch):
+                    self._people.apply(statement, entry_id)
         write = self._people.take_write()
         return [] if write is None else [write]
 
@@ -122,4 +123,4 @@ def _statements_in(batch: Batch) -> Iterator[tuple[EntryId, NameStatement]]:
             continue
         statement = NameStatement.decode(entry.body)
         if statement is not None:
-            yield EntryId(*batch.signed, seq), statement
+            yield batch.signed.entry(seq), statement

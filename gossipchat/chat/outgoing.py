@@ -250,7 +250,8 @@ class LocalFeed:
         if limiter is None:
             limiter = TokenBucket(burst=burst, interval=1 / rate)
         self._send_limiters.put(request.sender, limiter)
-        if wait := limiter.time_until_token(self._state.now):
+        wait = limiter.time_until_token(self._state.now)
+        if wait:
             nick = self._state.people.get(request.sender).nick
             raise RateLimitError(
                 f"{nick} is sending too fast: the limit is {rate:g} messages per"
@@ -279,7 +280,7 @@ class LocalFeed:
         return batch.entries, rejections
 
     def _finish(self, pending: Pending, position: int) -> list[ReadyEntry]:
-        """Return the entries for an item that starts at a position in the batch."""
+        """Turn a queued item into entries, which start at ``position`` in the batch."""
         if parent := _parent_of(pending):
             self._check_parent_time(parent)
         if isinstance(pending, ReadyEntry):
@@ -311,8 +312,10 @@ class LocalFeed:
             )
 
     def _expand(self, change: UnplannedChange) -> None:
-        """Put a change's steps at the front of the queue. The last one completes it."""
-        steps = list(map(self._drafter.prepare_step, self._rooms.plan(change.request)))
+        """Replace a change with its steps, at the front of the queue."""
+        plan = self._rooms.plan(change.request)
+        steps = [self._drafter.prepare_step(step) for step in plan]
+        # The request completes once its last step is on disk.
         steps[-1] = replace(steps[-1], request_id=change.request_id)
         self._waiting.extendleft(reversed(steps))
         self._waiting_bytes += sum(step.size for step in steps)

@@ -204,7 +204,9 @@ class Roster:
         if not self._has_slot_for(account):
             if not self._speakers:
                 return []
-            effects += self._update(Profile(account=next(iter(self._speakers))))
+            # Take the oldest speaker offline to free a slot.
+            oldest_speaker = next(iter(self._speakers))
+            effects += self._update(Profile(account=oldest_speaker))
         profile = self._local_profile(account)
         was_speaker = self._speakers.pop(account, None) is not None
         if was_speaker or profile.state is None:
@@ -224,7 +226,12 @@ class Roster:
     def kick(
         self, person: PersonId, room: RoomName, reason: str, at_ms: int
     ) -> list[Effect]:
-        """Remove a person from a room, if local, for a kick sent at time ``at_ms``."""
+        """
+        Apply a kick by removing a local person from a public room.
+
+        The kick is ignored if the person is on another node, or came online after the
+        wall time ``at_ms`` at which it was sent.
+        """
         account = self._people.local_account(person)
         if account is None:
             return []
@@ -242,7 +249,7 @@ class Roster:
     def record_speaker(
         self, person: PersonId, conversation: Conversation
     ) -> list[Effect]:
-        """List a sender who has no session as online for a while, if there is room."""
+        """List a sender without a session as online for a while, if a slot is free."""
         linger = self._state.config.speaker_linger
         account = self._people.local_account(person)
         if account is None or linger <= 0:
@@ -288,13 +295,14 @@ class Roster:
         return effects + self._registers.publish()
 
     def _update(self, profile: Profile, reason: str | None = None) -> list[Effect]:
-        """Store a local profile. ``reason`` applies if the person leaves anything."""
+        """Store a local profile. ``reason`` explains leaving a room or the chat."""
         previous = self._local_profile(profile.account)
         if profile == previous:
             return []
         if profile.state is None:
             self._speakers.pop(profile.account, None)
-        if profile.state is None or not set(previous.rooms) <= set(profile.rooms):
+        has_left_a_room = not set(previous.rooms).issubset(profile.rooms)
+        if profile.state is None or has_left_a_room:
             profile = replace(profile, reason=truncate_note(reason))
         self._registers.update(profile)
         return self._set_profiles(self._state.local_key, [profile])
@@ -328,7 +336,7 @@ class Roster:
             last = self._listed.pop(person)
             return [Notify(replace(last, online=False, reason=reason))]
         self._listed[person] = current
-        if previous and not set(previous.rooms) <= set(current.rooms):
+        if previous and not set(previous.rooms).issubset(current.rooms):
             return [Notify(replace(current, reason=reason))]
         return [Notify(current)]
 

@@ -135,7 +135,7 @@ class LocalRegisters:
 
     def _writer(self, epoch: int) -> Author:
         if not self._writers:
-            # Starting at the time makes the numbers exceed those of earlier processes.
+            # Start at the current time, to exceed the numbers of earlier processes.
             self._first_seq = milliseconds(self._state.tick()) + 2
         if epoch not in self._writers:
             author = self._state.author

@@ -193,7 +193,8 @@ class PrivateRooms:
             records = by_room.get(room.id, [])
             # Records are rarely far out of order. If they are, a load finds the rest.
             for _ in range(2):
-                room.has_skipped = room.needs_load = False
+                room.has_skipped = False
+                room.needs_load = False
                 self.add_stored(records)
                 if not room.needs_load:
                     break
@@ -219,7 +220,7 @@ class PrivateRooms:
         return tuple(record for record in added if record is not None)
 
     def add_stored(self, records: Iterable[RoomRecord]) -> None:
-        """Add records that ``add_records`` once returned, if they matter now."""
+        """Add records that were read from disk, if their rooms are in memory."""
         for record in records:
             if room_of(record) in self._rooms:
                 self._add(record, is_verified=True)
@@ -227,6 +228,7 @@ class PrivateRooms:
     def _add(
         self, record: RoomRecord, *, is_verified: bool = False, is_local: bool = False
     ) -> RoomRecord | None:
+        """Add a record, and return the form in which to store it, or None."""
         if record.kind != EntryKind.ROOM_CHANGE:
             return self._add_key(record)
         change = room_members.decode_change(record.body, is_verified=is_verified)
@@ -246,7 +248,7 @@ class PrivateRooms:
         return stored
 
     def _add_key(self, record: RoomRecord) -> RoomRecord | None:
-        """Add a key or a welcome."""
+        """Add a key or a welcome, and return the part of it to store, or None."""
         room_key = try_decode(record.body, RoomKey)
         if room_key is None:
             return None
@@ -282,11 +284,9 @@ class PrivateRooms:
         return record
 
     def _budget_for(self, record: RoomRecord) -> Budget[AuthorKey, RoomRecord]:
-        return (
-            self._key_budget
-            if record.kind == EntryKind.ROOM_KEY
-            else self._welcome_budget
-        )
+        if record.kind == EntryKind.ROOM_KEY:
+            return self._key_budget
+        return self._welcome_budget
 
     def _add_change(
         self, room: KnownRoom, record: RoomRecord, change: RoomChange
@@ -308,8 +308,8 @@ class PrivateRooms:
         self, room: KnownRoom, id: bytes, change: RoomChange, body_bytes: int
     ) -> bool:
         """Add a new change to its room, unless it has to stay on disk."""
-        note = change.note and change.note.for_reader(self._local_key)
-        change = replace(change, note=note)
+        if change.note is not None:
+            change = replace(change, note=change.note.for_reader(self._local_key))
         size = body_bytes + _decoded_size(change)
         is_ours = change.author == self._local_key and change.author in room.invitees
         if not is_ours and not room.admits(change.author, size, seat=change.by):
@@ -317,21 +317,17 @@ class PrivateRooms:
         room.changes[id] = change
         room.charge(change.author, id, size)
 
-        widens_access = False
-        if change.act is Act.INVITE:
-            widens_access = change.to not in room.invitees or id in room.promoted
-            room.invitees.add(change.to)
-        elif change.act is Act.OP and change.author == room.founder:
-            widens_access = change.to not in room.promoted
-            room.promoted.add(change.to)
+        widens_access = _record_signers(room, id, change)
         if widens_access and room.has_skipped:
+            # Records that were left on disk because of their signer may matter now.
             room.needs_load = True
             self._loads.setdefault(room, 0)
 
         # A change that is not signed by its seat's node has no effect, so it must not
         # trigger a rebuild of the member list.
         seat = room.members.seats.get(change.by)
-        is_effective = change.author in (room.founder, seat and seat.node)
+        is_from_seat = seat is not None and change.author == seat.node
+        is_effective = is_from_seat or change.author == room.founder
         if is_effective or not room.members.seats:
             self._dirty_rooms[room] = True
         return True
@@ -408,7 +404,8 @@ class PrivateRooms:
         room = next(joined, None) or next(iter(self._loads))
         position = self._loads[room]
         if position == 0:
-            room.has_skipped = room.needs_load = False
+            room.has_skipped = False
+            room.needs_load = False
         self._loading_room = room
         return events.LoadRoom(room=room.id, after=position)
 
@@ -543,7 +540,7 @@ class PrivateRooms:
     def _admit_welcome(
         self, room: KnownRoom, seat: Seat, id: EntryId, room_key: RoomKey
     ) -> RoomWelcome | None:
-        """Decrypt a welcome, unless its invitation omits it or the room is full."""
+        """Decrypt a welcome, if its invitation lists it and it fits in memory."""
         envelope = room_key.envelope
         is_from_inviter = id.author == seat.invitation.author
         is_listed = sha256(envelope.box).digest() in seat.invitation.welcomes
@@ -581,8 +578,9 @@ class PrivateRooms:
         """
         Return the identity of a seat's member, or None if it is unknown.
 
-        A remote member's own description is used only if there is no other. A local
-        member's own description takes priority.
+        The note comes from the invitation, a welcome or the member's newest key. The
+        key's note takes priority for a local member, and is the last resort for a
+        remote one.
         """
         if seat.id not in room.notes:
             note = self._invitation_note(room, seat) or room.people.get(seat.id)
@@ -613,7 +611,9 @@ class PrivateRooms:
         if is_unknown and self._key_budget.usage().overflows:
             self._wanted_keys.put(key, None)
         keys = self._readable_keys(key)
-        return decrypt_entry(keys, self._sender_of, batch, batch.tip, {}, seq)
+        return decrypt_entry(
+            keys, self._sender_of, batch, tip=batch.tip, chains={}, seq=seq
+        )
 
     def _readable_keys(self, id: EntryId) -> Sequence[ReadableKey]:
         if id not in self._key_cache:
@@ -708,6 +708,19 @@ def room_of(record: RoomRecord) -> bytes | None:
     body = record.body[SIGNATURE_BYTES:] if is_signed else record.body
     decoded = try_decode(body, _RoomField)
     return decoded.room if decoded else None
+
+
+def _record_signers(room: KnownRoom, id: bytes, change: RoomChange) -> bool:
+    """Record whom a change invites or promotes, and return whether that is new."""
+    if change.act is Act.INVITE:
+        is_new = change.to not in room.invitees or id in room.promoted
+        room.invitees.add(change.to)
+        return is_new
+    if change.act is Act.OP and change.author == room.founder:
+        is_new = change.to not in room.promoted
+        room.promoted.add(change.to)
+        return is_new
+    return False
 
 
 def _decoded_size(change: RoomChange) -> int:

@@ -55,7 +55,11 @@ def validate_state(
 
 
 def combine_sessions(sessions: Sequence[SessionState]) -> SessionState:
-    """Return the state of a person: in every session's rooms, and away if all are."""
+    """
+    Combine the states of a person's sessions.
+
+    The person is in the rooms of every session, and is away only if all of them are.
+    """
     is_away = all(session.away is not None for session in sessions)
     return SessionState(
         rooms=tuple(sorted({room for session in sessions for room in session.rooms})),

@@ -170,7 +170,13 @@ class Receipts:
     # --- Tracking local messages ------------------------------------------------------
 
     def track(self, id: EntryId, room: PrivateRoom | None) -> list[Effect]:
-        """Track a batch's last entry in a private room, or its last outside of any."""
+        """
+        Start tallying the receipts for a local entry.
+
+        Args:
+            id: The last entry of a batch that concerns ``room``.
+            room: The private room whose nodes are counted, or None for all members.
+        """
         if len(self._members) == 1:
             return []
         tally = Tally(

@@ -27,7 +27,7 @@ MAX_WELCOME_RULES = 4 * MAX_MEMBERS
 
 
 class RoomAccess:
-    """Answers questions about private rooms. No method changes anything."""
+    """A read-only view of private rooms: their members, rules and access rights."""
 
     def __init__(self, state: ChatState, rooms: PrivateRooms) -> None:
         self._state = state
@@ -71,9 +71,9 @@ class RoomAccess:
         """
         Return whether a local person may read a private room.
 
-        Its members may. The node's owner also keeps the history after leaving or being
-        removed, unless someone else on this node has been in the room. The node may
-        then have decrypted messages that were not meant for the owner.
+        Every member may read the room. The node's owner also keeps the history after
+        leaving or being removed, unless someone else on this node has been in the room.
+        The node may then have decrypted messages that were not meant for the owner.
         """
         if self._state.people.local_account(person) is None:
             return False
@@ -146,7 +146,7 @@ class RoomAccess:
         return self.known(room).members.nodes
 
     def person_in(self, known: KnownRoom, seat: Seat) -> PersonId:
-        """Return the person in a seat, or the node's owner if that is not known."""
+        """Return the person in a seat, or its node's owner if there is no note."""
         note = self._rooms.note_of(known, seat)
         return self._state.people.sender_of(seat.node, note.account if note else OWNER)
 

@@ -83,9 +83,9 @@ class _SenderKey(NamedTuple):
 
 def changes_members(request: SendRequest) -> bool:
     """Return whether a message may change a private room's members or operators."""
-    return isinstance(request.conversation, PrivateRoom) and isinstance(
-        request.body, Invitation | Kick | ModeChanges
-    )
+    if not isinstance(request.conversation, PrivateRoom):
+        return False
+    return isinstance(request.body, Invitation | Kick | ModeChanges)
 
 
 class RoomActions:
@@ -175,9 +175,8 @@ class RoomActions:
             return
         other = self.access.readable_namesake(room, sender)
         if other is not None:
-            inviter = self.access.person_in(
-                known, known.members.seats[seat.invitation.by]
-            )
+            inviter_seat = known.members.seats[seat.invitation.by]
+            inviter = self.access.person_in(known, inviter_seat)
             raise RefusedError(
                 f"{self._nick(inviter)} has invited you to {room.name}, but you also"
                 f" have access to {other.name}; use that name, or join {room.name}"
@@ -278,9 +277,8 @@ class RoomActions:
         invitee = invitation.person
         self._check_invitee(room, known, invitee)
         # The node's keys would include some that were not meant for the inviter.
-        if invitation.shares_history and self.access.history_start(
-            room, message.sender
-        ):
+        is_history_limited = self.access.history_start(room, message.sender) > 0
+        if invitation.shares_history and is_history_limited:
             raise RefusedError(
                 f"you cannot share the history of {room.name}, because you were invited"
                 " without it; invite without history, or ask an earlier member"
@@ -326,7 +324,7 @@ class RoomActions:
         note: SeatNote,
         welcomes: Iterable[RoomWelcome],
     ) -> Iterator[EntryDraft]:
-        """Complete and yield the change that creates a seat, and then its welcomes."""
+        """Yield the signed invitation for one device, followed by its welcomes."""
         device = AuthorKey(change.to)
         readers = [*known.members.nodes, device]
         _, encrypted_note = self.cipher.make_envelope(
@@ -406,8 +404,9 @@ class RoomActions:
         They are removed with the owner, who could otherwise keep reading through them.
         """
         for seat in known.members.members:
-            is_self_invited = seat.node == seat.invitation.author != self._local_key
-            if is_self_invited and self._owner_of(seat.node) == owner:
+            is_remote = seat.node != self._local_key
+            is_self_invited = seat.node == seat.invitation.author
+            if is_remote and is_self_invited and self._owner_of(seat.node) == owner:
                 yield seat
 
     def _owner_of(self, node: AuthorKey) -> PersonId:
@@ -500,9 +499,9 @@ class RoomActions:
         """
         Yield removals for members who have left, if a local person is an operator.
 
-        A removal fixes which of the member's entries remain valid. Without one, the
-        member could go on sending and inviting. The leave itself cannot fix that,
-        because members could then undo their own actions by leaving.
+        A removal determines which of the member's entries remain valid. Without one,
+        the member could go on sending and inviting. The leave itself cannot determine
+        that, because members could then undo their own actions by leaving.
         """
         joined = filter(known.has_joined, self.access.local_seats(known))
         by = min(joined, key=known.precedence, default=None)
@@ -549,12 +548,13 @@ class RoomActions:
     ) -> RoomChange:
         """Build a change that ends a seat or rank and retains its known activity."""
         changes = dict(known.members.changes_by(seat, Act.REMOVE, Act.INVITE))
-        kept = list(changes)
-        if len(kept) > MAX_RETAINED_CHANGES:
+        retained = list(changes)
+        if len(retained) > MAX_RETAINED_CHANGES:
             # Prefer the changes that arrived first, which a flood cannot displace.
-            kept = [id for id in known.changes if id in changes][:MAX_RETAINED_CHANGES]
+            by_arrival = [id for id in known.changes if id in changes]
+            retained = by_arrival[:MAX_RETAINED_CHANGES]
 
-        bytes_left = MAX_REMOVAL_BYTES - len(msgpack.encode(kept))
+        bytes_left = MAX_REMOVAL_BYTES - len(msgpack.encode(retained))
         spans = []
         for span in dict.fromkeys(self._spans_to_retain(known, act, seat)):
             bytes_left -= len(msgpack.encode(span))
@@ -564,7 +564,7 @@ class RoomActions:
         return replace(
             self._change(known, by, act, seat.id),
             rank=min(by.ranks, default=b""),
-            kept=tuple(kept),
+            kept=tuple(retained),
             spans=tuple(spans),
         )
 

@@ -52,7 +52,7 @@ def decrypt_batch(
     chains: Chains,
 ) -> Iterator[ChatMessage]:
     """
-    Yield the messages in a batch that some keys decrypt.
+    Yield the messages in a batch that the given keys can decrypt.
 
     Args:
         keys: The candidate keys for each sequence number in the batch's feed.
@@ -88,6 +88,8 @@ def decrypt_entry(
         payload = decode_payload(cipher.decrypt(entry.body))
         if payload is None:
             continue
+        # Each removal of the author gives True if it retains the entry, False if it
+        # does not, and None if that cannot be decided yet.
         verdicts = [
             is_in_spans(batch, seq, tip, spans, chains)
             for spans in seat.spans_in(batch.signed.epoch)

@@ -107,11 +107,11 @@ class RoomChange(Struct, frozen=True, kw_only=True, omit_defaults=True):
     kept: tuple[Bytes32, ...] = ()
     """In a change that ends a seat or rank, that member's changes that remain valid."""
     spans: tuple[HeldSpan, ...] = ()
-    """Likewise, that member's messages that remain valid."""
+    """In a change that ends a seat, that member's messages that remain valid."""
     welcomes: tuple[Bytes32, ...] = ()
     """In ``invite``, the SHA-256 of each welcome's box, so none can be added later."""
     shares_history: bool = False
-    """In ``invite``, whether the new member may read what its inviter may."""
+    """In ``invite``, whether the new member may read the inviter's history too."""
 
 
 def encode_change(author: Author, change: RoomChange) -> bytes:
@@ -144,7 +144,7 @@ class Seat(Struct, dict=True):
     id: bytes
     invitation: RoomChange
     history_start: int = 0
-    """The hybrid timestamp from which on the room's messages are meant for the seat."""
+    """The hybrid timestamp of the earliest message that the member may read."""
     is_valid: bool = False
     ranks: list[bytes] = field(default_factory=list)
     """The IDs of the ``op`` changes that are still in force."""
@@ -203,7 +203,10 @@ class _Rank(NamedTuple):
 
 class MemberList:
     """
-    The members that result from a room's changes, which are given by ID.
+    The members of a room, computed from its changes.
+
+    Args:
+        changes: The room's changes, by ID.
 
     Attributes:
         seats: Every seat that traces back to the founder, including void and ended
@@ -259,7 +262,7 @@ class MemberList:
         ]
         for inviter in seats:  # The list grows during the loop.
             for id, change in self.changes_by(inviter, Act.INVITE):
-                # An inviter cannot give more than it has, even by backdating.
+                # An inviter cannot share more history than it has, even by backdating.
                 requested = 0 if change.shares_history else change.hlc
                 start = max(requested, inviter.history_start)
                 seats.append(Seat(id=id, invitation=change, history_start=start))

@@ -173,10 +173,10 @@ class RoomRules:
 
     def masks(self, mode: str) -> list[Register]:
         """
-        Return the items in a list, oldest first.
+        Return the bans or exceptions under one of the ``LIST_MODES``, oldest first.
 
-        The limit is twice ``MAX_MASKS``, which leaves room for the additions from both
-        sides of a partition.
+        Up to twice ``MAX_MASKS`` items are returned, which leaves room for the
+        additions from both sides of a partition.
         """
         items = [
             register
@@ -223,7 +223,14 @@ class RoomRules:
     def mode_blocking_join(
         self, subject: RuleSubject, key: str | None, users: int
     ) -> str:
-        """Return the mode that stops a person from joining, or an empty string."""
+        """
+        Return the mode that stops a person from joining, or an empty string.
+
+        Args:
+            subject: The person who wants to join.
+            key: The room key that they gave, if any.
+            users: The number of other people in the room.
+        """
         if self.is_operator(subject.id) or self.is_invited(subject.id):
             return ""
         if self.is_banned(subject):
@@ -397,7 +404,9 @@ def is_well_formed(change: ModeChange) -> bool:
         return False
     if change.mode in FLAG_MODES or not change.is_set:
         return not value
-    return value.isascii() and value.isdigit() if change.mode == "l" else bool(value)
+    if change.mode == "l":
+        return value.isascii() and value.isdigit()
+    return bool(value)
 
 
 def _writes_of(body: RuleChange, room: Room) -> Iterator[ModeChange]:
@@ -417,7 +426,7 @@ def _writes_of(body: RuleChange, room: Room) -> Iterator[ModeChange]:
 
 
 def _initial_register(change: ModeChange, hlc: int) -> Register:
-    """Build a register for a rule that a private room had when we were invited."""
+    """Build a register for a private room's rule, dated at this node's invitation."""
     return Register(
         position=(hlc, _NO_ENTRY),
         is_set=change.is_set,

@@ -129,8 +129,9 @@ def _pattern_for(terms: tuple[Term, ...]) -> re.Pattern[str] | None:
             continue
         # Only ASCII is checked for word boundaries, because many scripts have none.
         start = "(?<![a-z0-9])" if tokens[0][0].isascii() else ""
-        end = "[a-z0-9]*" if term.is_prefix else "(?![a-z0-9])"
-        end = end if tokens[-1][-1].isascii() else ""
+        end = ""
+        if tokens[-1][-1].isascii():
+            end = "[a-z0-9]*" if term.is_prefix else "(?![a-z0-9])"
         alternatives.append(start + r"[\W_]+".join(tokens) + end)
     return re.compile("|".join(alternatives)) if alternatives else None
 

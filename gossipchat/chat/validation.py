@@ -1,5 +1,5 @@
 """
-Validate what local users send, and sanitize what other nodes have sent.
+Validate what local people send, and sanitize what other nodes have sent.
 
 Invalid local input raises ``UsageError``, so that the user can correct it. Remote input
 is cleaned or ignored instead, because there is nobody to report the error to.

@@ -17,6 +17,7 @@ class ClaimRank(IntEnum):
     ADMISSION = 0
     """The handle with which the owner of a node joined."""
     RENAME = 1
+    """A handle that the owner of a node chose later."""
     HOSTED = 2
     """The handle of an account or a bot."""
     GUEST = 3
@@ -55,12 +56,13 @@ class ClaimIndex:
         insort(self._ids, claim.person)
         for skeleton in skeletons(claim.handle):
             claims = self._by_skeleton.setdefault(skeleton, [])
-            affected += [leader.person for leader in claims[:1]]
+            if claims:
+                affected.append(claims[0].person)
             insort(claims, claim)
         return [*affected, *self._neighbors(claim.person), claim.person]
 
     def remove(self, person: PersonId) -> list[PersonId]:
-        """Remove any claim, and return the people whose nicks may change."""
+        """Remove a person's claim, and return the people whose nicks may change."""
         claim = self._by_person.pop(person, None)
         if claim is None:
             return []

@@ -107,7 +107,8 @@ class People:
         self._claims = ClaimIndex()
         self._capacity = Capacity()
         self._known_as: dict[tuple[bytes, bool], list[PersonId]] = {}
-        """The sorted IDs that have or had a handle, by skeleton and by being a bot."""
+        """The sorted IDs of everyone who has or had a handle. The key is the handle's
+        skeleton, and whether the people are bots."""
         self._counter = 0
         """The highest ``first_seen`` or ``accepted`` of any record."""
         self._chosen_handle: str | None = None
@@ -265,7 +266,7 @@ class People:
         ]
 
     def memory_usage(self) -> MemoryUsage:
-        """Return how much of the room for remote people is in use."""
+        """Return how much of the memory for remote people is in use."""
         return self._capacity.usage()
 
     # --- Changes by local users -------------------------------------------------------
@@ -432,7 +433,11 @@ class People:
         return changes
 
     def take_write(self) -> PersistPeople | None:
-        """Return only the changes that have to be persisted, and forget them."""
+        """
+        Return a write for the records that have not been persisted, or None.
+
+        The records then count as saved. Other changes remain for ``take_changes``.
+        """
         if not self._unsaved:
             return None
         records = self._records
@@ -470,8 +475,9 @@ class People:
         if not is_valid or not is_claimed:
             raise UnknownPersonError(f"no user named {short_repr(nick)[1:-1]}")
         # The spelling that was typed may look like a handle only in its original case.
-        rivals = (self._claims.strongest_rival(claim.person) for claim in claims[:1])
-        claims += [rival for rival in rivals if rival and not separator]
+        rival = self._claims.strongest_rival(claims[0].person)
+        if rival is not None and not separator:
+            claims.append(rival)
         return [self._people[claim.person] for claim in dict.fromkeys(claims)]
 
     # --- Local statements -------------------------------------------------------------
@@ -495,13 +501,15 @@ class People:
             )
 
     def _stands_in_way(self, claim: Claim, statement: NameStatement) -> bool:
+        """Return whether a claim stops a local person from taking the same handle."""
         if claim.rank is ClaimRank.LAPSED:
             return False
         if claim.rank is ClaimRank.GUEST:
             return statement.kind is PersonKind.GUEST
-        # The same script often runs on many nodes.
+        # Bots on different nodes may share a handle, because the same script often runs
+        # on many nodes.
         rival_kind = self._people[claim.person].kind
-        are_bots = statement.kind is rival_kind is PersonKind.BOT
+        are_bots = statement.kind is PersonKind.BOT and rival_kind is PersonKind.BOT
         return not are_bots or claim.person in self._local
 
     def _make_room_for_local_person(self) -> None:
@@ -518,7 +526,7 @@ class People:
         return len(self._local) < MAX_LOCAL_PEOPLE
 
     def _restore_chosen_handle(self, current: NameStatement) -> None:
-        """Outnumber a statement of ours from before the database was lost."""
+        """Reissue the chosen handle if a statement from a lost database replaced it."""
         if self._chosen_handle is None or self._chosen_handle == current.handle:
             return
         if self._restorations < MAX_RESTORATIONS:
@@ -541,7 +549,7 @@ class People:
     def _updated_record(
         self, known: PersonRecord | None, device: AuthorKey, statement: NameStatement
     ) -> PersonRecord:
-        """Return a person's record after a new statement, judging any new handle."""
+        """Return a record with a new statement, and check if it is a changed key."""
         if known is None:
             self._counter += 1
             return PersonRecord(
@@ -577,23 +585,36 @@ class People:
         if device == self._local_key:
             return False
         own_skeletons = {skeleton for handle in own for skeleton in skeletons(handle)}
-        bot_flags = (False,) if statement.kind is PersonKind.BOT else (False, True)
-        return any(
-            self._records[other].device != device
-            for skeleton in skeletons(statement.handle)
-            if skeleton not in own_skeletons
-            for is_bot in bot_flags
-            for other in self._known_as.get((skeleton, is_bot), ())
-        )
+        for skeleton in skeletons(statement.handle):
+            if skeleton in own_skeletons:
+                continue
+            if self._is_held_elsewhere(device, skeleton, among_bots=False):
+                return True
+            # A bot that shares its handle only with other bots is not an impostor.
+            is_bot = statement.kind is PersonKind.BOT
+            if not is_bot and self._is_held_elsewhere(
+                device, skeleton, among_bots=True
+            ):
+                return True
+        return False
+
+    def _is_held_elsewhere(
+        self, device: AuthorKey, skeleton: bytes, *, among_bots: bool
+    ) -> bool:
+        """Return whether someone who is not on ``device`` has or had a handle."""
+        holders = self._known_as.get((skeleton, among_bots), ())
+        return any(self._records[holder].device != device for holder in holders)
 
     # --- The table and its indexes ----------------------------------------------------
 
     def _put(self, record: PersonRecord) -> None:
+        """Add or replace a record, and update the indexes and any affected nicks."""
         id = record.id
         previous = self._records.get(id)
         self._unsaved[id] = None
         if previous is not None:
             if replace(previous, entry=record.entry) == record:
+                # Only the entry differs, and no index depends on it.
                 self._records[id] = record
                 return
             self._unindex(previous)
@@ -692,11 +713,12 @@ class People:
             return ClaimRank.LAPSED
         if statement.kind is PersonKind.OWNER:
             return ClaimRank.RENAME if statement.is_renamed else ClaimRank.ADMISSION
-        return (
-            ClaimRank.GUEST if statement.kind is PersonKind.GUEST else ClaimRank.HOSTED
-        )
+        if statement.kind is PersonKind.GUEST:
+            return ClaimRank.GUEST
+        return ClaimRank.HOSTED
 
     def _has_lapsed(self, id: PersonId) -> bool:
+        """Return whether a person has been removed or is a guest who is offline."""
         statement = self._records[id].statement
         is_guest = statement.kind is PersonKind.GUEST
         return statement.is_removed or (is_guest and id not in self._online_guests)

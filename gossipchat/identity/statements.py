@@ -56,7 +56,7 @@ class NameStatement(Struct, frozen=True, kw_only=True, omit_defaults=True):
         return statement if is_normalized else None
 
     def supersedes(self, other: NameStatement) -> bool:
-        """Return whether this statement has a higher number, or else a lower hash."""
+        """Return whether this statement wins. On equal numbers, the lower hash wins."""
         if self.number != other.number:
             return self.number > other.number
         return sha256(self.encode()).digest() < sha256(other.encode()).digest()
@@ -74,10 +74,10 @@ class PersonRecord(Struct, frozen=True, kw_only=True, omit_defaults=True):
     first_seen: int
     """The person's position in the order in which this node learned of people."""
     former_handles: tuple[str, ...] = ()
-    """The last few handles that the person had undisputed, oldest first."""
+    """The person's last few undisputed handles, oldest first."""
     has_changed_key: bool = False
     accepted: int = 0
-    """The position of the handle in the order of acceptances, or 0 if it has none."""
+    """When this node accepted the person's key, as a counter value, or 0 if never."""
     configured_handle: str | None = None
     """For this node's owner, the value of ``--nick`` at the latest start."""
     entry: EntryId | None = None

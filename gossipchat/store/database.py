@@ -18,7 +18,7 @@ from gossipchat.errors import (
 )
 from gossipchat.log.batch import EXCERPT_MARKER, PREV_OFFSET
 from gossipchat.store.accounting import INDEX_BYTES_PER_TEXT_BYTE, accounting_schema
-from gossipchat.types import EntryId, Reference
+from gossipchat.types import Reference
 
 APPLICATION_ID = 0x67636874
 """The value of ``PRAGMA application_id``, which is "gcht" in ASCII."""
@@ -251,16 +251,6 @@ def pack_reference(target: Reference) -> bytes:
     """Encode a reference as a 48-byte entry ID, plus an 8-byte HLC if it has one."""
     hlc = b"" if target.hlc is None else target.hlc.to_bytes(8)
     return _ENTRY_ID_LAYOUT.pack(*target.id) + hlc
-
-
-def unpack_reference(packed: bytes) -> Reference:
-    """Decode a reference that was encoded with ``pack_reference``."""
-    author, epoch, seq = _ENTRY_ID_LAYOUT.unpack_from(packed)
-    packed_hlc = packed[_ENTRY_ID_LAYOUT.size :]
-    return Reference(
-        id=EntryId(author=author, epoch=epoch, seq=seq),
-        hlc=int.from_bytes(packed_hlc) if packed_hlc else None,
-    )
 
 
 def kind_in(kinds: Iterable[MessageKind]) -> str:

@@ -106,9 +106,10 @@ class _Work(Struct):
 
 def _block_guard(state: StateBlock, line: int, end: int, silent: bool) -> bool:
     """
-    Charge for each block and line, and turn the rest into one paragraph when over.
+    Charge each block and line to the allowance.
 
-    The parser calls this with ``silent`` to ask whether a line ends the current block.
+    Once the allowance is used up, the rest of the text becomes one paragraph. The
+    parser calls this with ``silent`` to ask whether a line ends the current block.
     """
     work: _Work = state.env["work"]
     if silent:
@@ -281,9 +282,8 @@ def _is_literal(opening: Token, before: list[Span]) -> bool:
     previous = before[-1] if before else None
     last_character = previous.text[-1:] if isinstance(previous, Text) else ""
     is_inside_word = last_character.isascii() and last_character.isalnum()
-    return opening.markup == "__" or (
-        opening.tag in ("em", "strong") and is_inside_word
-    )
+    is_emphasis = opening.tag in ("em", "strong")
+    return opening.markup == "__" or (is_emphasis and is_inside_word)
 
 
 def _wrap(opening: Token, children: Spans) -> Span:

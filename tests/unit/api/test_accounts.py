@@ -26,7 +26,7 @@ def test_owner_lists_and_removes_accounts() -> None:
     assert [account["nick"] for account in owner.items_of("accounts")] == ["cara"]
 
 
-def test_link_signs_in_the_caller_or_the_account_that_the_owner_names() -> None:
+def test_sign_in_link_for_an_account_can_be_created_by_it_or_the_owner() -> None:
     node, (cara,) = node_with_accounts("cara")
 
     for link in (cara.call("link"), InMemoryClient(node).call("link", account="cara")):

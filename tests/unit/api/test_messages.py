@@ -90,7 +90,8 @@ def test_changes_to_a_room_come_with_a_summary() -> None:
 def test_paging_from_the_oldest_message_returns_all_of_history() -> None:
     client = InMemoryClient(node_with_messages(*numbered_texts(7)))
 
-    messages = page = client.items_of("history", room="lobby", oldest=True, limit=3)
+    page = client.items_of("history", room="lobby", oldest=True, limit=3)
+    messages = page
     while page:
         page = client.items_of("history", room="lobby", after=page[-1]["id"], limit=3)
         messages = messages + page

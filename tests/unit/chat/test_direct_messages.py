@@ -80,7 +80,7 @@ def test_direct_message_is_visible_only_to_sender_and_recipient(
         assert message.body == body
 
 
-def test_answer_references_the_previous_message_of_the_conversation() -> None:
+def test_direct_message_has_a_causal_reference_to_the_previous_one() -> None:
     ann, bob = acquainted_nodes()
     ann.feed(say("psst", ANN_AND_BOB))
     bob.catch_up(ann)
@@ -90,7 +90,7 @@ def test_answer_references_the_previous_message_of_the_conversation() -> None:
     assert bob.published[-1].entries()[-1].after == (ann.messages[0].id,)
 
 
-def test_longest_text_fits_in_a_direct_message_with_every_extra() -> None:
+def test_longest_text_fits_in_a_direct_message_with_all_optional_fields() -> None:
     """The mentions have the longest handles, and the tags and token are maximal."""
     ann, bob = acquainted_nodes()
     handles = [f"{'字' * 30}{number:02}" for number in range(MAX_MENTIONS)]
@@ -109,7 +109,7 @@ def test_longest_text_fits_in_a_direct_message_with_every_extra() -> None:
 
 
 @pytest.mark.parametrize("body", ROOM_ONLY_BODIES)
-def test_body_for_rooms_is_neither_sent_nor_shown_as_a_direct_message(
+def test_room_only_body_is_neither_sent_nor_shown_as_a_direct_message(
     body: SendableBody,
 ) -> None:
     ann, bob = acquainted_nodes()

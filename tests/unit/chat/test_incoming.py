@@ -288,7 +288,8 @@ def test_message_is_flagged_with_a_gap_if_its_dependency_cannot_be_persisted(
     lost: str, following: str
 ) -> None:
     ann = FakeChatNode(causal_wait=0)
-    first, second = ann.begin_write(BATCHES[lost]), ann.begin_write(BATCHES[following])
+    first = ann.begin_write(BATCHES[lost])
+    second = ann.begin_write(BATCHES[following])
     ann.fail_write(first)
     ann.finish_write(second)
     assert shown_texts(ann) == following + "*"
@@ -297,7 +298,8 @@ def test_message_is_flagged_with_a_gap_if_its_dependency_cannot_be_persisted(
 def test_old_batches_resent_after_a_failed_write_are_shown_in_order() -> None:
     ann = FakeChatNode()
     bob = Author(BOB, 9)
-    first, second = next_batch(bob, "first"), next_batch(bob, "second")
+    first = next_batch(bob, "first")
+    second = next_batch(bob, "second")
     ann.receive(Author(BOB, 8).compose([raw_entry("x", b"", wall_ms=WALL + 60_000)]))
     for write in (ann.begin_write(first), ann.begin_write(second)):
         ann.fail_write(write)

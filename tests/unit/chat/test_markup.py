@@ -163,7 +163,7 @@ def test_code_file_names_and_unsafe_urls_are_not_links(text: str) -> None:
     ],
     ids=lambda text: text[-20:],
 )
-def test_nick_is_a_mention(text: str) -> None:
+def test_known_nick_is_parsed_as_a_mention(text: str) -> None:
     assert mentioned_people(parse(text)) == {ANNA}
 
 

@@ -248,7 +248,7 @@ def test_oversized_broadcast_is_rejected() -> None:
     assert "30001 bytes" in rejection.reason
 
 
-def test_only_the_first_reply_references_a_remote_message() -> None:
+def test_only_the_next_local_message_references_a_remote_message() -> None:
     ann = FakeChatNode()
     ann.receive(next_batch(Author(BOB, 9), "a question"))
     published = of_type(

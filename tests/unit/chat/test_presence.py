@@ -211,7 +211,7 @@ def test_local_changes_apply_immediately_but_are_published_once_a_second(
         ("dead", []),  # The node died before we started.
     ],
 )
-def test_users_of_a_dead_node_stay_listed_for_the_grace_period(
+def test_people_on_a_dead_node_stay_listed_for_the_grace_period(
     ann: Node, bob: Node, steps: str, reachable: list[bool]
 ) -> None:
     bob.set_sessions(bob.owner, IN_LOBBY)
@@ -225,7 +225,7 @@ def test_users_of_a_dead_node_stay_listed_for_the_grace_period(
         assert ann.updates[-1].online == bool(reachable)
 
 
-def test_leaving_node_logs_out_all_users_and_refuses_new_logins(
+def test_leaving_node_takes_its_people_offline_and_refuses_new_sessions(
     ann: Node, bob: Node
 ) -> None:
     ann.set_sessions(ann.owner, IN_LOBBY)
@@ -239,7 +239,9 @@ def test_leaving_node_logs_out_all_users_and_refuses_new_logins(
     assert (ann.online(), bob.online(), len(ann.published)) == ([], [], 2)
 
 
-def test_users_survive_a_node_rename_but_not_a_key_change(ann: Node, bob: Node) -> None:
+def test_presence_survives_a_node_rename_but_not_a_key_change(
+    ann: Node, bob: Node
+) -> None:
     successor = Node("laptop")
     for node in (bob, successor):
         node.set_sessions(node.owner, IN_LOBBY)
@@ -350,7 +352,7 @@ def test_guest_releases_their_handle_by_going_offline(ann: Node) -> None:
     assert ann.state.people.find_local("zoe") is None
 
 
-def test_five_hundred_users_of_one_node_are_visible_on_another(
+def test_five_hundred_people_on_one_node_are_visible_on_another(
     ann: Node, bob: Node
 ) -> None:
     """A speaker gives up their slot to the 500th person, and the 501st is refused."""
@@ -420,7 +422,7 @@ def test_remote_or_removed_person_cannot_open_a_session(ann: Node, bob: Node) ->
     ],
     ids=range(6),
 )
-def test_malformed_register_entry_adds_no_users_to_the_roster(
+def test_malformed_register_entry_adds_nobody_to_the_roster(
     ann: Node, bob: Node, body: bytes
 ) -> None:
     """A member can sign arbitrary bytes in its own registers."""

@@ -59,7 +59,9 @@ def test_empty_or_malformed_query_is_rejected(query: str) -> None:
         ("from:anna", "anna", []),
     ],
 )
-def test_matches_are_marked(query: str, text: str, marked: list[str]) -> None:
+def test_matching_words_in_a_search_result_are_marked(
+    query: str, text: str, marked: list[str]
+) -> None:
     spans = result_for(query, text)
 
     matches = [span for span in walk(spans) if isinstance(span, Match)]

@@ -176,7 +176,7 @@ def test_handle_of_an_offline_person_cannot_be_taken(
     assert [person.nick for person in node.people.all()] == ["anna", "bert"]
 
 
-def test_admission_beats_a_rename_which_beats_an_account_and_a_guest(
+def test_claims_rank_as_original_handle_then_rename_then_account_then_guest(
     node: Node,
 ) -> None:
     admitted = node.hear(1, "bert")
@@ -213,7 +213,7 @@ def test_typo_does_not_select_a_person_with_a_similar_handle(node: Node) -> None
 
 
 @pytest.mark.parametrize("handle", ["boss", "b0ss"])
-def test_key_that_is_ground_to_match_a_suffix_gets_a_longer_one(
+def test_id_that_is_brute_forced_to_match_a_suffix_gets_a_longer_suffix(
     node: Node, handle: str
 ) -> None:
     """The familiar short form must then mean neither of the two."""

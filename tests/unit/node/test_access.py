@@ -178,5 +178,5 @@ def test_guest_who_claims_a_room_cannot_hide_its_earlier_messages() -> None:
     later = node.receive_message("#lobby", "bob", "later")
 
     shared.wait(guest.delete(later.id))
-    with pytest.raises(RefusedError, match="a guest cannot hide"):
+    with pytest.raises(RefusedError, match="as a guest, you cannot hide"):
         shared.wait(guest.delete(earlier.id))

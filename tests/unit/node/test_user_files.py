@@ -110,7 +110,9 @@ def test_number_of_mutes_is_limited() -> None:
         preferences.set_muted(LOBBY, is_muted=True)
 
 
-def test_guests_and_removed_people_leave_no_file(tmp_path: Path) -> None:
+def test_no_preferences_file_remains_for_a_guest_or_a_removed_person(
+    tmp_path: Path,
+) -> None:
     clock = Clock()
     files = PreferenceFiles(clock, tmp_path, last_n=9)
     for person, is_guest in ((ANNA, False), (BERT, True)):

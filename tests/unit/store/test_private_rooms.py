@@ -81,7 +81,8 @@ def test_invited_person_sees_the_inviter_and_can_join_or_decline() -> None:
 
 def test_invitation_shares_history_only_on_request() -> None:
     """Every invited person gets the rules of the room, with or without history."""
-    *_, dan, eve = nodes = family("ann say before; ann mode +m; sync")
+    nodes = family("ann say before; ann mode +m; sync")
+    *_, dan, eve = nodes
     play("bob invite dan; bob invite eve history; sync; ann say after; sync", *nodes)
     assert dan.texts() == ["after"]
     assert eve.texts() == ["before", "after"]
@@ -147,7 +148,8 @@ def test_message_is_encrypted_for_the_members_at_the_time_of_sending() -> None:
 
 
 def test_removed_member_with_history_keys_cannot_read_later_messages() -> None:
-    *_, dan, _ = nodes = family("bob say one; sync; ann invite dan history")
+    nodes = family("bob say one; sync; ann invite dan history")
+    *_, dan, _ = nodes
     play("ann kick dan; sync; bob say two; sync", *nodes)
     assert dan.texts() == ["one"]
 
@@ -232,7 +234,8 @@ def test_malformed_entries_do_not_break_the_room() -> None:
 
 def removed_operator_attack() -> tuple[list[Node], list[Batch]]:
     """Remove Bob, an operator, and return the nodes and the batches that he forges."""
-    _, bob, *_ = nodes = family("ann mode +o bob; sync; bob say honest one")
+    nodes = family("ann mode +o bob; sync; bob say honest one")
+    _, bob, *_ = nodes
     bob.perform("say", "honest two")
     second = bob.batches()[-1]
     play("cat say of cat; sync; ann kick bob; ann say without bob", *nodes)
@@ -383,14 +386,16 @@ def test_removal_keeps_the_same_messages_however_they_were_batched() -> None:
 
 
 def test_member_promoted_by_the_founder_survives_removal_of_the_inviter() -> None:
-    ann, bob, cat, *_ = nodes = family("ann mode +o cat; sync; bob invite dan")
+    nodes = family("ann mode +o cat; sync; bob invite dan")
+    ann, bob, cat, *_ = nodes
     play("bob invite eve; sync; ann mode +o dan", ann, bob)
     play("cat kick bob; sync", *nodes)
     assert ann.members() == cat.members() == "ann cat dan"
 
 
 def test_demoted_operator_cannot_remove_more_members() -> None:
-    ann, *_ = nodes = family("ann mode +o bob; ann invite dan; sync; bob kick cat")
+    nodes = family("ann mode +o bob; ann invite dan; sync; bob kick cat")
+    ann, *_ = nodes
     play("sync; ann mode -o bob; bob kick dan; ann mode +o bob; sync", *nodes)
     assert ann.members() == "ann bob dan"
 
@@ -604,7 +609,8 @@ def test_removed_owner_cannot_read_what_the_node_later_decrypted_for_an_account(
 
 
 def test_archived_room_refuses_messages_and_invitations_until_it_is_restored() -> None:
-    ann, bob, *_ = nodes = family("ann mode +o bob; ann archive; sync")
+    nodes = family("ann mode +o bob; ann archive; sync")
+    ann, bob, *_ = nodes
     bob.start()
     for step in ("cat say hello", "bob topic news", "bob invite dan"):
         with pytest.raises(RefusedError, match="&family is archived"):
@@ -725,7 +731,8 @@ def test_node_republishes_changes_only_for_rooms_that_it_has_joined() -> None:
 
 
 def test_messages_are_not_sent_to_a_strangers_room_with_the_same_name() -> None:
-    _, bob, _ = nodes = [Node(nick) for nick in ("ann", "bob", "eve")]
+    nodes = [Node(nick) for nick in ("ann", "bob", "eve")]
+    _, bob, _ = nodes
     for founder in ("eve", "ann"):
         play(f"sync; {founder} found; {founder} invite bob; sync", *nodes)
     with pytest.raises(RefusedError, match=r"eve has invited.*&family~[0-9a-f]{4}"):
@@ -851,7 +858,8 @@ def test_records_of_strangers_rooms_stay_on_disk_even_after_a_restart() -> None:
 
 
 def test_invitation_loads_removals_that_were_left_on_disk() -> None:
-    ann, *_, dan, _ = nodes = family("ann kick bob; sync")
+    nodes = family("ann kick bob; sync")
+    ann, *_, dan, _ = nodes
     assert bytes_in_memory(dan) == 0
 
     play("ann invite dan; sync", *nodes)
@@ -923,7 +931,8 @@ def test_joined_rooms_together_can_be_larger_than_the_limit_for_one_room() -> No
 
 
 def test_outsiders_copy_does_not_replace_a_change_that_was_left_on_disk() -> None:
-    ann, *_, dan, eve = nodes = family("ann kick bob; sync")
+    nodes = family("ann kick bob; sync")
+    ann, *_, dan, eve = nodes
     *_, removal = ann.chat.private_rooms.by_name[ROOM.name].records.values()
     dan.receive([eve.forge(copy_of(removal))])
 

@@ -203,7 +203,8 @@ def test_gaps_in_returns_only_the_gaps_that_overlap_the_page(
     batches = [store.ann.compose([make_entry(hlc=seq)]) for seq in range(1, 8)]
     store.put(batches[0], *batches[2:5], batches[6])
     gaps = [Gap(FIRST_ID.feed, *ends) for ends in ((2, 2), (6, 6), (8, 2**63 - 1))]
-    messages, gaps_in = store.messages(), store.reader.gaps_in
+    messages = store.messages()
+    gaps_in = store.reader.gaps_in
     assert gaps_in(messages[-2:], None, 2, gaps) == gaps[1:]
     assert gaps_in(messages[:2], messages[2].id, 9, gaps) == gaps[:1]
     assert gaps_in(messages[3:4], None, 1, gaps, after=messages[2].id) == gaps[1:2]
@@ -398,7 +399,8 @@ def test_number_of_amendments_loaded_per_message_is_limited(
     store: BlockingStore,
 ) -> None:
     """Without a limit, a malicious member could make a page take seconds to load."""
-    ann, bob = make_author(ANN), make_author(BOB)
+    ann = make_author(ANN)
+    bob = make_author(BOB)
     store.write(make_entry("mine"), by=ann)
     for start in range(0, MAX_REACTIONS + 200, 200):
         numbers = range(start, start + 200)
