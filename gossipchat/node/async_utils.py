@@ -254,20 +254,23 @@ def _matches_type(value: Any, hint: Any) -> bool:
         return math.isfinite(value) if isinstance(value, float) else type(value) is int
     if origin is Callable:
         result_is_ignored = type_args[-1] in (None, NoneType)
-        return callable(value) and not (
-            result_is_ignored and iscoroutinefunction(value)
-        )
+        would_never_run = result_is_ignored and iscoroutinefunction(value)
+        return callable(value) and not would_never_run
     if origin is Mapping and isinstance(value, Mapping):
-        key_type, item_type = type_args
-        return all(
-            _matches_type(key, key_type) and _matches_type(item, item_type)
-            for key, item in value.items()
-        )
+        return _items_match(value, type_args)
     if origin is Sequence and isinstance(value, Sequence):
         if isinstance(value, str | bytes):
             return False  # The caller probably forgot to put the string in a list.
         return all(_matches_type(item, type_args[0]) for item in value)
     return origin is Any or isinstance(value, origin)
+
+
+def _items_match(mapping: Mapping[Any, Any], type_args: tuple[Any, ...]) -> bool:
+    key_type, item_type = type_args
+    return all(
+        _matches_type(key, key_type) and _matches_type(item, item_type)
+        for key, item in mapping.items()
+    )
 
 
 def _describe_mismatch(parameter: Parameter, value: object) -> str:

@@ -77,10 +77,7 @@ def plan_listen_address(
     remote_seeds = [seed for seed in settings.seeds if _may_be_remote(seed[0])]
     resolved = _resolve_seeds(remote_seeds, resolve)
     if remote_seeds:
-        # An IPv6 socket also handles IPv4, but not every host supports IPv6.
-        has_ipv6_only_seed = any(_are_all_ipv6(ips) for ips in resolved)
-        used_ipv6 = saved is not None and saved.host == "::"
-        host = "::" if has_ipv6_only_seed or used_ipv6 else ALL_INTERFACES
+        host = _wildcard_host(resolved, saved)
     elif saved is not None:
         host = saved.host
     elif _are_all_ipv6([seed_host for seed_host, _ in settings.seeds]):
@@ -117,6 +114,16 @@ def _may_be_remote(host: str) -> bool:
     name = (canonical_ip(host) or host).lower().removesuffix(".")
     is_loopback_name = name in LOOPBACK_NAMES or name.endswith(".localhost")
     return not (is_loopback_name or is_loopback(name))
+
+
+def _wildcard_host(
+    seed_ips: Sequence[Sequence[str]], saved: _SavedAddress | None
+) -> str:
+    """Return the host that listens on all interfaces, using IPv6 only if needed."""
+    # An IPv6 socket also handles IPv4, but not every host supports IPv6.
+    has_ipv6_only_seed = any(_are_all_ipv6(ips) for ips in seed_ips)
+    used_ipv6 = saved is not None and saved.host == "::"
+    return "::" if has_ipv6_only_seed or used_ipv6 else ALL_INTERFACES
 
 
 def _are_all_ipv6(hosts: Sequence[str]) -> bool:

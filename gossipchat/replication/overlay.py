@@ -113,7 +113,7 @@ class Overlay:
         # that it can open a link when it returns.
         self._relayed = BoundedDict[AuthorKey, bool](MAX_RELAYED_MEMBERS)
         # The peers whose links routing depends on.
-        self._kept: frozenset[AuthorKey] = frozenset()
+        self._retained_peers: frozenset[AuthorKey] = frozenset()
         self._dialing: set[AuthorKey] = set()
         # The peers that must not be dialed until the timer with this serial fires.
         self._backing_off: dict[AuthorKey, int] = {}
@@ -143,7 +143,7 @@ class Overlay:
     ) -> list[Effect]:
         """Keep or close links as routing asks."""
         if isinstance(event, KeepLinks):
-            self._kept = event.peers
+            self._retained_peers = event.peers
             return []
         neighbor = self._link_to(event.peer)
         return self.close(neighbor, event.reason, now) if neighbor else []
@@ -506,7 +506,7 @@ class Overlay:
         candidates = [
             self._link_to(peer)
             for peer, is_our_choice in self._linked.items()
-            if is_our_choice and peer != successor and peer not in self._kept
+            if is_our_choice and peer != successor and peer not in self._retained_peers
         ]
         spare = self._rng.choice(candidates or [None])
         is_fetching = any(neighbor.requests for neighbor in self._state.neighbors)

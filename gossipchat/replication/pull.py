@@ -135,11 +135,19 @@ def _examine_forked_feed(
                 if offered.lowest < first:
                     search_for_fork_point(state, sender, item.feed, feed, is_new=False)
             return
-    newest = span(last, last)
-    is_missing = inventory.missing(item.feed, newest)
-    is_examined = sender.examined.get(item.feed, NO_RANGES).within(last, last)
-    if not is_missing and not is_examined and last > feeds[0].floor:
-        sender.doubt(item.feed, newest)
+    if last > feeds[0].floor:
+        _doubt_unless_settled(state, sender, item.feed, last)
+
+
+def _doubt_unless_settled(
+    state: ReplicationState, sender: Neighbor, feed: FeedId, seq: int
+) -> None:
+    """Doubt a neighbor's entry, unless we lack it anyway or have examined it."""
+    entry = span(seq, seq)
+    is_missing = state.inventory.missing(feed, entry)
+    is_examined = sender.examined.get(feed, NO_RANGES).within(seq, seq)
+    if not is_missing and not is_examined:
+        sender.doubt(feed, entry)
 
 
 def search_for_fork_point(

@@ -141,8 +141,8 @@ def search_result_row(message: schema.Message) -> Row:
     if len(before) > 2 * len(INDENT) + CLOCK_WIDTH:
         context = Fragment(text=f"…{before[-2 * len(INDENT) :]}")
         line = [context, *line[first_match:]]
-    place = f" {format_time(message.time)} {escape_controls(message.room)} "
-    return [("meta", place), *heading, *_styled(line, MAX_ROW_CHARACTERS)]
+    time_and_room = f" {format_time(message.time)} {escape_controls(message.room)} "
+    return [("meta", time_and_room), *heading, *_styled(line, MAX_ROW_CHARACTERS)]
 
 
 def single_row(text: Spans) -> str:

@@ -42,7 +42,7 @@ from gossipchat.frontends.irc.rendering import (
     source_and_tags,
 )
 from gossipchat.identity.person import PersonId
-from gossipchat.node.api import ChatMessage, EntryId
+from gossipchat.node.api import ChatMessage, EntryId, RoomRules
 from gossipchat.types import BoundedDict
 
 MAX_EXPECTED_MESSAGES = 10_000
@@ -162,16 +162,9 @@ class MessageRelay:
             for user in users:
                 message = user.view.limit_quote(message)
         if isinstance(body, ModeChanges) and origin is None:
-            # Clients apply changes in the order of receipt. After a partition, a change
-            # can arrive after the newer change that overrides it.
             rules = users[0].view.rules(room)
-            changes = tuple(
-                change
-                for change in body.changes
-                if not rules.is_overruled(change, message.id)
-                and self._concerns_clients(change, room)
-            )
-            message = replace(message, body=ModeChanges(changes=changes))
+            current = self._changes_to_announce(body, message.id, room, rules)
+            message = replace(message, body=current)
         rendered = render_message(directory, message)
         if rendered is None:
             return
@@ -183,6 +176,20 @@ class MessageRelay:
         clients = [client for user in users for client in user.clients]
         always_echo = isinstance(body, Topic | ModeChanges)
         _deliver(message, rendered, clients, origin, always_echo=always_echo)
+
+    def _changes_to_announce(
+        self, body: ModeChanges, id: EntryId, room: Room, rules: RoomRules
+    ) -> ModeChanges:
+        """Return the changes in a message that are current and that concern clients."""
+        # Clients apply changes in the order of receipt. After a partition, a change can
+        # arrive after the newer change that overrides it.
+        changes = tuple(
+            change
+            for change in body.changes
+            if not rules.is_overruled(change, id)
+            and self._concerns_clients(change, room)
+        )
+        return ModeChanges(changes=changes)
 
     def _concerns_clients(self, change: ModeChange, room: Room) -> bool:
         """Return False for a rank that clients learn of in another way."""
