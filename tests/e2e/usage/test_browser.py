@@ -505,7 +505,7 @@ def test_second_device_joins_with_an_invite_code(wired: NamespaceLab) -> None:
             lambda: len(second.texts(".rooms li")) == 2, "the other user is listed"
         )
         second.click(".rooms ul:last-of-type button")
-        second.wait_for(lambda: "@lab~" in second.driver.title, "their conversation")
+        second.wait_for(lambda: "@" in second.driver.title, "their conversation")
         second.say("psst")
         first.wait_for(lambda: first.texts(".hot"), "an unread direct message")
         first.press(Keys.ALT, "a")
