@@ -122,7 +122,7 @@ def _node_state(experiment: Experiment, node: DemoNode) -> dict[str, Any]:
         for member in experiment.nodes:
             column["members"].append((member.name, view.members.get(member.name, "")))
         for message in view.messages[-MAX_MESSAGES:]:
-            text = escape_controls(f"{message['nick']}: {message['text']}")
+            text = escape_controls(f"{message.nick}: {message.text}")
             column["messages"].append((text, view.is_new(message)))
     return column
 
