@@ -146,7 +146,12 @@ class RoomAccess:
         return self.known(room).members.nodes
 
     def person_in(self, known: KnownRoom, seat: Seat) -> PersonId:
-        """Return the person in a seat, or its node's owner if there is no note."""
+        """
+        Return the person who holds a seat.
+
+        If this node does not know the seat's account, it assumes the owner of the
+        seat's node.
+        """
         note = self._rooms.note_of(known, seat)
         return self._state.people.sender_of(seat.node, note.account if note else OWNER)
 

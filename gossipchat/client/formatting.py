@@ -94,7 +94,11 @@ _TEMPLATES = {
 }
 """The IRC-style format of each kind of message that has no ``summary``."""
 
-_MARKERS = {Style.CODE: "``", Style.STRIKETHROUGH: "~~", Style.MATCH: "«»"}
+_MARKERS = {
+    Style.CODE: ("`", "`"),
+    Style.STRIKETHROUGH: ("~", "~"),
+    Style.MATCH: ("«", "»"),
+}
 """The characters around text whose style matters even without colors or fonts."""
 
 _KIND_LABELS = {PersonKind.BOT: "bot", PersonKind.GUEST: "guest"}

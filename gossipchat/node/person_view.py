@@ -180,7 +180,7 @@ class PersonView:
             # Only edit, react and delete check that the person may amend the target.
             raise UsageError(f"a '{body.kind}' message cannot be sent directly")
         if isinstance(body, Written) and body.reply_to is not None:
-            raise UsageError("a reply cannot be sent directly; use reply()")
+            raise UsageError("send() does not accept a reply; use reply() instead")
         return await self._send(conversation, body, token, tags)
 
     @deferred
@@ -249,7 +249,7 @@ class PersonView:
     async def unreact(
         self, target: EntryId, emoji: str, token: str | None = None, tags: str = ""
     ) -> EntryId:
-        """Withdraw a reaction, by deleting each message that made it."""
+        """Withdraw the person's reaction to a message, including any duplicates."""
         message = await self._require_message(target)
         reactions = await self._read(
             lambda reader: reader.reactions_by(self.id, message, emoji)

@@ -212,7 +212,7 @@ def test_edit_react_and_delete_apply_to_the_last_message(typist: Typist) -> None
     assert "no recent message" in typist.refused("/delete")
 
 
-def test_go_accepts_a_number_a_prefix_or_a_nick(typist: Typist) -> None:
+def test_go_command_accepts_a_number_a_prefix_or_a_nick(typist: Typist) -> None:
     typist.type("/join garden")
 
     names = [

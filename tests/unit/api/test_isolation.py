@@ -275,7 +275,7 @@ def outcome(responses: list[JsonObject], aimed_at: str) -> str:
     return json.dumps(responses).replace(aimed_at.removeprefix("@"), "<aim>")
 
 
-def test_every_request_has_probes_and_a_handler() -> None:
+def test_every_request_has_a_handler_and_is_covered_by_the_privacy_test() -> None:
     assert PROBES.keys() == schema.REQUESTS.keys()
     assert HANDLERS.keys() == {spec.request_type for spec in schema.REQUESTS.values()}
 
@@ -314,7 +314,7 @@ def test_request_reveals_nothing_about_another_persons_private_conversations(
         *("join", "rooms", "room", "private_rooms"),
     ],
 )
-def test_probes_do_find_the_secrets_when_vera_sends_them(name: str) -> None:
+def test_privacy_probes_find_the_secrets_when_sent_by_a_participant(name: str) -> None:
     """Without this control, the probes could pass by looking for the wrong thing."""
     scene = Scene()
 

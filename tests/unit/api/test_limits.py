@@ -65,7 +65,7 @@ def test_large_page_is_complete_but_is_not_held_in_memory(
     assert client.totals.size == 0
 
 
-def test_search_results_that_are_read_again_keep_their_marks() -> None:
+def test_search_results_that_are_read_again_keep_their_match_spans() -> None:
     client = InMemoryClient(node_with_messages(*LARGE_TEXTS[:10]))
 
     client.transport.fills_on_next_write = True

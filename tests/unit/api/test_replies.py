@@ -27,7 +27,7 @@ def mention_count(client: InMemoryClient) -> int:
 
 
 @pytest.mark.parametrize("room", ["#lobby", "@bob", "&family"])
-def test_quote_follows_its_parent_in_history_and_in_a_followed_timeline(
+def test_quote_reflects_changes_to_its_parent_in_history_and_in_tail(
     room: str,
 ) -> None:
     node = FakeNode()
@@ -125,7 +125,7 @@ def test_forged_reference_to_another_conversation_looks_like_a_missing_message()
     assert mention_count(alice) == 0
 
 
-def test_parent_that_may_have_replies_already_carries_its_quote() -> None:
+def test_message_that_may_arrive_after_its_replies_includes_as_quote() -> None:
     """The client connected after the message was dated, so the message is delayed."""
     node = FakeNode()
     follower = InMemoryClient(node)
@@ -172,7 +172,7 @@ def test_reply_command_answers_the_last_message_of_a_person_in_the_room() -> Non
     assert quotes(alice) == [None, None, "bob: second"]
 
 
-def test_reply_to_an_edit_answers_its_message_and_other_kinds_are_refused() -> None:
+def test_reply_to_an_edit_goes_to_the_original_and_other_kinds_are_refused() -> None:
     alice = InMemoryClient(FakeNode())
     target = alice.call("say", room="lobby", text="helo")["id"]
     edit = alice.call("edit", target=target, text="hello")["id"]

@@ -100,7 +100,7 @@ def test_default_sender_is_the_logged_in_user_or_else_the_node_owner() -> None:
     assert senders == ["alice", "zoe", "bot", "alice"]
 
 
-def test_away_is_refused_before_login() -> None:
+def test_away_request_is_refused_before_login() -> None:
     assert "log in first" in InMemoryClient(FakeNode()).error("away", text="tea")
 
 

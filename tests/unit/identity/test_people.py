@@ -33,7 +33,7 @@ def device(number: int) -> AuthorKey:
 
 
 class Node:
-    """The table of device 0, whose owner is anna, with a fake disk."""
+    """A ``People`` table with a fake disk, on a node whose owner is anna."""
 
     def __init__(self) -> None:
         self.disk: dict[PersonId, PersonRecord] = {}

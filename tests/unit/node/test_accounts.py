@@ -61,7 +61,7 @@ def host(tmp_path: Path) -> Host:
     return Host(tmp_path)
 
 
-def test_link_expires(host: Host) -> None:
+def test_sign_in_link_expires(host: Host) -> None:
     first, second = (host.accounts.create_sign_in_link(host.owner) for _ in range(2))
 
     host.wall_ms += LINK_LIFETIME_MS - 1
@@ -70,7 +70,9 @@ def test_link_expires(host: Host) -> None:
     assert host.accounts.redeem_link(second) is None
 
 
-async def test_many_links_displace_only_the_same_persons_links(host: Host) -> None:
+async def test_excess_sign_in_links_evict_only_links_of_the_same_person(
+    host: Host,
+) -> None:
     carl = await host.accounts.add("carl")
     owners_link = host.accounts.create_sign_in_link(host.owner)
 
