@@ -222,14 +222,17 @@ class NodeProcess(MemberProcess):
         return result.rows
 
     def comparable_history(self) -> list[Row]:
-        """Return the full lobby history, blanking the fields that differ by node."""
+        """Return the full lobby history, without the fields that differ by node."""
         rows = page = self.history()
         while len(page) == 1000:
             page = self.stream(
                 "history", room="lobby", limit=1000, before=rows[0]["id"]
             )
             rows = page + rows
-        return [row | dict.fromkeys(LOCAL_MESSAGE_FIELDS) for row in rows]
+        return [
+            {key: row[key] for key in row if key not in LOCAL_MESSAGE_FIELDS}
+            for row in rows
+        ]
 
     def history(self, room: str = "lobby") -> list[Row]:
         """Return up to 1,000 of a room's latest messages, in history order."""

@@ -48,6 +48,7 @@ from tests.unit.chat.builders import (
 
 INTERVAL = 0.1
 TARGET = Reference(EntryId(key_of(BOB), 2**64 - 1, 1), 2**64 - 1)
+OWN_TARGET = Reference(EntryId(key_of(ANN), 2**64 - 1, 1), 2**64 - 1)
 
 
 def completed_seqs(node: FakeChatNode) -> dict[object, int]:
@@ -165,7 +166,7 @@ def test_queue_of_long_messages_is_limited_by_size() -> None:
     [
         say("x" * MAX_TEXT_BYTES, tags="x" * 4094, token="🦆" * 64),
         say("```python\nprint(1)\n```\nsee https://example.com"),
-        say(Edit(target=TARGET, text="*better*")),
+        say(Edit(target=OWN_TARGET, text="*better*")),
         say(Reaction(target=TARGET, emoji="\N{OK HAND SIGN}")),
         *(say(Topic(text=text)) for text in ("", " ", "\n")),
     ],
@@ -187,7 +188,7 @@ WORDS = st.text(st.characters(exclude_categories=["C", "Z"]), min_size=1, max_si
 ANYTHING = WORDS | st.text(st.characters(), max_size=3)
 BODIES = st.one_of(
     *(st.builds(kind, text=ANYTHING) for kind in (Say, Emote, Notice, Topic)),
-    st.builds(Edit, target=st.just(TARGET), text=ANYTHING),
+    st.builds(Edit, target=st.just(OWN_TARGET), text=ANYTHING),
     st.builds(Reaction, target=st.just(TARGET), emoji=ANYTHING),
     st.just(TagsOnly()),
 )

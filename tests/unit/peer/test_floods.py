@@ -20,6 +20,7 @@ from typing import Any
 import pytest
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from msgspec import msgpack
+from msgspec.structs import replace
 
 from gossipchat.chat import bodies
 from gossipchat.chat import events as chat
@@ -195,13 +196,18 @@ def room_entries(body_kind: str, entry_kind: str = EntryKind.MESSAGE) -> Flood:
     """Return a flood that uses a new room for every entry."""
 
     def flood(target: Target, step: int) -> Iterator[object]:
+        writer = target.writers[step % FLOODERS]
         entries = []
         for index in range(8):
             unique = f"{step}-{index}"
             body = ROOM_BODIES[body_kind](wide(unique, 300))
+            if isinstance(body, bodies.Edit | bodies.Redaction):
+                # These are void unless they refer to the author's own message.
+                own = EntryId(writer.feed.author, epoch=step, seq=index + 1)
+                body = replace(body, target=Reference(own, hlc=1))
             payload = MessagePayload(body=body, room=wide(unique, 64))
             entries.append((entry_kind, msgpack.encode(payload)))
-        yield signed(target.writers[step % FLOODERS], *entries)
+        yield signed(writer, *entries)
 
     return flood
 
