@@ -1,0 +1,342 @@
+"""Build the statements that change a roster, including what they keep."""
+
+from collections.abc import Collection, Iterable, Mapping, Sequence
+
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+from msgspec.structs import replace
+
+from gossipchat.errors import RefusedError
+from gossipchat.identity.person import PersonId
+from gossipchat.identity.roster.evaluation import (
+    TeamRoster,
+    evaluate,
+    select_within_limits,
+)
+from gossipchat.identity.roster.statements import (
+    MAX_FEED_TIPS,
+    MAX_FORMER_DEVICES,
+    MAX_KEPT,
+    MAX_NUMBER,
+    DeviceList,
+    DeviceProof,
+    FormerDevice,
+    KeptTip,
+    RosterGrant,
+    RosterStatement,
+    StatementId,
+    TeamRank,
+)
+from gossipchat.types import AuthorKey
+
+TipsByDevice = Mapping[AuthorKey, Sequence[KeptTip]]
+"""The last entry to keep in each feed of each device, most important feed first."""
+
+
+def statements_to_review(
+    roster: TeamRoster, person: PersonId, rank: TeamRank
+) -> list[RosterStatement]:
+    """
+    Return the statements that a new grant for a person would keep or take over.
+
+    Show these to the user, and pass the IDs of any unwanted ones to ``sign_grant``.
+
+    Args:
+        roster: The current roster.
+        person: The person whose grant will be replaced or removed.
+        rank: The signer's rank. A grant by the root also ends the current owner's.
+    """
+    affected = {person}
+    if rank is TeamRank.ROOT:
+        affected.update(_owners(roster))
+    ending = {roster.people[key].grant for key in affected if key in roster.people}
+    # The new grant takes over from the grants that it supersedes, and from those whose
+    # signer it deposes, because neither kind keeps anything afterward.
+    kept_before = {
+        kept
+        for keeper in _keepers(roster)
+        if keeper.rank <= rank and (keeper.person == person or rank is TeamRank.ROOT)
+        for kept in keeper.kept
+    }
+    return [
+        statement
+        for statement in roster.counting.values()
+        if statement.body.authority in ending or statement.id in kept_before
+    ]
+
+
+def sign_grant(
+    roster: TeamRoster,
+    key: Ed25519PrivateKey,
+    *,
+    signer: PersonId | None,
+    person: PersonId,
+    role: TeamRank | None,
+    devices: Sequence[DeviceProof] = (),
+    discard: Collection[StatementId] = (),
+    tips: TipsByDevice | None = None,
+) -> RosterStatement:
+    """
+    Admit a person, replace their grant, or remove them.
+
+    To stay in the team after a handover, the owner first grants themselves a lower
+    role. That grant takes effect when the root names another owner and keeps it.
+
+    Args:
+        roster: The current roster.
+        key: The key of the signer's primary device, or a root key.
+        signer: The person who signs, or None for the root.
+        person: The person whom the statement is about.
+        role: The person's new role, or None to remove them.
+        devices: The person's devices from now on, starting with the primary device.
+            Their other devices are removed. This is empty for a removal and in a room.
+        discard: The statements from ``statements_to_review`` that must not be kept.
+        tips: The entries to keep of any device that leaves the roster as a result.
+
+    Raises:
+        UsageError: The change is invalid, exceeds a limit, or would not take effect.
+    """
+    rank = TeamRank.ROOT if signer is None else _role_of(roster, signer)
+    is_stepping_down = signer == person and rank is TeamRank.OWNER
+    admission, number = _next_version(roster, person, rank, role)
+    body = RosterGrant(
+        authority=None if signer is None else roster.people[signer].grant,
+        rank=rank,
+        person=person,
+        role=role,
+        admission=admission,
+        number=number,
+        replaces=_ids_in_force(roster, person),
+        devices=tuple(devices),
+        kept=() if is_stepping_down else _choose_kept(roster, person, rank, discard),
+    )
+
+    # Evaluating a draft finds the indirect losses too, such as the devices of people
+    # whose invitations are discarded.
+    draft = RosterStatement.sign(roster.team, key, body)
+    outcome = evaluate(roster.team, [*roster.retained.values(), draft])
+    if draft.id not in outcome.counting:
+        raise RefusedError(
+            "this device cannot change the roster; use the primary device"
+        )
+    if not is_stepping_down:
+        _require_effect(outcome, draft)
+
+    targets = {person, *_owners(roster)} if signer is None else {person}
+    former = _departed_devices(roster, outcome, targets, tips or {})
+    former += _lapsed_records(roster, outcome, discard)
+    statement = draft
+    if former:
+        body = replace(body, former=_truncate(former))
+        statement = RosterStatement.sign(roster.team, key, body)
+    _require_space(roster, statement)
+    return statement
+
+
+def sign_device_list(
+    roster: TeamRoster,
+    key: Ed25519PrivateKey,
+    *,
+    person: PersonId,
+    devices: Sequence[DeviceProof],
+    tips: TipsByDevice | None = None,
+) -> RosterStatement:
+    """
+    Link or remove other devices, as a person's primary device.
+
+    Args:
+        roster: The current roster.
+        key: The key of the person's primary device.
+        person: The person whose devices change.
+        devices: The person's devices from now on, starting with the primary device.
+        tips: The entries to keep of the devices that are removed.
+
+    Raises:
+        UsageError: The change is invalid, exceeds a limit, or would not take effect.
+    """
+    _role_of(roster, person)
+    previous = roster.in_force[person][-1].body
+    remaining = {proof.device for proof in devices}
+    former = [
+        _record_of(proof, tips or {}, is_removed=True)
+        for proof in roster.people[person].devices
+        if proof.device not in remaining
+    ]
+    body = DeviceList(
+        authority=roster.people[person].grant,
+        person=person,
+        number=_increment(previous.number) if isinstance(previous, DeviceList) else 0,
+        replaces=_ids_in_force(roster, person),
+        devices=tuple(devices),
+        former=_truncate(former),
+    )
+    statement = RosterStatement.sign(roster.team, key, body)
+    _require_space(roster, statement)
+    outcome = evaluate(roster.team, [*roster.retained.values(), statement])
+    _require_effect(outcome, statement)
+    return statement
+
+
+def _role_of(roster: TeamRoster, person: PersonId) -> TeamRank:
+    if person not in roster.people:
+        raise RefusedError(f"person {person} is not on the roster")
+    return roster.people[person].role
+
+
+def _owners(roster: TeamRoster) -> list[PersonId]:
+    return [
+        key for key, person in roster.people.items() if person.role is TeamRank.OWNER
+    ]
+
+
+def _keepers(roster: TeamRoster) -> list[RosterGrant]:
+    """Return the grants whose kept lists have an effect."""
+    owner_grants = {roster.people[key].grant for key in _owners(roster)}
+    return [
+        statement.body
+        for statements in roster.in_force.values()
+        for statement in statements
+        if isinstance(statement.body, RosterGrant)
+        and (statement.id in owner_grants or statement.body.authority in owner_grants)
+    ]
+
+
+def _ids_in_force(roster: TeamRoster, person: PersonId) -> tuple[StatementId, ...]:
+    return tuple(statement.id for statement in roster.in_force.get(person, ()))
+
+
+def _increment(number: int) -> int:
+    # A removal wins regardless of its number, so it still works at the limit.
+    return min(number + 1, MAX_NUMBER)
+
+
+def _next_version(
+    roster: TeamRoster, person: PersonId, rank: TeamRank, role: TeamRank | None
+) -> tuple[int, int]:
+    """Return an admission and a number that beat the competing grants of this rank."""
+    rivals = [
+        statement.body
+        for statement in roster.counting.values()
+        if isinstance(statement.body, RosterGrant)
+        and statement.body.rank is rank
+        and (rank is TeamRank.ROOT or _competes(roster, statement.body, person))
+    ]
+    if not rivals:
+        return 0, 0
+    admission = max(rival.admission for rival in rivals)
+    latest = [rival for rival in rivals if rival.admission == admission]
+    if role is not None and any(rival.role is None for rival in latest):
+        return _increment(admission), 0
+    return admission, _increment(max(rival.number for rival in latest))
+
+
+def _competes(roster: TeamRoster, grant: RosterGrant, person: PersonId) -> bool:
+    if grant.person != person:
+        return False
+    higher = [
+        statement.id
+        for statement in roster.in_force.get(person, ())
+        if isinstance(statement.body, RosterGrant) and statement.body.rank > grant.rank
+    ]
+    return not higher or higher[-1] in grant.replaces
+
+
+def _choose_kept(
+    roster: TeamRoster,
+    person: PersonId,
+    rank: TeamRank,
+    discard: Collection[StatementId],
+) -> tuple[StatementId, ...]:
+    # Device lists are not kept, because the new grant lists the devices itself.
+    kept = {
+        statement.id
+        for statement in statements_to_review(roster, person, rank)
+        if isinstance(statement.body, RosterGrant) and statement.id not in discard
+    }
+    if len(kept) > MAX_KEPT:
+        raise RefusedError(
+            f"cannot keep {len(kept)} statements; discard all but {MAX_KEPT} of them"
+        )
+    return tuple(sorted(kept))
+
+
+def _require_effect(outcome: TeamRoster, statement: RosterStatement) -> None:
+    person = statement.body.person
+    if statement.id not in _ids_in_force(outcome, person):
+        raise RefusedError(
+            f"this device cannot make this change to person {person};"
+            " ask someone with a higher role"
+        )
+    for proof in statement.body.devices:
+        if outcome.devices.get(proof.device) != person:
+            raise RefusedError(
+                f"device {proof.device.hex()} was removed or belongs to someone else;"
+                " it needs a new key"
+            )
+
+
+def _require_space(roster: TeamRoster, statement: RosterStatement) -> None:
+    """Refuse a statement that could displace an earlier one, such as a removal."""
+    statements = [
+        other
+        for other in roster.retained.values()
+        if other.body.authority == statement.body.authority
+    ]
+    statements.append(statement)
+    if len(select_within_limits(statements)) < len(statements):
+        raise RefusedError(
+            "this device has reached its limit of roster changes;"
+            " ask someone with a higher role to renew your grant"
+        )
+
+
+def _record_of(
+    proof: DeviceProof, tips: TipsByDevice, *, is_removed: bool
+) -> FormerDevice:
+    kept_tips = tuple(tips.get(proof.device, ()))
+    return FormerDevice(proof=proof, is_removed=is_removed, tips=kept_tips)
+
+
+def _departed_devices(
+    before: TeamRoster,
+    after: TeamRoster,
+    targets: Collection[PersonId],
+    tips: TipsByDevice,
+) -> list[FormerDevice]:
+    """Describe the devices that a change takes off the roster, removed ones first."""
+    departed = [
+        _record_of(proof, tips, is_removed=key in targets)
+        for key, person in before.people.items()
+        for proof in person.devices
+        if proof.device not in after.devices
+    ]
+    return sorted(departed, key=lambda former: not former.is_removed)
+
+
+def _lapsed_records(
+    before: TeamRoster, after: TeamRoster, discard: Collection[StatementId]
+) -> list[FormerDevice]:
+    """Return the records of former devices that a new grant has to repeat."""
+    wanted = {
+        former.proof.device
+        for statement in before.counting.values()
+        if statement.id not in discard
+        for former in statement.body.former
+    }
+    return [
+        former
+        for device, former in before.former_devices.items()
+        if device in wanted
+        and device not in after.devices
+        and after.former_devices.get(device) != former
+    ]
+
+
+def _truncate(records: Iterable[FormerDevice]) -> tuple[FormerDevice, ...]:
+    """Drop excess history, so that nobody can prevent their removal by creating it."""
+    truncated = []
+    space = MAX_FEED_TIPS
+    for record in list(records)[:MAX_FORMER_DEVICES]:
+        tips = record.tips[:space]
+        space -= len(tips)
+        truncated.append(replace(record, tips=tips))
+    return tuple(truncated)

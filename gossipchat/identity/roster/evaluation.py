@@ -1,0 +1,396 @@
+"""
+Compute a roster from a set of statements.
+
+Evaluation makes one pass per rank, from the top down. A pass never changes what an
+earlier pass decided, so there is no recursion and no fixed point to search for.
+"""
+
+from collections import Counter, defaultdict
+from collections.abc import Iterable, Mapping, Sequence
+from enum import Enum, auto
+from hashlib import sha256
+from typing import NamedTuple
+
+from msgspec import Struct
+
+from gossipchat.identity.person import PersonId
+from gossipchat.identity.roster.statements import (
+    DeviceList,
+    DeviceProof,
+    FormerDevice,
+    RosterGrant,
+    RosterStatement,
+    StatementId,
+    Team,
+    TeamRank,
+)
+from gossipchat.types import AuthorKey
+
+MAX_SMALL_STATEMENTS = 2048
+"""Maximum number of statements of up to ``SMALL_STATEMENT_BYTES`` under one grant."""
+
+MAX_LARGE_STATEMENTS = 64
+"""Maximum number of larger statements under one grant. A single limit in bytes would
+depend on arrival order once a node had discarded a statement that did not fit."""
+
+SMALL_STATEMENT_BYTES = 8192
+
+_LABEL_DOMAIN = b"gossipchat roster label 1\0"
+
+_DEVICE_LIST_RANK = 0
+"""The precedence of a device list, which is below that of every grant."""
+
+_VOIDED_RANK = -1
+"""The precedence of the record of a voided device. Such a device can be invited again
+and write more entries, so the record must yield to any later removal."""
+
+
+class RosterPerson(Struct, frozen=True, kw_only=True):
+    """A person's role and devices."""
+
+    role: TeamRank
+    grant: StatementId
+    primary: AuthorKey | None
+    """The device that signs for the person. It is None in a room, and if the device
+    was removed by a concurrent change."""
+    devices: tuple[DeviceProof, ...]
+    """The person's devices, in the order in which they were listed."""
+
+
+class VoidReason(Enum):
+    """Why a statement is not in force."""
+
+    NO_AUTHORITY = auto()
+    """The signer's grant has ended, and the statement was not kept."""
+    OVERRULED = auto()
+    """A competing statement about the same person won."""
+
+
+class VoidStatement(Struct, frozen=True, kw_only=True):
+    """A change that did not take effect, and that the user may want to repeat."""
+
+    statement: RosterStatement
+    reason: VoidReason
+
+
+class TeamRoster(Struct, frozen=True, kw_only=True):
+    """
+    The result of ``evaluate``.
+
+    A removed device can add to ``void`` and ``retained``, within the limits of its
+    former grants. It cannot affect any other field, except through kept statements.
+    """
+
+    team: Team
+    people: Mapping[PersonId, RosterPerson]
+    devices: Mapping[AuthorKey, PersonId]
+    former_devices: Mapping[AuthorKey, FormerDevice]
+    """The last kept entries of the devices that have left. No entry counts from a
+    device that is neither here nor in ``devices``."""
+    label: bytes
+    """The hash of the removals and replacements that count."""
+    counting: Mapping[StatementId, RosterStatement]
+    """The statements whose signers hold their grants, and the kept statements."""
+    in_force: Mapping[PersonId, tuple[RosterStatement, ...]]
+    """For each current or removed person, the winning statement of each rank, from the
+    top down, followed by the winning device list."""
+    missing: frozenset[StatementId]
+    """Kept statements that the node should fetch. It must not wait for them."""
+    void: tuple[VoidStatement, ...]
+    retained: Mapping[StatementId, RosterStatement]
+    """The statements to store and to offer to peers. They give this same roster."""
+
+
+def evaluate(team: Team, statements: Iterable[RosterStatement]) -> TeamRoster:
+    """
+    Compute the roster. The order of the statements and any duplicates do not matter.
+
+    This verifies no signatures, and takes O(n log n) time in the size of the input.
+    """
+    return _Evaluation(team, statements).run()
+
+
+def select_within_limits(
+    statements: Iterable[RosterStatement],
+) -> list[RosterStatement]:
+    """Return those of one grant's statements that fit its limits, lowest hash first."""
+    small = []
+    large = []
+    for statement in sorted(statements, key=lambda statement: statement.id):
+        if len(statement.encoded) <= SMALL_STATEMENT_BYTES:
+            small.append(statement)
+        else:
+            large.append(statement)
+    return small[:MAX_SMALL_STATEMENTS] + large[:MAX_LARGE_STATEMENTS]
+
+
+class _Grant(NamedTuple):
+    """A statement whose body is known to be a grant."""
+
+    id: StatementId
+    body: RosterGrant
+
+
+class _Evaluation:
+    """The working state of one call to ``evaluate``."""
+
+    def __init__(self, team: Team, statements: Iterable[RosterStatement]) -> None:
+        self.team = team
+        self.statements = {
+            item.id: item for item in statements if item.team_id == team.id
+        }
+        self.by_authority: dict[StatementId | None, list[RosterStatement]] = {}
+        for statement in self.statements.values():
+            self.by_authority.setdefault(statement.body.authority, []).append(statement)
+
+        self.counting: dict[StatementId, RosterStatement] = {}
+        self.in_force: dict[PersonId, list[RosterStatement]] = defaultdict(list)
+        self.grants: dict[PersonId, _Grant] = {}
+        self.owner_grant: StatementId | None = None
+        self.kept: set[StatementId] = set()
+        self.removed_at: dict[AuthorKey, int] = {}
+
+    def run(self) -> TeamRoster:
+        self._apply_root_grants()
+        self._apply_grants(TeamRank.OWNER)
+        self._apply_grants(TeamRank.ADMIN)
+
+        people = {}
+        devices: dict[AuthorKey, PersonId] = {}
+        # A device can consent to two people. The higher role wins, then the lower ID.
+        for person in sorted(self.grants, key=lambda key: (-self._role_of(key), key)):
+            people[person] = self._apply_device_lists(person, taken=devices)
+            devices.update((proof.device, person) for proof in people[person].devices)
+
+        retained = self._retained()
+        return TeamRoster(
+            team=self.team,
+            people=people,
+            devices=devices,
+            former_devices=self._former_devices(devices),
+            label=self._label(),
+            counting=self.counting,
+            in_force={key: tuple(winners) for key, winners in self.in_force.items()},
+            missing=frozenset(self.kept - self.statements.keys()),
+            void=self._void(retained),
+            retained=retained,
+        )
+
+    def _apply_root_grants(self) -> None:
+        signed = select_within_limits(
+            statement
+            for statement in self.by_authority.get(None, ())
+            if statement.signer in self.team.root_keys
+        )
+        grants = _grants_among(signed)
+        if not grants:
+            return
+        self._count(grants)
+        # A former owner's last grant acts as their removal. Otherwise, whatever grant
+        # they had before they became the owner would take effect again.
+        for grant in sorted(grants, key=_precedence, reverse=True):
+            self.in_force[grant.body.person] = [self.statements[grant.id]]
+        winner = min(grants, key=_precedence)
+        self.owner_grant = winner.id
+        self.grants[winner.body.person] = winner
+        self.kept.update(winner.body.kept)
+
+    def _apply_grants(self, rank: TeamRank) -> None:
+        signed = [self.statements[key] for key in self.kept & self.statements.keys()]
+        for holder in self.grants.values():
+            if holder.body.role is rank and self._can_sign(holder):
+                signed += self._signed_under(holder)
+        signed.sort(key=lambda statement: statement.id)
+        # Keeping adds no power: a kept grant is applied at the rank that signed it.
+        grants = [grant for grant in _grants_among(signed) if grant.body.rank is rank]
+        self._count(grants)
+
+        candidates = defaultdict(list)
+        for grant in grants:
+            if self._is_applicable(grant.body):
+                candidates[grant.body.person].append(grant)
+        for person, competitors in candidates.items():
+            winner = min(competitors, key=_precedence)
+            self.in_force[person].append(self.statements[winner.id])
+            # Members sign no grants, so an admin has nothing to keep. A former owner's
+            # grant keeps nothing either: it could name statements that a thief withheld
+            # during the review, to reveal them after the removal.
+            if rank is TeamRank.OWNER and winner.body.authority == self.owner_grant:
+                self.kept.update(winner.body.kept)
+            if winner.body.role is None:
+                self.grants.pop(person, None)
+            else:
+                self.grants[person] = winner
+
+    def _is_applicable(self, grant: RosterGrant) -> bool:
+        """Check that the signer outranks the person and saw any higher grant."""
+        if self._role_of(grant.person) >= grant.rank:
+            return False
+        higher = self.in_force.get(grant.person)
+        return not higher or higher[-1].id in grant.replaces
+
+    def _count(self, grants: Sequence[_Grant]) -> None:
+        for grant in grants:
+            self.counting[grant.id] = self.statements[grant.id]
+            # Even a grant that loses removes its devices, so that two admins can remove
+            # different devices of one person at the same time.
+            for former in grant.body.former:
+                if former.is_removed:
+                    # The ranks are counted from the top, so the first is the highest.
+                    self.removed_at.setdefault(former.proof.device, grant.body.rank)
+
+    def _apply_device_lists(
+        self, person: PersonId, taken: Mapping[AuthorKey, PersonId]
+    ) -> RosterPerson:
+        grant = self.grants[person]
+        signed = self._signed_under(grant) if self._can_sign(grant) else []
+        lists = [item for item in signed if isinstance(item.body, DeviceList)]
+        listed = grant.body.devices
+        if lists:
+            winner = min(lists, key=lambda item: (-item.body.number, item.id))
+            self.counting.update((item.id, item) for item in lists)
+            self.in_force[person].append(winner)
+            listed = winner.body.devices
+
+        primary = grant.body.devices[0].device if grant.body.devices else None
+        unlinked = {
+            former.proof.device
+            for item in lists
+            for former in item.body.former
+            if former.is_removed and former.proof.device != primary
+        }
+        devices = tuple(
+            proof
+            for proof in listed
+            if proof.device not in unlinked
+            and proof.device not in taken
+            and not self._is_removed(proof.device, person)
+        )
+        return RosterPerson(
+            role=TeamRank(self._role_of(person)),
+            grant=grant.id,
+            primary=primary if self._can_sign(grant) else None,
+            devices=devices,
+        )
+
+    def _role_of(self, person: PersonId) -> int:
+        """Return the person's role so far, or 0 if they have none."""
+        grant = self.grants.get(person)
+        if grant is None or grant.body.role is None:
+            return 0
+        return grant.body.role
+
+    def _is_removed(self, device: AuthorKey, person: PersonId) -> bool:
+        return self.removed_at.get(device, 0) > self._role_of(person)
+
+    def _can_sign(self, grant: _Grant) -> bool:
+        if self.team.signers is not None:
+            return True
+        return not self._is_removed(grant.body.devices[0].device, grant.body.person)
+
+    def _signed_under(self, grant: _Grant) -> list[RosterStatement]:
+        """Return the statements that a grant's holder has made with it."""
+        # Filter first, or anyone could use up the limits by naming the grant.
+        return select_within_limits(
+            statement
+            for statement in self.by_authority.get(grant.id, ())
+            if self._is_by_holder(statement, grant.body)
+        )
+
+    def _is_by_holder(self, statement: RosterStatement, grant: RosterGrant) -> bool:
+        body = statement.body
+        if isinstance(body, DeviceList):
+            # A list can change neither the person nor the primary device.
+            is_allowed = body.devices[:1] == grant.devices[:1]
+        else:
+            is_allowed = body.rank is grant.role
+        if not is_allowed:
+            return False
+        if self.team.signers is not None:
+            return statement.signer in self.team.signers.get(grant.person, ())
+        return statement.signer == grant.devices[0].device
+
+    def _former_devices(
+        self, current: Mapping[AuthorKey, PersonId]
+    ) -> dict[AuthorKey, FormerDevice]:
+        records: dict[AuthorKey, dict[int, list[FormerDevice]]] = defaultdict(dict)
+        for statement in self.counting.values():
+            body = statement.body
+            is_list = isinstance(body, DeviceList)
+            rank = body.rank if isinstance(body, RosterGrant) else _DEVICE_LIST_RANK
+            for former in body.former:
+                is_allowed = is_list or rank > self._role_of(former.proof.person)
+                if is_allowed and former.proof.device not in current:
+                    level = rank if former.is_removed else _VOIDED_RANK
+                    records[former.proof.device].setdefault(level, []).append(former)
+        # Only the highest rank is used, so a lower one cannot uncover hidden entries.
+        return {device: _merge(ranks[max(ranks)]) for device, ranks in records.items()}
+
+    def _label(self) -> bytes:
+        grants = _grants_among(self.counting.values())
+        grant_counts = Counter(grant.body.person for grant in grants)
+        # Two concurrent invitations replace each other without saying so.
+        changes = {
+            grant.id
+            for grant in grants
+            if grant.body.role is None
+            or grant.body.replaces
+            or grant_counts[grant.body.person] > 1
+        }
+        changes.update(key for key, item in self.counting.items() if item.body.former)
+        return sha256(_LABEL_DOMAIN + self.team.id + b"".join(sorted(changes))).digest()
+
+    def _retained(self) -> dict[StatementId, RosterStatement]:
+        # Statements under an ended grant are needed if its removal becomes void. Those
+        # under a void grant are not stored, or a removed admin could make up grants to
+        # get more space.
+        retained = dict(self.counting)
+        for grant in _grants_among(self.counting.values()):
+            retained.update((item.id, item) for item in self._signed_under(grant))
+        retained.update(
+            (key, self.statements[key])
+            for key in sorted(self.kept & self.statements.keys())
+        )
+        return retained
+
+    def _void(
+        self, retained: Mapping[StatementId, RosterStatement]
+    ) -> tuple[VoidStatement, ...]:
+        """List the statements that are neither in force nor knowingly replaced."""
+        settled = {item.id for winners in self.in_force.values() for item in winners}
+        pending = list(self.counting.values())
+        while pending:
+            for key in pending.pop().body.replaces:
+                if key not in settled and key in retained:
+                    settled.add(key)
+                    pending.append(retained[key])
+
+        void = []
+        for key in sorted(retained.keys() - settled):
+            counts = key in self.counting
+            reason = VoidReason.OVERRULED if counts else VoidReason.NO_AUTHORITY
+            void.append(VoidStatement(statement=retained[key], reason=reason))
+        return tuple(void)
+
+
+def _grants_among(statements: Iterable[RosterStatement]) -> list[_Grant]:
+    return [
+        _Grant(id=statement.id, body=statement.body)
+        for statement in statements
+        if isinstance(statement.body, RosterGrant)
+    ]
+
+
+def _precedence(grant: _Grant) -> tuple[int, bool, int, bytes]:
+    """Sort the winner first. A removal beats every grant of the same admission."""
+    body = grant.body
+    return (-body.admission, body.role is not None, -body.number, grant.id)
+
+
+def _merge(records: Sequence[FormerDevice]) -> FormerDevice:
+    """Combine records of one rank. An entry counts if any of the records keeps it."""
+    return FormerDevice(
+        proof=records[0].proof,
+        is_removed=any(record.is_removed for record in records),
+        tips=tuple(sorted({tip for record in records for tip in record.tips})),
+    )

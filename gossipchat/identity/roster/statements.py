@@ -1,0 +1,330 @@
+"""The signed statements that a roster is computed from, and their validation."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+from enum import IntEnum
+from functools import lru_cache
+from hashlib import sha256
+from typing import Annotated, NewType
+
+import msgspec
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+from msgspec import Meta, Struct, msgpack
+
+from gossipchat.errors import DecodeError, UsageError
+from gossipchat.identity.person import OWNER, CheckedPersonId, PersonId, person_id
+from gossipchat.log.batch import SIGNATURE_BYTES, is_valid_signature
+from gossipchat.types import AuthorKey
+
+MAX_STATEMENT_BYTES = 262144
+"""Maximum size of an encoded statement. A statement that reaches all the other limits
+still fits, so that a person cannot make their own removal too large to sign."""
+
+MAX_DEVICES = 16
+MAX_ENDORSEMENTS = 16
+MAX_FORMER_DEVICES = 48
+MAX_FEED_TIPS = 1024
+MAX_KEPT = 2048
+MAX_NUMBER = 2**53
+
+StatementId = NewType("StatementId", bytes)
+"""The hash of everything that a statement's signature covers."""
+
+_KEY_BYTES = 32
+_Key = Annotated[AuthorKey, Meta(min_length=32, max_length=32)]
+_Id = Annotated[StatementId, Meta(min_length=32, max_length=32)]
+_Signature = Annotated[bytes, Meta(min_length=64, max_length=64)]
+_Number = Annotated[int, Meta(ge=0, le=MAX_NUMBER)]
+
+_TEAM_DOMAIN = b"gossipchat roster team 1\0"
+_ROOM_DOMAIN = b"gossipchat roster room 1\0"
+_STATEMENT_DOMAIN = b"gossipchat roster statement 1\0"
+_ENDORSEMENT_DOMAIN = b"gossipchat roster endorsement 1\0"
+_CONSENT_DOMAIN = b"gossipchat roster consent 1\0"
+
+
+class TeamRank(IntEnum):
+    """A level of authority. A person's role is any rank below ``ROOT``."""
+
+    MEMBER = 1
+    ADMIN = 2
+    OWNER = 3
+    ROOT = 4
+    """The recovery key of a team, or the creator of a room."""
+
+
+class Team(Struct, frozen=True, kw_only=True):
+    """The group that a roster describes: a team, or a private room within one."""
+
+    id: bytes
+    root_keys: frozenset[AuthorKey]
+    signers: Mapping[PersonId, Collection[AuthorKey]] | None = None
+    """For a room, the devices that sign for each person. A team has None here, because
+    its own statements name the devices."""
+
+    @classmethod
+    def from_recovery_key(cls, public_key: AuthorKey) -> Team:
+        """Return the team that a recovery key controls."""
+        team_id = sha256(_TEAM_DOMAIN + public_key).digest()
+        return cls(id=team_id, root_keys=frozenset([public_key]))
+
+    def room(
+        self,
+        creator: PersonId,
+        nonce: bytes,
+        signers: Mapping[PersonId, Collection[AuthorKey]],
+    ) -> Team:
+        """
+        Return a private room of this team, with its creator as the root.
+
+        Args:
+            creator: The person who created the room.
+            nonce: Distinguishes the rooms of one creator.
+            signers: The current and former devices of each person. The caller must
+                leave out the statements that a former device made after its last kept
+                entry, as it does with messages.
+        """
+        room_id = sha256(_ROOM_DOMAIN + self.id + creator.encode() + nonce).digest()
+        root_keys = frozenset(signers.get(creator, ()))
+        return Team(id=room_id, root_keys=root_keys, signers=signers)
+
+
+class DeviceEndorsement(Struct, frozen=True, array_like=True):
+    """One device's signature on the key of another device of the same person."""
+
+    device: _Key
+    signature: _Signature
+
+
+class DeviceProof(Struct, frozen=True, array_like=True):
+    """
+    Evidence that a device and a person have accepted each other. It admits nobody.
+
+    The endorsements lead from the device that the person's ID is derived from, so an
+    admin cannot pass off a key as someone else's device. The consent prevents a member
+    from claiming a colleague's device and then removing it.
+    """
+
+    first: _Key
+    endorsements: Annotated[
+        tuple[DeviceEndorsement, ...], Meta(max_length=MAX_ENDORSEMENTS)
+    ]
+    consent: _Signature
+
+    @property
+    def person(self) -> PersonId:
+        """The person whom the device belongs to."""
+        return person_id(self.first, OWNER)
+
+    @property
+    def device(self) -> AuthorKey:
+        """The device's public key."""
+        return self.endorsements[-1].device if self.endorsements else self.first
+
+
+class KeptTip(Struct, frozen=True, array_like=True, order=True):
+    """The last entry that counts in one feed of a former device."""
+
+    epoch: Annotated[int, Meta(ge=0)]
+    seq: Annotated[int, Meta(ge=1)]
+    hash: Annotated[bytes, Meta(min_length=32, max_length=32)]
+
+
+class FormerDevice(Struct, frozen=True, array_like=True, kw_only=True):
+    """A device that has left the roster, and the part of its history that counts."""
+
+    proof: DeviceProof
+    is_removed: bool
+    """Whether the device is barred from returning. It is False for a device that only
+    lost its place because the statement that admitted it became void."""
+    tips: tuple[KeptTip, ...] = ()
+
+
+class _Change(Struct, frozen=True, array_like=True, kw_only=True):
+    authority: _Id | None
+    """The signer's grant, or None if the signer is the root."""
+    person: CheckedPersonId
+    number: _Number = 0
+    replaces: Annotated[tuple[_Id, ...], Meta(max_length=len(TeamRank))] = ()
+    """The statements about the person that were in force when this one was signed."""
+    devices: Annotated[tuple[DeviceProof, ...], Meta(max_length=MAX_DEVICES)] = ()
+    """All of the person's devices, starting with the primary device."""
+    former: Annotated[
+        tuple[FormerDevice, ...], Meta(max_length=MAX_FORMER_DEVICES)
+    ] = ()
+
+
+class RosterGrant(_Change, frozen=True, kw_only=True, tag=1):
+    """A higher rank's decision about a person: an admission, replacement or removal."""
+
+    rank: TeamRank
+    """The signer's rank."""
+    role: TeamRank | None
+    """The person's role, or None if this statement removes the person."""
+    admission: _Number = 0
+    """Increases each time that the person is invited again after a removal."""
+    kept: Annotated[tuple[_Id, ...], Meta(max_length=MAX_KEPT)] = ()
+    """Grants signed at lower ranks that count while this one is in force and its signer
+    has authority."""
+
+
+class DeviceList(_Change, frozen=True, kw_only=True, tag=2):
+    """A primary device's update to the list of its person's other devices."""
+
+
+class RosterStatement(Struct, frozen=True, kw_only=True):
+    """A verified statement. Create instances with ``parse`` or ``sign`` only."""
+
+    id: StatementId
+    team_id: bytes
+    signer: AuthorKey
+    body: RosterGrant | DeviceList
+    encoded: bytes
+    """The signer's key, the signature and the body, as stored and sent."""
+
+    @classmethod
+    def parse(cls, team: Team, encoded: bytes) -> RosterStatement:
+        """
+        Decode a statement and verify its signatures, but not its signer's authority.
+
+        Raises:
+            DecodeError: The statement is malformed, exceeds a limit, or was not signed
+                for this team.
+        """
+        if len(encoded) > MAX_STATEMENT_BYTES:
+            expected = f"at most {MAX_STATEMENT_BYTES} bytes"
+            raise DecodeError("statement", len(encoded), expected)
+        body_start = _KEY_BYTES + SIGNATURE_BYTES
+        signer = AuthorKey(encoded[:_KEY_BYTES])
+        signature = encoded[_KEY_BYTES:body_start]
+        payload = encoded[body_start:]
+        message = _STATEMENT_DOMAIN + team.id + signer + payload
+        if not is_valid_signature(signer, signature, message):
+            raise DecodeError("statement.signature", signature, "a valid signature")
+        try:
+            body = _DECODER.decode(payload)
+        except (msgspec.DecodeError, ValueError, RecursionError) as exc:
+            raise DecodeError("statement", str(exc), "a roster statement") from None
+        if isinstance(body, RosterGrant):
+            _check_ranks(body)
+        _check_devices(team, body)
+        _check_proofs(team, body)
+        # The ID omits the signature, because a signer can vary it for the same message.
+        statement_id = StatementId(sha256(message).digest())
+        return cls(
+            id=statement_id, team_id=team.id, signer=signer, body=body, encoded=encoded
+        )
+
+    @classmethod
+    def sign(
+        cls, team: Team, key: Ed25519PrivateKey, body: RosterGrant | DeviceList
+    ) -> RosterStatement:
+        """
+        Sign a statement as it is. The ``changes`` module builds correct bodies.
+
+        Raises:
+            UsageError: Other nodes would reject the statement.
+        """
+        signer = public_key_of(key)
+        payload = msgpack.encode(body)
+        signature = key.sign(_STATEMENT_DOMAIN + team.id + signer + payload)
+        try:
+            return cls.parse(team, signer + signature + payload)
+        except DecodeError as exc:
+            raise UsageError(f"cannot sign an invalid statement: {exc}") from None
+
+
+_DECODER: msgpack.Decoder[RosterGrant | DeviceList] = msgpack.Decoder(
+    RosterGrant | DeviceList
+)
+
+
+def public_key_of(key: Ed25519PrivateKey) -> AuthorKey:
+    """Return the public key in the form that statements use."""
+    return AuthorKey(key.public_key().public_bytes_raw())
+
+
+def sign_consent(team: Team, key: Ed25519PrivateKey, person: PersonId) -> bytes:
+    """Agree, as a device, to belong to a person in a team."""
+    return key.sign(_claim(_CONSENT_DOMAIN, team.id, person, public_key_of(key)))
+
+
+def prove_first_device(team: Team, key: Ed25519PrivateKey) -> DeviceProof:
+    """Return the proof with which a device joins a team as a new person."""
+    device = public_key_of(key)
+    consent = sign_consent(team, key, person_id(device, OWNER))
+    return DeviceProof(first=device, endorsements=(), consent=consent)
+
+
+def endorse_device(
+    team: Team,
+    key: Ed25519PrivateKey,
+    own_proof: DeviceProof,
+    device: AuthorKey,
+    consent: bytes,
+) -> DeviceProof:
+    """Extend the signer's own proof to a new device that has given its consent."""
+    signature = key.sign(_claim(_ENDORSEMENT_DOMAIN, team.id, own_proof.person, device))
+    endorsement = DeviceEndorsement(device=device, signature=signature)
+    return DeviceProof(
+        first=own_proof.first,
+        endorsements=(*own_proof.endorsements, endorsement),
+        consent=consent,
+    )
+
+
+def _claim(domain: bytes, team_id: bytes, person: PersonId, device: AuthorKey) -> bytes:
+    return domain + team_id + person.encode() + device
+
+
+def _check_ranks(grant: RosterGrant) -> None:
+    is_root = grant.rank is TeamRank.ROOT
+    if is_root != (grant.authority is None):
+        raise DecodeError("grant.authority", grant.authority, "none only for the root")
+    if is_root and (grant.role is not TeamRank.OWNER or grant.admission):
+        raise DecodeError("grant.role", grant.role, "an owner grant from the root")
+    if grant.rank <= (grant.role or TeamRank.MEMBER):
+        raise DecodeError("grant.rank", grant.rank, "a rank above the person's role")
+
+
+def _check_devices(team: Team, body: RosterGrant | DeviceList) -> None:
+    is_list = isinstance(body, DeviceList)
+    is_removal = isinstance(body, RosterGrant) and body.role is None
+    if team.signers is not None:
+        if is_list or body.devices or body.former:
+            raise DecodeError("statement.devices", body.person, "no devices in a room")
+        return
+    if is_removal == bool(body.devices):
+        expected = "no devices if and only if the statement is a removal"
+        raise DecodeError("statement.devices", len(body.devices), expected)
+    keys = {proof.device for proof in body.devices}
+    if len(keys) != len(body.devices):
+        raise DecodeError("statement.devices", body.person, "distinct devices")
+    tip_count = sum(len(former.tips) for former in body.former)
+    if tip_count > MAX_FEED_TIPS:
+        raise DecodeError("statement.tips", tip_count, f"at most {MAX_FEED_TIPS}")
+
+
+def _check_proofs(team: Team, body: RosterGrant | DeviceList) -> None:
+    proofs = [*body.devices, *(former.proof for former in body.former)]
+    # Only a grant can void the devices of other people.
+    own_proofs = proofs if isinstance(body, DeviceList) else body.devices
+    if any(proof.person != body.person for proof in own_proofs):
+        raise DecodeError("statement.devices", body.person, "the person's own devices")
+    for proof in proofs:
+        if not _is_valid_proof(team.id, proof):
+            raise DecodeError("statement.devices", proof.device, "a valid device proof")
+
+
+# Cached because every statement about a person repeats the proofs of their devices.
+@lru_cache(maxsize=256)
+def _is_valid_proof(team_id: bytes, proof: DeviceProof) -> bool:
+    endorser = proof.first
+    for endorsement in proof.endorsements:
+        claim = _claim(_ENDORSEMENT_DOMAIN, team_id, proof.person, endorsement.device)
+        if not is_valid_signature(endorser, endorsement.signature, claim):
+            return False
+        endorser = endorsement.device
+    claim = _claim(_CONSENT_DOMAIN, team_id, proof.person, proof.device)
+    return is_valid_signature(proof.device, proof.consent, claim)
