@@ -1,0 +1,1 @@
+"""Tests for people, their handles and their keys."""

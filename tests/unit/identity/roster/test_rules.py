@@ -1,0 +1,326 @@
+"""Specific attacks and races, and the limits that random histories rarely reach."""
+
+import pytest
+from msgspec import msgpack
+from msgspec.structs import replace
+
+from gossipchat.errors import DecodeError, RefusedError, UsageError
+from gossipchat.identity.person import PersonId
+from gossipchat.identity.roster import statements as limits
+from gossipchat.identity.roster.changes import sign_grant
+from gossipchat.identity.roster.evaluation import (
+    MAX_SMALL_STATEMENTS,
+    VoidReason,
+    evaluate,
+)
+from gossipchat.identity.roster.statements import (
+    DeviceEndorsement,
+    DeviceProof,
+    FormerDevice,
+    KeptTip,
+    RosterGrant,
+    RosterStatement,
+    StatementId,
+    TeamRank,
+)
+from gossipchat.types import AuthorKey
+from tests.unit.identity.roster.builders import FakeTeam
+
+MEMBER = TeamRank.MEMBER
+ADMIN = TeamRank.ADMIN
+OWNER = TeamRank.OWNER
+
+
+@pytest.fixture
+def team() -> FakeTeam:
+    return FakeTeam()
+
+
+def void_of(team: FakeTeam) -> dict[StatementId, VoidReason]:
+    return {void.statement.id: void.reason for void in team.roster().void}
+
+
+def test_changes_made_in_sequence_leave_nothing_void(team: FakeTeam) -> None:
+    admin = team.invite(team.owner, ADMIN)
+    laptop = team.invite(admin, MEMBER)
+    phone = team.new_device(laptop)
+    team.list_devices([laptop, phone])
+    team.grant(admin, laptop.person, MEMBER, [phone])
+    team.grant(team.owner, admin.person, None)
+    team.grant(team.owner, team.owner.person, ADMIN, [team.owner])
+    team.grant(None, phone.person, OWNER, [phone])
+
+    roster = team.roster()
+    roles = {key: person.role for key, person in roster.people.items()}
+    assert roles == {phone.person: OWNER, team.owner.person: ADMIN}
+    assert roster.former_devices[laptop.device].tips == tuple(team.tips[laptop.device])
+    assert not roster.void
+
+
+def test_removal_is_reported_if_its_signer_was_removed_concurrently(
+    team: FakeTeam,
+) -> None:
+    admin = team.invite(team.owner, ADMIN)
+    member = team.invite(team.owner, MEMBER)
+    before_partition = team.roster()
+    removal = team.grant(admin, member.person, None)
+    team.grant(team.owner, admin.person, None, view=before_partition)
+
+    assert member.device in team.roster().devices
+    assert void_of(team) == {removal.id: VoidReason.NO_AUTHORITY}
+
+
+def test_two_admins_remove_different_devices_concurrently(team: FakeTeam) -> None:
+    admins = [team.invite(team.owner, ADMIN) for _ in range(2)]
+    laptop = team.invite(team.owner, MEMBER)
+    phone = team.new_device(laptop)
+    tablet = team.new_device(laptop)
+    team.list_devices([laptop, phone, tablet])
+    view = team.roster()
+    team.grant(admins[0], laptop.person, MEMBER, [laptop, phone], view=view)
+    team.grant(admins[1], laptop.person, MEMBER, [laptop, tablet], view=view)
+
+    assert team.roster().people[laptop.person].devices == (laptop,)
+    assert list(void_of(team).values()) == [VoidReason.OVERRULED]
+
+
+@pytest.mark.parametrize("issuer_role", [ADMIN, OWNER])
+def test_removed_device_cannot_return_by_revealing_a_second_grant(
+    team: FakeTeam, issuer_role: TeamRank
+) -> None:
+    admin = team.invite(team.owner, ADMIN)
+    issuer = team.owner if issuer_role is OWNER else team.invite(team.owner, ADMIN)
+    view = team.roster()
+    member = team.invite(admin, MEMBER)
+    withheld = team.grant(issuer, member.person, MEMBER, [member], view=view)
+    team.grant(admin, member.person, None, view=team.roster(without=[withheld]))
+
+    assert member.device not in team.roster().devices
+
+
+def test_recovery_discards_what_a_thief_did_with_the_owners_laptop(
+    team: FakeTeam,
+) -> None:
+    phone = team.new_device(team.owner)
+    team.list_devices([team.owner, phone])
+    admin = team.invite(team.owner, ADMIN)
+    member = team.invite(admin, MEMBER)
+    theft_start = len(team.statements)
+    team.list_devices([team.owner])
+    team.grant(team.owner, admin.person, None)
+    accomplice = team.invite(team.owner, ADMIN)
+    team.invite(accomplice, MEMBER)
+
+    discard = {statement.id for statement in team.statements[theft_start:]}
+    team.grant(None, phone.person, OWNER, [phone], discard=discard)
+
+    roster = team.roster()
+    assert set(roster.devices) == {phone.device, admin.device, member.device}
+    assert roster.former_devices[team.owner.device].is_removed
+    assert not roster.former_devices[accomplice.device].is_removed
+
+
+def test_thief_cannot_hide_a_withheld_statement_inside_a_kept_grant(
+    team: FakeTeam,
+) -> None:
+    """An innocent-looking invitation keeps a forgery that the reviewer never sees."""
+    member = team.invite(team.owner, MEMBER)
+    invitation = team.statements.pop().body
+    intruder = team.new_device()
+    forgery = replace(
+        invitation, rank=ADMIN, person=intruder.person, devices=(intruder,)
+    )
+    withheld = team.forge(intruder.device, forgery)
+    team.forge(team.owner.device, replace(invitation, kept=(withheld.id,)))
+    successor = team.new_device()
+    view = team.roster(without=[withheld])
+    team.grant(None, successor.person, OWNER, [successor], view=view)
+
+    assert set(team.roster().devices) == {successor.device, member.device}
+
+
+def test_admin_cannot_make_the_owner_keep_another_admins_statement(
+    team: FakeTeam,
+) -> None:
+    first, second = (team.invite(team.owner, ADMIN) for _ in range(2))
+    intruder = team.invite(second, MEMBER)
+    unwanted = team.statements[-1].id
+    team.invite(first, MEMBER)
+    team.forge(first.device, replace(team.statements.pop().body, kept=(unwanted,)))
+    team.grant(team.owner, first.person, None)
+    team.grant(team.owner, second.person, None, discard={unwanted})
+
+    assert intruder.person not in team.roster().people
+
+
+def test_voided_device_that_is_invited_again_keeps_its_later_entries(
+    team: FakeTeam,
+) -> None:
+    first, second = (team.invite(team.owner, ADMIN) for _ in range(2))
+    member = team.invite(first, MEMBER)
+    team.grant(team.owner, first.person, None, discard={team.statements[-1].id})
+    team.grant(second, member.person, MEMBER, [member])
+    team.write_entry(member.device)
+    team.grant(second, member.person, None)
+
+    assert [tip.seq for tip in team.roster().former_devices[member.device].tips] == [2]
+
+
+def test_admin_cannot_pass_off_a_key_as_a_members_device(team: FakeTeam) -> None:
+    admin = team.invite(team.owner, ADMIN)
+    member = team.invite(admin, MEMBER)
+    impostor = replace(admin, first=member.first)
+    consent = limits.sign_consent(team.team, team.keys[admin.device], member.person)
+    endorsed = limits.endorse_device(
+        team.team, team.keys[admin.device], impostor, admin.device, consent
+    )
+    for proof in (admin, endorsed):
+        with pytest.raises(UsageError, match=r"statement\.devices"):
+            team.grant(admin, member.person, MEMBER, [proof])
+
+
+def test_member_cannot_claim_a_device_without_its_consent(team: FakeTeam) -> None:
+    member = team.invite(team.owner, MEMBER)
+    claimed = replace(
+        team.endorse(member, team.owner.device), consent=team.owner.consent
+    )
+    with pytest.raises(UsageError, match="device proof"):
+        team.list_devices([member, claimed])
+
+
+def test_device_that_consents_to_two_people_belongs_to_the_higher_role(
+    team: FakeTeam,
+) -> None:
+    member = team.invite(team.owner, MEMBER)
+    phone = team.new_device(member)
+    team.list_devices([member, phone])
+    team.list_devices([team.owner, team.endorse(team.owner, phone.device)])
+
+    assert team.roster().devices[phone.device] == team.owner.person
+    assert team.roster().people[member.person].devices == (member,)
+
+
+def test_statement_is_valid_only_unchanged_and_in_its_own_team(team: FakeTeam) -> None:
+    encoded = team.statements[0].encoded
+    other = FakeTeam(seed=1)
+    with pytest.raises(DecodeError):
+        RosterStatement.parse(other.team, encoded)
+    for index in range(0, len(encoded), 7):
+        flipped = encoded[:index] + bytes([encoded[index] ^ 1]) + encoded[index + 1 :]
+        for corrupt in (flipped, encoded[:index]):
+            with pytest.raises(DecodeError):
+                RosterStatement.parse(team.team, corrupt)
+    same_root = replace(team.team, id=other.team.id)
+    assert not evaluate(same_root, team.statements).people
+
+
+@pytest.mark.parametrize(
+    "fields",
+    [
+        {"rank": MEMBER, "role": None, "devices": ()},
+        {"rank": ADMIN, "role": ADMIN},
+        {"role": OWNER},
+        {"authority": None},
+        {"authority": None, "rank": TeamRank.ROOT},
+        {"devices": ()},
+        {"role": None},
+        {"number": -1},
+        {"kept": (bytes(32),) * (limits.MAX_KEPT + 1)},
+    ],
+)
+def test_malformed_grant_is_rejected(team: FakeTeam, fields: dict[str, object]) -> None:
+    team.invite(team.owner, MEMBER)
+    with pytest.raises(UsageError):
+        team.forge(team.owner.device, replace(team.statements[-1].body, **fields))
+
+
+def test_flood_is_limited_and_cannot_displace_kept_statements(team: FakeTeam) -> None:
+    admin = team.invite(team.owner, ADMIN)
+    member = team.invite(admin, MEMBER)
+    invitation = team.statements[-1]
+    removal = team.grant(team.owner, admin.person, None)
+    # Flood until the invitation is no longer among the lowest hashes.
+    lower_count = 0
+    while lower_count <= MAX_SMALL_STATEMENTS:
+        body = replace(invitation.body, number=len(team.statements))
+        lower_count += team.forge(admin.device, body).id < invitation.id
+
+    roster = team.roster()
+    assert roster.people[member.person].grant == invitation.id
+    assert len(roster.retained) == MAX_SMALL_STATEMENTS + 4
+    assert team.roster(without=[invitation]).missing == {invitation.id}
+    with pytest.raises(RefusedError):
+        team.grant(admin, member.person, None, view=team.roster(without=[removal]))
+
+
+def test_excess_feeds_cannot_prevent_a_removal(team: FakeTeam) -> None:
+    member = team.invite(team.owner, MEMBER)
+    tips = [KeptTip(epoch=epoch, seq=1, hash=bytes(32)) for epoch in range(5000)]
+    team.tips[member.device] = tips
+    team.grant(team.owner, member.person, None)
+
+    kept = team.roster().former_devices[member.device].tips
+    assert list(kept) == tips[: limits.MAX_FEED_TIPS]
+
+
+def test_statement_at_every_limit_is_within_the_size_limit() -> None:
+    key = AuthorKey(bytes(32))
+    statement_id = StatementId(bytes(32))
+    endorsement = DeviceEndorsement(device=key, signature=bytes(64))
+    proof = DeviceProof(
+        first=key,
+        endorsements=(endorsement,) * limits.MAX_ENDORSEMENTS,
+        consent=bytes(64),
+    )
+    tip = KeptTip(epoch=2**64 - 1, seq=2**64 - 1, hash=bytes(32))
+    tips_each = limits.MAX_FEED_TIPS // limits.MAX_FORMER_DEVICES + 1
+    former = FormerDevice(proof=proof, is_removed=True, tips=(tip,) * tips_each)
+    grant = RosterGrant(
+        authority=statement_id,
+        person=proof.person,
+        rank=OWNER,
+        role=ADMIN,
+        devices=(proof,) * limits.MAX_DEVICES,
+        former=(former,) * limits.MAX_FORMER_DEVICES,
+        kept=(statement_id,) * limits.MAX_KEPT,
+    )
+    assert len(msgpack.encode(grant)) + 1024 < limits.MAX_STATEMENT_BYTES
+
+
+def test_room_uses_any_device_of_a_person_and_can_invite_again(team: FakeTeam) -> None:
+    creator = team.owner
+    laptop = team.new_device()
+    phone = team.new_device(laptop)
+    guest = team.new_device()
+    signers = {
+        creator.person: [creator.device],
+        laptop.person: [laptop.device, phone.device],
+        guest.person: [guest.device],
+    }
+    room = team.team.room(creator.person, b"nonce", signers)
+    statements: list[RosterStatement] = []
+
+    def change(
+        device: DeviceProof,
+        signer: PersonId | None,
+        person: PersonId,
+        role: TeamRank | None,
+    ) -> set[PersonId]:
+        key = team.keys[device.device]
+        roster = evaluate(room, statements)
+        statements.append(
+            sign_grant(roster, key, signer=signer, person=person, role=role)
+        )
+        return set(evaluate(room, statements).people)
+
+    change(creator, None, creator.person, OWNER)
+    change(creator, creator.person, laptop.person, ADMIN)
+    assert guest.person in change(laptop, laptop.person, guest.person, MEMBER)
+    assert guest.person not in change(phone, laptop.person, guest.person, None)
+    with pytest.raises(RefusedError):
+        change(guest, laptop.person, guest.person, MEMBER)
+    assert guest.person in change(phone, laptop.person, guest.person, MEMBER)
+    remaining = change(creator, creator.person, laptop.person, None)
+    assert remaining == {creator.person, guest.person}
+    with pytest.raises(DecodeError):
+        RosterStatement.parse(team.team, statements[0].encoded)
