@@ -129,6 +129,10 @@ def sign_grant(
         body = replace(body, former=_truncate(former))
         statement = RosterStatement.sign(roster.team, key, body)
     _require_space(roster, statement)
+    if former and not is_stepping_down:
+        # At the largest number the hash decides, and it differs from the draft's.
+        outcome = evaluate(roster.team, [*roster.retained.values(), statement])
+        _require_effect(outcome, statement)
     return statement
 
 

@@ -241,7 +241,15 @@ class History(FakeTeam):
             return
         known = after.former_devices.keys() | after.devices.keys()
         assert before.former_devices.keys() <= known
-        for key in (before.people.keys() | after.people.keys()) - {body.person}:
+        # A handover activates the grant with which the owner stepped down, and with it
+        # anything that they have already signed under that grant.
+        activated = {person.grant for person in after.people.values()}
+        activated -= {person.grant for person in before.people.values()}
+        affected = {body.person}
+        for item in after.counting.values():
+            if item.body.authority in activated:
+                affected.add(item.body.person)
+        for key in (before.people.keys() | after.people.keys()) - affected:
             person = before.people.get(key)
             was_owner = person is not None and person.role is TeamRank.OWNER
             if body.authority is not None or not was_owner:
