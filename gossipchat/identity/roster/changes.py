@@ -33,18 +33,26 @@ TipsByDevice = Mapping[AuthorKey, Sequence[KeptTip]]
 
 
 def statements_to_review(
-    roster: TeamRoster, person: PersonId, rank: TeamRank
+    roster: TeamRoster,
+    person: PersonId,
+    rank: TeamRank,
+    discard: Collection[StatementId] = (),
 ) -> list[RosterStatement]:
     """
     Return the statements that a new grant for a person would keep or take over.
 
-    Show these to the user, and pass the IDs of any unwanted ones to ``sign_grant``.
+    Show these to the user. If they reject any, call this again: discarding a thief's
+    grant can restore the statements that an earlier grant kept. Pass the IDs in the
+    final list to ``sign_grant``.
 
     Args:
         roster: The current roster.
         person: The person whose grant will be replaced or removed.
         rank: The signer's rank. A grant by the root also ends the current owner's.
+        discard: The statements that the user has rejected so far.
     """
+    if discard:
+        roster = _without(roster, discard)
     affected = {person}
     if rank is TeamRank.ROOT:
         affected.update(_owners(roster))
@@ -71,8 +79,8 @@ def sign_grant(
     signer: PersonId | None,
     person: PersonId,
     role: TeamRank | None,
+    keep: Collection[StatementId],
     devices: Sequence[DeviceProof] = (),
-    discard: Collection[StatementId] = (),
     tips: TipsByDevice | None = None,
 ) -> RosterStatement:
     """
@@ -87,9 +95,10 @@ def sign_grant(
         signer: The person who signs, or None for the root.
         person: The person whom the statement is about.
         role: The person's new role, or None to remove them.
+        keep: The statements from ``statements_to_review`` that the user approved.
+            Any others are discarded, including those that arrived during the review.
         devices: The person's devices from now on, starting with the primary device.
             Their other devices are removed. This is empty for a removal and in a room.
-        discard: The statements from ``statements_to_review`` that must not be kept.
         tips: The entries to keep of any device that leaves the roster as a result.
 
     Raises:
@@ -97,6 +106,7 @@ def sign_grant(
     """
     rank = TeamRank.ROOT if signer is None else _role_of(roster, signer)
     is_stepping_down = signer == person and rank is TeamRank.OWNER
+    approved = roster if is_stepping_down else _approved(roster, person, rank, keep)
     admission, number = _next_version(roster, person, rank, role)
     body = RosterGrant(
         authority=None if signer is None else roster.people[signer].grant,
@@ -107,7 +117,7 @@ def sign_grant(
         number=number,
         replaces=_ids_in_force(roster, person),
         devices=tuple(devices),
-        kept=() if is_stepping_down else _choose_kept(roster, person, rank, discard),
+        kept=() if is_stepping_down else _choose_kept(approved, person, rank),
     )
 
     # Evaluating a draft finds the indirect losses too, such as the devices of people
@@ -123,7 +133,7 @@ def sign_grant(
 
     targets = {person, *_owners(roster)} if signer is None else {person}
     former = _departed_devices(roster, outcome, targets, tips or {})
-    former += _lapsed_records(roster, outcome, discard)
+    former += _lapsed_records(approved, outcome)
     statement = draft
     if former:
         body = replace(body, former=_truncate(former))
@@ -229,6 +239,10 @@ def _next_version(
     admission = max(rival.admission for rival in rivals)
     latest = [rival for rival in rivals if rival.admission == admission]
     if role is not None and any(rival.role is None for rival in latest):
+        if roster.team.signers is None:
+            raise RefusedError(
+                f"person {person} was removed; invite them as a new person"
+            )
         return _increment(admission), 0
     return admission, _increment(max(rival.number for rival in latest))
 
@@ -244,17 +258,31 @@ def _competes(roster: TeamRoster, grant: RosterGrant, person: PersonId) -> bool:
     return not higher or higher[-1] in grant.replaces
 
 
+def _without(roster: TeamRoster, discard: Collection[StatementId]) -> TeamRoster:
+    remaining = roster.retained.keys() - set(discard)
+    return evaluate(roster.team, [roster.retained[key] for key in remaining])
+
+
+def _approved(
+    roster: TeamRoster, person: PersonId, rank: TeamRank, keep: Collection[StatementId]
+) -> TeamRoster:
+    """Return the roster as it would be without the statements that were not kept."""
+    while True:
+        review = statements_to_review(roster, person, rank)
+        discard = {statement.id for statement in review}.difference(keep)
+        if not discard:
+            return roster
+        roster = _without(roster, discard)
+
+
 def _choose_kept(
-    roster: TeamRoster,
-    person: PersonId,
-    rank: TeamRank,
-    discard: Collection[StatementId],
+    roster: TeamRoster, person: PersonId, rank: TeamRank
 ) -> tuple[StatementId, ...]:
     # Device lists are not kept, because the new grant lists the devices itself.
     kept = {
         statement.id
         for statement in statements_to_review(roster, person, rank)
-        if isinstance(statement.body, RosterGrant) and statement.id not in discard
+        if isinstance(statement.body, RosterGrant)
     }
     if len(kept) > MAX_KEPT:
         raise RefusedError(
@@ -311,27 +339,18 @@ def _departed_devices(
         _record_of(proof, tips, is_removed=key in targets)
         for key, person in before.people.items()
         for proof in person.devices
-        if proof.device not in after.devices
+        if after.devices.get(proof.device) != key
     ]
     return sorted(departed, key=lambda former: not former.is_removed)
 
 
-def _lapsed_records(
-    before: TeamRoster, after: TeamRoster, discard: Collection[StatementId]
-) -> list[FormerDevice]:
+def _lapsed_records(before: TeamRoster, after: TeamRoster) -> list[FormerDevice]:
     """Return the records of former devices that a new grant has to repeat."""
-    wanted = {
-        former.proof.device
-        for statement in before.counting.values()
-        if statement.id not in discard
-        for former in statement.body.former
-    }
     return [
         former
-        for device, former in before.former_devices.items()
-        if device in wanted
-        and device not in after.devices
-        and after.former_devices.get(device) != former
+        for (person, device), former in before.former_devices.items()
+        if after.devices.get(device) != person
+        and after.former_devices.get((person, device)) != former
     ]
 
 

@@ -84,9 +84,10 @@ class TeamRoster(Struct, frozen=True, kw_only=True):
     team: Team
     people: Mapping[PersonId, RosterPerson]
     devices: Mapping[AuthorKey, PersonId]
-    former_devices: Mapping[AuthorKey, FormerDevice]
-    """The last kept entries of the devices that have left. No entry counts from a
-    device that is neither here nor in ``devices``."""
+    former_devices: Mapping[tuple[PersonId, AuthorKey], FormerDevice]
+    """The last kept entries of the devices that have left each person. A stolen key can
+    consent to a second person, so an entry counts only for the person whom it names,
+    and only if that pair is here or in ``devices``."""
     label: bytes
     """The hash of the removals and replacements that count."""
     counting: Mapping[StatementId, RosterStatement]
@@ -224,10 +225,23 @@ class _Evaluation:
 
     def _is_applicable(self, grant: RosterGrant) -> bool:
         """Check that the signer outranks the person and saw any higher grant."""
-        if self._role_of(grant.person) >= grant.rank:
+        if not self._outranks(grant.rank, grant.person):
             return False
         higher = self.in_force.get(grant.person)
         return not higher or higher[-1].id in grant.replaces
+
+    def _outranks(self, rank: TeamRank, person: PersonId) -> bool:
+        """Check that a rank may decide about a person and their devices."""
+        if person in self.grants or self.team.signers is not None:
+            return rank > self._role_of(person)
+        # Someone whom the owner or the root removed is out of the admins' reach, or an
+        # admin with a removed key could speak as a former owner.
+        return rank > TeamRank.ADMIN or not self._was_removed_above_admins(person)
+
+    def _was_removed_above_admins(self, person: PersonId) -> bool:
+        """Given a person without a role, check which rank had the last word."""
+        decisions = _grants_among(self.in_force.get(person, ()))
+        return bool(decisions) and decisions[-1].body.rank > TeamRank.ADMIN
 
     def _count(self, grants: Sequence[_Grant]) -> None:
         for grant in grants:
@@ -312,19 +326,24 @@ class _Evaluation:
 
     def _former_devices(
         self, current: Mapping[AuthorKey, PersonId]
-    ) -> dict[AuthorKey, FormerDevice]:
-        records: dict[AuthorKey, dict[int, list[FormerDevice]]] = defaultdict(dict)
+    ) -> dict[tuple[PersonId, AuthorKey], FormerDevice]:
+        records: dict[tuple[PersonId, AuthorKey], dict[int, list[FormerDevice]]]
+        records = defaultdict(dict)
         for statement in self.counting.values():
             body = statement.body
-            is_list = isinstance(body, DeviceList)
             rank = body.rank if isinstance(body, RosterGrant) else _DEVICE_LIST_RANK
             for former in body.former:
-                is_allowed = is_list or rank > self._role_of(former.proof.person)
-                if is_allowed and former.proof.device not in current:
+                person = former.proof.person
+                device = former.proof.device
+                if isinstance(body, RosterGrant) and not self._outranks(
+                    body.rank, person
+                ):
+                    continue
+                if current.get(device) != person:
                     level = rank if former.is_removed else _VOIDED_RANK
-                    records[former.proof.device].setdefault(level, []).append(former)
+                    records[person, device].setdefault(level, []).append(former)
         # Only the highest rank is used, so a lower one cannot uncover hidden entries.
-        return {device: _merge(ranks[max(ranks)]) for device, ranks in records.items()}
+        return {key: _merge(ranks[max(ranks)]) for key, ranks in records.items()}
 
     def _label(self) -> bytes:
         grants = _grants_among(self.counting.values())

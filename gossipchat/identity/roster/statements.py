@@ -29,7 +29,7 @@ MAX_KEPT = 2048
 MAX_NUMBER = 2**53
 
 StatementId = NewType("StatementId", bytes)
-"""The hash of everything that a statement's signature covers."""
+"""The hash of a statement, including its signature."""
 
 _KEY_BYTES = 32
 _Key = Annotated[AuthorKey, Meta(min_length=32, max_length=32)]
@@ -163,7 +163,7 @@ class RosterGrant(_Change, frozen=True, kw_only=True, tag=1):
     role: TeamRank | None
     """The person's role, or None if this statement removes the person."""
     admission: _Number = 0
-    """Increases each time that the person is invited again after a removal."""
+    """Increases each time that the person is invited back to a room. 0 in a team."""
     kept: Annotated[tuple[_Id, ...], Meta(max_length=MAX_KEPT)] = ()
     """Grants signed at lower ranks that count while this one is in force and its signer
     has authority."""
@@ -206,12 +206,17 @@ class RosterStatement(Struct, frozen=True, kw_only=True):
             body = _DECODER.decode(payload)
         except (msgspec.DecodeError, ValueError, RecursionError) as exc:
             raise DecodeError("statement", str(exc), "a roster statement") from None
+        # The decoder skips unknown fields, but only to a depth that varies by node.
+        if msgpack.encode(body) != payload:
+            raise DecodeError("statement", payload, "the canonical encoding")
         if isinstance(body, RosterGrant):
             _check_ranks(body)
+            _check_admission(team, body)
         _check_devices(team, body)
         _check_proofs(team, body)
-        # The ID omits the signature, because a signer can vary it for the same message.
-        statement_id = StatementId(sha256(message).digest())
+        # The signature makes the ID unpredictable. Otherwise, a lower rank could name a
+        # future removal as replaced, and so undo it in advance.
+        statement_id = StatementId(sha256(message + signature).digest())
         return cls(
             id=statement_id, team_id=team.id, signer=signer, body=body, encoded=encoded
         )
@@ -286,6 +291,13 @@ def _check_ranks(grant: RosterGrant) -> None:
         raise DecodeError("grant.role", grant.role, "an owner grant from the root")
     if grant.rank <= (grant.role or TeamRank.MEMBER):
         raise DecodeError("grant.rank", grant.rank, "a rank above the person's role")
+
+
+def _check_admission(team: Team, grant: RosterGrant) -> None:
+    # Someone who returns to a team is a new person. If the old ID could return, so
+    # could whoever holds one of its removed keys.
+    if grant.admission and team.signers is None:
+        raise DecodeError("grant.admission", grant.admission, "0 outside a room")
 
 
 def _check_devices(team: Team, body: RosterGrant | DeviceList) -> None:

@@ -6,7 +6,11 @@ from random import Random
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from gossipchat.identity.person import PersonId
-from gossipchat.identity.roster.changes import sign_device_list, sign_grant
+from gossipchat.identity.roster.changes import (
+    sign_device_list,
+    sign_grant,
+    statements_to_review,
+)
 from gossipchat.identity.roster.evaluation import TeamRoster, evaluate
 from gossipchat.identity.roster.statements import (
     DeviceList,
@@ -91,14 +95,17 @@ class FakeTeam:
         discard: Collection[StatementId] = (),
     ) -> RosterStatement:
         """Publish a grant from a device, or from the recovery key if there is none."""
+        view = view or self.roster()
+        rank = view.people[signer.person].role if signer else TeamRank.ROOT
+        review = statements_to_review(view, person, rank, discard)
         statement = sign_grant(
-            view or self.roster(),
+            view,
             self.keys[signer.device] if signer else self.recovery_key,
             signer=signer.person if signer else None,
             person=person,
             role=role,
             devices=devices,
-            discard=discard,
+            keep={item.id for item in review},
             tips=self.tips,
         )
         self.statements.append(statement)

@@ -129,7 +129,6 @@ class History(FakeTeam):
             rank=rank,
             person=target.person,
             role=TeamRank.OWNER if is_root else role,
-            admission=0 if is_root else rng.choice([0, 0, 1, MAX_NUMBER]),
             number=rng.choice([0, 1, 2, MAX_NUMBER]),
             replaces=tuple(replaces) if rng.random() < 0.8 else (),
             devices=(target,) if role or is_root else (),
@@ -236,10 +235,11 @@ class History(FakeTeam):
 
         for device in before.devices.keys() - after.devices.keys():
             assert after.label != before.label
-            assert device in after.former_devices
+            assert (before.devices[device], device) in after.former_devices
         if not is_isolated:
             return
-        known = after.former_devices.keys() | after.devices.keys()
+        current = {(person, device) for device, person in after.devices.items()}
+        known = after.former_devices.keys() | current
         assert before.former_devices.keys() <= known
         # A handover activates the grant with which the owner stepped down, and with it
         # anything that they have already signed under that grant.

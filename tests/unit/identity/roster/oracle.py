@@ -2,7 +2,8 @@
 A second reading of docs/explanation/roster.md, to compare ``evaluate`` with.
 
 It shares only the statement types with the implementation. Instead of making passes
-over mutable state, it defines each term of the specification by a recursive query.
+over mutable state, it defines each term of the specification by a recursive query. It
+therefore finds mistakes in the code, but shares any mistake in the rules.
 """
 
 from collections.abc import Iterable
@@ -29,7 +30,7 @@ class Outcome(NamedTuple):
     roles: dict[PersonId, int]
     primaries: dict[PersonId, AuthorKey | None]
     devices: dict[AuthorKey, PersonId]
-    tips: dict[AuthorKey, set[KeptTip]]
+    tips: dict[tuple[PersonId, AuthorKey], set[KeptTip]]
     counting: set[StatementId]
 
 
@@ -118,7 +119,7 @@ class Oracle:
         return self.kept(rank) | (signed & set(self.grants))
 
     def _winner(self, person: PersonId, rank: int) -> StatementId | None:
-        if self.role(person, rank) >= rank:
+        if self.role(person, rank) >= rank or self._is_closed(person, rank):
             return None
         base = self.grant_above(person, rank)
         return self._best(
@@ -127,6 +128,10 @@ class Oracle:
             if self.grants[key].person == person
             and base in (None, *self.grants[key].replaces)
         )
+
+    def _is_closed(self, person: PersonId, rank: int) -> bool:
+        is_known = rank == ADMIN and self.grant_above(person, ADMIN) is not None
+        return is_known and not self.role(person, ADMIN)
 
     def _grant_above(self, person: PersonId, above: int) -> StatementId | None:
         ranks = [rank for rank in (ADMIN, OWNER, ROOT) if rank > above]
@@ -182,22 +187,24 @@ class Oracle:
 
     def _tips(
         self, counting: set[StatementId], devices: dict[AuthorKey, PersonId]
-    ) -> dict[AuthorKey, set[KeptTip]]:
+    ) -> dict[tuple[PersonId, AuthorKey], set[KeptTip]]:
         records = []
         for key in counting:
             body = self.statements[key].body
             rank = MEMBER if isinstance(body, DeviceList) else body.rank
             records += [
-                (former.proof.device, rank * former.is_removed, former.tips)
+                (former.proof, rank * former.is_removed, former.tips)
                 for former in body.former
                 if rank == MEMBER or rank > self.role(former.proof.person)
+                if not self._is_closed(former.proof.person, rank)
             ]
-        tips: dict[AuthorKey, set[KeptTip]] = {}
-        for device, weight, kept in records:
+        tips: dict[tuple[PersonId, AuthorKey], set[KeptTip]] = {}
+        for proof, weight, kept in records:
+            pair = (proof.person, proof.device)
             is_outranked = any(
-                other == device and other_weight > weight
+                (other.person, other.device) == pair and other_weight > weight
                 for other, other_weight, _tips in records
             )
-            if device not in devices and not is_outranked:
-                tips.setdefault(device, set()).update(kept)
+            if devices.get(proof.device) != proof.person and not is_outranked:
+                tips.setdefault(pair, set()).update(kept)
         return tips

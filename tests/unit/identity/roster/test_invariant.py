@@ -127,8 +127,12 @@ PLANTED_BUGS = {
     "anyone can use a grant": ("statement.signer == grant.devices[0].device", "True"),
     "keeping adds power": ("if grant.body.rank is rank]", "]"),
     "equal ranks remove": (
-        "(grant.person) >= grant.rank",
-        "(grant.person) > grant.rank",
+        "rank > self._role_of(person)",
+        "rank >= self._role_of(person)",
+    ),
+    "admin undoes the owner's removal": (
+        "not self._was_removed_above_admins(person)",
+        "True",
     ),
     "backdating works": ("not higher or higher[-1].id in grant.replaces", "True"),
     "replacement beats removal": ("body.role is not None, -body", "False, -body"),

@@ -53,7 +53,9 @@ def test_changes_made_in_sequence_leave_nothing_void(team: FakeTeam) -> None:
     roster = team.roster()
     roles = {key: person.role for key, person in roster.people.items()}
     assert roles == {phone.person: OWNER, team.owner.person: ADMIN}
-    assert roster.former_devices[laptop.device].tips == tuple(team.tips[laptop.device])
+    assert roster.former_devices[laptop.person, laptop.device].tips == tuple(
+        team.tips[laptop.device]
+    )
     assert not roster.void
 
 
@@ -116,8 +118,8 @@ def test_recovery_discards_what_a_thief_did_with_the_owners_laptop(
 
     roster = team.roster()
     assert set(roster.devices) == {phone.device, admin.device, member.device}
-    assert roster.former_devices[team.owner.device].is_removed
-    assert not roster.former_devices[accomplice.device].is_removed
+    assert roster.former_devices[team.owner.person, team.owner.device].is_removed
+    assert not roster.former_devices[accomplice.person, accomplice.device].is_removed
 
 
 def test_thief_cannot_hide_a_withheld_statement_inside_a_kept_grant(
@@ -163,7 +165,10 @@ def test_voided_device_that_is_invited_again_keeps_its_later_entries(
     team.write_entry(member.device)
     team.grant(second, member.person, None)
 
-    assert [tip.seq for tip in team.roster().former_devices[member.device].tips] == [2]
+    assert [
+        tip.seq
+        for tip in team.roster().former_devices[member.person, member.device].tips
+    ] == [2]
 
 
 def test_admin_cannot_pass_off_a_key_as_a_members_device(team: FakeTeam) -> None:
@@ -259,7 +264,7 @@ def test_excess_feeds_cannot_prevent_a_removal(team: FakeTeam) -> None:
     team.tips[member.device] = tips
     team.grant(team.owner, member.person, None)
 
-    kept = team.roster().former_devices[member.device].tips
+    kept = team.roster().former_devices[member.person, member.device].tips
     assert list(kept) == tips[: limits.MAX_FEED_TIPS]
 
 
@@ -308,8 +313,9 @@ def test_room_uses_any_device_of_a_person_and_can_invite_again(team: FakeTeam) -
     ) -> set[PersonId]:
         key = team.keys[device.device]
         roster = evaluate(room, statements)
+        keep = roster.counting.keys()
         statements.append(
-            sign_grant(roster, key, signer=signer, person=person, role=role)
+            sign_grant(roster, key, signer=signer, person=person, role=role, keep=keep)
         )
         return set(evaluate(room, statements).people)
 

@@ -1,0 +1,296 @@
+"""
+Attacks that the random histories do not make, and the limits that remain.
+
+The expected results come from what each user intended, not from the oracle.
+"""
+
+from hashlib import sha256, sha512
+
+import pytest
+from msgspec import msgpack
+from msgspec.structs import replace
+from nacl import bindings
+
+from gossipchat.errors import DecodeError, UsageError
+from gossipchat.identity.roster.changes import sign_grant, statements_to_review
+from gossipchat.identity.roster.evaluation import MAX_LARGE_STATEMENTS, evaluate
+from gossipchat.identity.roster.statements import (
+    MAX_NUMBER,
+    DeviceList,
+    DeviceProof,
+    FormerDevice,
+    KeptTip,
+    RosterGrant,
+    RosterStatement,
+    StatementId,
+    TeamRank,
+)
+from tests.unit.identity.roster.builders import FakeTeam
+from tests.unit.identity.roster.histories import PADDING
+
+MEMBER = TeamRank.MEMBER
+ADMIN = TeamRank.ADMIN
+OWNER = TeamRank.OWNER
+
+DOMAIN = b"gossipchat roster statement 1\0"
+FORGED_TIP = KeptTip(epoch=1, seq=999, hash=bytes(32))
+
+
+@pytest.fixture
+def team() -> FakeTeam:
+    return FakeTeam()
+
+
+def kept_tips(team: FakeTeam, proof: DeviceProof) -> list[KeptTip]:
+    """Return the tips up to which a former device speaks for the proof's person."""
+    return [
+        tip
+        for former in team.roster().former_devices.values()
+        if (former.proof.person, former.proof.device) == (proof.person, proof.device)
+        for tip in former.tips
+    ]
+
+
+def forged_record(proof: DeviceProof) -> FormerDevice:
+    return FormerDevice(proof=proof, is_removed=True, tips=(FORGED_TIP,))
+
+
+def smuggle_record(
+    team: FakeTeam, signer: DeviceProof, proof: DeviceProof
+) -> RosterStatement:
+    """Publish an ordinary invitation that also removes a device."""
+    team.invite(signer, MEMBER)
+    body = replace(team.statements.pop().body, former=(forged_record(proof),))
+    return team.forge(signer.device, body)
+
+
+def unlink_owners_phone(team: FakeTeam) -> DeviceProof:
+    phone = team.new_device(team.owner)
+    team.list_devices([team.owner, phone])
+    team.list_devices([team.owner])
+    return phone
+
+
+def sign_with_nonce(seed: bytes, signer: bytes, message: bytes, nonce: bytes) -> bytes:
+    """Make a valid Ed25519 signature other than the deterministic one."""
+    reduce = bindings.crypto_core_ed25519_scalar_reduce
+    clamped = int.from_bytes(sha512(seed).digest()[:32], "little")
+    clamped = clamped & (2**254 - 8) | 2**254
+    secret = reduce(clamped.to_bytes(64, "little"))
+    scalar = reduce(sha512(nonce).digest())
+    commitment = bindings.crypto_scalarmult_ed25519_base_noclamp(scalar)
+    challenge = reduce(sha512(commitment + signer + message).digest())
+    product = bindings.crypto_core_ed25519_scalar_mul(challenge, secret)
+    return commitment + bindings.crypto_core_ed25519_scalar_add(scalar, product)
+
+
+def test_member_cannot_make_the_owners_removed_phone_speak(team: FakeTeam) -> None:
+    member = team.invite(team.owner, MEMBER)
+    phone = unlink_owners_phone(team)
+    body = DeviceList(
+        authority=team.roster().people[member.person].grant,
+        person=member.person,
+        devices=(member,),
+        former=(forged_record(team.endorse(member, phone.device)),),
+    )
+    team.forge(member.device, body)
+
+    assert kept_tips(team, phone) == team.tips[phone.device]
+
+
+def test_member_cannot_take_over_the_history_of_a_removed_phone(team: FakeTeam) -> None:
+    member = team.invite(team.owner, MEMBER)
+    phone = unlink_owners_phone(team)
+    team.list_devices([member, team.endorse(member, phone.device)])
+
+    assert kept_tips(team, phone) == team.tips[phone.device]
+
+
+@pytest.mark.parametrize("role", [ADMIN, OWNER])
+def test_admin_cannot_bring_back_someone_whom_a_higher_rank_removed(
+    team: FakeTeam, role: TeamRank
+) -> None:
+    """The removed device endorses a new key, which no removal has barred."""
+    admin = team.invite(team.owner, ADMIN)
+    if role is OWNER:
+        victim = team.owner
+        successor = team.new_device()
+        removal = team.grant(None, successor.person, OWNER, [successor])
+    else:
+        victim = team.invite(team.owner, role)
+        removal = team.grant(team.owner, victim.person, None)
+    invented = team.new_device(victim)
+    body = RosterGrant(
+        authority=team.roster().people[admin.person].grant,
+        rank=ADMIN,
+        person=victim.person,
+        role=MEMBER,
+        replaces=(removal.id, team.statements[0].id),
+        devices=(team.new_device(victim),),
+        former=(forged_record(invented),),
+    )
+    team.forge(admin.device, body)
+
+    assert victim.person not in team.roster().people
+    assert not kept_tips(team, invented)
+
+
+def test_admin_cannot_bring_back_a_member_in_a_new_admission(team: FakeTeam) -> None:
+    first, second = (team.invite(team.owner, ADMIN) for _ in range(2))
+    member = team.invite(first, MEMBER)
+    invitation = team.statements[-1].body
+    team.grant(second, member.person, None)
+    body = replace(invitation, devices=(team.new_device(member),))
+    team.forge(first.device, replace(body, number=MAX_NUMBER))
+
+    assert member.person not in team.roster().people
+    with pytest.raises(UsageError, match="admission"):
+        team.forge(first.device, replace(body, admission=1))
+
+
+def test_kept_grant_cannot_undo_a_future_removal_from_a_room(team: FakeTeam) -> None:
+    """An admin predicts the ID of a removal, and replaces it before it is signed."""
+    owner = team.owner
+    admin = team.new_device()
+    member = team.new_device()
+    signers = {proof.person: [proof.device] for proof in (owner, admin, member)}
+    team.team = team.team.room(owner.person, b"nonce", signers)
+    team.statements.clear()
+    team.recovery_key = team.keys[owner.device]
+    team.grant(None, owner.person, OWNER)
+    admin_grant = team.grant(owner, admin.person, ADMIN)
+    invitation = team.grant(owner, member.person, MEMBER)
+
+    predicted = replace(invitation.body, role=None, number=1, replaces=(invitation.id,))
+    message = DOMAIN + team.team.id + owner.device + msgpack.encode(predicted)
+    body = RosterGrant(
+        authority=admin_grant.id,
+        rank=ADMIN,
+        person=member.person,
+        role=MEMBER,
+        replaces=(StatementId(sha256(message).digest()),),
+    )
+    team.forge(admin.device, body)
+    team.grant(owner, admin.person, None)
+    removal = team.grant(owner, member.person, None)
+
+    assert removal.body == predicted
+    assert member.person not in team.roster().people
+
+
+def test_recovery_restores_what_a_thief_stopped_keeping(team: FakeTeam) -> None:
+    admin = team.invite(team.owner, ADMIN)
+    colleague = team.invite(admin, MEMBER)
+    thief = team.invite(team.owner, MEMBER)
+    team.grant(admin, thief.person, None)
+    removal = team.grant(team.owner, admin.person, None)
+    forgery = team.forge(team.owner.device, replace(removal.body, number=9, kept=()))
+    successor = team.new_device()
+    team.grant(None, successor.person, OWNER, [successor], discard={forgery.id})
+
+    assert set(team.roster().people) == {successor.person, colleague.person}
+
+
+def test_recovery_does_not_repeat_a_discarded_record(team: FakeTeam) -> None:
+    member = team.invite(team.owner, MEMBER)
+    team.grant(team.owner, member.person, None)
+    forgery = smuggle_record(team, team.owner, member)
+    successor = team.new_device()
+    team.grant(None, successor.person, OWNER, [successor], discard={forgery.id})
+
+    assert kept_tips(team, member) == team.tips[member.device]
+
+
+def test_statement_that_arrives_during_the_review_is_not_kept(team: FakeTeam) -> None:
+    admin = team.invite(team.owner, ADMIN)
+    member = team.invite(admin, MEMBER)
+    reviewed = statements_to_review(team.roster(), admin.person, OWNER)
+    team.invite(admin, MEMBER)
+    removal = sign_grant(
+        team.roster(),
+        team.keys[team.owner.device],
+        signer=team.owner.person,
+        person=admin.person,
+        role=None,
+        keep={statement.id for statement in reviewed},
+    )
+    team.statements.append(removal)
+
+    assert set(team.roster().people) == {team.owner.person, member.person}
+
+
+def test_order_of_two_signatures_on_one_body_does_not_matter(team: FakeTeam) -> None:
+    team.invite(team.owner, MEMBER)
+    original = team.statements[-1]
+    payload = msgpack.encode(original.body)
+    message = DOMAIN + team.team.id + original.signer + payload
+    seed = team.keys[original.signer].private_bytes_raw()
+    signature = sign_with_nonce(seed, original.signer, message, b"nonce")
+    twin = RosterStatement.parse(team.team, original.signer + signature + payload)
+
+    twin_first = evaluate(team.team, [twin, *team.statements])
+    assert twin_first == evaluate(team.team, [*team.statements, twin])
+
+
+@pytest.mark.parametrize("depth", [1, 500, 100_000])
+def test_unknown_field_is_rejected_at_any_depth(team: FakeTeam, depth: int) -> None:
+    """Otherwise, the node's recursion limit would decide whether a statement counts."""
+    team.invite(team.owner, MEMBER)
+    signer = team.owner.device
+    payload = msgpack.encode(team.statements[-1].body)
+    # The first byte holds the number of fields, and 0x91 opens an array of one item.
+    payload = bytes([payload[0] + 1]) + payload[1:] + b"\x91" * depth + b"\x00"
+    signature = team.keys[signer].sign(DOMAIN + team.team.id + signer + payload)
+
+    with pytest.raises(DecodeError):
+        RosterStatement.parse(team.team, signer + signature + payload)
+
+
+def test_limit_admin_with_a_removed_key_takes_over_a_member(team: FakeTeam) -> None:
+    admin = team.invite(team.owner, ADMIN)
+    laptop = team.invite(team.owner, MEMBER)
+    phone = team.new_device(laptop)
+    team.list_devices([laptop, phone])
+    team.list_devices([laptop])
+    impostor = team.new_device(phone)
+    team.grant(admin, laptop.person, MEMBER, [impostor])
+
+    assert team.roster().people[laptop.person].primary == impostor.device
+
+
+def test_limit_admin_blocks_a_demotion_but_not_a_removal(team: FakeTeam) -> None:
+    attacker, victim = (team.invite(team.owner, ADMIN) for _ in range(2))
+    smuggle_record(team, attacker, victim)
+
+    assert victim.device in team.roster().devices
+    with pytest.raises(UsageError, match="was removed"):
+        team.grant(team.owner, victim.person, MEMBER, [victim])
+    team.grant(team.owner, victim.person, None)
+    assert victim.person not in team.roster().people
+
+
+def test_limit_kept_grant_can_name_another_signers_authority(team: FakeTeam) -> None:
+    admin = team.invite(team.owner, ADMIN)
+    admin_grant = team.statements[-1]
+    intruder = team.invite(admin, MEMBER)
+    forgery = team.forge(intruder.device, team.statements.pop().body)
+    team.forge(
+        team.owner.device, replace(admin_grant.body, number=1, kept=(forgery.id,))
+    )
+
+    assert team.roster().people[intruder.person].grant == forgery.id
+
+
+def test_limit_flood_undoes_a_removal_even_if_it_is_discarded(team: FakeTeam) -> None:
+    admin = team.invite(team.owner, ADMIN)
+    member = team.invite(team.owner, MEMBER)
+    # Many feeds make the removal large, and fewer large statements fit.
+    team.tips[member.device] = [replace(FORGED_TIP, epoch=n) for n in range(300)]
+    removal = team.grant(admin, member.person, None)
+    filler = replace(removal.body, person=admin.person, former=(), kept=PADDING)
+    flood: set[StatementId] = set()
+    while sum(key < removal.id for key in flood) < MAX_LARGE_STATEMENTS:
+        flood.add(team.forge(admin.device, replace(filler, number=len(flood))).id)
+    team.grant(team.owner, admin.person, None, discard=flood)
+
+    assert member.device in team.roster().devices
