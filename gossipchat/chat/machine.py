@@ -32,7 +32,7 @@ from gossipchat.chat.message import ChatMessage
 from gossipchat.chat.moderation import Moderation
 from gossipchat.chat.names import Names
 from gossipchat.chat.outgoing import LocalFeed
-from gossipchat.chat.presence import Roster
+from gossipchat.chat.presence import PresenceTable
 from gossipchat.chat.presence_types import SessionsChanged
 from gossipchat.chat.private_rooms import PrivateRooms, records_in
 from gossipchat.chat.receipts import MAX_TALLIES, Receipts
@@ -98,7 +98,7 @@ class Chat:
         self._log = log
         self.people = state.people
         self.rules = state.rules
-        self.presence = Roster(state)
+        self.presence = PresenceTable(state)
         cipher = NodeCipher(author, random_bytes)
         self.private_rooms = PrivateRooms(cipher, stored, state.people.sender_of)
         self.room_actions = RoomActions(state, self.private_rooms)

@@ -25,7 +25,7 @@ from gossipchat.chat.conversation import (
 from gossipchat.chat.events import SendRequest
 from gossipchat.chat.masks import mask_of
 from gossipchat.chat.modes import validate_mode_changes
-from gossipchat.chat.presence import Roster
+from gossipchat.chat.presence import PresenceTable
 from gossipchat.chat.room_actions import RoomActions
 from gossipchat.chat.rules import (
     LIST_MODES,
@@ -54,7 +54,7 @@ class Moderation:
     """Enforce the rules of rooms on the people who use this node."""
 
     def __init__(
-        self, state: ChatState, presence: Roster, room_actions: RoomActions
+        self, state: ChatState, presence: PresenceTable, room_actions: RoomActions
     ) -> None:
         self._state = state
         self._presence = presence

@@ -4,8 +4,8 @@ Track who is online on each node, and which public rooms they are in.
 Presence refers to people only by ID. Their names are in ``identity.people``.
 
 Each node publishes the profiles of its people in registers (``presence_registers``),
-and the ``Roster`` is the combined view of all nodes. A local change appears in it
-immediately, and is published at most once a second.
+and the ``PresenceTable`` is the combined view of all nodes. A local change appears in
+it immediately, and is published at most once a second.
 
 A person can have several sessions, such as a terminal and an IRC client. A *speaker* is
 a person who sent a message without a session. Speakers are listed for a while, but give
@@ -56,7 +56,7 @@ class _Node(Struct):
     """The profiles of its people who are online."""
 
 
-class Roster:
+class PresenceTable:
     """The people who are online on all nodes."""
 
     def __init__(self, state: ChatState) -> None:
@@ -104,7 +104,7 @@ class Roster:
     # --- Other nodes ------------------------------------------------------------------
 
     def handle_member(self, member: MemberIdentified) -> list[Effect]:
-        """Update the roster after a member joins, leaves or changes."""
+        """Update the table after a member joins, leaves or changes."""
         state = self._state
         effects: list[Effect] = []
         if self._keys_by_name.get(member.name, member.key) != member.key:

@@ -75,7 +75,7 @@ class SessionsChanged(Struct, frozen=True, kw_only=True):
     """
     The sessions of a local person have changed. With none, the person goes offline.
 
-    The caller has checked each session with ``Roster.validate_session``.
+    The caller has checked each session with ``PresenceTable.validate_session``.
     """
 
     person: PersonId

@@ -15,7 +15,7 @@ from gossipchat.chat.config import ChatConfig
 from gossipchat.chat.conversation import PublicRoom
 from gossipchat.chat.entries import AuthorIntroduction, EntryKind
 from gossipchat.chat.events import Effect, StoredChat
-from gossipchat.chat.presence import Roster
+from gossipchat.chat.presence import PresenceTable
 from gossipchat.chat.presence_types import (
     Kicked,
     Presence,
@@ -72,7 +72,7 @@ class RegisterLog:
 
 
 class Node:
-    """A roster with a fake clock, which records the effects that it returns."""
+    """A presence table with a fake clock, which records the effects that it returns."""
 
     def __init__(self, name: str) -> None:
         self.name = NodeName(name)
@@ -87,7 +87,7 @@ class Node:
         self.state.wall_ms = START_MS
         self.key = self.state.local_key
         self.owner = self.state.people.owner
-        self.roster = Roster(self.state)
+        self.table = PresenceTable(self.state)
         self.published: list[Batch] = []
         self.updates: list[Presence] = []
         self.kicks: list[Kicked] = []
@@ -126,26 +126,26 @@ class Node:
         self, person: PersonId, *sessions: SessionState, reason: str | None = None
     ) -> None:
         change = SessionsChanged(person=person, sessions=sessions, reason=reason)
-        self.perform(self.roster.handle_sessions_changed(change))
+        self.perform(self.table.handle_sessions_changed(change))
 
     def speak(self, person: PersonId) -> None:
-        self.perform(self.roster.record_speaker(person, PublicRoom(LOBBY)))
+        self.perform(self.table.record_speaker(person, PublicRoom(LOBBY)))
 
     def receive(self, batches: Sequence[Batch]) -> None:
         for batch in batches:
             if batch.last >= self.log.registers.get(batch.feed, batch).last:
                 self.log.registers[batch.feed] = batch
-                self.perform(self.roster.handle_register(batch.feed, batch))
+                self.perform(self.table.handle_register(batch.feed, batch))
 
     def meet(self, other: "Node", name: str = "", **status: bool) -> None:
         """Receive another node's registers, and then learn of it as a member."""
         self.receive(other.published)
         member_name = NodeName(name or other.name)
         member = MemberIdentified(member_name, other.key, ADDRESS, **status)
-        self.perform(self.roster.handle_member(member))
+        self.perform(self.table.handle_member(member))
 
     def online(self) -> list[PersonId]:
-        return [presence.person for presence in self.roster.all()]
+        return [presence.person for presence in self.table.all()]
 
 
 @pytest.fixture
@@ -184,7 +184,7 @@ def test_sessions_are_merged_into_one_presence_on_every_node(
         ((LOBBY,), "tea", "", False),
     ]
     assert {update.since_ms for update in bob.updates} == {START_MS + 5000}
-    assert bob.roster.get(ann.owner) is None
+    assert bob.table.get(ann.owner) is None
 
 
 def test_local_changes_apply_immediately_but_are_published_once_a_second(
@@ -219,8 +219,8 @@ def test_people_on_a_dead_node_stay_listed_for_the_grace_period(
         ann.meet(bob, reachable=step == "alive", left=step == "left")
         ann.advance(10)
 
-    assert [presence.reachable for presence in ann.roster.all()] == reachable
-    assert ann.roster.room_sizes() == ({LOBBY: 1} if step == "alive" else {})
+    assert [presence.reachable for presence in ann.table.all()] == reachable
+    assert ann.table.room_sizes() == ({LOBBY: 1} if step == "alive" else {})
     if "alive" in steps:
         assert ann.updates[-1].online == bool(reachable)
 
@@ -229,7 +229,7 @@ def test_leaving_node_takes_its_people_offline_and_refuses_new_sessions(
     ann: Node, bob: Node
 ) -> None:
     ann.set_sessions(ann.owner, IN_LOBBY)
-    ann.perform(ann.roster.log_all_out())
+    ann.perform(ann.table.log_all_out())
     bob.meet(ann)
 
     ann.set_sessions(ann.add("eve"), IN_LOBBY)
@@ -248,8 +248,8 @@ def test_presence_survives_a_node_rename_but_not_a_key_change(
 
     ann.meet(bob)
     ann.meet(bob, name="laptop")
-    ann.perform(ann.roster.forget(bob.name))
-    assert [presence.node for presence in ann.roster.all()] == ["laptop"]
+    ann.perform(ann.table.forget(bob.name))
+    assert [presence.node for presence in ann.table.all()] == ["laptop"]
 
     ann.meet(successor)
     ann.receive(bob.published)
@@ -294,7 +294,7 @@ def test_sender_without_a_session_is_listed_for_ten_minutes(ann: Node) -> None:
         ann.speak(cron)
 
     ann.advance(599)
-    assert [presence.person for presence in ann.roster.in_room(LOBBY)] == [cron]
+    assert [presence.person for presence in ann.table.in_room(LOBBY)] == [cron]
     ann.advance(1)
     assert ann.online() == []
 
@@ -306,7 +306,7 @@ def test_sending_does_not_change_the_presence_of_a_person_with_a_session(
     ann.set_sessions(ann.owner, SessionState())
     ann.speak(ann.owner)
     ann.advance(700)
-    assert [presence.rooms for presence in ann.roster.all()] == [()]
+    assert [presence.rooms for presence in ann.table.all()] == [()]
 
     ann.speak(ann.owner)
     ann.set_sessions(ann.owner)
@@ -335,10 +335,10 @@ def test_kick_removes_a_person_from_a_room_unless_it_predates_their_session(
     ann: Node,
 ) -> None:
     ann.set_sessions(ann.owner, IN_LOBBY)
-    ann.perform(ann.roster.kick(ann.owner, LOBBY, "old", at_ms=START_MS - 1))
+    ann.perform(ann.table.kick(ann.owner, LOBBY, "old", at_ms=START_MS - 1))
     assert ann.kicks == []
 
-    ann.perform(ann.roster.kick(ann.owner, LOBBY, "spam", at_ms=START_MS))
+    ann.perform(ann.table.kick(ann.owner, LOBBY, "spam", at_ms=START_MS))
     assert ann.kicks == [Kicked(ann.owner, LOBBY)]
     assert (ann.updates[-1].rooms, ann.updates[-1].reason) == ((), "spam")
 
@@ -361,16 +361,16 @@ def test_five_hundred_people_on_one_node_are_visible_on_another(
         ann.set_sessions(ann.add(f"user{number}"), IN_LOBBY)
     ann.speak(ann.owner)
     with pytest.raises(RefusedError, match="500 users"):
-        ann.roster.validate_session(ann.owner, SessionState())
+        ann.table.validate_session(ann.owner, SessionState())
 
     ann.advance(1)
     bob.meet(ann)
-    assert bob.roster.room_sizes() == {LOBBY: 500}
+    assert bob.table.room_sizes() == {LOBBY: 500}
     assert ann.owner not in bob.online()
 
     # Replication evicts a register if too many are in memory.
-    bob.perform(bob.roster.handle_register(ann.published[-2].feed, None))
-    assert bob.roster.room_sizes() == {LOBBY: 484}
+    bob.perform(bob.table.handle_register(ann.published[-2].feed, None))
+    assert bob.table.room_sizes() == {LOBBY: 484}
     with pytest.raises(ConfigError, match=r"max_local_users.*1024"):
         ChatConfig(max_local_users=1025)
 
@@ -383,7 +383,7 @@ def test_largest_valid_profile_fits_in_a_register_entry(ann: Node) -> None:
     ann.set_sessions(person, IN_LOBBY)
     ann.advance(2)
 
-    session = ann.roster.validate_session(person, largest)
+    session = ann.table.validate_session(person, largest)
     ann.set_sessions(person, session, reason="☃" * 500)
 
     assert len(ann.published[1].contents[0]) <= REGISTER_ENTRY_BYTES
@@ -399,7 +399,7 @@ def test_largest_valid_profile_fits_in_a_register_entry(ann: Node) -> None:
 )
 def test_invalid_session_is_rejected(ann: Node, fields: Any, reason: str) -> None:
     with pytest.raises(UsageError, match=reason):
-        ann.roster.validate_session(ann.owner, SessionState(**fields))
+        ann.table.validate_session(ann.owner, SessionState(**fields))
 
 
 def test_remote_or_removed_person_cannot_open_a_session(ann: Node, bob: Node) -> None:
@@ -407,7 +407,7 @@ def test_remote_or_removed_person_cannot_open_a_session(ann: Node, bob: Node) ->
     ann.state.people.remove(removed)
     for person in (removed, bob.owner):
         with pytest.raises(RefusedError, match="no account on this node"):
-            ann.roster.validate_session(person, SessionState())
+            ann.table.validate_session(person, SessionState())
 
 
 @pytest.mark.parametrize(
@@ -422,7 +422,7 @@ def test_remote_or_removed_person_cannot_open_a_session(ann: Node, bob: Node) ->
     ],
     ids=range(6),
 )
-def test_malformed_register_entry_adds_nobody_to_the_roster(
+def test_malformed_register_entry_adds_nobody_to_the_table(
     ann: Node, bob: Node, body: bytes
 ) -> None:
     """A member can sign arbitrary bytes in its own registers."""
@@ -439,7 +439,7 @@ PROFILES = st.builds(
 
 
 @given(st.lists(st.tuples(st.integers(0, 3), PROFILES), max_size=12), st.randoms())
-def test_roster_is_the_same_for_any_arrival_order(
+def test_presence_is_the_same_for_any_arrival_order(
     updates: list[tuple[int, Profile]], rng: Random
 ) -> None:
     writers = [
@@ -459,4 +459,4 @@ def test_roster_is_the_same_for_any_arrival_order(
         node.meet(Node("carl"))
     second.receive(rng.sample(batches, len(batches)))
 
-    assert first.roster.all() == second.roster.all()
+    assert first.table.all() == second.table.all()
