@@ -9,7 +9,7 @@ from gossipchat.errors import (
 )
 from gossipchat.frontends.irc.call import Call, Command
 from gossipchat.frontends.irc.commands.registration import complete_registration
-from gossipchat.frontends.irc.commands.sessions import sign_in_again
+from gossipchat.frontends.irc.commands.sessions import sign_in_again, switch_hint
 from gossipchat.frontends.irc.protocol import Reply
 from gossipchat.node.api import Login, casefold_handle
 
@@ -68,6 +68,9 @@ async def register(call: Call) -> None:
         login = await accounts.check_password(name, password)
         if login is not None:
             _report_login(call, login)
+            hint = switch_hint(call, login)
+            if hint:
+                call.notice(hint)
             await sign_in_again(call, login)
 
 
@@ -99,7 +102,9 @@ async def _check_credentials(call: Call, response: str) -> None:
         call.reply("904", "SASL authentication failed")
         return
     _report_login(call, login)
-    call.reply("903", "SASL authentication successful")
+    success = "SASL authentication successful"
+    hint = switch_hint(call, login)
+    call.reply("903", f"{success}. {hint}" if hint else success)
     if call.client.user is None:
         call.client.login = login
         await complete_registration(call)

@@ -76,6 +76,16 @@ def attach_guest(call: Call) -> None:
     call.directory.register(client, user)
 
 
+def switch_hint(call: Call, login: Login) -> str:
+    """Explain how to switch to an account, if signing in leaves the client a guest."""
+    if call.client.user is None or not call.user.profile.is_guest:
+        return ""
+    account = call.people.get(login.person)
+    if account.handle.casefold() == call.user.profile.person.handle.casefold():
+        return ""
+    return f"You are a guest until you type /nick {account.nick}"
+
+
 async def sign_in_again(call: Call, login: Login) -> None:
     """
     Apply a login to a client that has already registered.
@@ -99,9 +109,6 @@ async def sign_in_again(call: Call, login: Login) -> None:
     directory.put_user(guest)
     reply = Reply(guest.source, "ACCOUNT", [guest.account])
     directory.send_to_observers(guest, reply, "account-notify", include_self=True)
-    call.notice(
-        f"You are still a guest. To switch to your account, type /nick {account.nick}"
-    )
 
 
 async def switch_person(call: Call, login: Login) -> None:
