@@ -11,7 +11,11 @@ from collections.abc import Mapping
 
 from gossipchat.chat.markup.irc_codes import has_irc_codes, parse_irc_codes
 from gossipchat.chat.markup.links import LINK_START, add_links
-from gossipchat.chat.markup.markdown import MARKDOWN_SYNTAX, parse_markdown
+from gossipchat.chat.markup.markdown import (
+    MARKDOWN_SYNTAX,
+    TRACEBACK_HEADING,
+    parse_markdown,
+)
 from gossipchat.chat.markup.mentions import add_mentions, find_mentions
 from gossipchat.chat.spans import Spans, Text
 from gossipchat.identity.person import PersonId
@@ -24,7 +28,9 @@ _MARKUP_CHARACTER = re.compile(r"[*_~`\[>@\x02-\x1f]|://|www\.|^ *[-0-9]|mailto:
 
 def may_have_markup(text: str, mentions: Mapping[str, PersonId]) -> bool:
     """Return False if a text is certainly plain, so that parsing it costs nothing."""
-    return bool(mentions) or _MARKUP_CHARACTER.search(text) is not None
+    if mentions or TRACEBACK_HEADING in text:
+        return True
+    return _MARKUP_CHARACTER.search(text) is not None
 
 
 def parse_markup(text: str, mentions: Mapping[str, PersonId]) -> Spans | None:

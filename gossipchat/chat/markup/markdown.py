@@ -3,7 +3,8 @@ Parse the subset of Markdown that suits chat, using markdown-it-py.
 
 People paste logs, paths and code into chat without marking them, so the subset leaves
 out whatever would silently alter such text: headings, HTML, entities, indented code,
-``+`` lists, ``__bold__`` and most backslash escapes. Line breaks are preserved.
+``+`` lists, ``__bold__`` and most backslash escapes. Line breaks are preserved, and a
+Python traceback is a code block even without a fence.
 
 The parser can take half a second on 30 KB of brackets. Each message therefore has an
 *allowance* of work, and whatever follows once it is used up is shown as it was typed.
@@ -60,15 +61,21 @@ MAX_QUOTE_MARKERS = 600
 """Number of ``>`` characters above which a message has no quotes. The rule for quotes
 scans their lines without a chance to stop."""
 
+TRACEBACK_HEADING = "Traceback (most recent call last):"
+
 _INLINE_MARKER = r"[*`]|~~|\[(?=[^\[\]\n]{1,300}\]\()|(?<![^\W_])_|_(?![^\W_])"
 
-MARKDOWN_SYNTAX = re.compile(rf"{_INLINE_MARKER}|^ *(?:[->] |[0-9]+[.)] )", re.M)
+MARKDOWN_SYNTAX = re.compile(
+    rf"{_INLINE_MARKER}|^ *(?:[->] |[0-9]+[.)] )|{re.escape(TRACEBACK_HEADING)}", re.M
+)
 """Matches every text for which ``parse_markdown`` could make a difference."""
 
 _NEXT_INLINE = re.compile(
     rf"\\[*`~\[_]|\]\(|{_INLINE_MARKER}|(?P<url>(?ai:{LINK_START.pattern}))"
 )
-_LONG_MARKER_RUN = re.compile(r"\*{4,}|_{4,}|~{3,}")
+# Compilers underline an error with tildes and carets, as in "~~^~~".
+_LITERAL_MARKER_RUN = re.compile(r"~++\^[~^]*|\*{4,}|_{4,}|~{3,}")
+_EXCEPTION_LINE = re.compile(r"[\w.]++(?::|$)")
 _LINK = re.compile(rf"\[[^\[\]\n]+\]\(\S{{1,{MAX_URL_CHARACTERS}}}+(?!\S)")
 _LANGUAGE = re.compile(r"[\w+#.-]{0,32}")
 _STYLES: dict[str, type[Bold | Italic | Strikethrough]] = {
@@ -149,6 +156,28 @@ def _list(state: StateBlock, line: int, end: int, silent: bool) -> bool:
     return rules_block.list_block(state, line, end, silent)
 
 
+def _line_text(state: StateBlock, line: int) -> str:
+    """Return a line without its indentation."""
+    return state.src[state.bMarks[line] + state.tShift[line] : state.eMarks[line]]
+
+
+def _traceback(state: StateBlock, line: int, end: int, silent: bool) -> bool:
+    """Parse a Python traceback, up to the line with the exception, as a code block."""
+    if _line_text(state, line).rstrip() != TRACEBACK_HEADING:
+        return False
+    if silent:
+        return True
+    indent = state.sCount[line]
+    after = line + 1
+    while after < end and state.sCount[after] > indent:
+        after += 1
+    if after < end and _EXCEPTION_LINE.match(_line_text(state, after)):
+        after += 1
+    state.push("fence", "code", 0).content = state.getLines(line, after, indent, True)
+    state.line = after
+    return True
+
+
 def _literal_text(state: StateInline, silent: bool) -> bool:
     """Consume text up to the next marker, and charge for the step."""
     end = state.posMax
@@ -164,7 +193,7 @@ def _literal_text(state: StateInline, silent: bool) -> bool:
 
 def _end_of_literal(source: str, start: int) -> int:
     # The parser would create a token for each character of a run.
-    if run := _LONG_MARKER_RUN.match(source, start):
+    if run := _LITERAL_MARKER_RUN.match(source, start):
         return run.end()
     marker = _NEXT_INLINE.search(source, start)
     if marker is None:
@@ -201,6 +230,7 @@ def _create_parser() -> MarkdownIt:
     blocks = parser.block.ruler
     guarded = ["paragraph", "blockquote", "list"]
     blocks.before("fence", "guard", _block_guard, {"alt": guarded})
+    blocks.after("fence", "traceback", _traceback, {"alt": ["paragraph"]})
     blocks.at("blockquote", _quote, {"alt": ["paragraph", "list"]})
     blocks.at("list", _list, {"alt": ["paragraph"]})
     parser.inline.ruler.at("text", _literal_text)

@@ -77,6 +77,20 @@ def test_markdown_is_converted_to_spans(text: str, expected: Spans) -> None:
     assert parse(text) == expected
 
 
+@pytest.mark.parametrize("code", ["f(x)", "a[_x_] * b\n    ~~^~~", "- `anna` @here"])
+def test_pasted_traceback_is_a_code_block(code: str) -> None:
+    traceback = (
+        f'Traceback (most recent call last):\n  File "a.py"\n    {code}\nKeyError: 1'
+    )
+
+    assert parse(traceback) == (CodeBlock(traceback),)
+    assert parse(f"look:\n{traceback}\n**why?**") == (
+        Text("look:"),
+        CodeBlock(traceback),
+        Bold(only("why?")),
+    )
+
+
 def test_line_after_a_quote_is_not_attributed_to_the_person_quoted() -> None:
     assert parse("> a\n> b\nno") == (Quote(only("a\nb")), Text("no"))
 
@@ -94,6 +108,7 @@ def test_line_after_a_quote_is_not_attributed_to_the_person_quoted() -> None:
         *("pkg/__init__.py", "2*3*4", "a**b**c", "rm *.o *.a", "\\\\host\\share *"),
         *(">_<", ">>> 1 * 2", "+ added *", "*", "- ", "```", "*" * 20, "[a]() *"),
         'Traceback:\n  File "a.py", in __call__\n    f(*args, **kwargs)',
+        "a.c:1: error\n  return a * b;\n         ~~^~~",
     ],
 )
 def test_text_that_only_resembles_markdown_is_unchanged(text: str) -> None:
