@@ -43,6 +43,11 @@ class Mention(_Span, frozen=True, tag="mention"):
     text: str
     """The text to show, such as ``@anna``. Clients receive the current nick here."""
 
+    @property
+    def is_explicit(self) -> bool:
+        """Whether the sender typed an ``@``, rather than a nick alone."""
+        return self.text.startswith("@")
+
 
 class Here(_Span, frozen=True, tag="here"):
     """The mention ``@here``, which notifies everyone in the conversation."""
@@ -150,13 +155,17 @@ def mentions_here(spans: Spans) -> bool:
 
 
 def with_current_nicks(spans: Spans, nick_of: Callable[[PersonId], str]) -> Spans:
-    """Return the spans with every mention showing the person's current nick."""
+    """
+    Return the spans with every ``@`` mention showing the person's current nick.
+
+    A nick without ``@`` stays as it was typed, because it may be an ordinary word.
+    Otherwise, a person called Will could reword "I will go" by renaming himself.
+    """
 
     def rename(span: Leaf) -> Spans:
-        if not isinstance(span, Mention):
+        if not isinstance(span, Mention) or not span.is_explicit:
             return (span,)
-        prefix = "@" if span.text.startswith("@") else ""
-        return (Mention(person=span.person, text=prefix + nick_of(span.person)),)
+        return (Mention(person=span.person, text=f"@{nick_of(span.person)}"),)
 
     return replace_leaves(spans, rename)
 

@@ -62,7 +62,7 @@ def _has_renamed_mention(spans: Spans, nick_of: Callable[[PersonId], str]) -> bo
     return any(
         span.text.removeprefix("@").casefold() != nick_of(span.person).casefold()
         for span in tree.walk(spans)
-        if isinstance(span, tree.Mention)
+        if isinstance(span, tree.Mention) and span.is_explicit
     )
 
 

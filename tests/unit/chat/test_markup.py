@@ -207,6 +207,14 @@ def test_mention_shows_the_current_nick_whatever_the_sender_typed() -> None:
     assert plain_text(with_current_nicks(spans, lambda _person: "anna")) == "@anna"
 
 
+def test_rename_does_not_reword_a_message_that_has_the_nick_as_a_word() -> None:
+    spans = parse_markup("I will go, @will", {"will": ANNA})
+
+    assert spans is not None
+    renamed = with_current_nicks(spans, lambda _person: "never")
+    assert plain_text(renamed) == "I will go, @never"
+
+
 def test_irc_codes_become_styles_and_are_removed_from_the_text() -> None:
     text = "\x02nightly\x02 \x0304,01failed \x1f*2*\x0f \x11ls\x11\x04ff0000\x16!"
 
