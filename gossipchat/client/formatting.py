@@ -192,7 +192,7 @@ def format_annotations(message: schema.Message) -> str:
         "edited": message.edited,
         "late": message.late,
         "from a forked log": message.fork,
-        "earlier messages are missing": message.gap,
+        "arrived out of order": message.gap,
     }
     labels = [label for label, value in applies.items() if value]
     annotations = f" ({', '.join(labels)})" if labels else ""
