@@ -195,6 +195,26 @@ def test_web_ui_state_survives_a_reload(lab: Lab) -> None:
         assert ui.composer.get_attribute("value") == "half a thou"
 
 
+def test_resizing_the_window_keeps_the_latest_message_in_view(lab: Lab) -> None:
+    """Rotating a phone rewraps the messages, which is not the user scrolling up."""
+    anna = lab.start("anna", *WEB_UI_OPTIONS)
+    with anna.connect() as client:
+        for n in range(20):
+            client.request("say", room="lobby", text=f"message {n} " * 30)
+    with open_browsers(anna) as (ui,):
+        ui.wait_for(lambda: len(ui.messages) == 20, "the messages")
+        find_log = "const log = document.querySelector('.log');"
+        # The browser can report a scroll before it reports the new size.
+        resize = "log.style.width = '450px'; log.dispatchEvent(new Event('scroll'))"
+        is_at_end = "return log.scrollHeight - log.scrollTop - log.clientHeight < 2"
+
+        ui.driver.execute_script(find_log + resize)
+
+        ui.wait_for(
+            lambda: ui.driver.execute_script(find_log + is_at_end), "the last message"
+        )
+
+
 def test_long_history_can_be_scrolled_and_searched(lab: Lab) -> None:
     """Loading older messages keeps the scroll position, with no gaps or duplicates."""
     anna = lab.start("anna", *WEB_UI_OPTIONS)

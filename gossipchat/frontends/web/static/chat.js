@@ -118,8 +118,11 @@ class Log extends Component {
 
   row = (key) => this.list.querySelector(`[data-key="${key}"]`);
 
+  size = () => `${this.box.clientWidth}x${this.box.clientHeight}`;
+
   /** Scroll to `position`, or to the end if it is null. */
   settle(position) {
+    this.settledSize = this.size();
     const row = position && this.row(position.key);
     this.box.scrollTop = row ? row.offsetTop - position.offset : this.box.scrollHeight;
     this.trackScroll();
@@ -133,6 +136,8 @@ class Log extends Component {
     const { app, room } = this.props;
     const { scrollTop, scrollHeight, clientHeight } = this.box;
     if (!clientHeight) return; // Hidden behind another view on a phone.
+    // A resize moves the rows before the observer runs. That is not the user scrolling.
+    if (this.size() !== this.settledSize) return;
     const below = scrollHeight - scrollTop - clientHeight;
     // Dividers move when older messages are inserted, so they cannot be scroll anchors.
     const isSeen = (row) =>

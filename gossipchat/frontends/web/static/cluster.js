@@ -127,11 +127,13 @@ function dot({ member, x, y, cos, sin, dot: size }, { isMe, isDelivered, isPale,
 /** Describe a member's status, such as `unreachable for 4 min`. */
 function stateOf(member, isMe) {
   const { status, since: time, rtt_ms: rttMs } = member;
+  const route = member.relayed ? "relayed, " : "";
+  const latency = rttMs === null ? "online" : `${rttMs.toFixed(1)} ms`;
   return {
     lost: `unreachable for ${duration(time, Date.now())}`,
     slow: "not responding",
     ended: `${status === "left" ? "left at" : "offline since"} ${clock(time)}`,
-    well: isMe ? "this node" : rttMs === null ? "online" : `${rttMs.toFixed(1)} ms`,
+    well: route + (isMe ? "this node" : latency),
   }[health(member)];
 }
 
