@@ -228,6 +228,11 @@ class _ConversationFollower:
         if state.is_gone and isinstance(room, PrivateRoom):
             # ``PrivateRoomRelay`` reports the removal, with its reason.
             return
+        if state.is_archived and room in self._user.rooms:
+            # The notice in the channel is lost when the client closes its window.
+            text = f"{room.name} was archived"
+            server_name = self._network.server_name
+            self._user.send(Reply(server_name, "NOTICE", [self._user.profile.nick, text]))
         self._pending[room] = is_joined
         if not self._is_applying:
             self._is_applying = True

@@ -65,7 +65,9 @@ def test_archived_room_is_left_and_no_longer_listed(server: Server) -> None:
     server.advance()
     server.advance(1)
 
-    assert commands(anna.receive()) == ["NOTICE", "PART"]
+    replies = anna.receive()
+    assert commands(replies) == ["NOTICE", "NOTICE", "PART"]
+    assert replies[1].endswith("NOTICE anna :#lobby was archived")
     assert commands(anna.send("LIST")) == ["321", "323"]
 
 

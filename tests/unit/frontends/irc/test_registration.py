@@ -176,7 +176,7 @@ def test_guest_who_signs_in_becomes_the_account_by_taking_its_nick(
     assert commands(guest.send("NICK carl")) == ["433"]
     replies = guest.send(*sasl_lines("carl", password))
     assert commands(replies) == ["AUTHENTICATE", "900", "903"]
-    assert replies[-1].params[-1].endswith("type /nick carl")
+    assert replies[-1].endswith("type /nick carl")
     assert texts(guest.send("NICK carl")) == ["for carl"]
 
     (session,) = server.node.accounts.sessions()
