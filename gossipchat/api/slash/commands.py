@@ -406,8 +406,11 @@ async def who(call: CommandCall) -> InputResult:
         target = f"@{target}"
     match caller.conversation(target):
         case PublicRoom() as room:
-            present = caller.node.people.in_room(room.name)
-            nicks = [caller.node.people.get(item.person).nick for item in present]
+            nicks = [
+                caller.node.people.get(presence.person).nick
+                + ("" if presence.reachable else " (unreachable)")
+                for presence in caller.node.people.in_room(room.name)
+            ]
             offline = [
                 person.nick
                 for person in caller.node.people.all()

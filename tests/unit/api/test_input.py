@@ -5,6 +5,7 @@ import pytest
 from gossipchat.api.protocol import JsonObject
 from gossipchat.api.slash.table import COMMANDS, COMMANDS_BY_NAME
 from gossipchat.errors import RateLimitError
+from gossipchat.membership.events import Status
 from tests.fakes import FakeNode
 from tests.unit.api.builders import InMemoryClient, stall_requests
 
@@ -294,3 +295,9 @@ def test_commands_are_listed_and_no_two_share_a_name(typist: Typist) -> None:
     assert [row["name"] for row in listed] == [command.name for command in COMMANDS]
     assert sum(1 + len(row["aliases"]) for row in listed) == len(COMMANDS_BY_NAME)
     assert typist.refused("/kick") == "usage: /kick NICK [REASON]"
+
+
+def test_who_marks_people_whose_node_is_unreachable(typist: Typist) -> None:
+    typist.node.update_member(FakeNode.member("bob", Status.DEAD))
+
+    assert typist.shown("/who") == "Online in #lobby: alice, bob (unreachable)"
