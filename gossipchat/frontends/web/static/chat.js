@@ -79,6 +79,9 @@ const ArchiveBanner = ({ app, room }) => html`<p class="standing" role="status">
   ${button("Restore", () => app.request("archive", { room: room.id, archived: false }), "act")}
 </p>`;
 
+/** Let a nick such as `bert~1a2b` wrap before its suffix. */
+const breakBeforeSuffix = (nick) => nick.split(/(?=~)/).map((part) => html`${part}<wbr />`);
+
 /**
  * The message list. At the bottom it follows new messages. Elsewhere it preserves the
  * scroll position when rows are inserted above or below.
@@ -234,7 +237,7 @@ class Message extends Pure {
       <li data-key=${id} class=${`line ${redacted ? "gone" : summary ? "change" : kind}${mentionClass}`}>
         <time datetime=${message.time} aria-hidden=${isSame}>${clock(message.time)}</time>
         <bdi class=${`nick ${isMine ? "me" : color(message.sender)}`} title=${message.name ? `${nameOf(message.name)} (${nick})` : nick}
-        >${!summary && nick}</bdi>
+        >${!summary && breakBeforeSuffix(nick)}</bdi>
         <div class="said">
           ${message.quote && html`<${Quote} ...${{ app, message }} />`}
           <div class="text" dir="auto">${this.text(message, nick)}</div>
