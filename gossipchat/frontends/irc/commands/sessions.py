@@ -232,7 +232,9 @@ class _ConversationFollower:
             # The notice in the channel is lost when the client closes its window.
             text = f"{room.name} was archived"
             server_name = self._network.server_name
-            self._user.send(Reply(server_name, "NOTICE", [self._user.profile.nick, text]))
+            self._user.send(
+                Reply(server_name, "NOTICE", [self._user.profile.nick, text])
+            )
         self._pending[room] = is_joined
         if not self._is_applying:
             self._is_applying = True
