@@ -1,5 +1,7 @@
 """Convert a chat message to the form in which one person's clients receive it."""
 
+from functools import lru_cache
+
 from msgspec.structs import replace
 from twisted.internet.defer import Deferred
 
@@ -7,8 +9,9 @@ from gossipchat.api import schema
 from gossipchat.api.times import iso_time
 from gossipchat.chat.bodies import RuleChange, Topic, Void
 from gossipchat.chat.conversation import Conversation, DirectConversation
+from gossipchat.chat.markup import parse_markup
 from gossipchat.chat.replies import ParentState, ReplyParent
-from gossipchat.chat.spans import with_current_nicks
+from gossipchat.chat.spans import Spans, Text, plain_text, with_current_nicks
 from gossipchat.identity.person import PersonId
 from gossipchat.node.api import (
     ChatMessage,
@@ -30,6 +33,15 @@ def sent(entry_id: EntryId) -> schema.Sent:
         epoch=str(entry_id.epoch),
         seq=entry_id.seq,
     )
+
+
+# Cached because a conversation is described again whenever its counts change.
+@lru_cache(maxsize=256)
+def parse_topic(topic: str) -> Spans:
+    """Parse the Markdown in a topic."""
+    if not topic:
+        return ()
+    return parse_markup(topic, mentions={}) or (Text(topic),)
 
 
 class MessageRenderer:
@@ -154,7 +166,7 @@ class MessageRenderer:
         if isinstance(body, Topic):
             if not body.text:
                 return f"{nick} removed the topic"
-            return f"{nick} changed the topic to: {body.text}"
+            return f"{nick} changed the topic to: {plain_text(parse_topic(body.text))}"
         if isinstance(body, RuleChange):
             return f"{nick} {describe_rule_change(body, self._people)}"
         return ""

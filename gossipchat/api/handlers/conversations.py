@@ -1,13 +1,13 @@
 """Handle the requests about rooms and a person's list of conversations."""
 
 from collections.abc import Iterable
-from functools import lru_cache, partial
+from functools import partial
 
 from twisted.internet.defer import Deferred
 
 from gossipchat.api import schema
 from gossipchat.api.caller import Caller, Handlers, refuse_ambiguous_room, resolve_room
-from gossipchat.api.rendering import sent
+from gossipchat.api.rendering import parse_topic, sent
 from gossipchat.api.streams import ItemStream, Listing
 from gossipchat.api.times import iso_time
 from gossipchat.chat.bodies import (
@@ -27,7 +27,6 @@ from gossipchat.chat.conversation import (
     Room,
     parse_room,
 )
-from gossipchat.chat.spans import Spans, Text
 from gossipchat.errors import RefusedError, UsageError, as_refusal
 from gossipchat.identity.person import PersonId
 from gossipchat.node.api import (
@@ -36,7 +35,6 @@ from gossipchat.node.api import (
     RoomMember,
     RoomState,
     mode_argument,
-    parse_markup,
 )
 from gossipchat.types import new_private_room_name
 
@@ -136,14 +134,6 @@ def _mute_list(caller: Caller) -> schema.MuteList:
     return schema.MuteList(muted=tuple(sorted(names)))
 
 
-# Cached because a conversation is described again whenever its counts change.
-@lru_cache(maxsize=256)
-def _parse_topic(topic: str) -> Spans:
-    if not topic:
-        return ()
-    return parse_markup(topic, mentions={}) or (Text(topic),)
-
-
 def _conversation_info(
     reader: PersonId, state: ConversationState
 ) -> schema.ConversationInfo:
@@ -157,7 +147,7 @@ def _conversation_info(
         kind=_KINDS[type(conversation)],
         person=other,
         topic=state.topic,
-        topic_spans=_parse_topic(state.topic),
+        topic_spans=parse_topic(state.topic),
         is_listed=not state.is_gone,
         is_joined=state.is_joined,
         is_muted=state.is_muted,

@@ -53,7 +53,16 @@ async def join(call: CommandCall) -> InputResult:
     """Join a room, with its key if one follows the name, and switch to it."""
     room, key = call.split()
     refuse_ambiguous_room(call.caller.view, room, counts_invitations=True)
+    if key and not _has_key(call.caller, room):
+        raise UsageError(
+            f"a room's name cannot contain spaces, and {room} does not need a key"
+        )
     return await _enter(call.caller, schema.JoinRequest(room=room, key=key or None))
+
+
+def _has_key(caller: Caller, name: str) -> bool:
+    room = caller.conversation(name)
+    return isinstance(room, PublicRoom) and bool(caller.view.rules(room).value("k"))
 
 
 async def go(call: CommandCall) -> InputResult:

@@ -301,3 +301,20 @@ def test_who_marks_people_whose_node_is_unreachable(typist: Typist) -> None:
     typist.node.update_member(FakeNode.member("bob", Status.DEAD))
 
     assert typist.shown("/who") == "Online in #lobby: alice, bob (unreachable)"
+
+
+def test_join_accepts_a_second_word_only_as_the_key_of_a_room(typist: Typist) -> None:
+    typist.refused("/join team chat")
+    assert "#team" not in typist.shown("/rooms")
+
+    for command in ("/mode +o alice", "/mode +k sesame", "/part"):
+        typist.type(command)
+    assert typist.type("/join lobby sesame")["switch_to"]["id"] == typist.room
+
+
+def test_summary_of_a_topic_change_has_no_markdown(typist: Typist) -> None:
+    typist.type("/topic ship **today**")
+
+    summaries = [message.get("summary") for message in typist.items_of("tail")]
+
+    assert "alice changed the topic to: ship today" in summaries
