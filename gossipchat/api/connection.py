@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Any
 
 import msgspec
@@ -207,7 +208,7 @@ class ApiConnection(LineReceiver):
         self, result: schema.Result | ItemStream, request_id: int
     ) -> None:
         if not isinstance(result, ItemStream):
-            self._send({"id": request_id, "ok": msgspec.to_builtins(result)})
+            self._send({"id": request_id, "ok": result})
         elif len(self._streams) >= MAX_STREAMS:
             raise RefusedError(
                 f"this connection already has {MAX_STREAMS} open streams; stop one or"
@@ -264,7 +265,7 @@ class ApiConnection(LineReceiver):
                 if stream.finished and not self._output_paused:
                     self._end_stream(request_id, stream.failure)
                 return
-            self._send({"id": request_id, "item": msgspec.to_builtins(item)})
+            self._send({"id": request_id, "item": item})
         self._pacer.wait().addCallback(lambda _: self._continue_stream(request_id))
 
     def _continue_stream(self, request_id: int) -> None:
@@ -306,7 +307,7 @@ class ApiConnection(LineReceiver):
         """
         if self._disconnected:
             return
-        self.transport.write(json.dumps(response).encode("ascii") + b"\n")
+        self.transport.write(_encode_response(response) + b"\n")
         now_ms = self._wall_ms()
         if now_ms != self._last_flush_ms:
             self._last_flush_ms = now_ms
@@ -372,6 +373,17 @@ def _take_item(stream: ItemStream) -> schema.Result | None:
         stream.finished = True
         stream.failure = Failure()
         return None
+
+
+def _encode_response(response: JsonObject) -> bytes:
+    """Encode a response as JSON in ASCII, which is safe to print on any terminal."""
+    # msgspec is much faster, but cannot escape other characters. It also rejects the
+    # surrogates that stand for invalid bytes in a member's name.
+    with suppress(UnicodeEncodeError):
+        encoded = msgspec.json.encode(response)
+        if encoded.isascii():
+            return encoded
+    return json.dumps(msgspec.to_builtins(response)).encode("ascii")
 
 
 def _parse_request(line: bytes) -> JsonObject:

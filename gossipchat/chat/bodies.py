@@ -177,6 +177,9 @@ class Void(_Body, frozen=True, kw_only=True, tag="void"):
 Written = Say | Emote | Notice
 """The messages that count as unread and can be edited."""
 
+MarkedUp = Written | Edit
+"""The messages whose text is parsed into spans."""
+
 Amendment = Edit | Reaction | Redaction | Hide
 """The messages that change how another message is shown."""
 

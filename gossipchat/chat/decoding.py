@@ -11,6 +11,7 @@ from gossipchat.chat.bodies import (
     Body,
     Edit,
     Hide,
+    MarkedUp,
     Redaction,
     RuleChange,
     Topic,
@@ -89,7 +90,7 @@ def postponed(message: ChatMessage) -> ChatMessage:
 
 def formatting_of(body: Body) -> Spans | None:
     """Parse the text of a body, or return None if it is plain or has no markup."""
-    if isinstance(body, Written | Edit):
+    if isinstance(body, MarkedUp):
         return parse_markup(body.text, body.mentions)
     return None
 

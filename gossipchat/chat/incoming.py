@@ -12,7 +12,7 @@ from collections.abc import Iterable, Sequence
 from msgspec import Struct, field
 from msgspec.structs import replace
 
-from gossipchat.chat.bodies import Edit, Void, Written
+from gossipchat.chat.bodies import MarkedUp, Void
 from gossipchat.chat.causal_buffer import IncomingBatch, dependencies_of
 from gossipchat.chat.conversation import DirectConversation, PublicRoom
 from gossipchat.chat.decoding import (
@@ -292,7 +292,7 @@ def _decode_broadcast(id: EntryId, entry: Entry) -> Broadcast | None:
 
 def _markup_microseconds(message: ChatMessage) -> int:
     body = message.body
-    if not isinstance(body, Written | Edit):
+    if not isinstance(body, MarkedUp):
         return 0
     if not may_have_markup(body.text, body.mentions):
         return len(body.text) // PLAIN_CHARACTERS_PER_MICROSECOND

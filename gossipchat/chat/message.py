@@ -8,8 +8,8 @@ from msgspec.structs import replace
 from gossipchat.chat.bodies import (
     Amendment,
     Body,
-    Edit,
     Emote,
+    MarkedUp,
     MessageKind,
     ModeChanges,
     Void,
@@ -145,7 +145,7 @@ def _size_of_items(body: Body) -> int:
     """Estimate the memory for mentions or mode changes, which a sender can inflate."""
     if isinstance(body, ModeChanges):
         texts = [change.mode + change.value for change in body.changes]
-    elif isinstance(body, Written | Edit) and body.mentions:
+    elif isinstance(body, MarkedUp) and body.mentions:
         texts = list(body.mentions)
     else:
         return 0

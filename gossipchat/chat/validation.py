@@ -10,13 +10,12 @@ import unicodedata
 from msgspec.structs import replace
 
 from gossipchat.chat.bodies import (
-    Edit,
     Hide,
     Kick,
+    MarkedUp,
     Reaction,
     SendableBody,
     Topic,
-    Written,
     text_of,
 )
 from gossipchat.chat.entries import MAX_TAGS_BYTES, MAX_TOKEN_CHARACTERS
@@ -37,7 +36,7 @@ def validate_body(body: SendableBody, max_text_bytes: int) -> SendableBody:
     Raises:
         UsageError: The body's text, emoji or reason is invalid or too long.
     """
-    if isinstance(body, Written | Edit):
+    if isinstance(body, MarkedUp):
         return replace(body, text=validate_text(body.text, max_text_bytes))
     if isinstance(body, Topic):
         return Topic(text=_validate_optional_text(body.text, max_text_bytes, "topic"))

@@ -16,7 +16,7 @@ from itertools import islice
 from msgspec import Struct
 from msgspec.structs import replace
 
-from gossipchat.chat.bodies import Edit, MessageKind, Written
+from gossipchat.chat.bodies import Edit, MarkedUp, MessageKind, Written
 from gossipchat.chat.conversation import Conversation, DirectConversation
 from gossipchat.chat.message import ChatMessage
 from gossipchat.chat.spans import mentioned_people, mentions_here
@@ -103,13 +103,15 @@ def is_mention(message: ChatMessage, person: PersonId) -> bool:
     """Return whether another's message is direct, or mentions or answers a person."""
     if message.sender == person or message.redacted:
         return False
-    if not isinstance(message.body, Written | Edit):
+    if not isinstance(message.body, MarkedUp):
         return False
     if isinstance(message.conversation, DirectConversation):
         return True
     if message.parent is not None and message.parent.sender == person:
         return True
-    spans = message.formatting or ()
+    spans = message.formatting
+    if spans is None:
+        return False
     return person in mentioned_people(spans) or mentions_here(spans)
 
 

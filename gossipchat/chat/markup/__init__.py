@@ -22,15 +22,20 @@ from gossipchat.identity.person import PersonId
 
 __all__ = ["find_mentions", "may_have_markup", "parse_markup"]
 
-# Most messages contain none of these, and skip the slower patterns.
-_MARKUP_CHARACTER = re.compile(r"[*_~`\[>@\x02-\x1f]|://|www\.|^ *[-0-9]|mailto:", re.I)
+# Most messages match neither of these, and skip the slower patterns. They are separate
+# because a search for one class of characters is several times faster. The class
+# includes line breaks, so a list needs to be looked for only on the first line.
+_MARKUP_CHARACTER = re.compile(r"[*_~`\[>@\x02-\x1f]")
+_LIST_MARKER = re.compile(r" *(?:-|[0-9]+[.)]) ")
 
 
 def may_have_markup(text: str, mentions: Mapping[str, PersonId]) -> bool:
     """Return False if a text is certainly plain, so that parsing it costs nothing."""
-    if mentions or TRACEBACK_HEADING in text:
+    if mentions or _MARKUP_CHARACTER.search(text) or _LIST_MARKER.match(text):
         return True
-    return _MARKUP_CHARACTER.search(text) is not None
+    lowercase = text.lower()
+    has_link = "://" in text or "www." in lowercase or "mailto:" in lowercase
+    return has_link or TRACEBACK_HEADING in text
 
 
 def parse_markup(text: str, mentions: Mapping[str, PersonId]) -> Spans | None:

@@ -5,7 +5,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from msgspec import json
 
-from gossipchat.chat.markup import find_mentions, parse_markup
+from gossipchat.chat.markup import find_mentions, may_have_markup, parse_markup
 from gossipchat.chat.markup.links import is_safe_url
 from gossipchat.chat.spans import (
     Bold,
@@ -89,6 +89,11 @@ def test_pasted_traceback_is_a_code_block(code: str) -> None:
         CodeBlock(traceback),
         Bold(only("why?")),
     )
+
+
+@pytest.mark.parametrize("text", ["hello there", "3 builds failed", "-1", "1.5 s"])
+def test_plain_text_is_recognized_without_parsing(text: str) -> None:
+    assert not may_have_markup(text, {})
 
 
 def test_line_after_a_quote_is_not_attributed_to_the_person_quoted() -> None:
