@@ -25,6 +25,7 @@ import time
 from argparse import Namespace
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager
+from select import select
 from statistics import median
 
 from bench.harness import options
@@ -206,7 +207,7 @@ def _sample_tab_memory(browser: Browser) -> tuple[float, int]:
     """Wait for the tab to catch up, then return its heap size and DOM node count."""
     marker = f"marker sent at {time.time()}"
     browser.node.say(marker)
-    _time_until(lambda: browser.texts(".line:last-child p") == [marker])
+    _time_until(lambda: browser.texts(".line:last-child .text") == [marker])
     devtools = browser.driver.execute_cdp_cmd
     devtools("HeapProfiler.collectGarbage", {})
     heap_bytes = devtools("Runtime.getHeapUsage", {})["usedSize"]
@@ -236,6 +237,8 @@ def _send_messages(node: NodeProcess, count: int, interval: float = 0.0) -> None
             in_flight += 1
             limit = MAX_IN_FLIGHT if number < count else 0
             while in_flight > limit:
+                if not client.has_buffered_responses:
+                    select([client], [], [], TIMEOUT)
                 responses = client.receive()
                 assert all("ok" in response for response in responses), responses
                 in_flight -= len(responses)

@@ -7,6 +7,8 @@ users.
 """
 
 import reprlib
+from collections.abc import Iterator
+from contextlib import contextmanager
 
 
 class GossipChatError(Exception):
@@ -79,6 +81,22 @@ class NotAdmittedError(RefusedError):
         self.mode = mode
 
 
+class UnknownPersonError(RefusedError):
+    """No known person has the given nick or ID."""
+
+
+class AmbiguousHandleError(RefusedError):
+    """Several people claim the given handle, and it belongs to none of them."""
+
+
+class HandleTakenError(RefusedError):
+    """Another person has the handle, or one that looks like it."""
+
+
+class ChangedKeyError(RefusedError):
+    """A known handle has appeared with a new key that has not been accepted."""
+
+
 class RateLimitError(RefusedError):
     """
     A user is sending messages faster than the rate limit allows.
@@ -147,8 +165,20 @@ class StoreCorruptError(StoreError):
     """The database is corrupt."""
 
 
-class StoreOutdatedError(StoreCorruptError):
-    """The database is intact, but it has the schema of an older release."""
+@contextmanager
+def as_refusal() -> Iterator[None]:
+    """
+    Raise any ``UsageError`` in the block as a ``RefusedError``.
+
+    Scripts rely on exit status 1 when a node rejects the contents of a message. Use
+    this for the parts of a message that are validated before it is submitted.
+    """
+    try:
+        yield
+    except RefusedError:
+        raise
+    except UsageError as exc:
+        raise RefusedError(str(exc)) from None
 
 
 class _ShortRepr(reprlib.Repr):

@@ -11,8 +11,8 @@ service. Nothing in this module may therefore open a socket or the database.
 
 from __future__ import annotations
 
-import getpass
 import os
+import re
 import shlex
 import textwrap
 import tomllib
@@ -24,7 +24,6 @@ from twisted.application.service import IService
 from twisted.python import usage
 
 from gossipchat import __version__
-from gossipchat.chat.messages import clean_nick
 from gossipchat.client.connection import DATA_DIR_ENV_VAR, default_data_dir
 from gossipchat.errors import RefusedError, UsageError
 from gossipchat.locks import DATA_DIR_LOCK, is_locked
@@ -53,12 +52,12 @@ MAX_SOCKET_PATH_BYTES = 107
 REPEATABLE_OPTIONS = {"seed": "seeds", "event-handler": "event_handlers"}
 """The options that can be given several times, and their ``NodeSettings`` fields."""
 
-FLAGS = ("open", "no-chat", "replay")
+FLAGS = ("open", "no-chat", "replay", "irc-guests")
 
 ALL_TABLES = ("tag", *TABLES)
 """The names in the configuration file whose values must be tables."""
 
-INVITE_OPTIONS = ("listen", "seed", "label", "name", "nick")
+INVITE_OPTIONS = ("listen", "seed", "label", "name")
 """The options that ``gossipchat invite`` and ``accept`` save in the data directory."""
 
 HELP_SECTIONS = {
@@ -74,7 +73,13 @@ HELP_SECTIONS = {
     ),
     "Encryption": ("keyring FILE", "open"),
     "Identity and storage": ("name NAME", "nick NICK", "data DIR"),
-    "Connecting clients": ("irc ENDPOINT", "web ENDPOINT", "socket-group GROUP"),
+    "Connecting clients": (
+        "irc ENDPOINT",
+        "irc-guests",
+        "web ENDPOINT",
+        "web-url URL",
+        "socket-group GROUP",
+    ),
     "Using the node like a Serf agent": (
         "no-chat",
         "tag KEY=VALUE",
@@ -96,6 +101,8 @@ HELP_EPILOG = (
     " server off. It accepts only local connections unless it names an interface, as in"
     " tcp:8080:interface=0.0.0.0."
 )
+
+WEB_URL = re.compile(r"https://(?P<host>[\w.:\[\]-]+)(?P<path>/[\w./~-]*)?", re.ASCII)
 
 HELP_WIDTH = 80
 HELP_INDENT = " " * 8
@@ -168,6 +175,8 @@ class Options(usage.Options):
          " store or forward chat messages."],
         ["replay", None, "Also run event handlers for recent user events that were sent"
          " before this node joined, or while it was down."],
+        ["irc-guests", None, "Let IRC clients connect without an account, as guests."
+         " Guests can read and write in public rooms."],
     ]  # fmt: skip
 
     optParameters = [  # noqa: RUF012
@@ -193,11 +202,15 @@ class Options(usage.Options):
          " each other, which prevents clusters from merging by accident."],
         ["profile", None, None, "Timing profile for failure detection and gossip."
          " Default: lan."],
-        ["nick", None, None, "Your nick in the chat. Default: your login name."],
+        ["nick", None, None, "Your nick in the chat. Default: the nick that you last"
+         " had; at first your login name, or the node's name on a server."],
         ["irc", None, None, "Where to serve IRC clients. Default: tcp:6667, or a free"
          " port if that is in use."],
         ["web", None, None, "Where to serve the web UI. Default: tcp:8080, or a free"
-         " port if that is in use."],
+         " port if that is in use. Browsers on other devices get HTTPS with a"
+         " self-signed certificate."],
+        ["web-url", None, None, "Public address of the web UI behind a reverse proxy,"
+         " such as https://chat.example.com/. Sign-in links use it."],
         ["metrics", None, None, "Where to serve /metrics, /livez and /readyz, for"
          " example tcp:9746. Default: none."],
         ["socket-group", None, None, "Give this Unix group full access to the node"
@@ -373,15 +386,18 @@ def build_settings(
     """
     config_file, irc_config = _split_irc_table(config_file)
     options = {**config_file, **command_line}
+    if "irc-guests" in options:
+        irc_config["guests"] = _parse_option("irc-guests", options.pop("irc-guests"))
     if "data" in options:
         data_dir = _parse_option("data", options["data"])
     else:
         data_dir = default_data_dir()
     options |= _read_invite_options(data_dir, overridden=options)
 
+    is_overridden = bool(os.environ.get(DATA_DIR_ENV_VAR))
     values: dict[str, Any] = {
         "data": data_dir,
-        "nick": _default_nick(),
+        "is_main_node": data_dir == default_data_dir() and not is_overridden,
         "proxy": ProxyConfig.from_environment(os.environ),
     }
     for name, value in options.items():
@@ -423,19 +439,18 @@ def _make_frontends(
     if settings.web != "none" and node.has_chat:
         from gossipchat.frontends.web.server import WebFrontend
 
-        yield WebFrontend(node, settings.web, settings.data, reactor, irc=take_over)
+        yield WebFrontend(
+            node,
+            settings.web,
+            settings.data,
+            reactor,
+            irc=take_over,
+            public_url=settings.web_url,
+        )
     if settings.metrics != "none":
         from gossipchat.frontends.metrics import MetricsFrontend
 
         yield MetricsFrontend(node, settings.metrics, settings.data, reactor)
-
-
-def _default_nick() -> str:
-    """Derive a valid nick from the login name."""
-    try:
-        return clean_nick(getpass.getuser()).lstrip("#:~?") or "user"
-    except (KeyError, OSError):
-        return "user"
 
 
 # --- Files ----------------------------------------------------------------------------
@@ -559,6 +574,18 @@ def _parse_endpoint(name: str, text: str) -> str:
     return text
 
 
+def _parse_web_url(name: str, text: str) -> str:
+    match = WEB_URL.fullmatch(text)
+    if match is None:
+        raise UsageError(
+            f"--{name} {text}: expected an HTTPS address such as"
+            " https://chat.example.com/"
+        )
+    # Browsers normalize their Origin header in the same way.
+    host = match["host"].lower().removesuffix(":443")
+    return f"https://{host}{(match['path'] or '').rstrip('/')}/"
+
+
 def _parse_proxy(name: str, text: str) -> ProxyConfig | None:
     return None if text == "none" else ProxyConfig.parse(text, os.environ)
 
@@ -572,6 +599,7 @@ _TEXT_PARSERS: dict[str, Callable[[str, str], object]] = {
     "keyring": _parse_path,
     "irc": _parse_endpoint,
     "web": _parse_endpoint,
+    "web-url": _parse_web_url,
     "metrics": _parse_endpoint,
     "event-handler": lambda _, text: EventHandler.parse(text),
     "log-level": lambda _, text: log_level(text),

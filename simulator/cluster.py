@@ -22,9 +22,12 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from msgspec.structs import replace
 
 from gossipchat.chat import events as chat
+from gossipchat.chat.bodies import Say, SendableBody
 from gossipchat.chat.config import ChatConfig
+from gossipchat.chat.conversation import Conversation, PublicRoom
+from gossipchat.chat.entries import AuthorIntroduction
 from gossipchat.chat.machine import Chat
-from gossipchat.chat.messages import AuthorIntroduction
+from gossipchat.chat.message import ChatMessage
 from gossipchat.effects import (
     Count,
     HandlingFailed,
@@ -40,6 +43,8 @@ from gossipchat.effects import (
     TimerFired,
 )
 from gossipchat.errors import DecodeError, UsageError
+from gossipchat.identity.person import OWNER, PersonId, person_id
+from gossipchat.identity.statements import PersistPeople
 from gossipchat.log.feed import Author
 from gossipchat.membership import events as membership
 from gossipchat.membership.config import MembershipConfig
@@ -60,7 +65,7 @@ from gossipchat.replication.config import ReplicationConfig
 from gossipchat.replication.machine import Replication
 from gossipchat.routing.events import Reachable, SendIfRoom
 from gossipchat.routing.machine import Routing
-from gossipchat.types import Address, AuthorKey, EntryId, NodeName
+from gossipchat.types import Address, AuthorKey, EntryId, NodeName, room_name
 from gossipchat.wire.keyring import KeyRing, format_key
 from gossipchat.wire.memberlist import Message
 from gossipchat.wire.packets import PacketCodec
@@ -70,6 +75,7 @@ from simulator.host import Host, Process, Reply, Traffic
 from simulator.links import SimulatedLinks
 from simulator.network import Network, NetworkConditions
 from simulator.scheduler import Scheduler
+from simulator.silent_start import SilentChat
 from simulator.sites import PORT, Site
 from simulator.streams import StreamError, send_request
 
@@ -127,7 +133,7 @@ class Observer(Protocol):
         """Observe the start of a node's process."""
 
     def messages_delivered(
-        self, node: SimulatedNode, messages: tuple[chat.ChatMessage, ...]
+        self, node: SimulatedNode, messages: tuple[ChatMessage, ...]
     ) -> None:
         """Observe the delivery of messages to a node's users."""
 
@@ -245,8 +251,8 @@ class SimulatedCluster:
             name: The node's hostname.
             seeds: The hostnames of the nodes to join through. The node also tries the
                 members that are stored on its disk.
-            silent: Whether a new node should postpone its introduction entry until it
-                sends its first message.
+            silent: Whether a new node should postpone its introduction and its owner's
+                name until it sends its first message.
             tags: Tags to add to the node.
             site: The private network to put the host on. By default, a new host gets a
                 public address and an existing one stays where it is.
@@ -328,20 +334,17 @@ class SimulatedCluster:
         self, name: str, text: str, request_id: Hashable = None, room: str = "lobby"
     ) -> None:
         """
-        Send a chat message from a node.
+        Send a chat message from a node's owner to a public room.
 
         The outcome is recorded in the node's ``sent_ids`` or ``refusals``, under the
         request ID. If no request ID is given, the text is used.
         """
         self._record_action("say", name, text)
-        request = chat.SayRequest(
+        self.nodes[name].send(
+            PublicRoom(room_name(room)),
+            Say(text=text),
             request_id=text if request_id is None else request_id,
-            kind="say",
-            room=room,
-            nick=name,
-            text=text,
         )
-        self.nodes[name].handle(request)
 
     def leave(self, name: str) -> None:
         """Make a node leave gracefully, and kill it when it is done or after 5 s."""
@@ -592,7 +595,7 @@ class SimulatedNode(Process):
         self.cloned_author: Author | None = None
         self.has_left = False
 
-        self.delivered: list[chat.ChatMessage] = []
+        self.delivered: list[ChatMessage] = []
         self.sent_ids: dict[Hashable, EntryId] = {}
         self.refusals: dict[Hashable, str] = {}
         self.responses: list[RequestCompleted | membership.QueryReplyReceived] = []
@@ -621,6 +624,7 @@ class SimulatedNode(Process):
             replication.EndLink: self._close_link,
             replication.Load: self._load,
             chat.Persist: self._persist,
+            PersistPeople: self._persist_people,
             chat.Reveal: self._reveal,
             chat.Deliver: self._deliver,
         }
@@ -690,13 +694,26 @@ class SimulatedNode(Process):
         statuses = self.statuses()
         return {name for name, status in statuses.items() if status is Status.ALIVE}
 
+    @property
+    def owner(self) -> PersonId:
+        """The person who runs this node."""
+        return person_id(self.key, OWNER)
+
+    def send(
+        self, conversation: Conversation, body: SendableBody, request_id: Hashable
+    ) -> None:
+        """Send a message as the owner, with the outcome recorded as for ``say``."""
+        request = chat.SendRequest(
+            request_id=request_id,
+            sender=self.owner,
+            conversation=conversation,
+            body=body,
+        )
+        self.handle(request)
+
     def history(self) -> list[tuple[EntryId, str]]:
         """Return the ID and text of the stored messages in all rooms, sorted by ID."""
-        return sorted(
-            (message.id, message.text)
-            for message in self.disk.messages
-            if message.room is not None
-        )
+        return sorted((message.id, message.text) for message in self.disk.messages)
 
     # --- Process lifecycle ------------------------------------------------------------
 
@@ -788,13 +805,11 @@ class SimulatedNode(Process):
             name=self.name,
             last=disk.last_entry_by(self.key),
             program="sim",
-            nick=self.name,
         )
         stored = chat.StoredChat(
-            rooms=disk.newest,
+            conversations=disk.newest,
             highest_hlc=disk.highest_hlc,
-            introductions=disk.introductions(),
-            users=disk.users(),
+            people=tuple(disk.people.values()),
             next_due_ms=disk.next_due_ms,
             rules=tuple(disk.rules),
         )
@@ -802,9 +817,7 @@ class SimulatedNode(Process):
         machine = self.cluster.components.chat(
             author, introduction, config, stored, rng.randbytes, log=log
         )
-        if silent:
-            machine._local_feed.needs_introduction = False
-        return machine
+        return cast(Chat, SilentChat(machine)) if silent else machine
 
     def _process_exited(self, powered_off: bool) -> None:
         self.peer = None
@@ -939,6 +952,9 @@ class SimulatedNode(Process):
     ) -> None:
         self.disk.remember(effect)
 
+    def _persist_people(self, effect: PersistPeople) -> None:
+        self._queue_write(partial(self.disk.remember, effect))
+
     def _load(self, effect: replication.Load) -> None:
         batches = self.disk.load(
             effect.feed, effect.first, effect.last, effect.max_bytes
@@ -957,6 +973,10 @@ class SimulatedNode(Process):
             reason = self.disk.write_error or "a batch conflicts with another branch"
             result = self.disk.commit(effect)
             self.handle(result or chat.PersistFailed(effect.number, reason))
+            if self.disk.erased_batches:
+                originals = tuple(self.disk.erased_batches)
+                self.disk.erased_batches.clear()
+                self.handle(replication.BatchesErased(originals))
 
         self._queue_write(commit)
 
@@ -1154,8 +1174,9 @@ def _join(
     """
     members = node.running_peer.membership.members()
     alive = {member.address for member in members if member.status is Status.ALIVE}
+    is_alone = len(alive) <= 1
+    # A node behind NAT is listed under its relayed address instead.
     alive.add(node.address)
-    is_alone = len(alive) == 1
     candidates = seeds + stored if is_alone else seeds
     for address in candidates:
         if address not in alive:

@@ -7,15 +7,17 @@ crashes. ``WriteBackDisk`` also models the loss of unsynced writes in a power fa
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from copy import copy
 from random import Random
 
 from msgspec.structs import replace
 
+from gossipchat.chat.bodies import RuleChange
+from gossipchat.chat.conversation import ConversationId
+from gossipchat.chat.deletions import erase_batch, erased_arrivals, without_content
 from gossipchat.chat.events import (
     RECENT_MESSAGES_PER_ROOM,
-    ChatMessage,
     OrderKey,
     Persist,
     Persisted,
@@ -23,17 +25,21 @@ from gossipchat.chat.events import (
     Revealed,
     StoredBatch,
 )
+from gossipchat.chat.heads import position_of
 from gossipchat.chat.incoming import messages_of
-from gossipchat.chat.messages import AuthorIntroduction, decode_introduction
-from gossipchat.chat.rules import RULE_KINDS
+from gossipchat.chat.message import ChatMessage
 from gossipchat.effects import Rename
+from gossipchat.identity.person import PersonId
+from gossipchat.identity.statements import PersistPeople, PersonRecord
 from gossipchat.log.batch import Batch
+from gossipchat.log.entry import content_hash, lock_of
 from gossipchat.log.feed import Feed, Segment
 from gossipchat.membership.events import ForgetMember, PersistCounter, PersistMember
 from gossipchat.replication.events import CorruptionFound, FloorRaised
-from gossipchat.types import AuthorKey, EntryId, FeedId, NodeName, RoomName
+from gossipchat.types import AuthorKey, EntryId, FeedId, NodeName
 
-MembershipWrite = PersistMember | ForgetMember | PersistCounter
+Fact = PersistMember | ForgetMember | PersistCounter | PersistPeople
+"""A small piece of state that is persisted separately from the log."""
 
 COMMIT_LATENCY = 0.001
 """Seconds that a healthy disk takes for a read or a commit."""
@@ -54,11 +60,14 @@ class SimulatedDisk:
         messages: The visible messages, in order of arrival.
         future_messages: Messages that are hidden because their timestamps are too far
             in the future.
-        newest: The order keys of each room's most recent messages, newest first.
+        newest: The order keys of each conversation's latest messages, newest first.
         highest_hlc: The highest hybrid logical clock value of any visible message.
         members: The persisted member list.
         counters: The persisted membership counters, such as the incarnation.
+        people: The persisted records of people.
         corrupt_batches: Stored batches that cannot be read until they are rewritten.
+        erased_batches: The former encodings of the batches that have been erased. The
+            node takes them after each commit.
     """
 
     def __init__(self) -> None:
@@ -67,14 +76,16 @@ class SimulatedDisk:
         self.latency = COMMIT_LATENCY
         self.messages: list[ChatMessage] = []
         self.future_messages: dict[EntryId, ChatMessage] = {}
-        self.newest: dict[RoomName, list[OrderKey]] = {}
+        self.newest: dict[ConversationId, list[OrderKey]] = {}
         self.highest_hlc = 0
         self.members: dict[NodeName, PersistMember] = {}
         self.counters: dict[str, int] = {}
+        self.people: dict[PersonId, PersonRecord] = {}
         self.corrupt_batches: set[Batch] = set()
+        self.erased_batches: list[bytes] = []
+        self._deletion_keys: dict[AuthorKey, dict[bytes, bytes]] = {}
         self._next_arrival_number = 1
         self._deferred_renames: list[Rename] = []
-        self._nicks: dict[AuthorKey, dict[str, None]] = {}
         self._feeds: dict[FeedId, Feed] = {}
         # The inner key is the sequence number of the batch's first entry.
         self._batches: dict[FeedId, dict[int, Batch]] = {}
@@ -104,10 +115,11 @@ class SimulatedDisk:
             self._apply_rename(self._deferred_renames.pop(0))
         if any(map(self._conflicts_with_stored_batch, request.batches)):
             return None
+        batches = self._apply_deletions(request.batches)
 
         first_arrival_number = self._next_arrival_number
         already_stored: list[int] = []
-        for position, stored in enumerate(request.batches):
+        for position, stored in enumerate(batches):
             batch = stored.batch
             if batch in self.corrupt_batches and self.holds(_first_id(batch)):
                 self.corrupt_batches.remove(batch)
@@ -125,6 +137,7 @@ class SimulatedDisk:
             number=request.number,
             first_n=first_arrival_number,
             already_stored=tuple(already_stored),
+            erased=erased_arrivals(batches, first_arrival_number),
         )
 
     def rename(self, request: Rename) -> None:
@@ -153,8 +166,8 @@ class SimulatedDisk:
         self.messages += revealed
         return Revealed(messages=tuple(revealed), next_due_ms=self.next_due_ms)
 
-    def remember(self, write: MembershipWrite) -> None:
-        """Persist membership state. These small writes succeed even on a full disk."""
+    def remember(self, write: Fact) -> None:
+        """Persist a fact. These small writes succeed even on a full disk."""
         if self.is_failing:
             return
         match write:
@@ -164,11 +177,63 @@ class SimulatedDisk:
                 self.members.pop(name, None)
             case PersistCounter(name, value):
                 self.counters[name] = value
+            case PersistPeople(records=records, forgotten=forgotten):
+                for person in forgotten:
+                    self.people.pop(person, None)
+                self.people.update((record.id, record) for record in records)
 
     def _conflicts_with_stored_batch(self, stored: StoredBatch) -> bool:
         batch = stored.batch
         existing = self._batches.get(batch.feed, {}).get(batch.first)
-        return self.holds(_first_id(batch)) and existing != batch
+        if not self.holds(_first_id(batch)):
+            return False
+        # Compare hashes, because only one of the copies may be erased.
+        return existing is None or Segment.of(existing) != Segment.of(batch)
+
+    def _apply_deletions(self, arriving: Sequence[StoredBatch]) -> list[StoredBatch]:
+        """Erase what new batches delete, and return them as they are to be stored."""
+        for stored in arriving:
+            for entry in stored.batch.whole.entries():
+                if entry.published_key is not None:
+                    self._add_deletion(stored.batch.feed.author, entry.published_key)
+        result = []
+        for stored in arriving:
+            keys = self._deletion_keys.get(stored.batch.feed.author)
+            erased = erase_batch(stored, keys) if keys else stored
+            if erased is not stored:
+                self.erased_batches.append(stored.batch.encoded)
+            result.append(erased)
+        return result
+
+    def _add_deletion(self, author: AuthorKey, key: bytes) -> None:
+        keys = self._deletion_keys.setdefault(author, {})
+        if lock_of(key) in keys:
+            return
+        keys[lock_of(key)] = key
+        for feed, batches in self._batches.items():
+            if feed.author == author:
+                for batch in list(batches.values()):
+                    self._replace_batch(batch, batch.erase(keys))
+
+    def _replace_batch(self, original: Batch, erased: Batch) -> None:
+        if erased is original:
+            return
+        self._batches[erased.feed][erased.first] = erased
+        self.erased_batches.append(original.encoded)
+        if original in self.corrupt_batches:
+            self.corrupt_batches.remove(original)
+            self.corrupt_batches.add(erased)
+        erased_ids = {
+            erased.feed.entry(seq)
+            for seq, entry in enumerate(erased.entries(), erased.first)
+            if entry.is_erased
+        }
+        self.messages = [
+            without_content(message) if message.id in erased_ids else message
+            for message in self.messages
+        ]
+        for entry_id in erased_ids:
+            self.future_messages.pop(entry_id, None)
 
     def _insert(self, stored: StoredBatch, arrived_ms: int) -> None:
         batch = stored.batch
@@ -190,12 +255,10 @@ class SimulatedDisk:
 
     def _index(self, entry_id: EntryId, message: ChatMessage) -> None:
         self.highest_hlc = max(self.highest_hlc, message.hlc)
-        if message.room is None:
-            return
-        keys = [*self.newest.get(message.room, ()), OrderKey(message.hlc, *entry_id)]
-        keys.sort(reverse=True)
-        self.newest[message.room] = keys[:RECENT_MESSAGES_PER_ROOM]
-        self._nicks.setdefault(entry_id.author, {})[message.nick] = None
+        conversation = message.conversation.id
+        position = position_of(replace(message, id=entry_id))
+        keys = sorted([*self.newest.get(conversation, ()), position], reverse=True)
+        self.newest[conversation] = keys[:RECENT_MESSAGES_PER_ROOM]
 
     def _apply_rename(self, request: Rename) -> None:
         part = request.part
@@ -270,9 +333,13 @@ class SimulatedDisk:
         ]
 
     def entries(self) -> list[tuple[int, EntryId, bytes]]:
-        """Return the HLC, ID and content of each readable entry, in the total order."""
+        """Return the HLC, ID and content hash of each readable entry, in order."""
         return sorted(
-            (batch.entries()[seq - batch.first].hlc, EntryId(*batch.feed, seq), content)
+            (
+                batch.entries()[seq - batch.first].hlc,
+                batch.feed.entry(seq),
+                content_hash(content),
+            )
             for batch in self.batches()
             for seq, content in enumerate(batch.contents, batch.first)
         )
@@ -287,27 +354,9 @@ class SimulatedDisk:
 
     @property
     def rules(self) -> list[ChatMessage]:
-        """The messages that change the rules of a room: modes, invites and kicks."""
+        """The messages that change the rules of a room."""
         return [
-            message
-            for message in self.messages
-            if message.kind in RULE_KINDS and message.room is not None
-        ]
-
-    def introductions(self) -> list[tuple[AuthorKey, AuthorIntroduction | None, int]]:
-        """Return the key, introduction and introduction HLC of each known author."""
-        by_author = {}
-        for feed, batches in self._batches.items():
-            if 1 in batches:
-                entry = batches[1].entries()[0]
-                introduction = decode_introduction(entry.body)
-                by_author[feed.author] = (feed.author, introduction, entry.hlc)
-        return list(by_author.values())
-
-    def users(self) -> list[tuple[AuthorKey, str]]:
-        """Return the author and nick of every user who has sent a message."""
-        return [
-            (author, nick) for author, nicks in self._nicks.items() for nick in nicks
+            message for message in self.messages if isinstance(message.body, RuleChange)
         ]
 
     def stored_members(self) -> list[PersistMember]:
@@ -403,8 +452,8 @@ class WriteBackDisk(SimulatedDisk):
             self._journal.append(lambda disk: disk.reveal(request))
         return super().reveal(request)
 
-    def remember(self, write: MembershipWrite) -> None:
-        """Persist membership state and journal the change."""
+    def remember(self, write: Fact) -> None:
+        """Persist a fact and journal the change."""
         super().remember(write)
         if not self.is_failing:
             self._journal.append(lambda disk: disk.remember(write))
@@ -426,6 +475,7 @@ class WriteBackDisk(SimulatedDisk):
             replay(recovered)
         recovered._skip_to_arrival_number(self._next_arrival_number)
         recovered._sync()
+        recovered.erased_batches.clear()
         recovered.is_full = self.is_full
         recovered.is_failing = self.is_failing
         recovered.latency = self.latency

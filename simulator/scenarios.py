@@ -26,11 +26,13 @@ from typing import Any
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from msgspec import msgpack
 
-from gossipchat.chat.messages import MessageBody
+from gossipchat.chat.bodies import Edit, Redaction, Say
+from gossipchat.chat.entries import EntryKind, MessagePayload
+from gossipchat.chat.message import ChatMessage
 from gossipchat.log.batch import sign_batch
 from gossipchat.log.entry import GENESIS, Entry
 from gossipchat.replication.events import LinkOpened
-from gossipchat.types import AuthorKey, FeedId
+from gossipchat.types import AuthorKey, FeedId, Reference
 from gossipchat.wire.frames import Batches
 from simulator.cluster import EPOCH_MS, SimulatedCluster, SimulatedNode
 from simulator.disk import COMMIT_LATENCY, SimulatedDisk, WriteBackDisk
@@ -52,6 +54,9 @@ Action = Callable[["FaultScenario"], None]
 LOSSY_NETWORK = NetworkConditions(
     latency=0.002, jitter=0.01, loss=0.02, duplication=0.02
 )
+
+UNIQUE_PREFIX = "secret "
+"""The start of each text that occurs only once in a scenario."""
 
 MAX_CLOCK_SKEW_MS = 2 * 3600 * 1000
 """Maximum error of a skewed wall clock, in either direction."""
@@ -350,7 +355,7 @@ def reply(scenario: FaultScenario) -> None:
     received = [
         message.id
         for message in scenario.checker.delivered[node.hostname].values()
-        if message.room is not None and message.id.author != node.key
+        if message.id.author != node.key
     ]
     if not received:
         return
@@ -359,6 +364,50 @@ def reply(scenario: FaultScenario) -> None:
         CausalReply(parent=received[-1], hostname=node.hostname, request_id=request_id)
     )
     scenario.cluster.say(node.hostname, f"answer {request_id}", request_id)
+
+
+def edit(scenario: FaultScenario) -> None:
+    """Replace the text of one of a node's messages, which may be deleted already."""
+    node = scenario.random_node()
+    message = _choose_own_message(scenario, node)
+    if message is None:
+        return
+    request_id = next(scenario.request_ids)
+    target = Reference(id=message.id, hlc=message.hlc)
+    text = f"{UNIQUE_PREFIX}{request_id}."
+    scenario.checker.secrets[text] = target
+    node.send(message.conversation, Edit(target=target, text=text), request_id)
+
+
+def delete(scenario: FaultScenario) -> None:
+    """Delete one of a node's messages."""
+    node = scenario.random_node()
+    message = _choose_own_message(scenario, node)
+    if message is None:
+        return
+    target = Reference(id=message.id, hlc=message.hlc)
+    if message.text.startswith(UNIQUE_PREFIX):
+        scenario.checker.secrets[message.text] = target
+    request_id = next(scenario.request_ids)
+    node.send(message.conversation, Redaction(target=target), request_id)
+
+
+def say_secret(scenario: FaultScenario) -> None:
+    """Send a message whose text can be searched for once it has been deleted."""
+    request_id = next(scenario.request_ids)
+    text = f"{UNIQUE_PREFIX}{request_id}."
+    scenario.cluster.say(scenario.random_node().hostname, text, request_id)
+
+
+def _choose_own_message(
+    scenario: FaultScenario, node: SimulatedNode
+) -> ChatMessage | None:
+    candidates = [
+        message
+        for message in node.disk.messages
+        if message.id.author == node.key and isinstance(message.body, Say)
+    ]
+    return scenario.rng.choice(candidates) if candidates else None
 
 
 def forge(scenario: FaultScenario) -> None:
@@ -394,12 +443,12 @@ class Forger:
 
     def forge_batch(self, feed: FeedId, text: str) -> bytes:
         """Encode a one-message batch for a feed, signed with the attacker's key."""
-        body = MessageBody(nick="anybody", text=text, room="lobby")
+        body = MessagePayload(body=Say(text=text), room="#lobby")
         entry = Entry(
             hlc=EPOCH_MS << 16,
             wall_ms=EPOCH_MS,
             after=(),
-            kind="say",
+            kind=EntryKind.MESSAGE,
             body=msgpack.encode(body),
         )
         return sign_batch(self._signing_key, feed, 1, GENESIS, [entry.encode()]).encoded
@@ -584,6 +633,14 @@ THIRD_SCRIPT: dict[Action, int] = {
     FaultScenario.destroy_clone: 1,
 }
 
+FOURTH_SCRIPT: dict[Action, int] = {
+    **THIRD_SCRIPT,
+    say: 4,
+    say_secret: 8,
+    edit: 3,
+    delete: 6,
+}
+
 PAUSE_SCRIPT: dict[Action, int] = {
     say: 6,
     pause_around_the_limit: 6,
@@ -593,5 +650,5 @@ PAUSE_SCRIPT: dict[Action, int] = {
 }
 """A script without partitions, which would excuse most verdicts on paused members."""
 
-SCRIPT = THIRD_SCRIPT
+SCRIPT = FOURTH_SCRIPT
 """The default script, which includes every kind of fault."""

@@ -2,6 +2,7 @@
 
 from dataclasses import dataclass, field
 
+from gossipchat.chat.entries import MAX_TEXT_BYTES
 from gossipchat.errors import ConfigError
 from gossipchat.log.feed import REGISTER_ENTRIES, REGISTERS
 
@@ -10,8 +11,8 @@ from gossipchat.log.feed import REGISTER_ENTRIES, REGISTERS
 class ChatConfig:
     """Chat settings. Sizes are in bytes and durations are in seconds."""
 
-    max_text_bytes: int = field(default=8192, metadata={"least": 1})
-    """Maximum size of a message's text, at most 16384. Every node stores every message,
+    max_text_bytes: int = field(default=MAX_TEXT_BYTES, metadata={"least": 1})
+    """Maximum size of a message's text, at most 30000. Every node stores every message,
     so this affects the disk usage of the whole cluster."""
 
     max_pending: int = 10_000
@@ -35,26 +36,27 @@ class ChatConfig:
     this limit, the oldest batch is shown without waiting any longer."""
 
     say_rate: float = field(default=5.0, metadata={"least": 0})
-    """Sustained number of messages per second that each local user can send. Set to 0
-    for no limit."""
+    """Sustained number of messages per second that each local person can send. Set to
+    0 for no limit."""
 
     say_burst: int = field(default=20, metadata={"least": 1})
-    """Number of messages that a user can send in a burst after an idle period."""
+    """Number of messages that a person can send in a burst after an idle period."""
 
     user_grace: float = field(default=30.0, metadata={"least": 0})
-    """Seconds for which the users of a dead node stay listed, marked as unreachable."""
+    """Seconds for which the people on a dead node stay listed as unreachable."""
 
     speaker_linger: float = 600.0
-    """Seconds for which a user who sends a message without logging in is listed as
-    present. Set to 0 to never list such users."""
+    """Seconds for which a person who sends a message without having a client open is
+    listed as online. Set to 0 to never list such people."""
 
     max_local_users: int = field(default=500, metadata={"least": 1})
-    """Maximum number of users who can be logged in on this node, at most 1024."""
+    """Maximum number of people who can be online on this node, at most 1024."""
 
     def __post_init__(self) -> None:
-        if self.max_text_bytes > 16384:
-            reason = "must be at most 16384, so that a message fits in a log entry"
+        if self.max_text_bytes > MAX_TEXT_BYTES:
+            reason = f"must be at most {MAX_TEXT_BYTES}, the most that nodes accept"
             raise ConfigError("chat.max_text_bytes", self.max_text_bytes, reason)
-        if self.max_local_users > (limit := len(REGISTERS) * REGISTER_ENTRIES):
+        limit = len(REGISTERS) * REGISTER_ENTRIES
+        if self.max_local_users > limit:
             reason = f"must be at most {limit}, the most users a node can announce"
             raise ConfigError("chat.max_local_users", self.max_local_users, reason)

@@ -18,9 +18,15 @@ from dataclasses import dataclass
 from typing import Any, NamedTuple, TypeVar
 
 from twisted.internet.defer import Deferred
-from twisted.internet.interfaces import IDelayedCall, IReactorTime, ISSLTransport
+from twisted.internet.interfaces import (
+    IDelayedCall,
+    IProtocolNegotiationFactory,
+    IReactorTime,
+    ISSLTransport,
+)
+from twisted.internet.protocol import Factory, Protocol
+from zope.interface import implementer
 
-from gossipchat.node.api import connection_uid
 from gossipchat.types import BoundedDict
 
 T = TypeVar("T")
@@ -45,14 +51,27 @@ MAX_TRACKED = 4096
 
 MAX_NAME_CHARACTERS = 64
 
+APPLICATION_PROTOCOLS = (b"http/1.1", b"irc")
+"""The protocols that frontends accept in a TLS handshake (ALPN, RFC 7301). Browsers
+always offer some, and Twisted fails the handshake unless one of them is accepted."""
+
+
+@implementer(IProtocolNegotiationFactory)
+class FrontendFactory(Factory[Protocol]):
+    """A factory that browsers can also connect to through an ``ssl:`` endpoint."""
+
+    noisy = False
+
+    def acceptableProtocols(self) -> list[bytes]:
+        """Return the protocols to accept in a TLS handshake."""
+        return list(APPLICATION_PROTOCOLS)
+
 
 class ClientSource(NamedTuple):
     """Where a connection comes from. Clients with the same source share limits."""
 
     network: str
     """An IPv4 address, an IPv6 /64 network, or ``local`` for this host."""
-    uid: int | None = None
-    """The OS user of a local client, if the kernel knows it."""
 
 
 def source_of(transport: Any) -> ClientSource:
@@ -69,9 +88,7 @@ def source_of(transport: Any) -> ClientSource:
     if isinstance(address, ipaddress.IPv6Address) and address.ipv4_mapped:
         address = address.ipv4_mapped
     if address.is_loopback:
-        host = transport.getHost()
-        uid = connection_uid((peer.host, peer.port), (host.host, host.port))
-        return ClientSource("local", uid)
+        return ClientSource("local")
     if address.version == 6:
         return ClientSource(str(ipaddress.IPv6Network((address, 64), strict=False)))
     return ClientSource(str(address))

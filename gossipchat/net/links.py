@@ -61,7 +61,7 @@ from gossipchat.wire.frames import (
     take_frame,
 )
 
-LINK_VERSION = 2
+LINK_VERSION = 3
 """The version of the link protocol, which is sent in the hello frame."""
 
 HANDSHAKE_CHUNK_BYTES = 2048
@@ -489,13 +489,16 @@ class Link(TcpConnection):
         self.transport.registerProducer(self, streaming=True)
         self._manager.open[self.number] = self
         self._manager.scheduler.update_flow_control(self)
+        # Older versions have another format for batches. The link still carries
+        # membership's frames, and the node tells its user to upgrade the peer.
+        is_older = hello.version < LINK_VERSION
         self.net.emit(
             events.LinkOpened(
                 link=self.number,
                 peer=self.peer,
                 dialed=self.dialed,
-                has_log=hello.has_log,
-                is_older=hello.version < LINK_VERSION,
+                has_log=hello.has_log and not is_older,
+                is_older=is_older,
             )
         )
         self._manager.cancel_redundant_dial(self)

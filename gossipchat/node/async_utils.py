@@ -13,7 +13,7 @@ from inspect import Parameter, Signature, iscoroutinefunction, signature
 from types import NoneType, UnionType
 from typing import Any, Generic, ParamSpec, TypeVar, Union, get_args, get_type_hints
 
-from twisted.internet.defer import Deferred, succeed
+from twisted.internet.defer import Deferred, fail, succeed
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
 from twisted.logger import Logger
 from twisted.python.failure import Failure
@@ -82,7 +82,9 @@ class Signal(Generic[T]):
     def wait(self) -> Deferred[T]:
         """Return a new Deferred that fires with the result."""
         if self._has_fired:
-            return succeed(self._result)
+            # Awaiting ``succeed(failure)`` would raise an AssertionError instead.
+            is_failure = isinstance(self._result, Failure)
+            return fail(self._result) if is_failure else succeed(self._result)
         waiter: Deferred[T] = Deferred(canceller=self._waiters.remove)
         self._waiters.append(waiter)
         return waiter
@@ -252,20 +254,23 @@ def _matches_type(value: Any, hint: Any) -> bool:
         return math.isfinite(value) if isinstance(value, float) else type(value) is int
     if origin is Callable:
         result_is_ignored = type_args[-1] in (None, NoneType)
-        return callable(value) and not (
-            result_is_ignored and iscoroutinefunction(value)
-        )
+        would_never_run = result_is_ignored and iscoroutinefunction(value)
+        return callable(value) and not would_never_run
     if origin is Mapping and isinstance(value, Mapping):
-        key_type, item_type = type_args
-        return all(
-            _matches_type(key, key_type) and _matches_type(item, item_type)
-            for key, item in value.items()
-        )
+        return _items_match(value, type_args)
     if origin is Sequence and isinstance(value, Sequence):
         if isinstance(value, str | bytes):
             return False  # The caller probably forgot to put the string in a list.
         return all(_matches_type(item, type_args[0]) for item in value)
     return origin is Any or isinstance(value, origin)
+
+
+def _items_match(mapping: Mapping[Any, Any], type_args: tuple[Any, ...]) -> bool:
+    key_type, item_type = type_args
+    return all(
+        _matches_type(key, key_type) and _matches_type(item, item_type)
+        for key, item in mapping.items()
+    )
 
 
 def _describe_mismatch(parameter: Parameter, value: object) -> str:

@@ -25,6 +25,7 @@ from gossipchat import effects
 from gossipchat.chat import events as chat
 from gossipchat.effects import Count, HandlingFailed, Moment, Notify, StartTimer
 from gossipchat.errors import GossipChatError, RateLimitError, RefusedError
+from gossipchat.identity.statements import PersistPeople
 from gossipchat.membership import events as membership
 from gossipchat.membership.events import QueryReply
 from gossipchat.net.connections import wall_ms
@@ -81,6 +82,7 @@ BEST_EFFORT_EFFECTS = (
     replication.EndLink,
     SendIfRoom,
     chat.Deliver,
+    chat.DeliverBroadcasts,
     Notify,
     Count,
 )
@@ -205,7 +207,7 @@ class Driver:
         sends = {
             request_id
             for request_id, pending in self._pending.items()
-            if type(pending.request) is chat.SayRequest
+            if isinstance(pending.request, chat.WriteRequest)
         }
         while not sends.isdisjoint(self._pending):
             if self._reactor.seconds() >= deadline:
@@ -278,6 +280,7 @@ class Driver:
             Count: self._count,
             Notify: self._notify,
             chat.Deliver: self._deliver,
+            chat.DeliverBroadcasts: self._deliver_broadcasts,
             # Requests
             effects.RequestCompleted: self._complete_request,
             effects.RequestRejected: self._reject_request,
@@ -298,6 +301,7 @@ class Driver:
             chat.LoadRoom: self._load_room,
             chat.LoadKeys: self._load_keys,
             chat.RememberRoom: self._remember,
+            PersistPeople: self._remember,
             chat.RereadsFinished: self._remember,
             effects.Rename: self._rename_feed,
             replication.Load: self._load,
@@ -356,6 +360,10 @@ class Driver:
     def _deliver(self, delivery: chat.Deliver) -> None:
         for message in delivery.messages:
             self._on_event(message)
+
+    def _deliver_broadcasts(self, delivery: chat.DeliverBroadcasts) -> None:
+        for broadcast in delivery.broadcasts:
+            self._on_event(broadcast)
 
     # --- Effects: requests ------------------------------------------------------------
 

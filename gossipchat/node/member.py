@@ -20,7 +20,7 @@ from twisted.internet.task import deferLater
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
-from gossipchat.chat.events import ChatMessage
+from gossipchat.chat.message import ChatMessage
 from gossipchat.effects import (
     LeaveRequest,
     MemberForgotten,
@@ -75,7 +75,7 @@ from gossipchat.node.status import (
     retention_warnings,
 )
 from gossipchat.peer import Event
-from gossipchat.replication.events import LinkOpened
+from gossipchat.replication.events import FloorRaised, LinkOpened
 from gossipchat.routing.events import Route
 from gossipchat.store.reader import Reader
 from gossipchat.store.startup import StoredState
@@ -122,7 +122,8 @@ RELAY_WITHOUT_CHAT_WARNING = (
 )
 
 OLDER_VERSION_WARNING = (
-    "is running an older version of gossipchat and may miss some messages; upgrade it"
+    "is running an older version of gossipchat with an incompatible log format, so no"
+    " messages are exchanged with it; upgrade it"
 )
 
 
@@ -660,6 +661,7 @@ class RunningMember:
                 *self._reachability_warnings(),
                 *self._storage_warnings(),
                 *memory_warnings(memory),
+                *(self.peer.chat.people.warnings() if self.has_chat else ()),
             ),
             uptime_s=self._reactor.seconds() - self._opened_at,
             counts=dict(sorted(counts.items())),
@@ -924,12 +926,21 @@ class RunningMember:
         )
         self._add_job(maintenance.check, stored.last_n)
         store_config = self.settings.config_for("store")
-        self.store.enforce(store_config, on_floor=self.driver.feed_from_thread)
+        self.store.on_erased = self.driver.feed_from_thread
+        self.store.enforce(store_config, on_floor=self._floor_raised)
         self._add_job(maintenance.trim, store_config)
         self._add_job(maintenance.limit_log, self.settings.data / "node.log")
         if stored.salvage_from is not None:
             holds = self.peer.replication.holds
             self._add_job(maintenance.salvage, stored.salvage_from, holds)
+
+    def _floor_raised(self, floor: FloorRaised) -> None:
+        """Report a deletion by retention. This runs on the store's writer thread."""
+        self.driver.feed_from_thread(floor)
+        self._reactor.callFromThread(self._history_trimmed)
+
+    def _history_trimmed(self) -> None:
+        """React to the deletion of old messages. ``ChatNode`` overrides this hook."""
 
     def _add_job(
         self, job: Callable[..., Coroutine[Any, Any, None]], *args: Any

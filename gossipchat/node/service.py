@@ -7,7 +7,7 @@ database and sockets only in ``startService``.
 
 import os
 import time
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import fields, replace
 from typing import Any
 
@@ -135,6 +135,7 @@ class NodeService(Service):
         else:
             listen, advertise = self._wait_for_addresses()
             node.open(listen, advertise)
+        self._warn_if_open_to_local_users()
 
         node.invites = InviteManager(
             settings=node.settings,
@@ -180,6 +181,16 @@ class NodeService(Service):
             self._warn_at_startup(text)
             node.add_warning("unencrypted", text)
 
+    def _warn_if_open_to_local_users(self) -> None:
+        settings = self.node.settings
+        # A node that is open to the whole network has already given a stronger warning.
+        if self.node.keyring is None and not settings.open and not settings.lacks_key:
+            self._warn_at_startup(
+                "this node has no key, so other users of this computer can join it and"
+                " read its public rooms; create a key with `gossipchat keygen --write`,"
+                " or pass --open to hide this warning"
+            )
+
     def _warn_at_startup(self, text: str) -> None:
         log.warn("{text}", text=text)
         self._startup_warnings.append(text)
@@ -222,7 +233,7 @@ class NodeService(Service):
         self._has_started = True
         idle_timeout = self._process.idle_timeout
         if idle_timeout is not None:
-            idle = wait_until_idle(self._reactor, node.sessions, idle_timeout)
+            idle = wait_until_idle(self._reactor, self._is_in_use, idle_timeout)
             idle.addCallback(lambda _: self._exit())
         node.start()
         endpoints = (
@@ -230,8 +241,16 @@ class NodeService(Service):
             f" web={node.frontends['web']}"
         )
         self._process.ready(f"{node.name} {node.address}", endpoints)
+        self._show_sign_in_link()
         if self._process.is_daemon:
             self._report_to_parent()
+
+    def _show_sign_in_link(self) -> None:
+        node = self.node
+        if node.web_url is not None and self._process.prints_to_terminal:
+            secret = node.accounts.create_sign_in_link(node.people.owner)
+            link = f"{node.frontends['web']}#{secret}"
+            self._process.show_on_terminal(f"Open the web UI (one-time link): {link}")
 
     @deferred
     async def _report_to_parent(self) -> None:
@@ -320,6 +339,9 @@ class NodeService(Service):
                 await maybeDeferred(frontend.stopService)
         await self.node.close()
 
+    def _is_in_use(self) -> bool:
+        return self.node.has_chat and self.node.people.has_sessions()
+
     def _exit(self) -> None:
         if not self._is_stopping:
             self._is_stopping = True
@@ -340,10 +362,10 @@ class NodeService(Service):
 
 @deferred
 async def wait_until_idle(
-    reactor: Any, sessions: Sequence[object], seconds: int
+    reactor: Any, is_in_use: Callable[[], bool], seconds: int
 ) -> None:
-    """Wait until a list of sessions has been empty for the given number of seconds."""
+    """Wait until the node has been unused for the given number of seconds."""
     idle_seconds = 0
     while idle_seconds < max(1, seconds):
         await deferLater(reactor, 1)
-        idle_seconds = 0 if sessions else idle_seconds + 1
+        idle_seconds = 0 if is_in_use() else idle_seconds + 1

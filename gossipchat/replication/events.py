@@ -31,7 +31,7 @@ class LinkOpened(Struct, frozen=True):
     dialed: bool
     """Whether this node opened the connection."""
     has_log: bool = True
-    """Whether the peer stores logs."""
+    """Whether the peer stores logs, in a format that this node can read."""
     is_older: bool = False
     """Whether the peer speaks an older version of the link protocol."""
 
@@ -134,9 +134,15 @@ class FloorRaised(Struct, frozen=True):
     tip: bytes
 
 
+class BatchesErased(Struct, frozen=True):
+    """The store has erased deleted bodies, so these encodings are out of date."""
+
+    originals: tuple[bytes, ...]
+
+
 LinkEvent = LinkOpened | LinkSilent | LinkEnded | DialFailed | Drained
 NetworkInput = FrameReceived | FramesReceived | DatagramMessage
-StoreEvent = Loaded | CorruptionFound | Salvaged | FloorRaised
+StoreEvent = Loaded | CorruptionFound | Salvaged | FloorRaised | BatchesErased
 ChatEvent = (
     shared.Publish
     | shared.BatchesPersisted

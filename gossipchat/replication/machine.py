@@ -187,6 +187,11 @@ class Replication:
         cached = self._inventory.cache.batches.get(batch.encoded)
         return batch.with_feed(cached.feed) if cached else batch
 
+    def signed_feed(self, feed: FeedId) -> FeedId:
+        """Return the ID that a feed's entries were signed for, as in a branch."""
+        stored = self._inventory.feeds.get(feed)
+        return feed if stored is None else stored.signed
+
     def feeds_of(self, signed: FeedId) -> list[Feed]:
         """Return a feed and any branches of it. The caller must not modify them."""
         feed = self._inventory.feeds.get(signed)
@@ -456,6 +461,9 @@ class Replication:
             case events.FloorRaised():
                 for raised in self._inventory.current_floors(event):
                     self._raise_floor(raised.feed, raised.floor, raised.tip)
+            case events.BatchesErased(originals):
+                for encoded in originals:
+                    self._inventory.cache.invalidate(encoded)
             case events.Salvaged():
                 return self._coalesce(self._salvage(event.batches, now))
         return []

@@ -4,29 +4,28 @@ from __future__ import annotations
 
 import os
 import sqlite3
+from collections.abc import Iterable
 from contextlib import suppress
 from pathlib import Path
 from struct import Struct
 from typing import Any
 
-from gossipchat.chat.messages import HISTORY_KINDS
+from gossipchat.chat.bodies import MessageKind
 from gossipchat.errors import (
     DecodeError,
     StoreCorruptError,
     StoreError,
-    StoreOutdatedError,
 )
-from gossipchat.log.batch import PREV_OFFSET
+from gossipchat.log.batch import EXCERPT_MARKER, PREV_OFFSET
 from gossipchat.store.accounting import INDEX_BYTES_PER_TEXT_BYTE, accounting_schema
-from gossipchat.types import EntryId, Reference
+from gossipchat.types import Reference
 
 APPLICATION_ID = 0x67636874
 """The value of ``PRAGMA application_id``, which is "gcht" in ASCII."""
 
-SCHEMA_VERSION = 19
+SCHEMA_VERSION = 21
 """The value of ``PRAGMA user_version``. Increment it whenever the schema changes. There
-are no migrations: a database with an older version is rebuilt from its batches (see
-``repair``)."""
+are no migrations: a node refuses to open a database with another version."""
 
 MIN_SQLITE_VERSION = (3, 37)
 """The first version of SQLite that supports STRICT tables."""
@@ -55,8 +54,20 @@ _SHARD_TABLES = "".join(
     for shard in SHARDS
 )
 
+_MARK_SHARD_STALE = f"""
+    UPDATE shards SET stale_bytes = stale_bytes
+        + {INDEX_BYTES_PER_TEXT_BYTE} * length(CAST(old.text AS BLOB))
+    WHERE id = {SHARD_OF.format(n="old.n")} AND old.n <= indexed_up_to;
+"""
+
 PREV_HASH = f"substr(encoded, {PREV_OFFSET + 1}, 32)"
 """An SQL expression on the ``runs`` table for the hash of the entry before a batch."""
+
+IS_EXCERPT = f"substr(encoded, 1, 1) = x'{EXCERPT_MARKER:02x}'"
+"""An SQL condition on ``runs`` for the rows that hold an excerpt."""
+
+IS_RULE_CHANGE = "kind IN ('mode', 'invite', 'kick', 'archive')"
+"""An SQL condition on ``entries`` for the messages that change a room's rules."""
 
 # Epochs and hybrid logical times (hlc) are unsigned 64-bit integers, so their columns
 # hold the result of ``to_signed``.
@@ -82,6 +93,7 @@ SCHEMA = f"""
         first INTEGER NOT NULL,
         last INTEGER NOT NULL,
         tip BLOB NOT NULL,
+        hlc INTEGER NOT NULL,  -- of its last entry
         cost INTEGER NOT NULL,  -- see accounting.batch_cost
         encoded BLOB NOT NULL
     ) STRICT;
@@ -93,10 +105,39 @@ SCHEMA = f"""
             AND (root_first IS NULL OR root_first > old.first);
     END;
 
-    CREATE TABLE rooms (id INTEGER PRIMARY KEY, name TEXT NOT NULL UNIQUE) STRICT;
-    CREATE TABLE users (author BLOB, nick TEXT, PRIMARY KEY (author, nick))
-        STRICT, WITHOUT ROWID;
+    -- The deletion keys that this node has seen, which outlive their batches.
+    CREATE TABLE deletions (
+        author BLOB NOT NULL,
+        lock TEXT NOT NULL,  -- in hex, so that a statement can take many as JSON
+        key TEXT NOT NULL,  -- in hex
+        UNIQUE (author, lock)
+    ) STRICT;
+    CREATE INDEX deletions_by_age ON deletions (author);  -- includes the rowid
 
+    -- The arrival number of every edit that still has its body, readable or not.
+    CREATE TABLE edits (n INTEGER PRIMARY KEY, author BLOB, lock TEXT) STRICT;
+    CREATE INDEX edits_by_lock ON edits (author, lock);
+    CREATE INDEX excerpts ON runs (feed) WHERE {IS_EXCERPT};
+
+    -- The rows of runs that may still contain a deleted body.
+    CREATE TABLE erasure_queue (position INTEGER PRIMARY KEY, n INTEGER NOT NULL UNIQUE)
+        STRICT;
+    CREATE TRIGGER run_deleted AFTER DELETE ON runs BEGIN
+        DELETE FROM edits WHERE n BETWEEN old.n AND old.n + old.last - old.first;
+        DELETE FROM erasure_queue WHERE n = old.n;
+    END;
+
+    CREATE TABLE conversations (
+        id INTEGER PRIMARY KEY,
+        name TEXT NOT NULL UNIQUE,  -- the ConversationId
+        type TEXT NOT NULL,  -- see rows.ConversationType
+        -- The two people in a direct conversation.
+        first_person TEXT,
+        second_person TEXT
+    ) STRICT;
+
+    -- One row per chat message. Other log entries are stored only in their batch. Long
+    -- values come last, so that reading the other columns never loads overflow pages.
     CREATE TABLE entries (
         n INTEGER PRIMARY KEY,
         feed INTEGER NOT NULL,
@@ -105,26 +146,29 @@ SCHEMA = f"""
         wall INTEGER NOT NULL,
         arrived INTEGER NOT NULL,
         late INTEGER NOT NULL,
-        room INTEGER,
-        nick TEXT NOT NULL,
+        gap INTEGER NOT NULL,
+        erased INTEGER NOT NULL,  -- whether its sender has deleted it
+        conversation INTEGER NOT NULL,
+        sender TEXT NOT NULL,  -- a PersonId
         kind TEXT NOT NULL,
-        text TEXT NOT NULL,
         token TEXT,
         target BLOB,  -- see pack_reference
-        gap INTEGER NOT NULL DEFAULT 0,
-        peer BLOB,
-        apart TEXT,  -- indexed instead of text if set; see search.split_words
-        addressee TEXT,  -- the recipient of a direct message
-        tags TEXT  -- IRC client-only tags
+        mentions TEXT,  -- PersonIds, rows.EVERYONE and rows.reply_marker, with spaces
+        tags TEXT NOT NULL,  -- IRC client-only tags
+        body BLOB,  -- the body without its text, or NULL for a plain "say"
+        text TEXT NOT NULL,  -- the text as it was typed
+        spans BLOB,  -- the parsed text, or NULL if it is plain
+        search_text TEXT  -- indexed instead of text if set
     ) STRICT;
     CREATE INDEX entries_by_id ON entries (feed, seq);
-    CREATE INDEX entries_by_arrival ON entries (room);  -- includes n, the rowid
-    CREATE INDEX entries_by_order ON entries (room, hlc);
-    CREATE INDEX topics ON entries (room, hlc) WHERE kind = 'topic';
-    CREATE INDEX rules ON entries (room, hlc) WHERE kind IN ('mode', 'invite', 'kick');
+    CREATE INDEX entries_by_arrival ON entries (conversation);  -- includes n, the rowid
+    CREATE INDEX entries_by_order ON entries (conversation, hlc);
+    CREATE INDEX topics ON entries (conversation, hlc) WHERE kind = 'topic';
+    CREATE INDEX rules ON entries (conversation, hlc) WHERE {IS_RULE_CHANGE};
     CREATE INDEX tokens ON entries (token) WHERE token IS NOT NULL;
     CREATE INDEX entries_by_target ON entries (target) WHERE target IS NOT NULL;
-    CREATE INDEX private_by_peer ON entries (peer, hlc) WHERE peer IS NOT NULL;
+    CREATE INDEX entries_by_mention ON entries (conversation, n, sender, mentions)
+        WHERE mentions IS NOT NULL;
 
     CREATE TABLE shards (
         id INTEGER PRIMARY KEY,
@@ -132,22 +176,20 @@ SCHEMA = f"""
         stale_bytes INTEGER NOT NULL DEFAULT 0  -- estimated size of its deleted words
     ) STRICT;
     {_SHARD_TABLES}
-    CREATE VIEW searched (n, text) AS SELECT n, coalesce(apart, text) FROM entries
-        WHERE +room IS NOT NULL AND text != '' AND kind IN {(*HISTORY_KINDS, "edit")};
-    CREATE TRIGGER entry_deleted AFTER DELETE ON entries WHEN old.text != '' BEGIN
-        UPDATE shards SET stale_bytes = stale_bytes
-            + {INDEX_BYTES_PER_TEXT_BYTE} * length(CAST(old.text AS BLOB))
-        WHERE id = {SHARD_OF.format(n="old.n")} AND old.n <= indexed_up_to
-            AND old.room IS NOT NULL;
-    END;
+    CREATE VIEW searched (n, text) AS
+        SELECT n, coalesce(search_text, text) FROM entries WHERE entries.text != '';
+    CREATE TRIGGER entry_deleted AFTER DELETE ON entries
+        WHEN old.text != '' BEGIN {_MARK_SHARD_STALE} END;
+    CREATE TRIGGER entry_erased AFTER UPDATE OF erased ON entries
+        WHEN old.text != '' BEGIN {_MARK_SHARD_STALE} END;
 
     -- Messages that are dated too far in the future to be shown yet, as MessagePack.
     CREATE TABLE future (feed INTEGER, seq INTEGER, due INTEGER, line BLOB) STRICT;
     CREATE INDEX future_by_id ON future (feed, seq);
     CREATE INDEX future_by_due ON future (due);
 
-    -- Each author's latest introduction. It holds their name, so it outlives its batch.
-    CREATE TABLE openings (author BLOB PRIMARY KEY, hlc INTEGER, body BLOB) STRICT;
+    -- Names, which outlive their batches, as MessagePack. See people.
+    CREATE TABLE people (id TEXT PRIMARY KEY, record BLOB NOT NULL) STRICT;
 
     -- Changes to room rules whose entries have been deleted by retention.
     CREATE TABLE old_rules (
@@ -157,9 +199,8 @@ SCHEMA = f"""
         hlc INTEGER NOT NULL,
         wall INTEGER NOT NULL,
         room TEXT NOT NULL,
-        nick TEXT NOT NULL,
-        kind TEXT NOT NULL,
-        text TEXT NOT NULL,
+        sender TEXT NOT NULL,
+        body BLOB NOT NULL,
         PRIMARY KEY (author, epoch, seq)
     ) STRICT, WITHOUT ROWID;
 
@@ -212,14 +253,11 @@ def pack_reference(target: Reference) -> bytes:
     return _ENTRY_ID_LAYOUT.pack(*target.id) + hlc
 
 
-def unpack_reference(packed: bytes) -> Reference:
-    """Decode a reference that was encoded with ``pack_reference``."""
-    author, epoch, seq = _ENTRY_ID_LAYOUT.unpack_from(packed)
-    packed_hlc = packed[_ENTRY_ID_LAYOUT.size :]
-    return Reference(
-        id=EntryId(author=author, epoch=epoch, seq=seq),
-        hlc=int.from_bytes(packed_hlc) if packed_hlc else None,
-    )
+def kind_in(kinds: Iterable[MessageKind]) -> str:
+    """Build an SQL condition on ``entries`` for some kinds of message."""
+    # Literals, unlike parameters, let SQLite choose a partial index.
+    quoted = ", ".join(f"'{MessageKind(kind)}'" for kind in kinds)
+    return f"kind IN ({quoted})"
 
 
 def fetch_value(database: sqlite3.Connection, query: str, *parameters: object) -> Any:
@@ -301,9 +339,8 @@ def prepare(database: sqlite3.Connection, path: Path) -> None:
     Check the schema version, enable WAL mode, and create the tables if there are none.
 
     Raises:
-        StoreOutdatedError: The database has an older schema.
-        StoreError: The database has a newer schema or belongs to another application,
-            or the SQLite library or the file system is not supported.
+        StoreError: The database has another schema version or belongs to another
+            application, or the SQLite library or the file system is not supported.
         sqlite3.Error: The database cannot be read or written.
     """
     check_sqlite_version(sqlite3.sqlite_version_info)
@@ -332,7 +369,12 @@ def prepare(database: sqlite3.Connection, path: Path) -> None:
 
 def _check_schema_version(version: int, path: Path) -> None:
     if version < SCHEMA_VERSION:
-        raise StoreOutdatedError(f"{path} was written by an older gossipchat release")
+        raise StoreError(
+            f"{path} was written by an older gossipchat release (schema version"
+            f" {version}; this release uses {SCHEMA_VERSION}) and has been left"
+            " unchanged: read it with that release, or choose another directory with"
+            " --data DIR"
+        )
     if version > SCHEMA_VERSION:
         raise StoreError(
             f"{path} was written by a newer gossipchat release (schema version"

@@ -6,7 +6,7 @@ There are two kinds of corruption:
 - **The file is inconsistent.** ``check_file`` detects this at startup. ``move_aside``
   then renames the file, which is never deleted, and creates a new database. While the
   node runs, ``salvage`` reads the intact batches from the old file, and replication
-  fetches the rest. A database with an older schema is upgraded in the same way.
+  fetches the rest.
 - **A byte inside a batch has changed.** SQLite does not notice this, but neighbors
   would, and they would close every link on which the batch was sent. After each
   startup, ``verify_batches`` therefore checks all signatures, and a corrupt batch is
@@ -23,8 +23,8 @@ from itertools import count
 from pathlib import Path
 from typing import NamedTuple
 
+from gossipchat.chat.entries import EntryKind
 from gossipchat.chat.events import RoomRecord
-from gossipchat.chat.messages import ROOM_CHANGE, ROOM_KEY, ROOM_WELCOME
 from gossipchat.chat.room_members import decode_change
 from gossipchat.errors import DecodeError
 from gossipchat.log.batch import Batch, verify_batch
@@ -43,6 +43,7 @@ from gossipchat.store.database import (
     set_mark,
     to_unsigned,
 )
+from gossipchat.store.erasure import read_deletions, write_deletions
 from gossipchat.store.reader import Reader
 from gossipchat.types import AuthorKey, FeedId
 
@@ -177,18 +178,17 @@ def _describe_corruption(reader: Reader, row: _BatchRow) -> CorruptionFound:
 # --- Replacing the database -----------------------------------------------------------
 
 
-def move_aside(path: Path, wall_ms: int, *, is_outdated: bool = False) -> Path:
+def move_aside(path: Path, wall_ms: int) -> Path:
     """
-    Rename a corrupt or outdated database, and create a new one in its place.
+    Rename a corrupt database, and create a new one in its place.
 
     The new database starts with whatever can be read of the members, counters,
-    private rooms and old rules, and it continues the arrival numbers. Its ``salvage``
-    mark names the old file until the batches have been salvaged too.
+    deletions, private rooms and old rules, and it continues the arrival numbers. Its
+    ``salvage`` mark names the old file until the batches have been salvaged too.
 
     Args:
         path: The database file.
         wall_ms: The current time in milliseconds since the Unix epoch.
-        is_outdated: Whether the database has an older schema rather than being corrupt.
 
     Returns:
         The new path of the old file.
@@ -197,13 +197,14 @@ def move_aside(path: Path, wall_ms: int, *, is_outdated: bool = False) -> Path:
         OSError: A file cannot be created or renamed.
         sqlite3.Error: The new database cannot be written.
     """
-    old_path = _unused_path(path, "old" if is_outdated else "damaged", wall_ms)
+    old_path = _unused_path(path, wall_ms)
     # The last arrival number may be unreadable. No node has used as many numbers as
     # there have been seconds since 1970.
     last_n = wall_ms // 1000
     with closing(sqlite3.connect(path)) as old:
         facts = _recover_facts(old)
         rules = _recover_old_rules(old)
+        deletions = _recover_deletions(old)
         with suppress(Exception):
             last_n = max(last_n, fetch_value(old, "SELECT max(n) FROM entries") or 0)
 
@@ -221,8 +222,10 @@ def move_aside(path: Path, wall_ms: int, *, is_outdated: bool = False) -> Path:
         for rule in rules:
             with suppress(sqlite3.IntegrityError):
                 new.execute(
-                    f"INSERT INTO old_rules VALUES ({', '.join('?' * 9)})", rule
+                    f"INSERT INTO old_rules VALUES ({', '.join('?' * 8)})", rule
                 )
+        for author, keys in deletions.items():
+            write_deletions(new, author, keys)
         set_mark(new, "n", last_n)
         set_mark(new, "salvage", old_path.name)
 
@@ -231,23 +234,21 @@ def move_aside(path: Path, wall_ms: int, *, is_outdated: bool = False) -> Path:
     return old_path
 
 
-def recovery_notice(old_path: Path, *, is_outdated: bool, is_disk_failing: bool) -> str:
+def recovery_notice(old_path: Path, *, is_disk_failing: bool) -> str:
     """Build the message that tells the user why the database was replaced."""
-    problem = (
-        "was written by an older gossipchat release" if is_outdated else "is corrupt"
-    )
     notice = (
-        f"the database {problem} and has been moved to {old_path}; messages will be"
-        " restored from that file and from other members"
+        f"the database is corrupt and has been moved to {old_path}; messages will be"
+        " restored from that file and from other members; delete the file afterward,"
+        " because deleting a message does not erase it from there"
     )
-    if is_disk_failing and not is_outdated:
+    if is_disk_failing:
         notice += "; the disk reported read errors, so check the system log (dmesg)"
     return notice
 
 
-def _unused_path(path: Path, label: str, wall_ms: int) -> Path:
+def _unused_path(path: Path, wall_ms: int) -> Path:
     now = datetime.fromtimestamp(wall_ms / 1000, UTC)
-    base = f"{path}.{label}-{now:%Y%m%d-%H%M%S}"
+    base = f"{path}.damaged-{now:%Y%m%d-%H%M%S}"
     candidate = Path(base)
     suffixes = count(2)
     while candidate.exists():
@@ -277,13 +278,21 @@ def _recover_facts(old: sqlite3.Connection) -> list[tables.Fact | RoomRecord]:
     return facts
 
 
+def _recover_deletions(old: sqlite3.Connection) -> dict[AuthorKey, list[bytes]]:
+    """Read the deletions, so that no body returns from a node that has missed one."""
+    deletions: dict[AuthorKey, list[bytes]] = {}
+    with suppress(Exception):
+        deletions.update(read_deletions(old))
+    return deletions
+
+
 def _recover_old_rules(old: sqlite3.Connection) -> list[tables.Row]:
     """Read the rules that have outlived their batches, and so cannot be salvaged."""
     rules: list[tables.Row] = []
     with suppress(Exception):
         rules.extend(
             old.execute(
-                "SELECT author, epoch, seq, hlc, wall, room, nick, kind, text"
+                "SELECT author, epoch, seq, hlc, wall, room, sender, body"
                 " FROM old_rules WHERE length(author) = 32 AND seq > 0"
             )
         )
@@ -306,9 +315,13 @@ def _recover_room_records(old: sqlite3.Connection) -> Iterator[RoomRecord]:
         if column_types != [bytes, int, int, bytes] or seq < 1:
             continue
         is_valid_change = (
-            record.kind == ROOM_CHANGE and decode_change(record.body) is not None
+            record.kind == EntryKind.ROOM_CHANGE
+            and decode_change(record.body) is not None
         )
-        if is_valid_change or record.kind in (ROOM_KEY, ROOM_WELCOME):
+        if is_valid_change or record.kind in (
+            EntryKind.ROOM_KEY,
+            EntryKind.ROOM_WELCOME,
+        ):
             yield record
 
 

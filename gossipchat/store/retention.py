@@ -21,7 +21,7 @@ from typing import NamedTuple
 
 from msgspec import Struct, field
 
-from gossipchat.chat.messages import ROOM_CHANGE, ROOM_KEY
+from gossipchat.chat.entries import EntryKind
 from gossipchat.log.clock import milliseconds
 from gossipchat.replication.events import FloorRaised
 from gossipchat.store import statements
@@ -53,14 +53,8 @@ ESTABLISHED_FRACTION = 1 / 2
 MAX_ESTABLISHED_SHARE = 1 / 8
 """The part of all usage that an established author may store, or have sent recently."""
 
-_BATCH_HLC = f"""coalesce(
-    (SELECT hlc FROM entries WHERE feed = runs.feed AND seq = last), {2**63 - 1}
-)"""
-"""An SQL expression on ``runs`` for the time of a batch. A batch that is dated too far
-in the future to be shown gets the highest possible time."""
-
 _SELECT_OLDEST_FEEDS = f"""
-    SELECT id, author, {_BATCH_HLC} AS oldest FROM feeds CROSS JOIN runs
+    SELECT id, author, hlc AS oldest FROM feeds CROSS JOIN runs
         ON n = (SELECT n FROM runs WHERE feed = id ORDER BY first LIMIT 1)
     {{where}} ORDER BY oldest, id LIMIT {MAX_DELETIONS_PER_STEP}
 """
@@ -75,7 +69,8 @@ _SELECT_USAGE = f"""
 """A query for the usage of each author, starting with the one known the longest."""
 
 _KEYS = f"""
-    room_records WHERE payer = :author AND is_protected = 0 AND kind = '{ROOM_KEY}'
+    room_records WHERE payer = :author AND is_protected = 0
+    AND kind = '{EntryKind.ROOM_KEY}'
 """
 
 _SELECT_KEY_BYTES = f"SELECT total({row_cost('room_records')}) FROM {_KEYS}"
@@ -97,11 +92,13 @@ _DELETE_OBSOLETE_KEYS = f"""
 """A statement that deletes the keys of feeds that have no batches left. It keeps an
 author's last key in each room, which shows that the author has joined."""
 
-_DELETE_NICKS = f"""
-    DELETE FROM users WHERE author = :author
-    AND nick IN (SELECT nick FROM users WHERE author = :author LIMIT :limit)
-    RETURNING {row_cost("users")}
+_DELETE_OLDEST_DELETIONS = f"""
+    DELETE FROM deletions WHERE rowid IN (
+        SELECT rowid FROM deletions WHERE author = :author ORDER BY rowid LIMIT :limit
+    ) RETURNING {row_cost("deletions")}
 """
+"""A statement that forgets an author's oldest deletions. The erased entries keep their
+keys, so this matters only if one of the bodies arrives again."""
 
 # The branches of a forked feed refer to each other, so they are deleted together.
 _DELETE_EMPTY_FEEDS = f"""
@@ -112,17 +109,11 @@ _DELETE_EMPTY_FEEDS = f"""
     ) RETURNING {row_cost("feeds")}
 """
 
-_DELETE_INTRODUCTION = f"""
-    DELETE FROM openings WHERE author = :author
-    AND NOT EXISTS (SELECT 1 FROM feeds WHERE author = :author)
-    RETURNING {row_cost("openings")}
-"""
-
 _SELECT_OLDEST_RECORDS = f"""
-    SELECT rowid, {row_cost("room_records")}, kind = '{ROOM_CHANGE}'
+    SELECT rowid, {row_cost("room_records")}, kind = '{EntryKind.ROOM_CHANGE}'
         AND EXISTS (SELECT 1 FROM facts WHERE kind = 'room' AND key = room)
     FROM room_records WHERE payer = ? AND is_protected = 0
-    ORDER BY kind = '{ROOM_CHANGE}', rowid LIMIT ?
+    ORDER BY kind = '{EntryKind.ROOM_CHANGE}', rowid LIMIT ?
 """
 """A query for an author's evictable room records, with their cost and whether they are
 statements. A change counts only if the room has a name on this node, which means that a
@@ -397,7 +388,7 @@ class Retention:
     ) -> Iterator[_StoredBatch]:
         """Yield a feed's batches in order, as long as their times are accepted."""
         rows = self._database.execute(
-            f"SELECT last, tip, cost, length(encoded), {_BATCH_HLC}"
+            "SELECT last, tip, cost, length(encoded), hlc"
             " FROM runs WHERE feed = ? ORDER BY first",
             (feed_row,),
         )
@@ -417,18 +408,24 @@ class Retention:
         )
         parameters = {"feed": feed_row, "last": newest.last, "tip": newest.tip}
         below_floor = "WHERE feed = :feed AND seq <= :last"
-        (rooms,) = execute(
-            f"SELECT json_group_array(DISTINCT room) FROM entries {below_floor}",
+        (conversations,) = execute(
+            "SELECT json_group_array(DISTINCT conversation)"
+            f" FROM entries {below_floor}",
             parameters,
         ).fetchone()
-        execute("DELETE FROM runs WHERE feed = :feed AND first <= :last", parameters)
+        # Entries are counted by their batches, because only messages have rows.
+        batch_lengths = execute(
+            "DELETE FROM runs WHERE feed = :feed AND first <= :last"
+            " RETURNING last - first + 1",
+            parameters,
+        )
+        step.deleted_entries += sum(length for (length,) in batch_lengths)
         for table in ("entries", "future"):
-            cursor = execute(f"DELETE FROM {table} {below_floor}", parameters)
-            step.deleted_entries += cursor.rowcount
+            execute(f"DELETE FROM {table} {below_floor}", parameters)
         execute(
-            "DELETE FROM rooms WHERE id IN (SELECT value FROM json_each(?))"
-            " AND NOT EXISTS (SELECT 1 FROM entries WHERE room = rooms.id)",
-            (rooms,),
+            "DELETE FROM conversations WHERE id IN (SELECT value FROM json_each(?)) AND"
+            " NOT EXISTS (SELECT 1 FROM entries WHERE conversation = conversations.id)",
+            (conversations,),
         )
 
         # A batch that was in flight may have been stored below the existing floor.
@@ -457,7 +454,7 @@ class Retention:
         if is_enough():
             return
         delete(_DELETE_OBSOLETE_KEYS)
-        delete(_DELETE_NICKS)
+        delete(_DELETE_OLDEST_DELETIONS)
         # The next local batch has to chain to the floor of its feed.
         if author != self._local_author:
             delete(_DELETE_EMPTY_FEEDS)
@@ -474,7 +471,6 @@ class Retention:
                 continue
             step.refused_statements += is_statement
             self._delete_record(record_row)
-        delete(_DELETE_INTRODUCTION)
 
     def _delete_rows(self, step: Step, author: AuthorKey, statement: str) -> None:
         """Run a statement that deletes an author's rows and returns their costs."""

@@ -17,23 +17,24 @@ from __future__ import annotations
 
 from msgspec import Struct
 
+from gossipchat.identity.person import PersonId
+
 MAX_HISTORY = 200
 """Maximum number of submitted inputs per conversation that Up can recall. Unsent text
 does not count, because it is never evicted."""
 
 
-class Outgoing(Struct, eq=False, kw_only=True):
-    """A message that has been submitted, but that the node has not yet accepted."""
+class ReplyTarget(Struct, frozen=True, kw_only=True):
+    """The message that some text answers. It has no copy of that message's text."""
 
-    conversation: str
-    """The conversation in which the message was typed."""
-    text: str
-    """The input that would send the message again from that conversation."""
+    id: str
+    sender: PersonId
 
 
 class _Entry(Struct, eq=False):
     text: str = ""
     is_unsent: bool = True
+    reply_to: ReplyTarget | None = None
 
 
 class Draft:
@@ -42,9 +43,13 @@ class Draft:
 
     The history is a list of entries, of which the box shows one. The last entry is the
     new message. As in readline, edits to an entry survive moving to another one.
+
+    Attributes:
+        conversation_name: The name that the conversation had when it was first opened.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, conversation_name: str) -> None:
+        self.conversation_name = conversation_name
         self._shown = _Entry()
         self._entries = [self._shown]
 
@@ -58,6 +63,15 @@ class Draft:
         if text != self._shown.text:
             self._shown.text = text
             self._shown.is_unsent = True
+
+    @property
+    def reply_to(self) -> ReplyTarget | None:
+        """The message that the text in the input box answers, if any."""
+        return self._shown.reply_to
+
+    @reply_to.setter
+    def reply_to(self, target: ReplyTarget | None) -> None:
+        self._shown.reply_to = target
 
     @property
     def unsent(self) -> list[str]:
@@ -86,9 +100,12 @@ class Draft:
     def set_aside(self) -> None:
         """Move the text in the box to the history, where it still counts as unsent."""
         is_unsent = self._shown.is_unsent
-        self.remember(self._take(), is_unsent=is_unsent)
+        reply_to = self._shown.reply_to
+        self.remember(self._take(), is_unsent=is_unsent, reply_to=reply_to)
 
-    def remember(self, text: str, *, is_unsent: bool) -> None:
+    def remember(
+        self, text: str, *, is_unsent: bool, reply_to: ReplyTarget | None = None
+    ) -> None:
         """Make text the latest entry in the history, without changing the box."""
         if not text.strip():
             return
@@ -96,7 +113,7 @@ class Draft:
         history = [
             entry for entry in history if entry.text != text or entry is self._shown
         ]
-        history.append(_Entry(text=text, is_unsent=is_unsent))
+        history.append(_Entry(text=text, is_unsent=is_unsent, reply_to=reply_to))
 
         evictable = [
             entry
@@ -112,73 +129,8 @@ class Draft:
         text = self._shown.text
         if self._shown is self._entries[-1]:
             self._shown.text = ""
+            self._shown.reply_to = None
         else:
             self._entries.remove(self._shown)
             self._shown = self._entries[-1]
         return text
-
-
-class Drafts:
-    """
-    The drafts of all conversations, and the messages that are being sent.
-
-    A draft outlives its conversation's tab, so closing a conversation loses nothing.
-    """
-
-    def __init__(self) -> None:
-        self._by_conversation: dict[str, Draft] = {}
-        self._outgoing: list[Outgoing] = []
-
-    def of(self, conversation: str) -> Draft:
-        """Return the draft of a conversation, which is empty if it is new."""
-        if conversation not in self._by_conversation:
-            self._by_conversation[conversation] = Draft()
-        return self._by_conversation[conversation]
-
-    def rename(self, old_name: str, new_name: str, current_name: str) -> None:
-        """
-        Move a draft because its recipient is now known by another name.
-
-        If both names have a draft, they are merged. The input box does not change.
-
-        Args:
-            old_name: The former name of the conversation.
-            new_name: Its new name.
-            current_name: The name of the conversation that was on the screen.
-        """
-        for outgoing in self._outgoing:
-            if outgoing.conversation == old_name:
-                outgoing.conversation = new_name
-        kept = self._by_conversation.pop(old_name, Draft())
-        merged = self.of(new_name)
-        if new_name == current_name:
-            kept, merged = merged, kept
-        for text in merged.unsent:
-            kept.remember(text, is_unsent=True)
-        self._by_conversation[new_name] = kept
-
-    def start_sending(self, conversation: str, text: str) -> Outgoing:
-        """Track a message until ``finish_sending`` is called with the result."""
-        outgoing = Outgoing(conversation=conversation, text=text)
-        self._outgoing.append(outgoing)
-        return outgoing
-
-    def finish_sending(self, outgoing: Outgoing, *, is_refused: bool) -> None:
-        """Stop tracking a message. If it was refused, return it to its history."""
-        self._outgoing.remove(outgoing)
-        if is_refused:
-            self.of(outgoing.conversation).remember(outgoing.text, is_unsent=True)
-
-    @property
-    def unsent(self) -> list[tuple[str, str]]:
-        """The conversation and text of every draft and refused message."""
-        return [
-            (conversation, text)
-            for conversation, draft in self._by_conversation.items()
-            for text in draft.unsent
-        ]
-
-    @property
-    def unconfirmed(self) -> list[Outgoing]:
-        """The messages that the node has neither accepted nor refused."""
-        return list(self._outgoing)

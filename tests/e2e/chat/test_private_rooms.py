@@ -3,7 +3,6 @@
 import json
 import shutil
 import socket
-from base64 import b64encode
 from collections.abc import Sequence
 from contextlib import closing
 
@@ -12,9 +11,9 @@ from selenium.webdriver.common.keys import Keys
 
 from tests.e2e.harness import Lab, NodeProcess
 from tests.e2e.harness.browser import WEB_UI_OPTIONS, open_browsers
+from tests.e2e.harness.irc import Irc, connect_as_owner, sasl
 from tests.e2e.harness.namespaces import OPEN, NamespaceLab
 from tests.e2e.harness.terminal import Tmux
-from tests.e2e.usage.test_irc import Irc
 
 pytestmark = pytest.mark.processes
 
@@ -54,14 +53,14 @@ def member_ranks(node: NodeProcess, room: str = ROOM) -> dict[str, str]:
     return {
         member["nick"]: member["rank"]
         for row in result.rows
-        for member in row["members"]
+        for member in row["private"]["members"]
     }
 
 
 def room_texts(node: NodeProcess) -> list[str]:
     """Return the current text of each message in the private room."""
     rows = node.run_in_process("history", ROOM, "--json").rows
-    return [row.get("edited") or row["text"] for row in rows if row["kind"] == "say"]
+    return [row["text"] for row in rows if row["kind"] == "say"]
 
 
 def wait_for_room_texts(lab: Lab, nodes: Sequence[NodeProcess], *texts: str) -> None:
@@ -104,7 +103,8 @@ def test_private_room_stays_confidential_through_crashes_and_partitions(
     cleo.restart()  # she can only sync from Eve, who cannot decrypt the room
     wait_for_room_texts(wired, [cleo], "secret one")
     (room,) = cleo.run_json("room", ROOM)
-    assert (room["state"], room["invited_by"]["nick"]) == ("invited", "anna")
+    assert room["private"]["state"] == "invited"
+    assert room["private"]["invited_by"]["nick"] == "anna"
     assert room["topic"] == "secret topic"
     cleo.say("secret two", ROOM)
     bert.say("secret three", ROOM)
@@ -160,15 +160,14 @@ def test_concurrent_removals_during_a_partition_both_take_effect(
     bert.say("among us", ROOM)
     wait_for_room_texts(wired, [anna, bert], "among us")
     wait_for_replication(wired, nodes)
-    assert "unaware of removal" in repr(bert.run_json("history", ROOM, "--all"))
+    rows = bert.run_json("history", ROOM, "--all")
+    assert [row["nick"] for row in rows if row["kind"] == "void"] == ["cleo"]
     for node in (cleo, dan):
         assert "among us" not in repr(node.run_json("history", ROOM, "--all"))
         assert node.run_in_process("say", ROOM, "let me in").returncode != 0
 
 
-def test_removal_is_delayed_until_the_node_has_caught_up(
-    lab: Lab,
-) -> None:
+def test_removal_is_delayed_until_the_node_has_caught_up(lab: Lab) -> None:
     """
     Removing Bert too early would invalidate those of his messages that Anna has not yet
     received.
@@ -214,9 +213,8 @@ def test_removed_member_cannot_read_a_message_sent_right_after_the_kick(
 def test_chat_commands_work_in_a_private_room(lab: Lab) -> None:
     anna, bert, cleo = start_people(lab, 3)
     assert anna.run_in_process("room", "#lobby", "--private").returncode != 0
-    assert anna.run_json("room", "ops", "--topic", "on") == [
-        {"room": "#ops", "topic": "on"}
-    ]
+    (public_room,) = anna.run_json("room", "ops", "--topic", "on")
+    assert (public_room["room"], public_room["topic"]) == ("#ops", "on")
     anna.run_json("room", "family", "--private", "--topic", "Sunday")
     assert "'&family'" in anna.run_in_process("say", "family", "a secret").stderr
     anna.say("no secret", "#family")
@@ -227,11 +225,13 @@ def test_chat_commands_work_in_a_private_room(lab: Lab) -> None:
     anna.run_json("edit", first, "apple pie")
     anna.run_json("redact", second)
     wait_for_room_texts(lab, [anna, bert], "apple pie", "")
-    assert bert.run_json("room", ROOM, "--join")[0]["state"] == "joined"
+    assert bert.run_json("room", ROOM, "--join")[0]["private"]["state"] == "joined"
     assert [row["id"] for row in bert.run_json("search", "pie")] == [first]
     bert.run_json("react", first, "👍")
     lab.wait_for(lambda: "👍" in repr(anna.history(ROOM)), "the reaction arrives")
-    receipt = [{"have": ["anna", "bert"], "of": 2, "members": 2, "room": ROOM}]
+    receipt = [
+        {"id": first, "have": ["anna", "bert"], "of": 2, "members": 2, "room": ROOM}
+    ]
     lab.wait_for(
         lambda: anna.run_json("receipt", first) == receipt,
         "both members have the message",
@@ -256,19 +256,44 @@ def test_chat_commands_work_in_a_private_room(lab: Lab) -> None:
     assert new_room["room"] in repr(bert.run_in_process("say", ROOM, "by habit"))
 
 
-def login_with_new_account(node: NodeProcess, name: str, *commands: str) -> Irc:
-    """Create an account on the node and log in to it over IRC with SASL."""
-    add_account = ("gossipchat", "account", "add", name, "--data", str(node.data_dir))
-    assert node.lab.run(*add_account, stdin="a long password\n").returncode == 0
-    credentials = b64encode(f"\0{name}\0a long password".encode()).decode()
-    return Irc(
-        node,
-        name,
-        "CAP REQ sasl",
-        "AUTHENTICATE PLAIN",
-        f"AUTHENTICATE {credentials}",
-        *commands,
-    )
+def test_archived_room_leaves_everyones_list_until_it_is_restored(lab: Lab) -> None:
+    anna, bert = nodes = start_people(lab, 2)
+    anna.say("oops", "#lobbby")
+
+    def is_listed(node: NodeProcess) -> bool:
+        return "#lobbby" in [row["room"] for row in node.run_json("rooms")]
+
+    lab.wait_for(lambda: is_listed(bert), "bert sees the mistyped room")
+    bert.run_json("archive", "lobbby")
+    lab.wait_for_each(nodes, lambda node: not is_listed(node), "the room is archived")
+    assert "is archived" in anna.run_in_process("say", "lobbby", "again").stderr
+    assert [row["text"] for row in anna.history("#lobbby")] == ["oops"]
+
+    anna.run_json("unarchive", "lobbby")
+    lab.wait_for_each(nodes, is_listed, "the room is restored")
+
+
+def log_in_with_new_account(node: NodeProcess, handle: str, *commands: str) -> Irc:
+    password = "a long password"
+    node.request("add_account", account=handle, password=password)
+    return Irc(node, handle, *sasl(handle, password), *commands)
+
+
+def test_removed_account_can_no_longer_read_or_send_over_irc(lab: Lab) -> None:
+    (anna,) = start_people(lab, 1, "--irc", "tcp:0")
+    carl = log_in_with_new_account(anna, "carl")
+    create_room(anna)
+    anna.run_json("invite-to", ROOM, "carl")
+    carl.wait_for(" 366 ", "JOIN &family")
+
+    anna.run_json("account", "remove", "carl")
+    anna.say("now that carl is gone", ROOM)
+
+    with pytest.raises((AssertionError, ConnectionError)):
+        carl.send("PRIVMSG &family :still here")
+    carl.close()
+    assert room_texts(anna) == ["now that carl is gone"]
+    assert member_ranks(anna) == {"anna": "founder"}
 
 
 def test_irc_exposes_a_private_room_only_to_the_invited_account(lab: Lab) -> None:
@@ -277,42 +302,42 @@ def test_irc_exposes_a_private_room_only_to_the_invited_account(lab: Lab) -> Non
     """
     annas_node, shared_node = start_people(lab, 2, "--irc", "tcp:0")
     request_caps = "CAP REQ :draft/chathistory draft/message-redaction message-tags"
-    anna = Irc(annas_node, "anna")
+    anna = connect_as_owner(annas_node)
     anna.send(
         "JOIN &family", "TOPIC &family :secret topic", "PRIVMSG &family :secret 1"
     )
-    anna.send("INVITE dora@bert &family history")
-    dora, emil = (
-        login_with_new_account(shared_node, name, request_caps)
-        for name in ("dora", "emil")
-    )
+    dora = log_in_with_new_account(shared_node, "dora", request_caps)
+    emil = log_in_with_new_account(shared_node, "emil", request_caps)
+    anna.wait_for(" 341 ", "INVITE dora &family history")
 
-    dora.hears("INVITE dora &family")
+    dora.wait_for("INVITE dora &family")
     dora.send("JOIN &family")
-    dora.hears("secret topic", "TOPIC &family")
-    dora.hears("secret 1", "CHATHISTORY LATEST &family * 9")
-    dora.hears("@anna dora")
-    dora.hears("&family +ins", "MODE &family")
+    dora.wait_for("secret topic", "TOPIC &family")
+    dora.wait_for("secret 1", "CHATHISTORY LATEST &family * 9")
+    dora.wait_for("@anna dora")
+    dora.wait_for("&family +ins", "MODE &family")
     dora.send("PRIVMSG &family :secret 2")
-    anna.hears("secret 2")
+    anna.wait_for("secret 2")
     ids = {row["text"]: row["id"] for row in annas_node.history(ROOM)}
     annas_node.run_json("edit", ids["secret 1"], "secret one")
-    dora.hears("* secret one")
+    dora.wait_for("* secret one")
     dora.send(f"REDACT &family {ids['secret 2']}")
     wait_for_room_texts(lab, [annas_node], "secret one", "")
     dora.send("NICK doro")
-    anna.hears(" NICK ")
+    anna.wait_for(" NICK ")
 
     # Emil cannot learn anything about the room.
-    assert "family" not in repr(emil.send("LIST", "WHOIS doro", "NAMES") + emil.heard)
+    assert "family" not in repr(
+        emil.send("LIST", "WHOIS doro", "NAMES") + emil.received
+    )
     probes = ("JOIN", "NAMES", "WHO", "TOPIC", "MODE", "INVITE emil")
     replies = emil.send(*(f"{line} &family" for line in probes), "PRIVMSG &family :hi")
     replies += emil.send("CHATHISTORY LATEST &family * 9")
     assert " 473 " in replies[0]
     guessed_id = ids["secret 1"]  # IDs are sequential, so Emil could guess this one
     id_replies = emil.send(f"REDACT emil {guessed_id}")
-    emil.hears(" 404 ", f"@+draft/react=x;+draft/reply={guessed_id} TAGMSG emil")
-    id_replies += [line for line in emil.heard if " 404 " in line]
+    emil.wait_for(" 531 ", f"@+draft/react=x;+draft/reply={guessed_id} TAGMSG emil")
+    id_replies += [line for line in emil.received if " 531 " in line]
     assert id_replies
     assert not [line for line in id_replies if "family" in line or "anna" in line]
     assert not [line for line in replies if "secret" in line or "anna" in line]
@@ -323,19 +348,19 @@ def test_irc_exposes_a_private_room_only_to_the_invited_account(lab: Lab) -> Non
     dora.send("PART &family")
     assert " JOIN " in dora.send("JOIN &family")[0]
     dora.send("INVITE emil &family")
-    emil.hears("353 emil @ &family", "JOIN &family")
+    emil.wait_for("353 emil @ &family", "JOIN &family")
     anna.send("MODE &family +m")
-    dora.hears("MODE &family +m")
-    dora.hears(" 404 ", "PRIVMSG &family :but")
+    dora.wait_for("MODE &family +m")
+    dora.wait_for(" 404 ", "PRIVMSG &family :but")
     anna.send("KICK &family doro :enough", "PRIVMSG &family :secret 3")
-    anna.hears("KICK &family doro")
-    emil.hears("secret 3")
-    dora.hears(" 473 ", "JOIN &family")
-    assert "secret 3" not in repr(dora.heard)
+    anna.wait_for("KICK &family doro")
+    emil.wait_for("secret 3")
+    dora.wait_for(" 473 ", "JOIN &family")
+    assert "secret 3" not in repr(dora.received)
     emil.send("KICK &family emil")
-    anna.hears("No longer a member")
+    anna.wait_for("No longer a member")
     for client in (anna, dora, emil):
-        client.leave()
+        client.close()
 
 
 @pytest.mark.xdist_group("browser")
@@ -357,9 +382,9 @@ def test_web_ui_and_terminal_users_can_share_private_rooms(lab: Lab) -> None:
             "the message is delivered",
         )
         screen.type("/msg &family psst")
-        screen.wait_for("/msg is for direct messages")
+        screen.wait_for("&family is a room, not a person")
         screen.type("/join Family")
-        screen.wait_for("Type &family for the private room")
+        screen.wait_for("'&family'")
         screen.type("/join &family")
         screen.wait_for("<anna> cake")
 
@@ -375,7 +400,7 @@ def test_web_ui_and_terminal_users_can_share_private_rooms(lab: Lab) -> None:
             "the message is deleted",
         )
         page.say("/mode +m")
-        screen.wait_for("set mode +m")
+        screen.wait_for("anna made the room moderated")
 
         screen.type("/search pie")
         screen.wait_for("&family <anna> apple pie")
@@ -409,7 +434,7 @@ def test_web_ui_and_terminal_users_can_share_private_rooms(lab: Lab) -> None:
         page.wait_for(
             lambda: "invited" in page.texts(".rooms")[0], "the invitation is shown"
         )
-        page.say("/join club")
+        page.say("/go &club")
         page.wait_for(
             lambda: "bert has invited you" in page.texts(".standing")[0],
             "the inviter is shown",
@@ -449,7 +474,7 @@ def test_every_frontend_retracts_voided_actions_and_offers_to_redo_them(
         node.restart()
 
     with open_browsers(cleo) as (page,), closing(Tmux(lab, cleo, (120, 30))) as screen:
-        irc = Irc(cleo, "cleo", "CAP REQ :draft/message-redaction message-tags")
+        irc = connect_as_owner(cleo, "CAP REQ :draft/message-redaction message-tags")
         irc.send("JOIN &family")
         screen.wait_for("&family")
         screen.type("/join &family")
@@ -460,9 +485,9 @@ def test_every_frontend_retracts_voided_actions_and_offers_to_redo_them(
         page.wait_for(lambda: "too late" in page.messages, "the message is shown")
 
         anna.restart()
-        irc.hears(f"REDACT &family {message_id}")
-        irc.hears("to repeat it: /invite dan")
-        irc.leave()
+        irc.wait_for(f"REDACT &family {message_id}")
+        irc.wait_for("to repeat it: /invite dan")
+        irc.close()
         screen.wait_for("To redo this: /invite dan")
         lab.wait_for(
             lambda: "too late" not in repr(screen.rows), "the message is hidden"
@@ -480,7 +505,8 @@ def test_every_frontend_retracts_voided_actions_and_offers_to_redo_them(
         lab.wait_for(lambda: "dan" in member_ranks(anna), "dan is invited again")
 
         page.click("dialog summary")
-        page.click("input[value^=dan]")
+        ids = {person["nick"]: person["id"] for person in cleo.run_json("people")}
+        page.click(f"input[value='{ids['dan']}']")
         page.click("dialog details .act")
         lab.wait_for(
             lambda: "&family~" in repr(dan.run_json("rooms")), "the room is recreated"

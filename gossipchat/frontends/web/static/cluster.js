@@ -20,7 +20,7 @@ export function ClusterView({ app }) {
   const { members, status } = cluster;
   const message = app.shownMessage;
   const receipt = message && chat.receiptOf(message);
-  const whose = message && chat.isMine(message) ? "your" : "the";
+  const whose = message?.is_own ? "your" : "the";
   const isEverywhere = receipt?.members > 1 && receipt.have.length >= receipt.members;
   const legend = isEverywhere
     ? "Delivered to everyone"
@@ -39,7 +39,7 @@ export function ClusterView({ app }) {
       <${Table} ...${{ app, cluster, receipt }} />
       <p class="foot">
         ${members.size === 1 && "No one else has joined yet. "}
-        ${button("Invite someone", () => app.set({ dialog: "invite" }))}
+        ${chat.me.is_owner && button("Invite someone", () => app.set({ dialog: "invite" }))}
       </p>
     </aside>
   `;
@@ -127,11 +127,13 @@ function dot({ member, x, y, cos, sin, dot: size }, { isMe, isDelivered, isPale,
 /** Describe a member's status, such as `unreachable for 4 min`. */
 function stateOf(member, isMe) {
   const { status, since: time, rtt_ms: rttMs } = member;
+  const route = member.relayed ? "relayed, " : "";
+  const latency = rttMs === null ? "online" : `${rttMs.toFixed(1)} ms`;
   return {
     lost: `unreachable for ${duration(time, Date.now())}`,
     slow: "not responding",
     ended: `${status === "left" ? "left at" : "offline since"} ${clock(time)}`,
-    well: isMe ? "this node" : rttMs === null ? "online" : `${rttMs.toFixed(1)} ms`,
+    well: route + (isMe ? "this node" : latency),
   }[health(member)];
 }
 
@@ -216,13 +218,15 @@ function Member({ app, member, isMe }) {
   const { name, id, tags, status } = member;
   const visibleTags = Object.entries(tags).filter(([tag]) => !HIDDEN_TAGS.includes(tag));
   const isGone = status === "dead";
-  const person = app.chat.people.find(({ user }) => user?.node === name);
+  const person = [...app.chat.people.values()].find(
+    ({ kind, devices }) => kind === "owner" && devices.some((device) => device.id === id),
+  );
   return html`
     <p class="soft">
       ${locationOf(member)}${app.cluster.status.linked.includes(name) && ", directly linked"}
       ${visibleTags.map(([tag, value]) => html`<br />${nameOf(`${tag} = ${value}`)}`)}
     </p>
-    ${id && !isMe && button("Message", () => app.go(person?.name ?? `@${name}`), "act")}
+    ${person && !isMe && button("Message", () => app.go(app.chat.roomWith(person)), "act")}
     ${isGone && html`<p class="soft">To remove this member permanently, run <code>gossipchat forget</code>.</p>`}
   `;
 }

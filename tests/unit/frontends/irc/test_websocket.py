@@ -5,7 +5,6 @@ from hypothesis import given
 from hypothesis import strategies as st
 from wsproto.frame_protocol import Opcode
 
-from gossipchat.frontends.irc.config import IrcSettings
 from gossipchat.frontends.irc.connection import MAX_UNSENT_BYTES
 from gossipchat.frontends.irc.server import IRC_LIMITS
 from gossipchat.frontends.irc.websocket import (
@@ -16,6 +15,9 @@ from gossipchat.frontends.irc.websocket import (
 from tests.unit.frontends.irc.builders import Server
 
 MASK = b"\x01\x02\x03\x04"
+
+SHARED_SERVER = Server()
+"""Serves all examples of the property tests, because a node is slow to create."""
 
 
 def upgrade_request(*extra_headers: bytes) -> bytes:
@@ -102,7 +104,7 @@ def test_first_supported_subprotocol_is_confirmed_and_sets_the_frame_type(
     [(b"https://chat.example", b"101"), (b"https://other.example", b"403")],
 )
 def test_only_configured_origins_may_connect(origin: bytes, status: bytes) -> None:
-    browser = Browser(Server(IrcSettings(origins=("https://chat.example",))))
+    browser = Browser(Server(origins=("https://chat.example",)))
 
     response = browser.send(upgrade_request(b"Origin: " + origin))
 
@@ -161,7 +163,7 @@ def test_messages_are_reassembled_however_the_stream_is_chunked(
     """The padding makes some frames long enough to need the extended length field."""
     frames = [client_frame(b"PING " + token + b" " * len(token)) for token in tokens]
     stream = upgrade_request() + b"".join(frames)
-    browser = Browser(Server())
+    browser = Browser(SHARED_SERVER)
 
     output = b"".join(
         browser.send(stream[start : start + chunk_size])
@@ -230,4 +232,4 @@ def test_client_that_sends_pings_without_reading_is_disconnected(
 
 @given(st.binary(max_size=200))
 def test_arbitrary_bytes_after_the_handshake_never_raise(data: bytes) -> None:
-    Browser.upgraded(Server()).send(data)
+    Browser.upgraded(SHARED_SERVER).send(data)

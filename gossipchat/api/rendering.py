@@ -1,0 +1,172 @@
+"""Convert a chat message to the form in which one person's clients receive it."""
+
+from functools import lru_cache
+
+from msgspec.structs import replace
+from twisted.internet.defer import Deferred
+
+from gossipchat.api import schema
+from gossipchat.api.times import iso_time
+from gossipchat.chat.bodies import RuleChange, Topic, Void
+from gossipchat.chat.conversation import Conversation, DirectConversation
+from gossipchat.chat.markup import parse_markup
+from gossipchat.chat.replies import ParentState, ReplyParent
+from gossipchat.chat.spans import Spans, Text, plain_text, with_current_nicks
+from gossipchat.identity.person import PersonId
+from gossipchat.node.api import (
+    ChatMessage,
+    PeopleService,
+    PersonView,
+    describe_rule_change,
+)
+from gossipchat.types import EntryId
+
+MAX_TARGET_DEPTH = 2
+"""The longest chain of targets: from a deletion to a reaction to its message."""
+
+
+def sent(entry_id: EntryId) -> schema.Sent:
+    """Return a message's ID, both as a single string and as its three parts."""
+    return schema.Sent(
+        id=str(entry_id),
+        author=entry_id.author.hex(),
+        epoch=str(entry_id.epoch),
+        seq=entry_id.seq,
+    )
+
+
+# Cached because a conversation is described again whenever its counts change.
+@lru_cache(maxsize=256)
+def parse_topic(topic: str) -> Spans:
+    """Parse the Markdown in a topic."""
+    if not topic:
+        return ()
+    return parse_markup(topic, mentions={}) or (Text(topic),)
+
+
+class MessageRenderer:
+    """
+    Render messages for one reader, with the names that are current at the time.
+
+    Args:
+        view: The reader's view.
+        people: The source of names.
+        following_since_ms: The time at which the reader began to follow new messages,
+            or None if they are not following.
+    """
+
+    def __init__(
+        self,
+        view: PersonView,
+        people: PeopleService,
+        following_since_ms: int | None = None,
+    ) -> None:
+        self._view = view
+        self._people = people
+        self._following_since_ms = following_since_ms
+        self._newest_hlc = 0
+
+    def render(self, message: ChatMessage) -> schema.Message:
+        """Render one message. This runs for every message and client."""
+        view = self._view
+        sender = self._people.get(message.sender)
+        spans = message.spans
+        if message.formatting is not None:
+            spans = with_current_nicks(spans, self._nick_of)
+        target = message.target
+        reply_to = message.reply_to
+        parent = message.parent
+        return schema.Message(
+            id=str(message.id),
+            n=message.n,
+            conversation=message.conversation.id,
+            room=view.name_of(message.conversation),
+            sender=sender.id,
+            nick=sender.nick,
+            name=sender.name,
+            kind=message.kind,
+            text=message.text,
+            spans=spans,
+            summary=self._summarize(message, sender.nick),
+            time=iso_time(message.wall_ms),
+            arrived=iso_time(message.arrived_ms),
+            sort_key=message.sort_key,
+            is_own=sender.id == view.id,
+            is_mention=view.is_mention(message),
+            is_muted=view.is_muted(message),
+            edited=message.edited,
+            redacted=message.redacted or isinstance(message.body, Void),
+            reactions=self._reactions(message),
+            reply_to=None if reply_to is None else str(reply_to.id),
+            quote=None if parent is None else self._quote(parent, message.conversation),
+            target=None if target is None else str(target.id),
+            late=message.late,
+            gap=message.gap,
+            fork=message.fork,
+        )
+
+    def render_with_update(
+        self, message: ChatMessage
+    ) -> schema.Message | Deferred[schema.Message]:
+        """Render a message, along with the current state of any that it has changed."""
+        if message.target is not None:
+            return Deferred.fromCoroutine(self._render_amendment(message))
+        # A parent is dated before its replies. A message that is newer than all others
+        # therefore has no replies yet, and needs no quote. That is the usual case.
+        since_ms = self._following_since_ms
+        is_newest = message.hlc > self._newest_hlc
+        self._newest_hlc = max(self._newest_hlc, message.hlc)
+        if since_ms is None or (is_newest and message.wall_ms > since_ms):
+            return self.render(message)
+        return self._render_quotable(message)
+
+    def _render_quotable(self, message: ChatMessage) -> schema.Message:
+        quote = self._quote(message.as_parent(), message.conversation)
+        return replace(self.render(message), as_quote=quote)
+
+    def _quote(
+        self, parent: ReplyParent, conversation: Conversation
+    ) -> schema.QuoteInfo:
+        is_muted = parent.sender and self._view.is_person_muted(parent.sender)
+        # A person who opens the direct conversation with a muted person can read it.
+        is_direct = isinstance(conversation, DirectConversation)
+        if is_muted and not is_direct and parent.state is not ParentState.DELETED:
+            parent = ReplyParent(state=ParentState.MUTED, sender=parent.sender)
+        return schema.QuoteInfo(state=parent.state, text=parent.describe(self._nick_of))
+
+    async def _render_amendment(self, amendment: ChatMessage) -> schema.Message:
+        affected = await self._find_affected(amendment)
+        updated = None if affected is None else self._render_quotable(affected)
+        return replace(self.render(amendment), updated=updated)
+
+    async def _find_affected(self, amendment: ChatMessage) -> ChatMessage | None:
+        for _ in range(MAX_TARGET_DEPTH):
+            message = await self._view.target_of(amendment)
+            if message is None or message.target is None:
+                return message
+            amendment = message
+        return None
+
+    def _nick_of(self, person: PersonId) -> str:
+        return self._people.get(person).nick
+
+    def _reactions(self, message: ChatMessage) -> tuple[schema.ReactionInfo, ...]:
+        return tuple(
+            schema.ReactionInfo(
+                emoji=emoji,
+                people=people,
+                nicks=tuple(map(self._nick_of, people)),
+                is_own=self._view.id in people,
+            )
+            for emoji, people in message.reactions
+        )
+
+    def _summarize(self, message: ChatMessage, nick: str) -> str:
+        body = message.body
+        if isinstance(body, Topic):
+            if not body.text:
+                return f"{nick} removed the topic"
+            return f"{nick} changed the topic to: {plain_text(parse_topic(body.text))}"
+        if isinstance(body, RuleChange):
+            return f"{nick} {describe_rule_change(body, self._people)}"
+        return ""

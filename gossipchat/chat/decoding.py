@@ -1,0 +1,124 @@
+"""
+Turn the payload of a log entry into a ``ChatMessage``.
+
+These functions use no state, so the store can call them from its own thread.
+"""
+
+from msgspec.structs import replace
+
+from gossipchat.chat.bodies import (
+    Amendment,
+    Body,
+    Edit,
+    Hide,
+    MarkedUp,
+    Redaction,
+    RuleChange,
+    Topic,
+    Void,
+    Written,
+    text_of,
+)
+from gossipchat.chat.conversation import Conversation
+from gossipchat.chat.deletions import is_allowed_in
+from gossipchat.chat.entries import MAX_TEXT_BYTES, MessagePayload, try_decode
+from gossipchat.chat.markup import parse_markup
+from gossipchat.chat.message import ChatMessage
+from gossipchat.chat.spans import Spans
+from gossipchat.chat.validation import clean_body, is_oversized
+from gossipchat.identity.person import PersonId
+from gossipchat.log.clock import MAX_FUTURE_MS, SKEW_MARGIN_MS, milliseconds
+from gossipchat.log.entry import MAX_SEQ, Entry
+from gossipchat.types import EntryId, Reference
+
+RoomOnlyBody = Topic | Hide | RuleChange
+"""The bodies that have no meaning in a direct conversation."""
+
+MAX_CLOCK_ADVANCE_MS = MAX_FUTURE_MS - SKEW_MARGIN_MS
+"""How far ahead an entry can be dated and still advance our clock. The limit for
+showing a message is ``MAX_FUTURE_MS``."""
+
+_AUTHOR_KEY_BYTES = 32
+
+
+def decode_payload(packed: bytes) -> MessagePayload | None:
+    """Decode a message's payload, or return None if it is malformed."""
+    payload = try_decode(packed, MessagePayload)
+    if payload is None:
+        return None
+    body = payload.body
+    if len(packed) > MAX_TEXT_BYTES and len(text_of(body).encode()) > MAX_TEXT_BYTES:
+        return None
+    if is_oversized(body):
+        return None
+    if isinstance(body, Amendment) and not _is_valid_reference(body.target):
+        return None
+    return payload
+
+
+def build_message(
+    id: EntryId,
+    entry: Entry,
+    payload: MessagePayload,
+    *,
+    conversation: Conversation,
+    sender: PersonId,
+) -> ChatMessage:
+    """Build a message from a remote entry, cleaning and parsing its text."""
+    is_valid = is_allowed_in(entry, payload.body) and not _is_forged(id, payload.body)
+    body = clean_body(payload.body) if is_valid else Void()
+    if isinstance(body, Written) and not _can_precede(body.reply_to, entry):
+        # The message is kept, but must not be shown as an answer to a later one.
+        body = replace(body, reply_to=None)
+    return ChatMessage(
+        id=id,
+        hlc=entry.hlc,
+        wall_ms=entry.wall_ms,
+        conversation=conversation,
+        sender=sender,
+        body=body,
+        formatting=formatting_of(body),
+        tags=payload.tags if payload.tags.isprintable() else "",
+        token=payload.token,
+    )
+
+
+def postponed(message: ChatMessage) -> ChatMessage:
+    """Mark a message that is dated too far ahead with the time at which it is due."""
+    return replace(message, due_ms=milliseconds(message.hlc) - MAX_CLOCK_ADVANCE_MS)
+
+
+def formatting_of(body: Body) -> Spans | None:
+    """Parse the text of a body, or return None if it is plain or has no markup."""
+    if isinstance(body, MarkedUp):
+        return parse_markup(body.text, body.mentions)
+    return None
+
+
+def _is_forged(id: EntryId, body: Body) -> bool:
+    """
+    Return whether a body edits or deletes a message that another device has signed.
+
+    The store would not apply it, but IRC clients and scripts that follow new messages
+    cannot tell, and would remove or replace the message.
+    """
+    return isinstance(body, Edit | Redaction) and body.target.id.author != id.author
+
+
+def _can_precede(parent: Reference | None, reply: Entry) -> bool:
+    """Return whether a reply's parent, if it has one, is valid and sorts before it."""
+    if parent is None:
+        return True
+    is_earlier = parent.hlc is not None and parent.hlc < reply.hlc
+    return is_earlier and _is_valid_reference(parent)
+
+
+def _is_valid_reference(reference: Reference) -> bool:
+    """Return whether an entry with this ID and timestamp could exist."""
+    id = reference.id
+    return (
+        len(id.author) == _AUTHOR_KEY_BYTES
+        and id.epoch >= 0
+        and 1 <= id.seq <= MAX_SEQ
+        and (reference.hlc is None or reference.hlc >= 0)
+    )

@@ -1,0 +1,152 @@
+"""A chat message, as the node stores it and hands it to frontends."""
+
+from __future__ import annotations
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from gossipchat.chat.bodies import (
+    Amendment,
+    Body,
+    Emote,
+    MarkedUp,
+    MessageKind,
+    ModeChanges,
+    Void,
+    Written,
+    text_of,
+)
+from gossipchat.chat.conversation import Conversation
+from gossipchat.chat.replies import ParentState, ReplyParent, excerpt_of
+from gossipchat.chat.spans import Spans, Text
+from gossipchat.identity.person import PersonId
+from gossipchat.types import EntryId, Reference
+
+_REACTION_BYTES = 100
+_PARENT_BYTES = 1000
+_ITEM_BYTES = 150
+_BYTES_PER_FORMATTED_CHARACTER = 24
+
+
+class ChatMessage(Struct, frozen=True, kw_only=True):
+    """
+    A log entry that belongs to a conversation, decoded for display.
+
+    A message contains no names. Look up ``sender`` to get the current one.
+    """
+
+    id: EntryId
+    hlc: int
+    """The hybrid logical timestamp, which references to this message also carry."""
+    wall_ms: int
+    """The time at which the message was sent, according to its author's clock."""
+    conversation: Conversation
+    sender: PersonId
+    body: Body
+    """The body. When the store returns an edited message, this has the latest text."""
+    formatting: Spans | None = None
+    """The parsed text, or None if it is plain. Read it through ``spans``."""
+    tags: str = ""
+    """The client-only tags that an IRC client attached."""
+    n: int = 0
+    """The arrival number on this node. Like ``arrived_ms``, it is 0 until persisted."""
+    arrived_ms: int = 0
+    late: bool = False
+    """Whether the message arrived over 10 s after it was sent, and sorts before a
+    message that was already shown."""
+    gap: bool = False
+    """Whether the message was shown before all of the entries it depends on arrived."""
+    fork: bool = False
+    """Whether the message is in a branch of a forked feed."""
+    edited: bool = False
+    redacted: bool = False
+    """Whether the message has been deleted or hidden. Its text is then empty."""
+    is_hidden: bool = False
+    """Whether an operator hid the message. Its sender can then still delete it."""
+    reactions: tuple[tuple[str, tuple[PersonId, ...]], ...] = ()
+    """Each emoji and the people who reacted with it, in message order."""
+    parent: ReplyParent | None = None
+    """The message that a reply answers. Set only if the reply was read from disk."""
+    token: str | None = None
+    """The sender's idempotency token. Set only until the message is persisted."""
+    due_ms: int | None = None
+    """The time before which the message is hidden. Set only until it is persisted."""
+    is_elided: bool = False
+    """Whether the content was left out because the page that was read had grown too
+    large. The message can be read again by its arrival number."""
+
+    @property
+    def kind(self) -> MessageKind:
+        """The kind of the body."""
+        return self.body.kind
+
+    @property
+    def text(self) -> str:
+        """The text as it was typed, or an empty string if the body has none."""
+        return text_of(self.body)
+
+    @property
+    def spans(self) -> Spans:
+        """The text as a tree of spans."""
+        if self.formatting is not None:
+            return self.formatting
+        return (Text(self.text),) if self.text else ()
+
+    @property
+    def target(self) -> Reference | None:
+        """The message that an edit, reaction, redaction or ``hide`` applies to."""
+        return self.body.target if isinstance(self.body, Amendment) else None
+
+    @property
+    def reply_to(self) -> Reference | None:
+        """The message that this one answers, if it is a reply."""
+        return self.body.reply_to if isinstance(self.body, Written) else None
+
+    @property
+    def sort_key(self) -> str:
+        """A string that sorts messages into the order that all nodes share."""
+        author, epoch, seq = self.id
+        return f"{self.hlc:016x}{author.hex()}{epoch:016x}{seq:016x}"
+
+    @property
+    def content_size(self) -> int:
+        """The approximate memory in bytes that the body, tags and reactions take."""
+        size = _size_of(self.text) + _size_of(self.tags) + _size_of_items(self.body)
+        if self.formatting is not None:
+            size += _BYTES_PER_FORMATTED_CHARACTER * len(self.text)
+        if self.parent is not None:
+            size += _PARENT_BYTES
+        return size + _REACTION_BYTES * sum(len(people) for _, people in self.reactions)
+
+    def as_parent(self) -> ReplyParent:
+        """Return the message as it is quoted in the replies to it."""
+        if self.redacted or isinstance(self.body, Void):
+            return ReplyParent(state=ParentState.DELETED, sender=self.sender)
+        if not isinstance(self.body, Written):
+            return ReplyParent(state=ParentState.UNAVAILABLE)
+        return ReplyParent(
+            state=ParentState.EDITED if self.edited else ParentState.PRESENT,
+            sender=self.sender,
+            excerpt=excerpt_of(self.spans),
+            is_emote=isinstance(self.body, Emote),
+        )
+
+    def with_arrival(self, n: int, wall_ms: int) -> ChatMessage:
+        """Return the message as it is shown after being persisted as number ``n``."""
+        return replace(self, n=n, arrived_ms=wall_ms, token=None, due_ms=None)
+
+
+def _size_of(text: str) -> int:
+    # A string takes four bytes per character if it contains an emoji.
+    return len(text) * (1 if text.isascii() else 4)
+
+
+def _size_of_items(body: Body) -> int:
+    """Estimate the memory for mentions or mode changes, which a sender can inflate."""
+    if isinstance(body, ModeChanges):
+        texts = [change.mode + change.value for change in body.changes]
+    elif isinstance(body, MarkedUp) and body.mentions:
+        texts = list(body.mentions)
+    else:
+        return 0
+    return sum(_ITEM_BYTES + _size_of(text) for text in texts)

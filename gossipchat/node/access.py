@@ -1,0 +1,132 @@
+"""Decide which conversations a local person may read, and what they are called."""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from gossipchat.chat.conversation import (
+    Conversation,
+    DirectConversation,
+    PrivateRoom,
+    PublicRoom,
+)
+from gossipchat.chat.message import ChatMessage
+from gossipchat.chat.replies import ParentState, ReplyParent
+from gossipchat.errors import RefusedError
+from gossipchat.identity.person import PersonId
+from gossipchat.node.people import PeopleService
+from gossipchat.node.rooms import RoomService
+from gossipchat.store.reader import ConversationScope, PartialRoom, Readable
+from gossipchat.types import AuthorKey
+
+
+class Access:
+    """
+    One local person's right to read conversations.
+
+    Anyone may read a public room. A private room may be read by its members, as far
+    back as their invitations allow, and a direct conversation by its two people. The
+    node's owner has no special rights.
+    """
+
+    def __init__(
+        self, person: PersonId, people: PeopleService, rooms: RoomService
+    ) -> None:
+        self.person = person
+        self._people = people
+        self._rooms = rooms
+
+    @property
+    def devices(self) -> tuple[AuthorKey, ...]:
+        """The person's devices."""
+        return tuple(self._people.devices_of(self.person))
+
+    @property
+    def is_active(self) -> bool:
+        """Whether the person belongs to this node and has not been removed."""
+        return self._people.local_account(self.person) is not None
+
+    def can_read(self, conversation: Conversation) -> bool:
+        """Return whether the person may read a conversation."""
+        if not self.is_active:
+            return False
+        if isinstance(conversation, PublicRoom):
+            return True
+        if isinstance(conversation, DirectConversation):
+            return self.person in conversation.people
+        return self._rooms.may_read(self.person, conversation)
+
+    def can_see(self, message: ChatMessage) -> bool:
+        """Return whether the person may read a message."""
+        conversation = message.conversation
+        return self.can_read(conversation) and message.hlc >= self.start_of(
+            conversation
+        )
+
+    def limit_quote(self, message: ChatMessage) -> ChatMessage:
+        """Return a message without its parent if the person may not read that."""
+        if message.parent is None or message.reply_to is None:
+            return message
+        if (message.reply_to.hlc or 0) >= self.start_of(message.conversation):
+            return message
+        return replace(message, parent=ReplyParent(state=ParentState.UNAVAILABLE))
+
+    def start_of(self, conversation: Conversation) -> int:
+        """Return the hybrid timestamp at which a conversation begins for the person."""
+        if not isinstance(conversation, PrivateRoom):
+            return 0
+        return self._rooms.history_start(self.person, conversation)
+
+    def require_active(self) -> None:
+        """Raise ``RefusedError`` if the person has been removed."""
+        if not self.is_active:
+            raise RefusedError("this account has been removed from the node")
+
+    def require(self, conversation: Conversation) -> None:
+        """
+        Raise ``RefusedError`` unless the person may read a conversation.
+
+        The error is the same whether or not the conversation exists.
+        """
+        if self.can_read(conversation):
+            return
+        self.require_active()
+        if isinstance(conversation, PrivateRoom):
+            raise RefusedError(
+                f"you are not a member of a private room named {conversation.name}"
+            )
+        raise RefusedError("you are not part of that direct conversation")
+
+    def readable(self) -> Readable:
+        """Return everything that the person may read, as a scope for a query."""
+        self.require_active()
+        rooms = self._rooms.private_rooms(self.person)
+        parts = map(self._readable_part, rooms)
+        return Readable(
+            person=self.person,
+            private_rooms=frozenset(rooms),
+            partial_rooms=tuple(
+                part for part in parts if isinstance(part, PartialRoom)
+            ),
+        )
+
+    def part_of(self, conversation: Conversation) -> ConversationScope:
+        """Check a conversation, and return as much of it as the person may read."""
+        self.require(conversation)
+        return self._readable_part(conversation)
+
+    def scope(self, conversation: Conversation | None) -> ConversationScope | Readable:
+        """Return ``part_of`` a conversation, or ``readable`` for None."""
+        return self.readable() if conversation is None else self.part_of(conversation)
+
+    def _readable_part(self, conversation: Conversation) -> ConversationScope:
+        start = self.start_of(conversation)
+        if start and isinstance(conversation, PrivateRoom):
+            return PartialRoom(room=conversation, first_hlc=start)
+        return conversation
+
+    def name_of(self, conversation: Conversation) -> str:
+        """Return the name that the person sees, such as ``#lobby`` or ``@bert``."""
+        if isinstance(conversation, DirectConversation):
+            return "@" + self._people.get(conversation.other(self.person)).nick
+        return conversation.name
