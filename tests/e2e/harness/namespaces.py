@@ -89,7 +89,7 @@ class NamespaceLab(Lab):
         with receiver, sender:
             script = (sys.executable, "-c", CONNECT_SCRIPT, str(port))
             command = ("ip", "netns", "exec", self._namespace(name), *script)
-            subprocess.run(command, stdin=sender, check=True)
+            subprocess.run(command, stdin=sender.fileno(), check=True)
             _, (descriptor,), _, _ = socket.recv_fds(receiver, 1, 1)
         connection = socket.socket(fileno=descriptor)
         connection.settimeout(CONNECT_TIMEOUT)
