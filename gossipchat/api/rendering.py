@@ -9,7 +9,6 @@ from gossipchat.api import schema
 from gossipchat.api.times import iso_time
 from gossipchat.chat.bodies import RuleChange, Topic, Void
 from gossipchat.chat.conversation import Conversation, DirectConversation
-from gossipchat.chat.markup import parse_markup
 from gossipchat.chat.replies import ParentState, ReplyParent
 from gossipchat.chat.spans import Spans, Text, plain_text, with_current_nicks
 from gossipchat.identity.person import PersonId
@@ -18,6 +17,7 @@ from gossipchat.node.api import (
     PeopleService,
     PersonView,
     describe_rule_change,
+    parse_markup,
 )
 from gossipchat.types import EntryId
 

@@ -213,7 +213,7 @@ def test_alt_a_visits_unread_rooms_in_priority_order() -> None:
 
     ui.press("meta a")
     assert ui.title_bar == " #pond"
-    assert ui.body == ["─" * 32 + " New messages " + "─" * 33, "<bob> alice: look"]
+    assert ui.body == ["─" * 32 + " New messages " + "─" * 33, "<bob> Alice: look"]
 
     ui.press("meta a")
     assert ui.title_bar == " #ops"
