@@ -249,6 +249,8 @@ class History(FakeTeam):
         for item in after.counting.values():
             if item.body.authority in activated:
                 affected.add(item.body.person)
+                # A statement can also remove the devices of other people.
+                affected.update(each.proof.person for each in item.body.former)
         for key in (before.people.keys() | after.people.keys()) - affected:
             person = before.people.get(key)
             was_owner = person is not None and person.role is TeamRank.OWNER
