@@ -78,7 +78,7 @@ async def test_incoming_message_is_printed_above_the_partially_typed_line(
     terminal.press(b"half a")
     await terminal.wait_for("#lobby> half a")
     served.node.receive_message("lobby", "bob", "meanwhile")
-    await terminal.until(lambda: terminal.text.endswith("meanwhile\r\n#lobby> half a"))
+    await terminal.wait_for("meanwhile\r\n#lobby> half a")
     terminal.press(b"xx\x7f\x7f line\r")
     await terminal.wait_for("<alice> half a line")
     terminal.press(b"\x04")
