@@ -127,7 +127,8 @@ class Batch(Struct, frozen=True, eq=False, dict=True):
         """
         An estimate of the bytes that the batch takes in memory once it is decoded.
 
-        The text exists as the encoding, the contents, the entries and the messages.
+        Decoding leaves several copies of each text in memory: in ``encoded``, in
+        ``contents``, in the decoded entries and in the chat messages.
         """
         return 5 * len(self.encoded) + DECODED_ENTRY_BYTES * (len(self.contents) + 1)
 

@@ -90,8 +90,8 @@ async def sign_in_again(call: Call, login: Login) -> None:
     """
     Apply a login to a client that has already registered.
 
-    As on other networks, signing in does not change a guest's nick, so they remain the
-    same person for now. They can then become the account by taking its nick.
+    As on other networks, signing in does not change a guest's nick. The client remains
+    a guest until it takes the account's nick.
     """
     if call.client.is_closed:
         return
