@@ -40,6 +40,14 @@ class PersonKind(StrEnum):
     """An IRC client that connected without an account."""
 
 
+class Role(StrEnum):
+    """A person's role in a team."""
+
+    OWNER = "owner"
+    ADMIN = "admin"
+    MEMBER = "member"
+
+
 class Person(Struct, frozen=True, kw_only=True):
     """A person, as this node currently knows them. Only ``id`` is permanent."""
 
@@ -54,6 +62,8 @@ class Person(Struct, frozen=True, kw_only=True):
     kind: PersonKind = PersonKind.OWNER
     devices: tuple[AuthorKey, ...] = ()
     """The nodes that can sign for the person and read their direct messages."""
+    role: Role | None = None
+    """The person's role, or None if they are not on a team's roster."""
     is_removed: bool = False
     """Whether the person's account has been removed. Their messages remain."""
     has_changed_key: bool = False

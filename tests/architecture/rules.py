@@ -18,7 +18,7 @@ LAYERS = (
     ("types", "errors", "memory"),
     ("wire", "log"),
     ("effects", "identity"),
-    ("membership", "replication", "chat"),
+    ("membership", "replication", "chat", "team"),
     ("routing",),
     ("peer",),
     ("store", "locks", "signals"),

@@ -9,7 +9,7 @@ from gossipchat.api.schema.base import (
     StreamRequest,
 )
 from gossipchat.chat.conversation import ConversationId
-from gossipchat.identity.person import PersonId, PersonKind
+from gossipchat.identity.person import PersonId, PersonKind, Role
 
 
 class DeviceInfo(Result, frozen=True, kw_only=True):
@@ -18,6 +18,8 @@ class DeviceInfo(Result, frozen=True, kw_only=True):
     id: str
     name: str | None
     """The node's member name, or None if it is not in the member list."""
+    is_primary: bool = False
+    """Whether the device signs its person's changes to the team's roster."""
 
 
 class PersonInfo(Result, frozen=True, kw_only=True):
@@ -30,6 +32,8 @@ class PersonInfo(Result, frozen=True, kw_only=True):
     name: str = ""
     """The display name."""
     kind: PersonKind = PersonKind.OWNER
+    role: Role | None = None
+    """The person's role, or None if they are not on a team's roster."""
     conversation: ConversationId
     """The reader's direct conversation with the person."""
     devices: tuple[DeviceInfo, ...] = ()

@@ -82,6 +82,8 @@ def sign_grant(
     keep: Collection[StatementId],
     devices: Sequence[DeviceProof] = (),
     tips: TipsByDevice | None = None,
+    handle: str = "",
+    team_name: str = "",
 ) -> RosterStatement:
     """
     Admit a person, replace their grant, or remove them.
@@ -100,6 +102,8 @@ def sign_grant(
         devices: The person's devices from now on, starting with the primary device.
             Their other devices are removed. This is empty for a removal and in a room.
         tips: The entries to keep of any device that leaves the roster as a result.
+        handle: The handle of a new person. Anyone else keeps the one that they have.
+        team_name: The name of a new team. Later grants by the root repeat it.
 
     Raises:
         UsageError: The change is invalid, exceeds a limit, or would not take effect.
@@ -108,6 +112,7 @@ def sign_grant(
     is_stepping_down = signer == person and rank is TeamRank.OWNER
     approved = roster if is_stepping_down else _approved(roster, person, rank, keep)
     admission, number = _next_version(roster, person, rank, role)
+    current = roster.people.get(person)
     body = RosterGrant(
         authority=None if signer is None else roster.people[signer].grant,
         rank=rank,
@@ -118,6 +123,8 @@ def sign_grant(
         replaces=_ids_in_force(roster, person),
         devices=tuple(devices),
         kept=() if is_stepping_down else _choose_kept(approved, person, rank),
+        handle=handle if current is None else current.handle,
+        team_name=(team_name or roster.name) if rank is TeamRank.ROOT else "",
     )
 
     # Evaluating a draft finds the indirect losses too, such as the devices of people

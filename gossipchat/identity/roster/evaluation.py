@@ -50,6 +50,8 @@ class RosterPerson(Struct, frozen=True, kw_only=True):
 
     role: TeamRank
     grant: StatementId
+    handle: str
+    """The handle that the person was given at admission. It has not been validated."""
     primary: AuthorKey | None
     """The device that signs for the person. It is None in a room, and if the device
     was removed by a concurrent change."""
@@ -82,6 +84,8 @@ class TeamRoster(Struct, frozen=True, kw_only=True):
     """
 
     team: Team
+    name: str
+    """The team's name, as the root signed it. It has not been validated."""
     people: Mapping[PersonId, RosterPerson]
     devices: Mapping[AuthorKey, PersonId]
     former_devices: Mapping[tuple[PersonId, AuthorKey], FormerDevice]
@@ -148,6 +152,7 @@ class _Evaluation:
         self.in_force: dict[PersonId, list[RosterStatement]] = defaultdict(list)
         self.grants: dict[PersonId, _Grant] = {}
         self.owner_grant: StatementId | None = None
+        self.name = ""
         self.kept: set[StatementId] = set()
         self.removed_at: dict[AuthorKey, int] = {}
 
@@ -166,6 +171,7 @@ class _Evaluation:
         retained = self._retained()
         return TeamRoster(
             team=self.team,
+            name=self.name,
             people=people,
             devices=devices,
             former_devices=self._former_devices(devices),
@@ -193,6 +199,7 @@ class _Evaluation:
             self.in_force[grant.body.person] = [self.statements[grant.id]]
         winner = min(grants, key=_precedence)
         self.owner_grant = winner.id
+        self.name = winner.body.team_name
         self.grants[winner.body.person] = winner
         self.kept.update(winner.body.kept)
 
@@ -283,6 +290,7 @@ class _Evaluation:
         return RosterPerson(
             role=TeamRank(self._role_of(person)),
             grant=grant.id,
+            handle=grant.body.handle,
             primary=primary if self._can_sign(grant) else None,
             devices=devices,
         )

@@ -27,6 +27,7 @@ MAX_FORMER_DEVICES = 48
 MAX_FEED_TIPS = 1024
 MAX_KEPT = 2048
 MAX_NUMBER = 2**53
+MAX_NAME_CHARACTERS = 64
 
 StatementId = NewType("StatementId", bytes)
 """The hash of a statement, including its signature."""
@@ -167,6 +168,10 @@ class RosterGrant(_Change, frozen=True, kw_only=True, tag=1):
     kept: Annotated[tuple[_Id, ...], Meta(max_length=MAX_KEPT)] = ()
     """Grants signed at lower ranks that count while this one is in force and its signer
     has authority."""
+    handle: Annotated[str, Meta(max_length=MAX_NAME_CHARACTERS)] = ""
+    """The handle that the person was given at admission. It is empty in a room."""
+    team_name: Annotated[str, Meta(max_length=MAX_NAME_CHARACTERS)] = ""
+    """The team's name. Only that in the owner's grant counts."""
 
 
 class DeviceList(_Change, frozen=True, kw_only=True, tag=2):

@@ -1,0 +1,20 @@
+"""The state of a team that survives a restart."""
+
+from msgspec import Struct
+
+from gossipchat.identity.person import PersonId
+from gossipchat.types import AuthorKey
+
+
+class StoredTeam(Struct, frozen=True, kw_only=True):
+    """Everything that a device needs to start as a member of a team."""
+
+    recovery_public_key: AuthorKey
+    """Determines the team's ID. See ``Team.from_recovery_key``."""
+    person: PersonId
+    """The person whom this device belongs to."""
+    statements: tuple[bytes, ...]
+    """Encoded roster statements, including those that admit this device."""
+    keys: tuple[bytes, ...] = ()
+    """Encoded cluster keys with their signatures. A node without a usable key creates
+    one, or receives one over its first link."""
