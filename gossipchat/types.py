@@ -6,6 +6,7 @@ The module also has a few small utilities, including ``BoundedDict``.
 
 import ipaddress
 import re
+import struct
 import unicodedata
 from bisect import bisect_left
 from collections.abc import Hashable, Iterable, Iterator
@@ -238,6 +239,35 @@ class EntryId(NamedTuple):
             f"invalid message ID {text!r}: expected AUTHOR/EPOCH/SEQ"
             " (64 hex digits and two numbers), as printed by `say --json`"
         )
+
+
+class SortPosition(NamedTuple):
+    """
+    A message's position in the order that all nodes agree on.
+
+    Unlike an ID, a position can be located without the message. It therefore still
+    bounds a page of history after retention has deleted the message.
+    """
+
+    hlc: int
+    id: EntryId
+
+    def __str__(self) -> str:
+        """Format the position as a *sort key*: a string that sorts the same way."""
+        author, epoch, seq = self.id
+        return f"{self.hlc:016x}{author.hex()}{epoch:016x}{seq:016x}"
+
+    @classmethod
+    def parse(cls, text: str) -> "SortPosition | None":
+        """Parse a sort key, or return None if the text is not one."""
+        if not re.fullmatch("[0-9a-f]{112}", text):
+            return None
+        hlc, author, epoch, seq = struct.unpack(">Q32sQQ", bytes.fromhex(text))
+        return cls(hlc=hlc, id=EntryId(author=author, epoch=epoch, seq=seq))
+
+
+PageBound = EntryId | SortPosition
+"""The message just before or just after a page of history."""
 
 
 class Reference(NamedTuple):

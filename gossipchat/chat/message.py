@@ -20,7 +20,7 @@ from gossipchat.chat.conversation import Conversation
 from gossipchat.chat.replies import ParentState, ReplyParent, excerpt_of
 from gossipchat.chat.spans import Spans, Text
 from gossipchat.identity.person import PersonId
-from gossipchat.types import EntryId, Reference
+from gossipchat.types import EntryId, Reference, SortPosition
 
 _REACTION_BYTES = 100
 _PARENT_BYTES = 1000
@@ -105,8 +105,12 @@ class ChatMessage(Struct, frozen=True, kw_only=True):
     @property
     def sort_key(self) -> str:
         """A string that sorts messages into the order that all nodes share."""
-        author, epoch, seq = self.id
-        return f"{self.hlc:016x}{author.hex()}{epoch:016x}{seq:016x}"
+        return str(self.position)
+
+    @property
+    def position(self) -> SortPosition:
+        """The message's position in the order that all nodes share."""
+        return SortPosition(hlc=self.hlc, id=self.id)
 
     @property
     def content_size(self) -> int:

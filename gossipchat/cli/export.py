@@ -80,7 +80,8 @@ def read_history(
     )
     while page := list(client.stream(request)):
         yield from filter(_is_exported, page)
-        request = msgspec.structs.replace(request, oldest=False, after=page[-1].id)
+        last = page[-1].sort_key
+        request = msgspec.structs.replace(request, oldest=False, after=last)
 
 
 def _is_exported(message: schema.Message) -> bool:

@@ -23,7 +23,7 @@ from gossipchat.identity.person import PersonId
 from gossipchat.node.async_utils import Signal, deferred
 from gossipchat.node.member import RunningMember
 from gossipchat.store.reader import ConversationScope, Reader
-from gossipchat.types import EntryId, FeedId
+from gossipchat.types import EntryId, FeedId, PageBound
 
 BACKFILL_TIMEOUT = 2.0
 """Maximum seconds that ``history`` waits for messages that are missing from a page."""
@@ -88,8 +88,8 @@ class MessageService:
     async def history(
         self,
         conversation: ConversationScope,
-        after: EntryId | None,
-        before: EntryId | None,
+        after: PageBound | None,
+        before: PageBound | None,
         limit: int,
         kinds: Sequence[MessageKind] | None,
     ) -> list[ChatMessage]:

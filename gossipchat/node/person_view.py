@@ -52,7 +52,7 @@ from gossipchat.node.user_files import Bookmark, MuteTarget, Preferences
 from gossipchat.store.reader import Deletable, Reader
 from gossipchat.store.search import search
 from gossipchat.store.unread import is_mention
-from gossipchat.types import EntryId, Reference
+from gossipchat.types import EntryId, PageBound, Reference
 
 T = TypeVar("T")
 
@@ -379,10 +379,10 @@ class PersonView:
     async def history(
         self,
         conversation: Conversation,
-        before: EntryId | None = None,
+        before: PageBound | None = None,
         limit: int = 50,
         all_kinds: bool = False,
-        after: EntryId | None = None,
+        after: PageBound | None = None,
     ) -> list[ChatMessage]:
         """
         Return a page of history, waiting briefly to backfill any gaps in it.
@@ -411,8 +411,8 @@ class PersonView:
     async def span(
         self,
         conversation: Conversation,
-        after: EntryId | int | None,
-        before: EntryId | int | None,
+        after: PageBound | int | None,
+        before: PageBound | int | None,
         limit: int,
         oldest: bool,
         kinds: Sequence[MessageKind] | None,
@@ -420,7 +420,7 @@ class PersonView:
         """
         Return the stored messages between two exclusive bounds, oldest first.
 
-        A bound is a message ID, a time in Unix milliseconds according to the senders'
+        A bound is a message, a time in Unix milliseconds according to the senders'
         clocks, or None for no bound. Unlike ``history``, this never waits for backfill.
 
         Args:

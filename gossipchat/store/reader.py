@@ -58,7 +58,14 @@ from gossipchat.store.rows import (
     conversation_from_id,
     message_from_row,
 )
-from gossipchat.types import EntryId, FeedId, Reference, batched
+from gossipchat.types import (
+    EntryId,
+    FeedId,
+    PageBound,
+    Reference,
+    SortPosition,
+    batched,
+)
 
 MAX_CONVERSATIONS = 10_000
 """Maximum number of conversations that are listed, or loaded at startup. A malicious
@@ -212,8 +219,8 @@ class Reader:
     def history(
         self,
         conversation: ConversationScope,
-        after: EntryId | int | None,
-        before: EntryId | int | None,
+        after: PageBound | int | None,
+        before: PageBound | int | None,
         limit: int,
         from_oldest: bool,
         kinds: Sequence[MessageKind] | None,
@@ -221,8 +228,8 @@ class Reader:
         """
         Return a page of messages in display order, oldest first.
 
-        Each bound is exclusive. It can be a message ID, a time in milliseconds since
-        the Unix epoch according to the author's clock, or None for no bound.
+        Each bound is exclusive. It can be a message's ID or position, a time in
+        milliseconds since the Unix epoch according to the author's clock, or None.
 
         Args:
             conversation: The conversation.
@@ -234,7 +241,7 @@ class Reader:
             kinds: The kinds of message to include, or None for all kinds.
 
         Raises:
-            UsageError: A bound is ambiguous, or is not a message in the conversation.
+            UsageError: An ID is ambiguous, or is not a message in the conversation.
         """
         in_conversation, parameters = scope_filter(conversation)
         conditions = [in_conversation]
@@ -261,7 +268,7 @@ class Reader:
         self,
         conversation: ConversationScope,
         operator: Literal["<", ">"],
-        bound: EntryId | int,
+        bound: PageBound | int,
     ) -> str:
         """Build the SQL for a bound, including a term that can use the HLC index."""
         if isinstance(bound, int):
@@ -270,21 +277,26 @@ class Reader:
             hlc_ms = bound if operator == ">" else bound + 2 * MAX_FUTURE_MS
             hlc = to_signed(max(hlc_ms, 0) << COUNTER_BITS)
             return f"hlc {operator}= {hlc} AND wall {operator} {bound}"
-        message = self._require_message(bound, conversation)
-        hlc = to_signed(message.hlc)
-        author, epoch, seq = message.id
+        position = self._position_of(bound, conversation)
+        hlc = to_signed(position.hlc)
+        author, epoch, seq = position.id
         sort_key = f"({hlc}, x'{author.hex()}', {to_signed(epoch)}, {seq})"
         return (
             f"hlc {operator}= {hlc} AND (hlc, author, epoch, seq) {operator} {sort_key}"
         )
 
+    def _position_of(self, bound: PageBound, scope: Scope = None) -> SortPosition:
+        if isinstance(bound, SortPosition):
+            return bound
+        return self._require_message(bound, scope).position
+
     def gaps_in(
         self,
         page: Sequence[ChatMessage],
-        before: EntryId | None,
+        before: PageBound | None,
         limit: int,
         gaps: Iterable[Gap],
-        after: EntryId | None = None,
+        after: PageBound | None = None,
     ) -> list[Gap]:
         """
         Return the gaps in the log that could hide messages from a page of history.
@@ -301,9 +313,9 @@ class Reader:
         is_full = bool(page) and len(page) >= limit
         if after is None:
             page_start = page[0].hlc if is_full else 0
-            page_end = self._require_message(before).hlc if before else inf
+            page_end = self._position_of(before).hlc if before else inf
         else:
-            page_start = self._require_message(after).hlc
+            page_start = self._position_of(after).hlc
             page_end = page[-1].hlc if is_full else inf
         return [
             gap

@@ -184,7 +184,7 @@ class Timeline:
         request = schema.HistoryRequest(
             room=self._conversation,
             limit=min(len(messages), MAX_TIMELINE_ITEMS),
-            after=messages[0].id if self.has_newer else None,
+            after=messages[0].sort_key if self.has_newer else None,
         )
         pending = self._requests.call(
             request,
@@ -290,12 +290,12 @@ class Timeline:
     def load_older(self) -> None:
         """Request the page before the first loaded message, if there is one."""
         if self.has_older and not self._page_requests and self.messages:
-            self._fetch(self._finish_older_page, before=self.messages[0].id)
+            self._fetch(self._finish_older_page, before=self.messages[0].sort_key)
 
     def load_newer(self) -> None:
         """Request the page after the last loaded message, if there is one."""
         if self.has_newer and not self._page_requests and self.messages:
-            self._fetch(self._finish_newer_page, after=self.messages[-1].id)
+            self._fetch(self._finish_newer_page, after=self.messages[-1].sort_key)
 
     def jump_to_message(self, message: schema.Message) -> None:
         """Scroll to a message and highlight it, loading its context if necessary."""
@@ -304,8 +304,8 @@ class Timeline:
             self._clear()
             self.has_newer = True
             self._insert(TimelineItem(key=key, message=message))
-            self._fetch(self._finish_newer_page, after=message.id)
-            self._fetch(self._finish_older_page, before=message.id)
+            self._fetch(self._finish_newer_page, after=message.sort_key)
+            self._fetch(self._finish_older_page, before=message.sort_key)
         self.highlighted = key
         self.scroll_anchor = (key, 0)
 
@@ -339,8 +339,8 @@ class Timeline:
 
         Args:
             on_loaded: Called at the end with the number of messages in the last page.
-            before: The ID of the message that follows the page.
-            after: The ID of the message that precedes the page.
+            before: The sort key of the message that follows the page.
+            after: The sort key of the message that precedes the page.
         """
         page: list[schema.Message] = []
 
@@ -351,9 +351,9 @@ class Timeline:
             if visible or len(page) < PAGE_SIZE:
                 on_loaded(len(page))
             elif after is not None:
-                self._fetch(on_loaded, after=page[-1].id)
+                self._fetch(on_loaded, after=page[-1].sort_key)
             else:
-                self._fetch(on_loaded, before=page[0].id)
+                self._fetch(on_loaded, before=page[0].sort_key)
 
         request = schema.HistoryRequest(
             room=self._conversation, limit=PAGE_SIZE, before=before, after=after

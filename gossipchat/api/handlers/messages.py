@@ -33,7 +33,7 @@ from gossipchat.node.api import (
     mark_matches,
     parse_query,
 )
-from gossipchat.types import BoundedDict, EntryId
+from gossipchat.types import BoundedDict, EntryId, PageBound, SortPosition
 
 DEFAULT_TAIL_LENGTH = 20
 
@@ -138,8 +138,8 @@ def _tail(caller: Caller, request: schema.TailRequest) -> ItemStream:
 
 
 def _history(caller: Caller, request: schema.HistoryRequest) -> ItemStream:
-    before = None if request.before is None else EntryId.parse(request.before)
-    after = None if request.after is None else EntryId.parse(request.after)
+    before = _parse_bound(request.before)
+    after = _parse_bound(request.after)
     if (before is not None) + (after is not None) + request.oldest > 1:
         raise UsageError("specify only one of before, after and oldest")
     view = caller.view
@@ -159,6 +159,12 @@ def _history(caller: Caller, request: schema.HistoryRequest) -> ItemStream:
 
     renderer = MessageRenderer(view, caller.node.people)
     return MessagePage(view, caller.totals, fetch, renderer.render)
+
+
+def _parse_bound(text: str | None) -> PageBound | None:
+    if text is None:
+        return None
+    return SortPosition.parse(text) or EntryId.parse(text)
 
 
 def _search(caller: Caller, request: schema.SearchRequest) -> ItemStream:

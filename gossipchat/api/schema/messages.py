@@ -217,12 +217,13 @@ class HistoryRequest(StreamRequest[Message], frozen=True, kw_only=True, tag="his
     Stream a page of messages, oldest first, in the order that all nodes agree on.
 
     The default is the newest page. To read everything, start with ``oldest`` and pass
-    the last ID of each page as ``after`` until a page is empty.
+    the last ``sort_key`` of each page as ``after`` until a page is empty. A bound can
+    also be a message's ID, but only for as long as the node stores that message.
     """
 
     room: ConversationRef
-    before: MessageId | None = None
-    after: MessageId | None = None
+    before: str | None = None
+    after: str | None = None
     oldest: bool = False
     limit: PageLimit = 50
     all: bool = False

@@ -226,7 +226,7 @@ class NodeProcess(MemberProcess):
         rows = page = self.history()
         while len(page) == 1000:
             page = self.stream(
-                "history", room="lobby", limit=1000, before=rows[0]["id"]
+                "history", room="lobby", limit=1000, before=rows[0]["sort_key"]
             )
             rows = page + rows
         return [

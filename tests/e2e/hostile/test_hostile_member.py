@@ -287,7 +287,7 @@ def current_texts(node: NodeProcess, room: str, ids: Container[str]) -> dict[str
         while page := list(
             client.stream("history", room=room, before=before, limit=1000)
         ):
-            before = page[0]["id"]
+            before = page[0]["sort_key"]
             for row in page:
                 if row["id"] in ids:
                     texts[row["id"]] = row["text"]

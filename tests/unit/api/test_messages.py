@@ -1,5 +1,7 @@
 """Tests for what a client needs in order to only render messages."""
 
+import pytest
+
 from gossipchat.api.protocol import JsonObject
 from tests.fakes import FakeNode
 from tests.unit.api.builders import (
@@ -87,13 +89,14 @@ def test_changes_to_a_room_come_with_a_summary() -> None:
     ]
 
 
-def test_paging_from_the_oldest_message_returns_all_of_history() -> None:
+@pytest.mark.parametrize("cursor", ["id", "sort_key"])
+def test_paging_from_the_oldest_message_returns_all_of_history(cursor: str) -> None:
     client = InMemoryClient(node_with_messages(*numbered_texts(7)))
 
     page = client.items_of("history", room="lobby", oldest=True, limit=3)
     messages = page
     while page:
-        page = client.items_of("history", room="lobby", after=page[-1]["id"], limit=3)
+        page = client.items_of("history", room="lobby", after=page[-1][cursor], limit=3)
         messages = messages + page
 
     assert [message["text"] for message in messages] == numbered_texts(7)

@@ -25,7 +25,7 @@ from gossipchat.store.reader import (
     Readable,
 )
 from gossipchat.store.search import INDEX_STEP, search
-from gossipchat.types import EntryId, Reference, RoomName
+from gossipchat.types import EntryId, Reference, RoomName, SortPosition
 from tests.unit.store.builders import (
     ANN,
     ANN_ID,
@@ -195,6 +195,23 @@ def test_history_pages_are_slices_of_the_display_order(
         for at, message in enumerate(expected):
             assert page(None, message.id) == expected[:at][-7:]
             assert page(message.id, None, from_oldest=True) == expected[at + 1 :][:7]
+
+
+def test_position_bounds_a_page_although_its_message_is_not_stored(
+    store: BlockingStore,
+) -> None:
+    """Retention can delete a client's cursor between two pages."""
+    batches = [store.ann.compose([make_entry(hlc=seq)]) for seq in range(1, 4)]
+    store.put(batches[0], batches[2])
+    first, last = store.messages()
+    missing = SortPosition(hlc=2, id=FIRST_ID._replace(seq=2))
+    gaps = [Gap(FIRST_ID.feed, 2, 2)]
+    page = partial(store.reader.history, LOBBY, limit=5, from_oldest=False, kinds=None)
+
+    assert SortPosition.parse(str(missing)) == missing
+    assert page(None, missing) == [first]
+    assert page(missing, None) == [last]
+    assert store.reader.gaps_in([first], missing, 5, gaps) == gaps
 
 
 def test_gaps_in_returns_only_the_gaps_that_overlap_the_page(

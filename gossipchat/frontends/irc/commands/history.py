@@ -28,6 +28,7 @@ from gossipchat.frontends.irc.rendering import (
 )
 from gossipchat.frontends.irc.replay import send_stored_messages
 from gossipchat.node.api import ChatMessage, EntryId, PersonView
+from gossipchat.types import SortPosition
 
 MAX_PAGE_SIZE = 100
 """Maximum number of messages that a client can request at once."""
@@ -180,15 +181,15 @@ class _HistoryQuery:
         """
         half = self._limit // 2
         earlier = await self._read(None, middle, half + 1, oldest=False)
-        last_earlier_id = earlier[-1].id if earlier else None
-        later = await self._read(last_earlier_id, None, self._limit, oldest=True)
+        last_earlier = earlier[-1].position if earlier else None
+        later = await self._read(last_earlier, None, self._limit, oldest=True)
         if len(earlier) > half:
             # The extra message was read only so that there is one to continue from.
             earlier = earlier[1:]
         return [*earlier, *later][: self._limit]
 
     async def _read(
-        self, after: Bound, before: Bound, limit: int, *, oldest: bool
+        self, after: Bound | SortPosition, before: Bound, limit: int, *, oldest: bool
     ) -> list[ChatMessage]:
         return await self._view.span(
             self._conversation,
