@@ -1,11 +1,12 @@
 # Every target sets up .venv on first use, and needs only make and Python 3.11 or newer.
+# `make lint` also needs Node.js 18 or newer and npm, and some tests of the web UI use them.
 #
 #   make run ARGS="--seed HOST:PORT"   run a node in the foreground
 #   make test                          run the main test suite (about five minutes)
 #   make test-full                     run the slower tests that CI also requires
 #   make test-trial                    run the integration tests under trial
 #   make test-all                      run the unit tests on other Python versions
-#   make lint                          run ruff and mypy
+#   make lint                          run ruff, mypy, Biome and tsc
 #   make soak                          run the long versions of the fault tests
 #   make chaos SEEDS=10000             simulate new random fault scenarios
 #   make bench                         run short benchmarks (in bench/results/short)
@@ -20,6 +21,7 @@ WORKERS ?= 4
 PYTEST_ARGS ?=
 
 .PHONY: run test test-full test-trial test-all lint soak chaos bench bench-full clean
+.PHONY: lint-web optional-web-tools
 .DELETE_ON_ERROR:
 
 BIN := .venv/bin
@@ -30,6 +32,7 @@ MAIN_SUITE := (daily or not (processes or full))
 BENCH := $(BIN)/python bench
 # Real members run in network namespaces if possible, and otherwise on loopback.
 REAL := scripts/with-namespaces $(BENCH)
+HAS_NPM := $(shell command -v npm)
 SERF := $(if $(shell command -v serf),--with serf)
 
 # A virtual environment contains absolute paths, so recreate it if the checkout moved.
@@ -40,10 +43,10 @@ endif
 run: .venv/installed
 	@exec $(BIN)/gossipchat node $(ARGS)
 
-test: .venv/tested
+test: .venv/tested optional-web-tools
 	@$(PYTEST) -m "not soak and $(MAIN_SUITE)" $(PYTEST_ARGS)
 
-test-full: .venv/tested
+test-full: .venv/tested optional-web-tools
 	@$(PYTEST) -m "not soak and not $(MAIN_SUITE)" $(PYTEST_ARGS)
 
 # Trial reports success when it finds no tests, so check that some of them ran.
@@ -54,11 +57,23 @@ test-trial: .venv/tested
 test-all: .venv/tested
 	scripts/test-all $(PYTEST_ARGS)
 
-lint: .venv/linted
+lint: .venv/linted lint-web
 	$(BIN)/python -m ruff check .
 	$(BIN)/python -m ruff format --check .
 	$(BIN)/python -m mypy
 	scripts/lint-examples
+
+lint-web: .venv/tested node_modules/installed
+	node_modules/.bin/biome ci --error-on-warnings --colors=off
+	$(BIN)/python scripts/web-api-types
+	node_modules/.bin/tsc
+
+optional-web-tools: $(if $(HAS_NPM),node_modules/installed)
+ifndef HAS_NPM
+	@echo "npm is not installed: skipping the web UI's accessibility checks (axe-core)."
+	@command -v node >/dev/null || \
+		echo "Node.js is not installed: skipping the web UI's JavaScript unit tests."
+endif
 
 soak: .venv/tested
 	@$(PYTEST) -m soak $(PYTEST_ARGS)
@@ -111,7 +126,7 @@ bench-full: .venv/benched
 
 clean:
 	rm -rf .venv .venv-* build dist .mypy_cache .ruff_cache .pytest_cache .hypothesis
-	rm -rf gossipchat.egg-info twisted/plugins/dropin.cache bench/results/short
+	rm -rf node_modules gossipchat.egg-info twisted/plugins/dropin.cache bench/results/short
 	find . -name __pycache__ -type d -prune -exec rm -rf {} +
 
 .venv/made:
@@ -134,6 +149,11 @@ clean:
 
 .venv/linted: .venv/tested requirements/lint.txt
 	$(BIN)/python -m pip install -q -r requirements/lint.txt
+	@touch $@
+
+node_modules/installed: package.json package-lock.json
+	$(if $(HAS_NPM),,$(error checking the web UI needs Node.js and npm (Debian: npm)))
+	npm ci --loglevel=error
 	@touch $@
 
 # Optional IRC clients from npm. Without them, the tests use only Debian's clients.

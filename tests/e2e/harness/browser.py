@@ -5,7 +5,9 @@ By default the web UI accepts only local connections, so the browser for a node 
 network namespace runs in that namespace too.
 """
 
+import os
 import shutil
+import warnings
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import ExitStack, contextmanager
 from functools import partial
@@ -27,6 +29,11 @@ from tests.e2e.harness.node import NodeProcess
 DRIVER = shutil.which("chromedriver")
 CHROMIUM = shutil.which("chromium")
 
+AXE_CORE = Path(__file__).parents[3] / "node_modules" / "axe-core" / "axe.min.js"
+
+DESKTOP = (1280, 800)
+PHONE = (390, 844)
+
 WEB_UI_OPTIONS = ("--web", "tcp:0")
 """Node options that serve the web UI on a free port."""
 
@@ -37,7 +44,19 @@ CHROMIUM_ARGUMENTS = (
     "--disable-dev-shm-usage",
     "--remote-debugging-pipe",  # A TCP port could be in another network namespace.
     "--window-size=1280,800",
+    "--ignore-certificate-errors",  # A phone's user accepts the self-signed certificate.
+    "--force-prefers-reduced-motion",  # Contrast cannot be measured during a fade.
 )
+
+RUN_AXE = """
+    const done = arguments[0];
+    const describe = ({ id, nodes }) =>
+        nodes.map(({ target, failureSummary }) => `${id} at ${target}: ${failureSummary}`);
+    axe.run({ resultTypes: ["violations"] }).then(
+        ({ violations }) => done(violations.flatMap(describe)),
+        (error) => done([String(error)]),
+    );
+"""
 
 
 class Browser:
@@ -73,13 +92,25 @@ class Browser:
         self.driver.get(self.url)
         self.wait_until_loaded()
 
-    def sign_in(self) -> None:
-        """Open a sign-in link for the node's owner, as ``gossipchat web`` does."""
-        self.driver.get(f"{self.url}#{urlsplit(sign_in_link(self.node)).fragment}")
+    def sign_in(
+        self, node: NodeProcess | None = None, account: str | None = None
+    ) -> None:
+        """
+        Open a sign-in link, as ``gossipchat web`` does.
+
+        Args:
+            node: The node to use from now on. Starting Chromium is slow, so tests share
+                a browser. The node must be in the browser's network namespace.
+            account: The account to sign in to, instead of the node's owner.
+        """
+        self.node = node or self.node
+        secret = urlsplit(sign_in_link(self.node, account)).fragment
+        self.driver.get("about:blank")
+        self.driver.get(f"{self.url}#{secret}")
         self.wait_until_loaded()
 
     def wait_until_loaded(self) -> None:
-        self.wait_for(lambda: self.texts(".cluster tr"), "the web UI has loaded")
+        self.wait_for(lambda: self.texts(".app, .welcome"), "the web UI has loaded")
 
     @property
     def url(self) -> str:
@@ -155,6 +186,63 @@ class Browser:
     def press(self, *keys: str) -> None:
         """Send key presses to the focused element."""
         self.driver.switch_to.active_element.send_keys(*keys)
+
+    def compose(self, text: str) -> None:
+        """
+        Type into the focused field with an input method, and confirm with Enter.
+
+        That Enter only ends the composition, so it must not submit anything.
+        """
+        devtools = self.driver.execute_cdp_cmd
+        caret = {"selectionStart": len(text), "selectionEnd": len(text)}
+        devtools("Input.imeSetComposition", {"text": text, **caret})
+        enter = {"key": "Enter", "code": "Enter", "windowsVirtualKeyCode": 229}
+        devtools("Input.dispatchKeyEvent", {"type": "rawKeyDown", **enter})
+        devtools("Input.insertText", {"text": text})
+
+    def set_theme(self, theme: str) -> None:
+        """Make the system prefer the ``light`` or the ``dark`` color scheme."""
+        color_scheme = {"name": "prefers-color-scheme", "value": theme}
+        self.driver.execute_cdp_cmd(
+            "Emulation.setEmulatedMedia", {"features": [color_scheme]}
+        )
+
+    def emulate_phone(self) -> None:
+        """Use a phone's screen size and touch input."""
+        self.resize(*PHONE)
+        self.driver.execute_cdp_cmd(
+            "Emulation.setTouchEmulationEnabled", {"enabled": True}
+        )
+
+    def emulate_desktop(self) -> None:
+        """Undo ``emulate_phone``."""
+        self.resize(*DESKTOP)
+        self.driver.execute_cdp_cmd(
+            "Emulation.setTouchEmulationEnabled", {"enabled": False}
+        )
+
+    def assert_accessible(self) -> None:
+        """Assert that axe-core finds no violations on the page as it is now."""
+        if not AXE_CORE.exists() and not os.environ.get("CI"):
+            warnings.warn("accessibility not checked: run `npm ci`", stacklevel=1)
+            return
+        if not self.driver.execute_script("return 'axe' in window"):
+            self.driver.execute_script(AXE_CORE.read_text("utf-8"))
+        violations = self.driver.execute_async_script(RUN_AXE)
+        assert not violations, "\n".join(violations)
+
+    def assert_accessible_in_all_layouts(self) -> None:
+        """Run axe-core in the dark, phone and light layouts, ending in the last."""
+        self.set_theme("dark")
+        self.assert_accessible()
+        self.set_theme("light")
+        self.emulate_phone()
+        self.assert_accessible()
+        assert (
+            self.driver.execute_script("return document.body.scrollWidth") <= PHONE[0]
+        )
+        self.emulate_desktop()
+        self.assert_accessible()
 
     def resize(self, width: int, height: int) -> None:
         """Set the size of the viewport, in pixels."""
