@@ -66,6 +66,14 @@ class NoReachableMemberError(RefusedError):
     """The request needs a member that accepts connections, and none is alive."""
 
 
+class NoTeamError(RefusedError):
+    """The request needs a team, and the node is alone. It can create one."""
+
+
+class ConfirmationNeededError(RefusedError):
+    """The request has a consequence that the user has not agreed to yet."""
+
+
 class NotAdmittedError(RefusedError):
     """
     A room mode prevents the user from entering the room.

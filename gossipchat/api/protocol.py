@@ -7,8 +7,10 @@ Clients import this module, so it must not import Twisted.
 from typing import Any
 
 from gossipchat.errors import (
+    ConfirmationNeededError,
     GossipChatError,
     NoReachableMemberError,
+    NoTeamError,
     RateLimitError,
     RefusedError,
     StoreError,
@@ -26,6 +28,8 @@ ERROR_KINDS: dict[str, type[GossipChatError]] = {
     "unknown": UnsupportedError,
     "rate_limited": RateLimitError,
     "no_reachable_member": NoReachableMemberError,
+    "no_team": NoTeamError,
+    "confirmation_needed": ConfirmationNeededError,
     "refused": RefusedError,
     "usage": UsageError,
     "store": StoreError,

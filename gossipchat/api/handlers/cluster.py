@@ -92,19 +92,6 @@ def _monitor(caller: Caller, request: schema.MonitorRequest) -> ItemStream:
     )
 
 
-def _invite(caller: Caller, request: schema.InviteRequest) -> schema.InviteCode:
-    invites = caller.node.invites
-    if request.open and not invites.is_open:
-        invites.open()
-        return schema.InviteCode(code=None, restarting=True)
-    return schema.InviteCode(code=invites.create(caller.node.name), restarting=False)
-
-
-def _accept(caller: Caller, request: schema.AcceptRequest) -> schema.InviteAccepted:
-    caller.node.invites.accept(request.code)
-    return schema.InviteAccepted(restarting=True)
-
-
 async def _leave(caller: Caller, request: schema.LeaveRequest) -> schema.Done:
     await caller.node.leave()
     return schema.Done()
@@ -205,8 +192,6 @@ HANDLERS: Handlers = {
     schema.MembersRequest: _members,
     schema.InfoRequest: _info,
     schema.MonitorRequest: _monitor,
-    schema.InviteRequest: _invite,
-    schema.AcceptRequest: _accept,
     schema.LeaveRequest: _leave,
     schema.JoinClusterRequest: _join_cluster,
     schema.ForgetRequest: _forget,

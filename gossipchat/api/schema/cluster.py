@@ -145,19 +145,6 @@ class LogRecord(Result, frozen=True, kw_only=True):
     message: str
 
 
-class InviteCode(Result, frozen=True, kw_only=True):
-    """An invite code, or None if the node has to restart before it can create one."""
-
-    code: str | None
-    restarting: bool
-
-
-class InviteAccepted(Result, frozen=True, kw_only=True):
-    """The result of ``accept``."""
-
-    restarting: bool
-
-
 class SeedsJoined(Result, frozen=True, kw_only=True):
     """The number of seeds that responded."""
 
@@ -263,22 +250,6 @@ class MonitorRequest(
 
     level: str = "info"
     follow: bool = False
-
-
-class InviteRequest(SingleRequest[InviteCode], frozen=True, kw_only=True, tag="invite"):
-    """Create an invite code that lets another host join the cluster."""
-
-    open: bool = False
-    """Whether the node may restart to listen on the network. The client then has to
-    repeat the request."""
-
-
-class AcceptRequest(
-    SingleRequest[InviteAccepted], frozen=True, kw_only=True, tag="accept"
-):
-    """Accept an invite code, which restarts the node in the new cluster."""
-
-    code: str
 
 
 class LeaveRequest(SingleRequest[Done], frozen=True, kw_only=True, tag="leave"):

@@ -121,10 +121,6 @@ _ROWS = [
         cluster.MembersRequest,
         needs_chat=False,
     ),
-    # An invite code contains the cluster key.
-    *_rows(
-        Access.OWNER, cluster.InviteRequest, cluster.AcceptRequest, needs_chat=False
-    ),
     *_rows(
         Access.LOCAL,
         cluster.InfoRequest,

@@ -1,6 +1,9 @@
 """The requests about the team, its invites and its roster, and their results."""
 
 from enum import StrEnum
+from typing import Annotated
+
+from msgspec import Meta
 
 from gossipchat.api.schema.base import (
     Done,
@@ -11,19 +14,13 @@ from gossipchat.api.schema.base import (
     StreamRequest,
 )
 from gossipchat.identity.person import PersonId, Role
+from gossipchat.team.admission_mode import AdmissionMode
+
+DEFAULT_INVITE_SECONDS = 24 * 60 * 60
+MAX_INVITE_SECONDS = 30 * 24 * 60 * 60
 
 DeviceRef = str
 """A device's name, or a prefix of its ID."""
-
-
-class AdmissionMode(StrEnum):
-    """How devices get into this node's cluster."""
-
-    ALONE = "alone"
-    """The node has no team, key, seeds or peers. It can create or join a team."""
-    TEAM = "team"
-    SHARED_KEY = "shared-key"
-    """Anyone with the cluster key can join, or anyone at all if there is no key."""
 
 
 class RosterChangeInfo(Result, frozen=True, kw_only=True):
@@ -31,7 +28,7 @@ class RosterChangeInfo(Result, frozen=True, kw_only=True):
 
     id: str
     text: str
-    """The change as a sentence, including its signer and the devices that it affects."""
+    """The change as a sentence, with its signer and the devices that it affects."""
     person: PersonId
     """The person whom the change is about."""
     signing_key: str
@@ -74,6 +71,97 @@ class InviteInfo(Result, frozen=True, kw_only=True):
     is_for_device: bool
     created: IsoTime
     expires: IsoTime
+
+
+class InviteCode(Result, frozen=True, kw_only=True):
+    """A new invite. Its code is secret, and cannot be requested again."""
+
+    id: str
+    code: str
+    expires: IsoTime
+    qr: tuple[str, ...]
+    """The code as a QR code without a margin: one string per row, with ``1`` for a dark
+    module and ``0`` for a light one."""
+    addresses: tuple[str, ...]
+    """The addresses in the code. The joiner must be able to connect to one of them."""
+    is_local: bool
+    """Whether all of those addresses are private, so that the code works only on this
+    network."""
+
+
+class TeamCreated(Result, frozen=True, kw_only=True):
+    """The result of ``create_team``. The node restarts right afterward."""
+
+    name: str
+    recovery_key_path: str
+    """The file that the owner should move to a safe place, once the node is back."""
+
+
+class JoinStage(StrEnum):
+    """How far an ``accept`` request has come."""
+
+    CONNECTING = "connecting"
+    WAITING = "waiting"
+    """No member responds, or the inviter is offline. The node keeps trying."""
+    JOINED = "joined"
+    """This is the last item. The node restarts right afterward."""
+
+
+class JoinProgress(Result, frozen=True, kw_only=True):
+    """An update on an ``accept`` request."""
+
+    stage: JoinStage
+    text: str
+
+
+class TeamLeft(Result, frozen=True, kw_only=True):
+    """The result of ``leave_team``. The node restarts right afterward."""
+
+    needs_removal: bool
+    """Whether no other node has the request for removal, so that the user has to ask
+    an admin."""
+    former_data: str
+    """The directory to which the team's data is moved."""
+
+
+class CreateTeamRequest(
+    SingleRequest[TeamCreated], frozen=True, kw_only=True, tag="create_team"
+):
+    """Create a team with this node's person as its owner, and restart the node."""
+
+    name: str = ""
+    """The team's name. The default is derived from the owner's nick."""
+
+
+class InviteRequest(SingleRequest[InviteCode], frozen=True, kw_only=True, tag="invite"):
+    """Create a single-use invite. A node that is alone responds with ``no_team``."""
+
+    expires: Annotated[int, Meta(ge=1, le=MAX_INVITE_SECONDS)] = DEFAULT_INVITE_SECONDS
+    """Seconds for which the invite is valid."""
+    device: bool = False
+    """Whether the invite links another device of yours instead of adding a person."""
+
+
+class AcceptRequest(
+    StreamRequest[JoinProgress], frozen=True, kw_only=True, tag="accept"
+):
+    """
+    Join a team with an invite code, and restart the node. Stop the stream to cancel.
+
+    A node that is the only member of its team, or has been removed from it, responds
+    with ``confirmation_needed`` unless ``leave_team`` is set.
+    """
+
+    code: str
+    nick: str | None = None
+    """The nick to have in the team. The default is your current one."""
+    leave_team: bool = False
+
+
+class LeaveTeamRequest(
+    SingleRequest[TeamLeft], frozen=True, kw_only=True, tag="leave_team"
+):
+    """Ask to be removed, move the team's data aside, and restart the node alone."""
 
 
 class TeamRequest(StreamRequest[TeamInfo], frozen=True, kw_only=True, tag="team"):
