@@ -198,6 +198,7 @@ class Drafter:
             raise RefusedError(f"{nick} has no account on this node")
         payload = MessagePayload(
             account=account,
+            person=self._people.linked_to,
             body=request.body,
             room=room,
             to=to,

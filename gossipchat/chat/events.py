@@ -19,6 +19,7 @@ from gossipchat.chat.message import ChatMessage
 from gossipchat.chat.presence_types import PeopleEdited, SessionsChanged
 from gossipchat.chat.room_members import HashChain, HeldSpan
 from gossipchat.identity.person import PersonId
+from gossipchat.identity.roster.events import RosterChanged
 from gossipchat.identity.statements import PersistPeople, PersonRecord
 from gossipchat.log.batch import Batch
 from gossipchat.types import AuthorKey, EntryId, FeedId, NodeName, RoomName
@@ -288,7 +289,7 @@ class KeysLoaded(Struct, frozen=True):
 
 
 _FromUsers = WriteRequest | SessionsChanged | ReceiptRequest | PeopleEdited
-_FromNode = effects.Started | effects.LeaveRequest | effects.TimerFired
+_FromNode = effects.Started | effects.LeaveRequest | effects.TimerFired | RosterChanged
 _FromStore = Persisted | PersistFailed | Revealed | RereadDone | RoomLoaded | KeysLoaded
 _FromPeers = effects.MemberIdentified | effects.MemberForgotten | ClocksCompared
 _FromLogs = effects.BatchesArrived | effects.RegisterChanged | effects.Rename

@@ -25,6 +25,7 @@ from gossipchat.chat.decoding import (
 from gossipchat.chat.entries import (
     BroadcastPayload,
     EntryKind,
+    MessagePayload,
     try_decode,
 )
 from gossipchat.chat.events import LATE_MS, Broadcast, StoredBatch
@@ -35,6 +36,7 @@ from gossipchat.chat.private_rooms import PrivateRooms, records_in
 from gossipchat.chat.state import ChatState, LogView
 from gossipchat.effects import HandlingFailed
 from gossipchat.errors import UsageError
+from gossipchat.identity.person import PersonId
 from gossipchat.identity.statements import NameStatement
 from gossipchat.log.batch import Batch
 from gossipchat.log.clock import MAX_FUTURE_MS, milliseconds
@@ -188,7 +190,9 @@ class BatchDecoder:
             room = PublicRoom(room_name(payload.room))
         except UsageError:
             return None
-        sender = self._state.people.sender_of(id.author, payload.account)
+        sender = self._sender_of(id, payload)
+        if sender is None:
+            return None
         return build_message(id, entry, payload, conversation=room, sender=sender)
 
     def _decode_direct_message(self, id: EntryId, entry: Entry) -> ChatMessage | None:
@@ -200,9 +204,14 @@ class BatchDecoder:
             return None
         # The sender follows from the signature, so an author can write only to the
         # conversations of its own people.
-        sender = self._state.people.sender_of(id.author, payload.account)
+        sender = self._sender_of(id, payload)
+        if sender is None:
+            return None
         direct = DirectConversation.between(sender, payload.to)
         return build_message(id, entry, payload, conversation=direct, sender=sender)
+
+    def _sender_of(self, id: EntryId, payload: MessagePayload) -> PersonId | None:
+        return self._state.people.sender_of(id.author, payload.account, payload.person)
 
     def _mark(
         self, message: ChatMessage, incoming: IncomingBatch, ahead_ms: int

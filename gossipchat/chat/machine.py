@@ -40,7 +40,9 @@ from gossipchat.chat.room_actions import RoomActions
 from gossipchat.chat.state import ChatState, ChatTimer, LogView
 from gossipchat.effects import Moment, Notify, RequestRejected
 from gossipchat.errors import RateLimitError, UsageError
-from gossipchat.identity.person import PersonChanged
+from gossipchat.identity.person import PersonChanged, PersonId
+from gossipchat.identity.roster.evaluation import TeamRoster
+from gossipchat.identity.roster.events import RosterChanged
 from gossipchat.log.batch import Batch
 from gossipchat.log.feed import Author
 from gossipchat.memory import MemoryUsage
@@ -92,8 +94,12 @@ class Chat:
         random_bytes: Callable[[int], bytes],
         *,
         log: LogView,
+        roster: TeamRoster | None = None,
+        person: PersonId | None = None,
     ) -> None:
-        state = ChatState(author, introduction, config, stored, log)
+        state = ChatState(
+            author, introduction, config, stored, log, roster=roster, person=person
+        )
         self._state = state
         self._log = log
         self.people = state.people
@@ -160,6 +166,7 @@ class Chat:
             effects.LeaveRequest: self._handle_leave,
             effects.TimerFired: self._handle_timer,
             events.ClocksCompared: self._handle_clocks_compared,
+            RosterChanged: self._handle_roster_changed,
             # From the store
             events.Persisted: self._handle_persisted,
             events.PersistFailed: self._handle_persist_failed,
@@ -202,9 +209,14 @@ class Chat:
         self._state.timers.discard(timer)
         return timer.callback(*timer.args)
 
+    def _handle_roster_changed(self, change: RosterChanged) -> list[Effect]:
+        self.people.follow(change.roster)
+        return []
+
     def _handle_member_identified(
         self, member: effects.MemberIdentified
     ) -> list[Effect]:
+        self.people.name_device(member.key, member.name)
         self.receipts.handle_member(member)
         return self.presence.handle_member(member)
 

@@ -52,6 +52,7 @@ class Names:
         """Publish the names that the log lacks, and start checking periodically."""
         if self._people.owner not in self._people:
             self._people.name_owner(suggest_handle(self._state.name), is_default=True)
+        self._people.name_device(self._state.local_key, self._state.name)
         return self._republish_missing()
 
     def flush(self) -> list[Effect]:
@@ -84,7 +85,7 @@ class Names:
     def handle_local_write_failed(self, batch: Batch) -> None:
         """Forget the entries of a batch whose IDs are about to be reused."""
         for entry_id, statement in _statements_in(batch):
-            person = self._people.sender_of(entry_id.author, statement.account)
+            person = self._people.person_on(entry_id.author, statement.account)
             self._people.mark_unpublished(person)
         # The failure also discards every entry that was still queued.
         self._published.clear()
@@ -98,11 +99,20 @@ class Names:
             if is_recent and self._state.author.next_seq - seq < REPEAT_AFTER_ENTRIES:
                 return []
         record = self._people.record(sender)
-        return [] if record is None else [self._draft(record.statement)]
+        # Repeating another device's statement would make it survive that device's
+        # removal, even if a thief wrote it.
+        if record is None or record.device != self._state.local_key:
+            return []
+        return [self._draft(record.statement)]
 
     def _republish_missing(self) -> list[Effect]:
         for record in self._people.local_records():
-            if record.entry is None or not self._is_retained(record.entry):
+            if record.entry is None:
+                # A linked device has nothing to add to the handle from the roster.
+                is_missing = record.device == self._state.local_key
+            else:
+                is_missing = not self._is_retained(record.entry)
+            if is_missing:
                 self._people.republish(record.id)
         return self._state.call_later(CHECK_INTERVAL, self._republish_missing)
 
@@ -112,7 +122,7 @@ class Names:
 
     def _draft(self, statement: NameStatement) -> EntryDraft:
         state = self._state
-        person = self._people.sender_of(state.local_key, statement.account)
+        person = self._people.person_on(state.local_key, statement.account)
         self._published.put(person, (state.now, state.author.next_seq))
         return EntryDraft(kind=EntryKind.PERSON, body=statement.encode())
 

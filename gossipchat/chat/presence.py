@@ -326,7 +326,7 @@ class PresenceTable:
         self, key: AuthorKey, profile: Profile, reason: str | None
     ) -> list[Effect]:
         """Update one person's presence, and report it if it has changed."""
-        person = self._people.sender_of(key, profile.account)
+        person = self._people.person_on(key, profile.account)
         previous = self._listed.get(person)
         current = self._describe(person, self._nodes[key], profile)
         if current == previous:

@@ -153,7 +153,7 @@ class RoomAccess:
         seat's node.
         """
         note = self._rooms.note_of(known, seat)
-        return self._state.people.sender_of(seat.node, note.account if note else OWNER)
+        return self._state.people.person_on(seat.node, note.account if note else OWNER)
 
     def local_seats(self, known: KnownRoom) -> list[Seat]:
         """Return the seats of the current members who are on this node."""

@@ -410,7 +410,7 @@ class RoomActions:
                 yield seat
 
     def _owner_of(self, node: AuthorKey) -> PersonId:
-        return self._state.people.sender_of(node, OWNER)
+        return self._state.people.person_on(node, OWNER)
 
     def _require_seats(self, known: KnownRoom, person: PersonId) -> list[Seat]:
         seats = self.access.seats_of(known, person, known.members.members)

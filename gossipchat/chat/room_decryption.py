@@ -25,7 +25,7 @@ from gossipchat.types import AuthorKey
 OperatorBody = ModeChanges | Kick | Hide | Archive
 """The messages that are void unless their author is, or was, an operator."""
 
-SenderOf = Callable[[AuthorKey, AccountId], PersonId]
+SenderOf = Callable[[AuthorKey, AccountId, PersonId | None], PersonId | None]
 """Returns the person on whose behalf a device wrote. It must be thread-safe."""
 
 
@@ -88,6 +88,9 @@ def decrypt_entry(
         payload = decode_payload(cipher.decrypt(entry.body))
         if payload is None:
             continue
+        sender = sender_of(batch.feed.author, payload.account, payload.person)
+        if sender is None:
+            return None
         # Each removal of the author gives True if it retains the entry, False if it
         # does not, and None if that cannot be decided yet.
         verdicts = [
@@ -102,7 +105,7 @@ def decrypt_entry(
             entry,
             payload,
             conversation=room,
-            sender=sender_of(batch.feed.author, payload.account),
+            sender=sender,
         )
         return _voided(message) if is_void else message
     return None

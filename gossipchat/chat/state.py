@@ -11,6 +11,8 @@ from gossipchat.chat.heads import Heads
 from gossipchat.chat.rules import Rules
 from gossipchat.effects import StartTimer
 from gossipchat.identity.people import People
+from gossipchat.identity.person import PersonId
+from gossipchat.identity.roster.evaluation import TeamRoster
 from gossipchat.log.batch import Batch
 from gossipchat.log.clock import MIN_PLAUSIBLE_WALL_MS, HybridClock
 from gossipchat.log.feed import Author, Feed
@@ -61,6 +63,8 @@ class ChatState:
         config: The chat settings.
         stored: The state that was loaded from disk.
         log: The view of the replicated log.
+        roster: The team's roster, or None outside a team.
+        person: In a team, the person whom this device belongs to.
     """
 
     def __init__(
@@ -70,6 +74,9 @@ class ChatState:
         config: ChatConfig,
         stored: StoredChat,
         log: LogView,
+        *,
+        roster: TeamRoster | None = None,
+        person: PersonId | None = None,
     ) -> None:
         self.author = author
         self.introduction = introduction
@@ -87,7 +94,9 @@ class ChatState:
         self.timers: set[ChatTimer] = set()
         self.heads = Heads(stored.conversations)
         self.rules = Rules(stored.rules)
-        self.people = People(self.local_key, stored.people)
+        self.people = People(
+            self.local_key, stored.people, roster=roster, person=person
+        )
 
     def call_later(
         self, delay: float, callback: TimerCallback, *args: Hashable

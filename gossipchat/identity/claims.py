@@ -15,7 +15,7 @@ class ClaimRank(IntEnum):
     """The strength of a claim to a handle. A lower value wins."""
 
     ADMISSION = 0
-    """The handle with which the owner of a node joined."""
+    """The handle with which the owner of a node joined, or was invited to a team."""
     RENAME = 1
     """A handle that the owner of a node chose later."""
     HOSTED = 2

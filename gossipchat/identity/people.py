@@ -37,8 +37,11 @@ from gossipchat.identity.person import (
     Person,
     PersonId,
     PersonKind,
+    Role,
     person_id,
 )
+from gossipchat.identity.roster.evaluation import TeamRoster
+from gossipchat.identity.roster_index import RosterIndex
 from gossipchat.identity.statements import (
     MAX_STATEMENT_NUMBER,
     NameStatement,
@@ -50,6 +53,9 @@ from gossipchat.types import AuthorKey, EntryId
 
 MAX_FORMER_HANDLES = 3
 """Number of a person's former handles that are still recognized as theirs."""
+
+MAX_DEVICE_NAMES = 32
+"""Number of a person's current and former devices whose names are remembered."""
 
 MAX_LISTED_CLAIMANTS = 8
 """Maximum number of nicks in the error for an ambiguous handle."""
@@ -89,16 +95,28 @@ class People:
     Args:
         local_key: The key of this node.
         stored: The persisted records.
+        roster: The team's roster, or None outside a team.
+        person: In a team, the person whom this device belongs to.
 
     Attributes:
-        owner: The ID of this node's own person.
+        owner: The ID of this node's own person, which all of their devices share.
+        linked_to: The value for the ``person`` field of local entries. It is ``owner``
+            on a linked device, and None on a person's first device.
     """
 
     def __init__(
-        self, local_key: AuthorKey, stored: Iterable[PersonRecord] = ()
+        self,
+        local_key: AuthorKey,
+        stored: Iterable[PersonRecord] = (),
+        *,
+        roster: TeamRoster | None = None,
+        person: PersonId | None = None,
     ) -> None:
-        self.owner = person_id(local_key, OWNER)
+        derived = person_id(local_key, OWNER)
+        self.owner = person or derived
+        self.linked_to = None if self.owner == derived else self.owner
         self._local_key = local_key
+        self._team = None if roster is None else RosterIndex(roster)
         self._records: dict[PersonId, PersonRecord] = {}
         self._people: dict[PersonId, Person] = {}
         self._by_nick: dict[str, PersonId] = {}
@@ -121,10 +139,19 @@ class People:
         for record in sorted(stored, key=lambda record: record.first_seen):
             self._counter = max(self._counter, record.first_seen, record.accepted)
             self._put(record)
-        self._changed.clear()
         self._unsaved = {id: None for id in self._unsaved if id not in self._records}
+        self._is_first_start = self.owner not in self._records
+        if self._team is not None:
+            for id in sorted(self._team.first_devices):
+                self._name_from_roster(self._team, id)
+        self._changed.clear()
 
     # --- Reading ----------------------------------------------------------------------
+
+    @property
+    def roster(self) -> TeamRoster | None:
+        """The team's current roster, or None outside a team."""
+        return None if self._team is None else self._team.roster
 
     def __contains__(self, id: PersonId) -> bool:
         return id in self._records
@@ -189,21 +216,79 @@ class People:
         if person.has_changed_key:
             raise ChangedKeyError(describe_changed_key(person))
 
-    def sender_of(self, device: AuthorKey, account: AccountId) -> PersonId:
-        """Return the person on whose behalf a device wrote an entry."""
-        return person_id(device, account)
+    def sender_of(
+        self, device: AuthorKey, account: AccountId, person: PersonId | None
+    ) -> PersonId | None:
+        """
+        Return the person on whose behalf a device wrote an entry.
+
+        This is thread-safe. It does not check whether a removal has hidden the entry.
+
+        Args:
+            device: The device that signed the entry.
+            account: The entry's ``account`` field.
+            person: The entry's ``person`` field, which is ignored outside a team.
+
+        Returns:
+            The sender, or None if the device never belonged to the named person.
+        """
+        team = self._team
+        if team is None:
+            return person_id(device, account)
+        user = person or person_id(device, OWNER)
+        if not team.has_pair(user, device):
+            return None
+        return user if account == OWNER else person_id(device, account)
+
+    def person_on(self, device: AuthorKey, account: AccountId = OWNER) -> PersonId:
+        """
+        Return the person who uses or last used an account on a device.
+
+        Use ``sender_of`` for log entries, which must name their person.
+        """
+        if account != OWNER or self._team is None:
+            return person_id(device, account)
+        return self.owner if device == self._local_key else self._team.user_of(device)
 
     def devices_of(self, id: PersonId) -> tuple[AuthorKey, ...]:
-        """Return a person's devices. An unknown person has none."""
+        """Return a person's current devices. An unknown person has none."""
         return self.get(id).devices
 
+    def former_devices_of(self, id: PersonId) -> tuple[AuthorKey, ...]:
+        """Return the devices that a person had before they left the team's roster."""
+        if self._team is None:
+            return ()
+        record = self._records.get(id)
+        if record is None or record.statement.account == OWNER:
+            return self._team.former_devices_of(id)
+        return () if self.is_admitted(record.device) else (record.device,)
+
+    def is_admitted(self, device: AuthorKey) -> bool:
+        """Return whether a device is on the roster. Outside a team, every device is."""
+        return self._team is None or device in self._team.roster.devices
+
+    def is_team_admin(self, id: PersonId) -> bool:
+        """Return whether a person is an admin or the owner of the team."""
+        if self._team is None:
+            return False
+        return self._team.role_of(id) in (Role.OWNER, Role.ADMIN)
+
+    def device_name(self, device: AuthorKey) -> str | None:
+        """Return the last known member name of a team's device, if there is one."""
+        record = self._records.get(self.person_on(device))
+        return None if record is None else record.device_names.get(device)
+
     def knows_device(self, device: AuthorKey) -> bool:
-        """Return whether a node has named its owner, which shows that it runs chat."""
+        """Return whether a node has introduced itself, which shows that it has chat."""
+        if self._team is not None:
+            return self.device_name(device) is not None
         return person_id(device, OWNER) in self._records
 
     def account_on(self, id: PersonId, device: AuthorKey) -> AccountId | None:
         """Return the account that a person has or had on a device, if any."""
-        if id == person_id(device, OWNER):
+        if id == self.person_on(device):
+            return OWNER
+        if self._team is not None and self._team.has_pair(id, device):
             return OWNER
         record = self._records.get(id)
         return record.statement.account if record and record.device == device else None
@@ -265,6 +350,19 @@ class People:
             *map(_warn_of_changed_key, changed[:MAX_WARNINGS]),
         ]
 
+    def require_may_host(self, kind: PersonKind) -> None:
+        """
+        Check that this node may let another person in. Anyone may run bots.
+
+        Raises:
+            RefusedError: The node is in a team, and its owner is not an admin.
+        """
+        if self._team is None or kind is PersonKind.BOT:
+            return
+        if not self.is_team_admin(self.owner):
+            action = "allow guests" if kind is PersonKind.GUEST else "create accounts"
+            raise RefusedError(f"only the team's admins can {action}; ask an admin")
+
     def memory_usage(self) -> MemoryUsage:
         """Return how much of the memory for remote people is in use."""
         return self._capacity.usage()
@@ -276,7 +374,8 @@ class People:
         Set the owner's handle at startup, even if someone else claims it.
 
         A configured handle applies only if it differs from that of the previous start.
-        Otherwise, a service with a fixed command line would undo every rename.
+        Otherwise, a service with a fixed command line would undo every rename. In a
+        team, the handle from the roster takes the place of the default.
 
         Args:
             handle: A valid handle.
@@ -285,6 +384,10 @@ class People:
         configured = None if is_default else handle
         record = self._records.get(self.owner)
         if record is not None and record.configured_handle == configured:
+            return
+        if record is not None and self._is_first_start and self._has_other_devices():
+            # The person already has a name, which this device has yet to receive.
+            self._put(replace(record, configured_handle=configured))
             return
         self._chosen_handle = configured
         if record is None:
@@ -303,10 +406,11 @@ class People:
         Raises:
             UsageError: The handle or display name is invalid.
             HandleTakenError: Someone else has the handle.
-            RefusedError: This node has too many people.
+            RefusedError: This node has too many people, or may not host this kind.
         """
         if kind is PersonKind.OWNER:
             raise RefusedError("a node has only one owner")
+        self.require_may_host(kind)
         id = person_id(self._local_key, account)
         statement = NameStatement(
             account=account,
@@ -380,29 +484,73 @@ class People:
     def apply(self, statement: NameStatement, entry: EntryId) -> None:
         """Apply the statement in an entry, unless a later one is already known."""
         device = entry.author
-        known = self._records.get(person_id(device, statement.account))
-        if known is None or statement.supersedes(known.statement):
+        id = self.sender_of(device, statement.account, statement.person)
+        if id is None or (self._team is None and statement.person is not None):
+            return
+        known = self._records.get(id)
+        if known is None or self._supersedes(statement, known.statement):
             record = self._updated_record(known, device, statement)
-        elif statement == known.statement:
+        elif (device, statement) == (known.device, known.statement):
             # Saving it again repairs a write that was lost while the disk was failing.
             record = known
         else:
             return
-        if device == self._local_key:
-            if known is None and not self._has_room_for_local_person():
-                return
+        is_local = device == self._local_key
+        if is_local and known is None and not self._has_room_for_local_person():
+            return
+        if is_local or self._team is not None:
             record = replace(record, entry=entry)
         self._put(record)
-        if record.id == self.owner:
+        if id == self.owner and is_local:
             self._restore_chosen_handle(record.statement)
+        elif id == self.owner and record.statement.number > 0:
+            # The person has chosen a name on another device, which must not be undone.
+            self._chosen_handle = None
+
+    def follow(self, roster: TeamRoster) -> None:
+        """Switch to a new version of the team's roster."""
+        if self._team is None:
+            raise ValueError("this node is not in a team")
+        previous = self._team.roster
+        self._team = RosterIndex(roster)
+        affected = self._team.people_changed_since(previous)
+        for id in affected:
+            self._name_from_roster(self._team, id)
+        devices = roster.devices.keys() ^ previous.devices.keys()
+        if devices:
+            records = self._records.items()
+            affected += [id for id, record in records if record.device in devices]
+        for id in dict.fromkeys(affected):
+            if id in self._records:
+                self._refresh(self._claims.add(self._claim_of(self._records[id])))
+
+    def name_device(self, device: AuthorKey, name: str) -> None:
+        """Remember the member name of a team's device, for when it is offline."""
+        id = self.person_on(device)
+        record = self._records.get(id)
+        if self._team is None or record is None or not self._team.has_pair(id, device):
+            return
+        if record.device_names.get(device) == name:
+            return
+        # Only the most recently named devices are retained, because a person can link
+        # and remove any number of them.
+        others = [item for item in record.device_names.items() if item[0] != device]
+        names = dict([*others, (device, name)][-MAX_DEVICE_NAMES:])
+        self._put(replace(record, device_names=names))
 
     def republish(self, id: PersonId) -> None:
         """Include a local person's current statement in the next changes."""
+        record = self._records[id]
+        if record.device != self._local_key:
+            # Another of the owner's devices signed it, and this one now takes it over.
+            statement = record.statement
+            self._revise(statement, replace(statement, number=statement.number + 1))
+            return
         self._unpublished[id] = None
 
     def mark_unpublished(self, id: PersonId) -> None:
         """Record that the entry with a local person's statement was not written."""
-        if id in self._local:
+        if id in self._local and self._records[id].device == self._local_key:
             self._put(replace(self._records[id], entry=None))
 
     def set_online(self, id: PersonId, *, is_online: bool) -> None:
@@ -480,6 +628,43 @@ class People:
             claims.append(rival)
         return [self._people[claim.person] for claim in dict.fromkeys(claims)]
 
+    # --- The roster -------------------------------------------------------------------
+
+    def _name_from_roster(self, team: RosterIndex, id: PersonId) -> None:
+        """Give a person their handle from the roster, unless they have chosen one."""
+        handle = team.admission_handle(id)
+        known = self._records.get(id)
+        if handle is None or id not in team.first_devices:
+            return
+        if known and (known.statement.number > 0 or known.statement.handle == handle):
+            return
+        statement = NameStatement(number=0, handle=handle)
+        self._put(self._updated_record(known, team.first_devices[id], statement))
+
+    def _supersedes(self, statement: NameStatement, known: NameStatement) -> bool:
+        # Number 0 is a default, and the handle from the roster is a better one.
+        is_default = statement.number == 0 and self._team is not None
+        return not is_default and statement.supersedes(known)
+
+    def _has_other_devices(self) -> bool:
+        return self.linked_to is not None or len(self.devices_of(self.owner)) > 1
+
+    def _is_admission_handle(self, id: PersonId, handle: str) -> bool:
+        """Return whether a team's roster has given a handle to a person."""
+        given = None if self._team is None else self._team.admission_handle(id)
+        return given is not None and casefold_handle(given) == casefold_handle(handle)
+
+    def _is_removed(self, record: PersonRecord) -> bool:
+        statement = record.statement
+        if self._team is not None and statement.account == OWNER:
+            return self._team.role_of(record.id) is None
+        return statement.is_removed or not self.is_admitted(record.device)
+
+    def _current_devices(self, record: PersonRecord) -> tuple[AuthorKey, ...]:
+        if self._team is not None and record.statement.account == OWNER:
+            return self._team.devices_of(record.id)
+        return (record.device,) if self.is_admitted(record.device) else ()
+
     # --- Local statements -------------------------------------------------------------
 
     def _local_statement(self, id: PersonId) -> NameStatement:
@@ -539,7 +724,8 @@ class People:
             self._issue(replace(statement, number=number))
 
     def _issue(self, statement: NameStatement) -> None:
-        id = person_id(self._local_key, statement.account)
+        id = self.person_on(self._local_key, statement.account)
+        statement = replace(statement, person=self.linked_to)
         known = self._records.get(id)
         self._put(self._updated_record(known, self._local_key, statement))
         self._unpublished[id] = None
@@ -552,15 +738,14 @@ class People:
         """Return a record with a new statement, and check if it is a changed key."""
         if known is None:
             self._counter += 1
-            return PersonRecord(
-                device=device,
-                statement=statement,
-                first_seen=self._counter,
-                has_changed_key=self._is_known_elsewhere(device, statement, own=()),
+            record = PersonRecord(
+                device=device, statement=statement, first_seen=self._counter
             )
+            return replace(record, has_changed_key=self._is_changed_key(record, own=()))
+        record = replace(known, device=device, statement=statement, entry=None)
         previous = known.statement
         if (previous.handle, previous.kind) == (statement.handle, statement.kind):
-            return replace(known, statement=statement, entry=None)
+            return record
 
         # A disputed handle never becomes a former one. Otherwise an impostor could
         # clear the warning by renaming away and back, or by starting out as a bot.
@@ -570,40 +755,43 @@ class People:
         elif not known.has_changed_key:
             own = tuple(dict.fromkeys((*own, previous.handle)))
         return replace(
-            known,
-            statement=statement,
-            entry=None,
+            record,
             accepted=0,
             former_handles=own[-MAX_FORMER_HANDLES:],
-            has_changed_key=self._is_known_elsewhere(device, statement, own),
+            has_changed_key=self._is_changed_key(record, own),
         )
 
-    def _is_known_elsewhere(
-        self, device: AuthorKey, statement: NameStatement, own: Iterable[str]
-    ) -> bool:
+    def _is_changed_key(self, record: PersonRecord, own: Iterable[str]) -> bool:
         """Return whether a handle that is not in ``own`` is known on another device."""
-        if device == self._local_key:
+        statement = record.statement
+        if record.device == self._local_key or record.id == self.owner:
+            return False
+        # An admin has vouched for this handle, even if it used to be someone else's.
+        if self._is_admission_handle(record.id, statement.handle):
             return False
         own_skeletons = {skeleton for handle in own for skeleton in skeletons(handle)}
         for skeleton in skeletons(statement.handle):
             if skeleton in own_skeletons:
                 continue
-            if self._is_held_elsewhere(device, skeleton, among_bots=False):
+            if self._is_held_elsewhere(record, skeleton, among_bots=False):
                 return True
             # A bot that shares its handle only with other bots is not an impostor.
             is_bot = statement.kind is PersonKind.BOT
             if not is_bot and self._is_held_elsewhere(
-                device, skeleton, among_bots=True
+                record, skeleton, among_bots=True
             ):
                 return True
         return False
 
     def _is_held_elsewhere(
-        self, device: AuthorKey, skeleton: bytes, *, among_bots: bool
+        self, record: PersonRecord, skeleton: bytes, *, among_bots: bool
     ) -> bool:
-        """Return whether someone who is not on ``device`` has or had a handle."""
-        holders = self._known_as.get((skeleton, among_bots), ())
-        return any(self._records[holder].device != device for holder in holders)
+        """Return whether someone else, on another device, has or had a handle."""
+        id = record.id
+        return any(
+            holder != id and self._records[holder].device != record.device
+            for holder in self._known_as.get((skeleton, among_bots), ())
+        )
 
     # --- The table and its indexes ----------------------------------------------------
 
@@ -623,9 +811,11 @@ class People:
             insort(self._known_as.setdefault(key, []), id)
         self._refresh(self._claims.add(self._claim_of(record)))
 
-        if record.device == self._local_key:
+        # The roster limits its own people, and none of them may be dropped.
+        is_on_roster = self._team is not None and record.statement.account == OWNER
+        if record.device == self._local_key or id == self.owner:
             self._local[id] = record.statement.account
-        elif previous is None:
+        elif previous is None and not is_on_roster:
             dropped = self._capacity.add(record)
             if dropped is not None:
                 self._forget(dropped)
@@ -674,8 +864,10 @@ class People:
             nick=nick,
             name=statement.name,
             kind=statement.kind,
-            devices=(record.device,),
-            is_removed=statement.is_removed,
+            devices=self._current_devices(record),
+            primary_device=None if self._team is None else self._team.primary_of(id),
+            role=None if self._team is None else self._team.role_of(id),
+            is_removed=self._is_removed(record),
             has_changed_key=record.has_changed_key,
         )
 
@@ -712,16 +904,20 @@ class People:
         if self._has_lapsed(record.id):
             return ClaimRank.LAPSED
         if statement.kind is PersonKind.OWNER:
-            return ClaimRank.RENAME if statement.is_renamed else ClaimRank.ADMISSION
+            if self._team is None:
+                is_original = not statement.is_renamed
+            else:
+                is_original = self._is_admission_handle(record.id, statement.handle)
+            return ClaimRank.ADMISSION if is_original else ClaimRank.RENAME
         if statement.kind is PersonKind.GUEST:
             return ClaimRank.GUEST
         return ClaimRank.HOSTED
 
     def _has_lapsed(self, id: PersonId) -> bool:
         """Return whether a person has been removed or is a guest who is offline."""
-        statement = self._records[id].statement
-        is_guest = statement.kind is PersonKind.GUEST
-        return statement.is_removed or (is_guest and id not in self._online_guests)
+        record = self._records[id]
+        is_guest = record.statement.kind is PersonKind.GUEST
+        return self._is_removed(record) or (is_guest and id not in self._online_guests)
 
 
 def describe_changed_key(person: Person) -> str:

@@ -62,10 +62,13 @@ class Person(Struct, frozen=True, kw_only=True):
     kind: PersonKind = PersonKind.OWNER
     devices: tuple[AuthorKey, ...] = ()
     """The nodes that can sign for the person and read their direct messages."""
+    primary_device: AuthorKey | None = None
+    """In a team, the device that signs the person's changes to the roster."""
     role: Role | None = None
     """The person's role, or None if they are not on a team's roster."""
     is_removed: bool = False
-    """Whether the person's account has been removed. Their messages remain."""
+    """Whether the person has been removed from the team, or their account or its
+    device has. Their messages remain."""
     has_changed_key: bool = False
     """Whether this node knew the handle as someone else's, and its user has not yet
     accepted the change."""
@@ -84,7 +87,8 @@ def person_id(device: AuthorKey, account: AccountId) -> PersonId:
     Return the ID of the person who uses an account on a device.
 
     An entry names only the account, and its signature proves the device. A node
-    therefore cannot write as a person on another node.
+    therefore cannot write as a person on another node. In a team, a person keeps the ID
+    of their first device, and the roster says which other devices write for them.
     """
     digest = sha256(_ID_DOMAIN + device + account.encode())
     return PersonId(digest.hexdigest()[:32])

@@ -12,6 +12,7 @@ from gossipchat.identity.handles import validate_display_name, validate_handle
 from gossipchat.identity.person import (
     OWNER,
     CheckedAccountId,
+    CheckedPersonId,
     PersonId,
     PersonKind,
     person_id,
@@ -25,6 +26,8 @@ class NameStatement(Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The body of a ``person`` entry, in which a node names one of its people."""
 
     account: CheckedAccountId = OWNER
+    person: CheckedPersonId | None = None
+    """The person whom the signing device belongs to, if it is a linked device."""
     number: Annotated[int, Meta(ge=0, le=MAX_STATEMENT_NUMBER)]
     """Increases with every change. A handle that nobody has chosen has number 0."""
     handle: str
@@ -70,6 +73,8 @@ class PersonRecord(Struct, frozen=True, kw_only=True, omit_defaults=True):
     """
 
     device: AuthorKey
+    """The device that signed the statement. A person on a team's roster who has made no
+    statement yet gets one with number 0, attributed to their first device."""
     statement: NameStatement
     first_seen: int
     """The person's position in the order in which this node learned of people."""
@@ -81,12 +86,18 @@ class PersonRecord(Struct, frozen=True, kw_only=True, omit_defaults=True):
     configured_handle: str | None = None
     """For this node's owner, the value of ``--nick`` at the latest start."""
     entry: EntryId | None = None
-    """For a local person, the latest entry that contains the statement."""
+    """The latest entry that contains the statement. Outside a team, it is recorded only
+    for local people."""
+    device_names: dict[AuthorKey, str] = {}
+    """In a team, the last known member name of each of the person's devices."""
 
     @property
     def id(self) -> PersonId:
         """The person's permanent ID."""
-        return person_id(self.device, self.statement.account)
+        statement = self.statement
+        if statement.account == OWNER and statement.person is not None:
+            return statement.person
+        return person_id(self.device, statement.account)
 
 
 class PersistPeople(Struct, frozen=True, kw_only=True):

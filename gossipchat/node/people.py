@@ -104,9 +104,9 @@ class PeopleService:
         """Raise ``ChangedKeyError`` if private text must not be sent to a person."""
         self._people.require_trusted(id)
 
-    def sender_of(self, device: AuthorKey, account: AccountId) -> PersonId:
+    def person_on(self, device: AuthorKey, account: AccountId) -> PersonId:
         """Return the person who uses an account on a device."""
-        return self._people.sender_of(device, account)
+        return self._people.person_on(device, account)
 
     def devices_of(self, id: PersonId) -> tuple[AuthorKey, ...]:
         """Return a person's devices. An unknown person has none."""

@@ -7,6 +7,7 @@ The messages that it exchanges with membership and chat are in ``gossipchat.effe
 from msgspec import Struct
 
 from gossipchat import effects as shared
+from gossipchat.identity.roster.events import RosterChanged
 from gossipchat.log.batch import Batch
 from gossipchat.log.feed import Segment
 from gossipchat.types import Address, AuthorKey, FeedId
@@ -162,6 +163,7 @@ Event = (
     | MembershipEvent
     | RoutingEvent
     | DriverEvent
+    | RosterChanged
 )
 
 # --- Effects --------------------------------------------------------------------------

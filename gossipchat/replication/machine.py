@@ -23,6 +23,9 @@ from random import Random
 from gossipchat import effects as shared
 from gossipchat.effects import BatchesArrived, Count, Gap, guarded
 from gossipchat.errors import DecodeError
+from gossipchat.identity.roster.evaluation import TeamRoster
+from gossipchat.identity.roster.events import RosterChanged
+from gossipchat.identity.roster.statements import KeptTip
 from gossipchat.log.batch import Batch
 from gossipchat.log.feed import REGISTERS, Author, Feed, Segment
 from gossipchat.log.ranges import NO_RANGES, Ranges, span
@@ -83,6 +86,8 @@ class Replication:
         feeds: Mapping[FeedId, Feed],
         author: Author | None = None,
         has_log: bool = True,
+        *,
+        roster: TeamRoster | None = None,
     ) -> None:
         """
         Create the state machine.
@@ -96,8 +101,10 @@ class Replication:
                 another process turns out to be writing the same feed.
             has_log: Whether this node stores logs. If not, it maintains links only for
                 membership's frames.
+            roster: The team's roster, or None outside a team.
         """
         self.local_key = local_key
+        self._roster = roster
         self._inventory = Inventory(local_key, config, feeds)
         link_state_bytes = max(
             MIN_LINK_STATE_BYTES, LINK_STATE_BYTES_PER_RANGE * config.max_link_ranges
@@ -203,6 +210,18 @@ class Replication:
         """Return an author's feeds, ending with the one that changed most recently."""
         return self._inventory.feeds_by(author)
 
+    def kept_tips(self, device: AuthorKey) -> list[KeptTip]:
+        """
+        Return the tips with which a removal keeps all that we have of a device.
+
+        There is one for each segment, and the most recently changed feed comes first.
+        """
+        return [
+            KeptTip(epoch=feed.signed.epoch, seq=segment.last, hash=segment.tip)
+            for feed in reversed(self.feeds_by(device))
+            for segment in reversed(feed.segments)
+        ]
+
     def registers_of(self, author: AuthorKey) -> list[Batch]:
         """Return the current value of each of an author's registers."""
         values = self._inventory.registers_of(author)
@@ -272,7 +291,13 @@ class Replication:
             return self._overlay.handle_routing_event(event, now)
         if isinstance(event, events.StoreEvent):
             return self._handle_store_event(event, now)
+        if isinstance(event, RosterChanged):
+            return self._handle_roster_changed(event, now)
         return self._handle_driver_event(event, now)
+
+    def _handle_roster_changed(self, change: RosterChanged, now: float) -> list[Effect]:
+        self._roster = change.roster
+        return []
 
     def _handle_link_event(self, event: events.LinkEvent, now: float) -> list[Effect]:
         links = self.state.links

@@ -119,7 +119,7 @@ def node_with_an_ambiguous_target() -> tuple[FakeNode, Reference]:
             hlc=entry.hlc,
             wall_ms=entry.wall_ms,
             conversation=LOBBY,
-            sender=node.people.sender_of(key_of("mallory"), OWNER),
+            sender=node.people.person_on(key_of("mallory"), OWNER),
             body=Say(text=f"branch {branch}"),
         )
         stored = StoredBatch(batch=batch, messages=(message,))

@@ -1,0 +1,93 @@
+"""Answer questions about people and devices from one version of a team's roster."""
+
+from gossipchat.identity.handles import suggest_handle
+from gossipchat.identity.person import OWNER, PersonId, Role, person_id
+from gossipchat.identity.roster.evaluation import TeamRoster
+from gossipchat.identity.roster.statements import RosterGrant, TeamRank
+from gossipchat.types import AuthorKey
+
+_ROLES = {
+    TeamRank.OWNER: Role.OWNER,
+    TeamRank.ADMIN: Role.ADMIN,
+    TeamRank.MEMBER: Role.MEMBER,
+}
+
+
+class RosterIndex:
+    """
+    A roster, indexed in the ways that ``People`` needs.
+
+    An instance never changes, so the store can use it from its own thread.
+
+    Attributes:
+        roster: The roster.
+        first_devices: For each person who has or had a device, the key that their ID is
+            derived from.
+    """
+
+    def __init__(self, roster: TeamRoster) -> None:
+        self.roster = roster
+        self.first_devices: dict[PersonId, AuthorKey] = {}
+        self._former_devices: dict[PersonId, list[AuthorKey]] = {}
+        self._former_users: dict[AuthorKey, PersonId] = {}
+        for (person, device), former in sorted(roster.former_devices.items()):
+            self.first_devices[person] = former.proof.first
+            self._former_devices.setdefault(person, []).append(device)
+            self._former_users.setdefault(device, person)
+        for person, listed in roster.people.items():
+            if listed.devices:
+                self.first_devices[person] = listed.devices[0].first
+
+    def role_of(self, person: PersonId) -> Role | None:
+        """Return a person's role, or None if they are not in the team."""
+        listed = self.roster.people.get(person)
+        return None if listed is None else _ROLES[listed.role]
+
+    def devices_of(self, person: PersonId) -> tuple[AuthorKey, ...]:
+        """Return a person's current devices."""
+        listed = self.roster.people.get(person)
+        return () if listed is None else tuple(proof.device for proof in listed.devices)
+
+    def primary_of(self, person: PersonId) -> AuthorKey | None:
+        """Return the device that signs a person's roster changes, if they have one."""
+        listed = self.roster.people.get(person)
+        return None if listed is None else listed.primary
+
+    def former_devices_of(self, person: PersonId) -> tuple[AuthorKey, ...]:
+        """Return the devices that have left a person, sorted by key."""
+        return tuple(self._former_devices.get(person, ()))
+
+    def user_of(self, device: AuthorKey) -> PersonId:
+        """Return the person whom a device belongs to or used to belong to."""
+        person = self.roster.devices.get(device) or self._former_users.get(device)
+        return person or person_id(device, OWNER)
+
+    def has_pair(self, person: PersonId, device: AuthorKey) -> bool:
+        """Return whether a device is or was one of a person's devices."""
+        is_current = self.roster.devices.get(device) == person
+        return is_current or (person, device) in self.roster.former_devices
+
+    def admission_handle(self, person: PersonId) -> str | None:
+        """
+        Return the handle that a current or removed person was given at admission.
+
+        The roster does not validate handles, so an invalid one is repaired here.
+        """
+        listed = self.roster.people.get(person)
+        if listed is not None:
+            return suggest_handle(listed.handle)
+        for statement in self.roster.in_force.get(person, ()):
+            if isinstance(statement.body, RosterGrant):
+                return suggest_handle(statement.body.handle)
+        return None
+
+    def people_changed_since(self, previous: TeamRoster) -> list[PersonId]:
+        """Return the people whose role, handle or devices may differ, sorted by ID."""
+        roster = self.roster
+        changed = {
+            person
+            for person in roster.people.keys() | previous.people.keys()
+            if roster.people.get(person) != previous.people.get(person)
+        }
+        pairs = roster.former_devices.keys() ^ previous.former_devices.keys()
+        return sorted(changed.union(person for person, _ in pairs))
