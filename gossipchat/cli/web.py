@@ -2,11 +2,8 @@
 
 from __future__ import annotations
 
-import hashlib
 import html
 import os
-import re
-import ssl
 import subprocess
 import sys
 from collections.abc import Sequence
@@ -38,8 +35,6 @@ REDIRECT_PAGE = """\
 
 LOOPBACK_HOSTS = ("127.0.0.1", "::1")
 
-_CERTIFICATE = re.compile(r"-----BEGIN CERTIFICATE-----[^-]*-----END CERTIFICATE-----")
-
 
 def open_web_ui(data_dir: Path, node_options: Sequence[str]) -> None:
     """Open the web UI in the user's browser, or print a link if that is impossible."""
@@ -64,19 +59,17 @@ def print_sign_in_link(
 ) -> None:
     """Print a one-time link for the node's owner or for an account."""
     with _connect_or_start(data_dir, node_options) as client:
-        link = client.request(schema.LinkRequest(account=account)).url
-        local_url = client.request(schema.StatusRequest()).frontends["web"]
+        result = client.request(schema.LinkRequest(account=account))
+    link = result.url
     is_for_other_devices = urlsplit(link).hostname not in LOOPBACK_HOSTS
     if is_for_other_devices and sys.stderr.isatty():
         segno.make(link).terminal(out=sys.stderr, compact=True, border=2)
     _print_note(_explain_link(link))
 
-    is_behind_proxy = urlsplit(link).port != urlsplit(local_url).port
-    fingerprint = _certificate_fingerprint(data_dir)
-    if is_for_other_devices and not is_behind_proxy and fingerprint is not None:
+    if result.fingerprint:
         _print_note(
             "If the browser warns about the certificate, check that its SHA-256"
-            f" fingerprint is\n{fingerprint}"
+            f" fingerprint is\n{result.fingerprint}"
         )
     print_line(link)
 
@@ -104,20 +97,10 @@ def _explain_link(link: str) -> str:
         return text
     return (
         f"{text}\nIt works only on this computer, or through"
-        f" `ssh -L {parts.port}:127.0.0.1:{parts.port} THIS-HOST`.\nFor a phone, start"
-        f" the node with `--web tcp:{parts.port}:interface=0.0.0.0`."
+        f" `ssh -L {parts.port}:127.0.0.1:{parts.port} THIS-HOST`.\nFor a phone, choose"
+        ' "Sign in on a phone" in the web UI, or start the node with'
+        f" `--web tcp:{parts.port}:interface=0.0.0.0`."
     )
-
-
-def _certificate_fingerprint(data_dir: Path) -> str | None:
-    try:
-        pem = _CERTIFICATE.search((data_dir / "web.pem").read_text("latin-1"))
-    except OSError:
-        return None
-    if pem is None:
-        return None
-    digest = hashlib.sha256(ssl.PEM_cert_to_DER_cert(pem[0])).digest()
-    return digest.hex(":").upper()
 
 
 def _write_redirect(data_dir: Path, link: str) -> str:

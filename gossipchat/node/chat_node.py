@@ -28,6 +28,7 @@ from gossipchat.node.person_view import MAX_PAGE_SIZE, PersonView
 from gossipchat.node.rooms import RoomService
 from gossipchat.node.settings import NodeSettings
 from gossipchat.node.user_files import PreferenceFiles
+from gossipchat.node.web_access import WebAccess
 from gossipchat.store.startup import StoredState
 
 T = TypeVar("T")
@@ -48,6 +49,7 @@ class ChatNode(RunningMember):
         accounts: The passwords and sessions with which those people sign in.
         frontends: The address of each frontend by name, or ``none`` if it is off.
         web_url: The address for sign-in links, or None if the web UI is off.
+        web_access: Opens the web UI to other devices, or None if it is off.
         invites: Creates and accepts invite codes. The service sets this.
         log: The process's log. The service sets this.
     """
@@ -65,6 +67,7 @@ class ChatNode(RunningMember):
         super().__init__(settings, reactor, on_event, on_crash)
         self.frontends = {"irc": "none", "web": "none"}
         self.web_url: str | None = None
+        self.web_access: WebAccess | None = None
         self._watching: dict[type, Watchers[Any]] = {
             event_type: Watchers() for event_type in WATCHABLE_TYPES
         }

@@ -7,12 +7,15 @@ from msgspec.structs import replace
 from gossipchat.api import schema
 from gossipchat.api.caller import Caller, Handlers
 from gossipchat.api.irc_settings import describe_irc_settings
+from gossipchat.api.qr import qr_rows
 from gossipchat.api.streams import ItemStream, Listing, call_all
 from gossipchat.api.times import iso_time
 from gossipchat.chat.conversation import DirectConversation
 from gossipchat.errors import RefusedError, UsageError
 from gossipchat.identity.person import Person, PersonChanged, PersonId
 from gossipchat.node.api import Presence, Unsubscribe
+
+WEB_UI_DISABLED = "the web UI is disabled; restart the node without --web none"
 
 _PersonUpdate = tuple[PersonId, str | None]
 """A person who has changed, and the reason that they gave for leaving, if any."""
@@ -204,11 +207,27 @@ def _link(caller: Caller, request: schema.LinkRequest) -> schema.SignInLink:
     person = _account(caller, request.account)
     url = caller.node.web_url
     if url is None:
-        raise RefusedError(
-            "the web UI is disabled; restart the node without --web none"
-        )
+        raise RefusedError(WEB_UI_DISABLED)
     secret = caller.node.accounts.create_sign_in_link(person)
-    return schema.SignInLink(url=f"{url}#{secret}")
+    link = f"{url}#{secret}"
+    access = caller.node.web_access
+    fingerprint = "" if access is None else access.fingerprint
+    return schema.SignInLink(url=link, qr=qr_rows(link), fingerprint=fingerprint)
+
+
+def _web_access(
+    caller: Caller, request: schema.WebAccessRequest
+) -> schema.WebAccessInfo:
+    access = caller.node.web_access
+    if access is None:
+        raise RefusedError(WEB_UI_DISABLED)
+    if request.open:
+        access.open()
+    elif request.open is not None:
+        access.close()
+    return schema.WebAccessInfo(
+        is_open=access.is_open, is_fixed=access.is_fixed, url=caller.node.web_url or ""
+    )
 
 
 async def irc_settings(
@@ -239,6 +258,7 @@ HANDLERS: Handlers = {
     schema.SessionsRequest: _sessions,
     schema.RevokeSessionRequest: revoke_session,
     schema.LinkRequest: _link,
+    schema.WebAccessRequest: _web_access,
     schema.IrcSettingsRequest: irc_settings,
 }
 

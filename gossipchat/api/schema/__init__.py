@@ -136,6 +136,8 @@ from gossipchat.api.schema.people import (
     UsersRequest,
     Verification,
     VerifyRequest,
+    WebAccessInfo,
+    WebAccessRequest,
 )
 from gossipchat.api.schema.table import REQUESTS, Access, RequestSpec, spec_of
 from gossipchat.api.schema.team import (
@@ -296,6 +298,8 @@ __all__ = [
     "VersionRequest",
     "WarningInfo",
     "WatchStatusRequest",
+    "WebAccessInfo",
+    "WebAccessRequest",
     "WriteRequest",
     "spec_of",
 ]

@@ -92,6 +92,20 @@ class SignInLink(Result, frozen=True, kw_only=True):
     """A link that signs one browser in to the web UI."""
 
     url: str
+    qr: tuple[str, ...] = ()
+    """The URL as the rows of a QR code, in which ``1`` is a dark module."""
+    fingerprint: str = ""
+    """The SHA-256 hash of the certificate, if the node itself serves HTTPS."""
+
+
+class WebAccessInfo(Result, frozen=True, kw_only=True):
+    """Whether other devices, such as phones, can reach the web UI."""
+
+    is_open: bool
+    is_fixed: bool
+    """Whether the node's options keep the web UI open."""
+    url: str
+    """The address that sign-in links use."""
 
 
 class IrcSettingsInfo(Result, frozen=True, kw_only=True):
@@ -217,6 +231,14 @@ class LinkRequest(SingleRequest[SignInLink], frozen=True, kw_only=True, tag="lin
     """Create a one-time sign-in link for yourself, or as the owner, for an account."""
 
     account: PersonRef | None = None
+
+
+class WebAccessRequest(
+    SingleRequest[WebAccessInfo], frozen=True, kw_only=True, tag="web_access"
+):
+    """Report whether other devices can reach the web UI, after an optional change."""
+
+    open: bool | None = None
 
 
 class IrcSettingsRequest(

@@ -110,6 +110,7 @@ _ROWS = [
         people.AccountsRequest,
         people.AddAccountRequest,
         people.RemoveAccountRequest,
+        people.WebAccessRequest,
         needs_chat=True,
     ),
     *_rows(

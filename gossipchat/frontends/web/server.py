@@ -5,6 +5,9 @@ A port that other devices can reach serves both HTTP and HTTPS, and tells them a
 the first byte. The owner's browser then needs no exception for the self-signed
 certificate, and other devices are redirected to HTTPS (see ``site``).
 
+By default the web UI listens only on loopback. To sign in a phone, the owner can open a
+second port on all interfaces while the node is running (see ``WebFrontend.open``).
+
 Requests are handled by ``site``, which is imported only when the first browser
 connects. Importing it takes 6 MB and a tenth of a second, and most nodes never need it.
 """
@@ -13,11 +16,13 @@ from __future__ import annotations
 
 import socket
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from twisted.application.service import Service
 from twisted.internet.defer import Deferred, DeferredList, maybeDeferred, succeed
+from twisted.internet.error import CannotListenError
 from twisted.internet.interfaces import IAddress, IListeningPort
 from twisted.internet.protocol import Factory, Protocol, connectionDone
 from twisted.internet.threads import deferToThreadPool
@@ -35,10 +40,13 @@ from gossipchat.node.api import (
     DOCUMENTATION_ADDRESSES,
     ChatNode,
     RefusedError,
+    StoreError,
     is_loopback,
     listen_for_frontend,
+    read_json,
     source_address_for,
     wall_ms,
+    write_json,
 )
 
 if TYPE_CHECKING:
@@ -50,7 +58,12 @@ log = Logger()
 
 DEFAULT_PORT = 8080
 
+DEFAULT_LAN_PORT = 8443
+
 CERTIFICATE_FILE = "web.pem"
+
+LAN_PORT_FILE = "web-lan-port.json"
+"""Holds the port that the owner has opened to other devices, or null."""
 
 TLS_HANDSHAKE = b"\x16"
 """The first byte of a TLS connection (RFC 8446, section 5.1)."""
@@ -73,7 +86,7 @@ protocol that receives the connection's further events."""
 
 class WebFrontend(Service):
     """
-    Serve the web UI while the service is running.
+    Serve the web UI while the service is running. This implements ``WebAccess``.
 
     Args:
         node: The local node.
@@ -108,6 +121,9 @@ class WebFrontend(Service):
         self._static = static
         self._public_url = public_url
         self._port: IListeningPort | None = None
+        self._lan_port: IListeningPort | None = None
+        self._default_url = ""
+        self.is_fixed = False
         self.factory = BrowserFactory(
             self._load_site, irc, ConnectionSlots(WEB_LIMITS, reactor)
         )
@@ -150,7 +166,64 @@ class WebFrontend(Service):
             local_url = remote_url
         self._node.frontends["web"] = local_url
         direct_url = local_url if is_loopback(address.host) else remote_url
-        self._node.web_url = self._public_url or direct_url
+        self._default_url = self._public_url or direct_url
+        self._node.web_url = self._default_url
+        self._node.web_access = self
+        self.is_fixed = self._public_url is not None or not is_loopback(address.host)
+        self._reopen()
+
+    @property
+    def is_open(self) -> bool:
+        """Whether other devices can connect."""
+        return self.is_fixed or self._lan_port is not None
+
+    @property
+    def fingerprint(self) -> str:
+        """The SHA-256 hash of the certificate that other devices see, if it is ours."""
+        if self.factory.tls is None or self._public_url or not self.is_open:
+            return ""
+        digest: bytes = self.factory.tls.certificate.digest("sha256")
+        return digest.decode()
+
+    def open(self) -> None:
+        """
+        Accept connections from other devices, now and after a restart.
+
+        Raises:
+            RefusedError: The certificate cannot be loaded, or no port can be opened.
+            StoreError: The choice cannot be saved.
+        """
+        if not self.is_open:
+            self._listen_on_lan(DEFAULT_LAN_PORT)
+        if self._lan_port is not None:
+            # A laptop may have moved to another network since the port was opened.
+            address: Any = self._lan_port.getHost()
+            host = _address_for_others(address.host)
+            self._node.web_url = _url("https", host, address.port)
+
+    def close(self) -> None:
+        """
+        Undo ``open``, and disconnect the other devices. Their sessions remain valid.
+
+        Raises:
+            RefusedError: The node's options keep the web UI open.
+            StoreError: The choice cannot be saved.
+        """
+        if self.is_fixed:
+            raise RefusedError(
+                "the web UI is open to other devices because of --web or --web-url;"
+                " restart the node without that option"
+            )
+        if self._lan_port is None:
+            return
+        write_json(self._data_dir / LAN_PORT_FILE, None, sync=True)
+        address: Any = self._lan_port.getHost()
+        self._lan_port.stopListening()
+        self._lan_port = None
+        self._node.web_url = self._default_url
+        for connection in list(self.factory.connections):
+            if connection.transport.getHost().port == address.port:
+                connection.transport.abortConnection()
 
     def stopService(self) -> Deferred[None]:
         """Stop listening, and wait until every connection is closed."""
@@ -164,10 +237,41 @@ class WebFrontend(Service):
         stopping: list[Deferred[Any]] = [
             self.factory.close_all().addCallback(cancel_timeout)
         ]
-        if self._port is not None:
-            stopping.append(maybeDeferred(self._port.stopListening))
-            self._port = None
+        for port in (self._port, self._lan_port):
+            if port is not None:
+                stopping.append(maybeDeferred(port.stopListening))
+        self._port = None
+        self._lan_port = None
         return DeferredList(stopping).addCallback(lambda _: self.factory.stop_site())
+
+    def _reopen(self) -> None:
+        """Open the port again if it was open before a restart."""
+        saved_port = read_json(self._data_dir / LAN_PORT_FILE, int)
+        if saved_port is None or self.is_fixed:
+            return
+        try:
+            self._listen_on_lan(saved_port)
+            self.open()
+        except (RefusedError, StoreError) as exc:
+            log.warn("other devices cannot reach the web UI: {error}", error=str(exc))
+
+    def _listen_on_lan(self, preferred_port: int) -> None:
+        """Listen on all interfaces, and save the port to keep bookmarks working."""
+        self.factory.tls = _load_certificate(self._data_dir / CERTIFICATE_FILE)
+        listen = partial(self._reactor.listenTCP, factory=self.factory, interface="")
+        try:
+            port = listen(preferred_port)
+        except (CannotListenError, OverflowError):
+            try:
+                port = listen(0)
+            except CannotListenError as exc:
+                raise RefusedError(f"cannot open a port: {exc.socketError}") from None
+        try:
+            write_json(self._data_dir / LAN_PORT_FILE, port.getHost().port, sync=True)
+        except StoreError:
+            port.stopListening()
+            raise
+        self._lan_port = port
 
     def _load_site(self) -> Deferred[WebSite]:
         """Load the site in a thread, so that the node keeps responding to probes."""

@@ -44,14 +44,14 @@ CHROMIUM_ARGUMENTS = (
     "--disable-dev-shm-usage",
     "--remote-debugging-pipe",  # A TCP port could be in another network namespace.
     "--window-size=1280,800",
-    "--ignore-certificate-errors",  # A phone's user accepts the self-signed certificate.
+    "--ignore-certificate-errors",  # The web UI's certificate is self-signed.
     "--force-prefers-reduced-motion",  # Contrast cannot be measured during a fade.
 )
 
 RUN_AXE = """
     const done = arguments[0];
     const describe = ({ id, nodes }) =>
-        nodes.map(({ target, failureSummary }) => `${id} at ${target}: ${failureSummary}`);
+        nodes.map((node) => `${id} at ${node.target}: ${node.failureSummary}`);
     axe.run({ resultTypes: ["violations"] }).then(
         ({ violations }) => done(violations.flatMap(describe)),
         (error) => done([String(error)]),

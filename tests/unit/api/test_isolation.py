@@ -138,6 +138,7 @@ PROBES: dict[str, list[JsonObject]] = {
     "sessions": [{}, {"account": "vera"}],
     "revoke_session": [{"session": "0"}],
     "link": [{"account": "vera"}],
+    "web_access": [{"open": True}],
     "irc_settings": NO_FIELDS,
     "accounts": NO_FIELDS,
     "add_account": [{"account": "vera"}],

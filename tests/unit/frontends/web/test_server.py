@@ -6,9 +6,12 @@ import socket
 import subprocess
 import sys
 from collections.abc import AsyncIterator
-from contextlib import ExitStack, closing
+from contextlib import ExitStack, closing, suppress
+from hashlib import sha256
 from pathlib import Path
+from ssl import SSLSocket
 from typing import Any
+from urllib.parse import urlsplit
 
 import pytest
 import pytest_twisted
@@ -248,6 +251,52 @@ async def test_one_port_serves_http_locally_and_https_to_other_devices(
             web.port, WebSocketClient.receive, token=web.token, **options
         )
         assert greeting["nick"] == "alice"
+
+
+async def test_port_for_phones_stays_open_across_restarts_until_it_is_closed(
+    web: WebServer,
+) -> None:
+    address = source_address_for("192.0.2.1")
+    if address is None:
+        pytest.skip("this host has only loopback addresses")
+    assert not web.frontend.is_open
+
+    web.frontend.open()
+    url = web.node.web_url
+    await web.frontend.stopService()
+    web.frontend = web.make_frontend("tcp:0")
+    web.frontend.startService()
+
+    port = urlsplit(url or "").port or 0
+    assert web.node.web_url == f"https://{address}:{port}/"
+    response, _ = await fetch(port, address=address)
+    assert response.status == 307
+    phone = await deferToThread(
+        WebSocketClient, port, address=address, tls=True, token=web.token
+    )
+    with closing(phone):
+        assert (await deferToThread(phone.receive))["nick"] == "alice"
+        assert isinstance(phone.socket, SSLSocket)
+        certificate = phone.socket.getpeercert(binary_form=True) or b""
+        assert web.frontend.fingerprint == sha256(certificate).digest().hex(":").upper()
+
+        web.frontend.close()
+
+        with suppress(ConnectionError):
+            assert await deferToThread(phone.receive) is None
+    await web.frontend.stopService()
+    web.frontend = web.make_frontend("tcp:0")
+    web.frontend.startService()
+    assert not web.frontend.is_open
+    assert web.node.web_url == web.node.frontends["web"]
+
+
+async def test_port_that_an_option_opened_cannot_be_closed(
+    web: WebServer, lan_address: str
+) -> None:
+    assert web.node.web_access is not None
+    with pytest.raises(RefusedError, match="because of --web"):
+        web.node.web_access.close()
 
 
 async def test_invalid_certificate_is_reported_at_startup(web: WebServer) -> None:

@@ -1,0 +1,35 @@
+"""The part of the web frontend that API requests can inspect and control."""
+
+from typing import Protocol
+
+
+class WebAccess(Protocol):
+    """Determines whether other devices, such as phones, can reach the web UI."""
+
+    @property
+    def is_open(self) -> bool:
+        """Whether other devices can connect."""
+
+    @property
+    def is_fixed(self) -> bool:
+        """Whether the node's options keep the web UI open, so that it cannot close."""
+
+    @property
+    def fingerprint(self) -> str:
+        """The SHA-256 hash of the certificate that other devices see, if it is ours."""
+
+    def open(self) -> None:
+        """
+        Accept connections from other devices, now and after a restart.
+
+        Raises:
+            GossipChatError: The port cannot be opened, or the choice cannot be saved.
+        """
+
+    def close(self) -> None:
+        """
+        Undo ``open``, and disconnect the other devices.
+
+        Raises:
+            GossipChatError: The web UI is fixed open, or the choice cannot be saved.
+        """
