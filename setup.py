@@ -65,6 +65,7 @@ setup(
             "py.typed",
             "VERSION",
             "frontends/web/static/*",
+            "frontends/web/static/*/*",
             "demo/web.html",
         ]
     },

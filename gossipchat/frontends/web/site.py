@@ -54,6 +54,12 @@ CONTENT_TYPES = {
 }
 """The content type for each file extension. Other files are not served."""
 
+PRELOAD_MARKER = b"<!-- modulepreload -->"
+"""The text in ``index.html`` that is replaced with a preload hint for each module."""
+
+LAZY_MODULES = ("vendor/emoji.js",)
+"""The modules that the web UI imports only when it needs them."""
+
 CONTENT_SECURITY_POLICY = "; ".join(
     (
         "default-src 'none'",
@@ -115,13 +121,7 @@ class WebSite:
     ) -> None:
         self._public_host = urlsplit(public_url).netloc if public_url else None
         self._context = WebSocketContext(node, reactor, wall_ms)
-        self._files = {
-            f"/{path.name}".encode(): _StaticFile(path)
-            for path in sorted(static_dir.glob("*"))
-            if path.suffix in CONTENT_TYPES
-        }
-        if b"/index.html" in self._files:
-            self._files[b"/"] = self._files[b"/index.html"]
+        self._files = _load_static_files(static_dir)
 
     def create_protocol(self, slot: Slot) -> Protocol:
         """Create the protocol for one connection from a browser."""
@@ -173,9 +173,9 @@ class WebSite:
 class _StaticFile:
     """A file that is held in memory, both plain and compressed."""
 
-    def __init__(self, path: Path) -> None:
-        self._content_type = CONTENT_TYPES[path.suffix]
-        self._body = path.read_bytes()
+    def __init__(self, content_type: bytes, body: bytes) -> None:
+        self._content_type = content_type
+        self._body = body
         self._gzipped = gzip.compress(self._body, mtime=0)
         self._etag = f'"{hashlib.sha256(self._body).hexdigest()[:16]}"'.encode()
 
@@ -187,6 +187,30 @@ class _StaticFile:
             send_response(request, self._content_type, self._gzipped)
         else:
             send_response(request, self._content_type, self._body)
+
+
+def _load_static_files(directory: Path) -> dict[bytes, _StaticFile]:
+    """Read the files in a directory tree, and return them by the path in their URL."""
+    paths = {
+        path.relative_to(directory).as_posix(): path
+        for path in sorted(directory.rglob("*"))
+        if path.suffix in CONTENT_TYPES
+    }
+    # Without these hints, a browser needs a round trip for each level of imports.
+    preloads = "\n".join(
+        f'<link rel="modulepreload" href="{name}">'
+        for name in paths
+        if name.endswith(".js") and name not in LAZY_MODULES
+    )
+    files = {}
+    for name, path in paths.items():
+        body = path.read_bytes()
+        if name == "index.html":
+            body = body.replace(PRELOAD_MARKER, preloads.encode())
+        files[f"/{name}".encode()] = _StaticFile(CONTENT_TYPES[path.suffix], body)
+    if b"/index.html" in files:
+        files[b"/"] = files[b"/index.html"]
+    return files
 
 
 class _HttpConnection(Protocol):

@@ -1,0 +1,51 @@
+/** Everyone whom the node knows, online or not. */
+
+import { follow, greeting, onConnect } from "../api/client.js";
+import { safeName } from "../ui/format.js";
+import { computed } from "../vendor/preact.js";
+import { LiveMap } from "./live-map.js";
+
+/** @import { PersonInfo } from "../api/schema.js" */
+/** @typedef {"online" | "away" | "offline" | "unreachable"} Presence */
+
+export const PRESENCE_LABELS = {
+  online: "Online",
+  away: "Away",
+  offline: "Offline",
+  unreachable: "Unreachable",
+};
+
+/** @type {LiveMap<PersonInfo>} */
+export const people = new LiveMap();
+
+/** The user. This is undefined for a moment after the page has loaded. */
+export const self = computed(() => people.get(greeting.value?.person));
+
+/** @type {Array<(person: PersonInfo, previous: PersonInfo) => void>} */
+const changeCallbacks = [];
+
+/** @param {(person: PersonInfo, previous: PersonInfo) => void} callback */
+export function onPersonChanged(callback) {
+  changeCallbacks.push(callback);
+}
+
+/**
+ * Return the name to show for a person or for the sender of a message.
+ *
+ * Anyone can choose any display name, whereas nicks are unique. Wherever it matters who
+ * is who, use the `PersonName` component, which adds the nick.
+ *
+ * @param {{nick: string, name?: string}} person
+ */
+export function displayName({ nick, name }) {
+  return safeName(name || nick);
+}
+
+onConnect(() => {
+  follow("people", { follow: true }, (person) => {
+    const previous = people.get(person.id);
+    people.set(person.id, person);
+    if (!previous) return;
+    for (const callback of changeCallbacks) callback(person, previous);
+  });
+});

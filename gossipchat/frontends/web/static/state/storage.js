@@ -1,0 +1,56 @@
+/** Values that persist in this browser, separately for each person who signs in. */
+
+import { greeting, refusal } from "../api/client.js";
+import { effect } from "../vendor/preact.js";
+
+const prefix = () => `${greeting.peek()?.person} `;
+
+/**
+ * Return a stored value, or null.
+ *
+ * @param {string} key
+ * @returns {any}
+ */
+export function load(key) {
+  return JSON.parse(localStorage.getItem(prefix() + key) ?? "null");
+}
+
+/**
+ * Return the values of all keys that start with `keyPrefix`.
+ *
+ * @param {string} keyPrefix
+ * @returns {any[]}
+ */
+export function loadAll(keyPrefix) {
+  return Object.entries(localStorage)
+    .filter(([key]) => key.startsWith(prefix() + keyPrefix))
+    .map(([, value]) => JSON.parse(value));
+}
+
+/**
+ * Store a value, or remove the key if the value is null.
+ *
+ * @param {string} key
+ * @param {unknown} value
+ */
+export function store(key, value) {
+  if (value === null) localStorage.removeItem(prefix() + key);
+  else localStorage.setItem(prefix() + key, JSON.stringify(value));
+}
+
+/**
+ * Call a function with the key whenever another tab changes a value.
+ *
+ * @param {(key: string) => void} callback
+ */
+export function onStoredByOtherTab(callback) {
+  addEventListener("storage", ({ key }) => {
+    if (key?.startsWith(prefix())) callback(key.slice(prefix().length));
+  });
+}
+
+// Drafts are private, so they must not outlive the session. A browser that was signed
+// out while it was closed never learns whose drafts it has, so everything is removed.
+effect(() => {
+  if (refusal.value === "signed_out") localStorage.clear();
+});

@@ -1,0 +1,110 @@
+/** Modal dialogs. The browser's `dialog` element traps the focus and restores it. */
+
+import { html, signal, useId, useLayoutEffect, useRef } from "../vendor/preact.js";
+import { Button, IconButton } from "./button.js";
+import { isComposing } from "./text-field.js";
+
+/** @typedef {{key: number, component: Function, props: object}} OpenDialog */
+
+/** The open dialogs, with the topmost last. */
+export const openDialogs = signal(/** @type {OpenDialog[]} */ ([]));
+
+let lastKey = 0;
+
+/**
+ * Open a dialog above any others. The component receives `props` and an `onClose`
+ * function, and must render a `Dialog`.
+ *
+ * @param {Function} component
+ * @param {object} [props]
+ */
+export function openDialog(component, props = {}) {
+  lastKey += 1;
+  openDialogs.value = [...openDialogs.value, { key: lastKey, component, props }];
+}
+
+export function closeAllDialogs() {
+  openDialogs.value = [];
+}
+
+/**
+ * Ask the user to confirm a destructive action.
+ *
+ * @param {{title: string, body: unknown, action: string}} question
+ * @returns {Promise<boolean>}
+ */
+export function confirmAction(question) {
+  return new Promise((resolve) => openDialog(Confirmation, { ...question, resolve }));
+}
+
+/** Renders the open dialogs. */
+export function DialogHost() {
+  return openDialogs.value.map(({ key, component, props }) => {
+    const onClose = () => {
+      openDialogs.value = openDialogs.value.filter((dialog) => dialog.key !== key);
+    };
+    return html`<${component} key=${key} ...${props} onClose=${onClose} />`;
+  });
+}
+
+/**
+ * The frame of a dialog. Wrap ordinary content in `.dialog-body`. The class `large` fills
+ * a phone's screen. The element with `autofocus` gets the focus.
+ *
+ * @param {{title: unknown, subtitle?: unknown, class?: string, onClose: () => void, children?: unknown}} props
+ */
+export function Dialog({ title, subtitle, class: className = "", onClose, children }) {
+  const ref = useRef(/** @type {HTMLDialogElement | null} */ (null));
+  const titleId = useId();
+
+  useLayoutEffect(() => {
+    const dialog = ref.current;
+    dialog?.showModal();
+    return () => dialog?.close();
+  }, []);
+
+  /** @param {MouseEvent} event */
+  function closeOnBackdrop(event) {
+    if (event.target === ref.current) onClose();
+  }
+
+  /** @param {KeyboardEvent} event */
+  function keepOpenWhileComposing(event) {
+    if (event.key === "Escape" && isComposing(event)) event.preventDefault();
+  }
+
+  return html`<dialog
+    ref=${ref}
+    class="dialog ${className}"
+    aria-labelledby=${titleId}
+    onClose=${onClose}
+    onMouseDown=${closeOnBackdrop}
+    onKeyDown=${keepOpenWhileComposing}
+  >
+    <div class="dialog-header">
+      <h2 id=${titleId}>${title}</h2>
+      <span class="grow dim truncate">${subtitle}</span>
+      <${IconButton} icon="close" label="Close" onClick=${onClose} />
+    </div>
+    ${children}
+  </dialog>`;
+}
+
+/** @param {{title: string, body: unknown, action: string, resolve: (answer: boolean) => void, onClose: () => void}} props */
+function Confirmation({ title, body, action, resolve, onClose }) {
+  /** @param {boolean} isConfirmed */
+  function answer(isConfirmed) {
+    resolve(isConfirmed);
+    onClose();
+  }
+
+  return html`<${Dialog} title=${title} onClose=${() => answer(false)}>
+    <div class="dialog-body stack">
+      <div>${body}</div>
+      <div class="dialog-actions">
+        <${Button} autofocus onClick=${() => answer(false)}>Cancel<//>
+        <${Button} variant="danger" onClick=${() => answer(true)}>${action}<//>
+      </div>
+    </div>
+  <//>`;
+}
