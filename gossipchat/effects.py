@@ -19,7 +19,7 @@ from msgspec import Struct
 from gossipchat.log.batch import Batch
 from gossipchat.log.feed import Segment
 from gossipchat.types import Address, AuthorKey, FeedId, NodeName
-from gossipchat.wire.frames import MembershipFrame
+from gossipchat.wire.frames import MembershipFrame, TeamFrame
 
 EffectT = TypeVar("EffectT")
 
@@ -174,9 +174,9 @@ class WantLink(Struct, frozen=True):
 
 
 class SendOverLinks(Struct, frozen=True):
-    """Send a membership frame to peers over the links that are already open."""
+    """Send a frame to peers over the links that are already open."""
 
-    frame: MembershipFrame
+    frame: MembershipFrame | TeamFrame
     to: tuple[AuthorKey, ...] = ()
     """The recipients. If this is empty, the frame is sent to all linked peers."""
     exclude: AuthorKey | None = None

@@ -1,5 +1,5 @@
 """
-Combine membership, replication, chat and routing into one state machine without I/O.
+Combine a node's state machines into one, without I/O.
 
 ``Peer`` routes each event to the state machine that handles it. Effects that are meant
 for another state machine are delivered immediately, and the rest are returned for the
@@ -19,6 +19,9 @@ driver to carry out. This is the path of a chat message from one node to another
 Routing lies between these three and the network. Their network effects pass through it
 on the way to the driver, and it passes network events up to them.
 
+In a team, a fifth state machine maintains the roster and the cluster key. The others
+follow the roster through ``RosterChanged``.
+
 Elsewhere in the code, a lowercase *peer* is the node at the other end of a link.
 """
 
@@ -31,6 +34,7 @@ from typing import TYPE_CHECKING, Any, get_args
 from gossipchat import effects
 from gossipchat.chat import events as chat
 from gossipchat.effects import Count, MemberIdentified, Moment, Notify, guarded
+from gossipchat.identity.roster.events import RosterChanged
 from gossipchat.membership import events as membership
 from gossipchat.membership.events import Member, PacketReceived, SendPacket, Status
 from gossipchat.membership.identity import KIND_TAG
@@ -41,26 +45,38 @@ from gossipchat.replication.events import FrameReceived, FramesReceived
 from gossipchat.replication.machine import Replication
 from gossipchat.routing import events as routing
 from gossipchat.routing.machine import Routing
+from gossipchat.team import events as team_events
+from gossipchat.team.machine import TeamMachine
 from gossipchat.types import AuthorKey, NodeName
 from gossipchat.wire import datagrams
 from gossipchat.wire.datagrams import DatagramMessage, SendDatagram
-from gossipchat.wire.frames import HopMessage, MembershipFrame, RoutingFrame
+from gossipchat.wire.frames import HopMessage, MembershipFrame, RoutingFrame, TeamFrame
 from gossipchat.wire.memberlist import encode
 
 if TYPE_CHECKING:
     # A node that runs without chat does not need to load it.
     from gossipchat.chat.machine import Chat
 
-Event = membership.Event | replication.Event | chat.Event
-Effect = membership.Effect | replication.Effect | chat.Effect | routing.SendIfRoom
+Event = membership.Event | replication.Event | chat.Event | team_events.TeamEvent
+Effect = (
+    membership.Effect
+    | replication.Effect
+    | chat.Effect
+    | routing.SendIfRoom
+    | team_events.DriverEffect
+)
 
-RoutingEffect = routing.Effect
-"""The effects of routing, some of which never leave ``Peer``."""
+InternalEffect = routing.Effect | team_events.Effect
+"""The effects of routing and of the team, some of which never leave ``Peer``."""
 
 MEMBERSHIP = "membership"
 REPLICATION = "replication"
 CHAT = "chat"
 ROUTING = "routing"
+TEAM = "team"
+
+ROSTER_FOLLOWERS: tuple[str, ...] = ()
+"""The state machines that handle ``RosterChanged``, in the order of delivery."""
 
 ROUTES: dict[type, str] = {
     # Effects of chat.
@@ -72,6 +88,8 @@ ROUTES: dict[type, str] = {
     effects.WantLink: REPLICATION,
     effects.SendOverLinks: REPLICATION,
     effects.RoundTrip: REPLICATION,
+    # Effects of the team.
+    effects.CloseLink: REPLICATION,
     # Effects of replication.
     effects.BatchesArrived: CHAT,
     effects.RegisterChanged: CHAT,
@@ -85,6 +103,8 @@ ROUTES: dict[type, str] = {
 
 OUTGOING = frozenset(get_args(routing.Outgoing))
 INCOMING = frozenset(get_args(routing.Incoming))
+
+NON_REPLICATION_FRAMES = MembershipFrame | RoutingFrame | TeamFrame
 
 REACHABLE = (Status.ALIVE, Status.SUSPECT)
 """The statuses in which a member may be reachable, most promising first."""
@@ -103,6 +123,7 @@ class Peer:
         replication: Replication,
         chat: Chat | None,
         routing: Routing | None = None,
+        team: TeamMachine | None = None,
     ) -> None:
         """
         Combine the state machines.
@@ -112,8 +133,10 @@ class Peer:
             replication: The replication state machine.
             chat: The chat state machine, or None for a node that runs without chat.
             routing: The routing state machine, or None to use the network directly.
+            team: The team state machine, or None for a node that is not in a team.
         """
         self._routing = routing
+        self.team = team
         self.membership = membership
         self.replication = replication
         self._chat = chat
@@ -150,6 +173,7 @@ class Peer:
             *self.membership.memory_usage(),
             *self.replication.memory_usage(),
             *chat_usage,
+            *(self.team.memory_usage() if self.team else ()),
         ]
 
     def handle(self, event: Event, moment: Moment) -> list[Effect]:
@@ -171,6 +195,7 @@ class Peer:
             case effects.Started():
                 started = self._deliver(event, moment, MEMBERSHIP, REPLICATION, CHAT)
                 started += self._report_remembered_members(moment)
+                started += self._deliver(event, moment, TEAM)
                 return started + self._start_routing(moment)
             case effects.Stalled():
                 return self._deliver(event, moment, MEMBERSHIP, REPLICATION, ROUTING)
@@ -184,7 +209,7 @@ class Peer:
     def _deliver(self, event: Any, moment: Moment, *machines: str) -> list[Effect]:
         """Pass an event to each state machine in turn, and route their effects."""
         result: list[Effect] = []
-        produced: Sequence[Effect | RoutingEffect]
+        produced: Sequence[Effect | InternalEffect]
         for machine in machines:
             if machine == MEMBERSHIP:
                 produced = self.membership.handle(event, moment.now)
@@ -193,6 +218,8 @@ class Peer:
             elif machine == ROUTING:
                 router = self._routing
                 produced = router.handle(event, moment.now) if router else []
+            elif machine == TEAM:
+                produced = self.team.handle(event, moment.now) if self.team else []
             else:
                 produced = self._chat.handle(event, moment) if self._chat else []
             for effect in produced:
@@ -200,12 +227,14 @@ class Peer:
         return result
 
     def _route(
-        self, source: str, effect: Effect | RoutingEffect, moment: Moment
+        self, source: str, effect: Effect | InternalEffect, moment: Moment
     ) -> list[Effect]:
         """Route an effect to other state machines, and return the driver's effects."""
         destination = ROUTES.get(type(effect))
         if destination is not None:
             return self._deliver(effect, moment, destination)
+        if self.team and isinstance(effect, SendPacket) and self.team.is_removed:
+            return []
         if source != ROUTING and self._routing and type(effect) in OUTGOING:
             return self._deliver(effect, moment, ROUTING)
         match effect:
@@ -218,6 +247,9 @@ class Peer:
                 return self._route(source, self._address_datagram(effect), moment)
             case effects.Rename():
                 return [effect, *self._deliver(effect, moment, CHAT)]
+            case RosterChanged():
+                followed = self._deliver(effect, moment, *ROSTER_FOLLOWERS)
+                return [*followed, Notify(effect)]
             case Notify():
                 return self._route_notification(effect, moment)
         return [effect]
@@ -227,9 +259,10 @@ class Peer:
         match event:
             case effects.LinkMade():
                 # Routing goes first, because membership may use the link immediately.
-                return [notify, *self._deliver(event, moment, ROUTING, MEMBERSHIP)]
+                machines = (ROUTING, MEMBERSHIP, TEAM)
+                return [notify, *self._deliver(event, moment, *machines)]
             case effects.LinkLost():
-                return [notify, *self._deliver(event, moment, MEMBERSHIP)]
+                return [notify, *self._deliver(event, moment, MEMBERSHIP, TEAM)]
             case effects.WarningRaised():
                 return [notify, *self._deliver(event, moment, ROUTING)]
             case membership.NameChanged(name):
@@ -251,7 +284,7 @@ class Peer:
     # --- Frames and datagrams ---------------------------------------------------------
 
     def _receive_frame(self, event: FrameReceived, moment: Moment) -> list[Effect]:
-        if not isinstance(event.frame, MembershipFrame | RoutingFrame):
+        if not isinstance(event.frame, NON_REPLICATION_FRAMES):
             return self._deliver(event, moment, REPLICATION)
         peer = self.replication.peer_on(event.link)
         if peer is None:
@@ -260,12 +293,15 @@ class Peer:
         if isinstance(event.frame, RoutingFrame):
             routed = routing.RoutingFrameReceived(peer=peer, frame=event.frame)
             return self._deliver(routed, moment, ROUTING)
+        if isinstance(event.frame, TeamFrame):
+            for_team = team_events.TeamFrameReceived(peer=peer, frame=event.frame)
+            return self._deliver(for_team, moment, TEAM)
         received = membership.MembershipFrameReceived(peer, event.frame)
         return self._deliver(received, moment, MEMBERSHIP)
 
     def _receive_frames(self, event: FramesReceived, moment: Moment) -> list[Effect]:
         """
-        Dispatch received frames to membership, routing and replication.
+        Dispatch received frames to the state machines that handle them.
 
         Replication's frames are delivered as a single event, and the others one at a
         time. If one frame causes an exception, the effects of the others are preserved.
@@ -273,7 +309,7 @@ class Peer:
         result: list[Effect] = []
         for_replication: list[FrameReceived] = []
         for received in event.frames:
-            if isinstance(received.frame, MembershipFrame | RoutingFrame):
+            if isinstance(received.frame, NON_REPLICATION_FRAMES):
                 handler = partial(self._receive_frame, received, moment)
                 result += guarded(received, handler)
             else:
@@ -423,6 +459,8 @@ def _owner_of(event: Event) -> str:
         return REPLICATION
     if isinstance(event, chat.Event):
         return CHAT
+    if isinstance(event, team_events.TeamEvent):
+        return TEAM
     return MEMBERSHIP
 
 

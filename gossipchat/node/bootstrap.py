@@ -6,8 +6,11 @@ import secrets
 import socket
 from random import Random
 
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+
 from gossipchat import __version__
 from gossipchat.chat.entries import AuthorIntroduction
+from gossipchat.errors import DecodeError, RefusedError
 from gossipchat.identity.handles import validate_handle
 from gossipchat.identity.people import People
 from gossipchat.log.feed import Author
@@ -16,17 +19,46 @@ from gossipchat.membership.machine import Membership
 from gossipchat.membership.members import LocalNode
 from gossipchat.net.connections import wall_ms
 from gossipchat.net.transport import Transport
+from gossipchat.node import team_files
 from gossipchat.node.default_handle import default_handle, personal_login
 from gossipchat.node.settings import NO_DATA_DIR, NodeSettings
 from gossipchat.peer import Peer
 from gossipchat.replication.machine import Replication
 from gossipchat.routing.machine import Routing
 from gossipchat.store.startup import StoredState
+from gossipchat.team.machine import TeamMachine
 from gossipchat.types import Address, AuthorKey, NodeName
 
 
+def make_team(settings: NodeSettings, key: Ed25519PrivateKey) -> TeamMachine | None:
+    """
+    Create the team state machine, or return None if the node is not in a team.
+
+    Raises:
+        StoreError: The team's state cannot be read.
+        RefusedError: The settings are for a shared-key cluster.
+    """
+    stored = team_files.read_team(settings.data)
+    if stored is None:
+        return None
+    if settings.keyring is not None or settings.open:
+        option = "--open" if settings.open else "--keyring"
+        raise RefusedError(
+            f"{option} cannot be used in a team, which manages its own keys; remove the"
+            " option, or choose another data directory with --data DIR"
+        )
+    try:
+        return TeamMachine(key, stored, random_bytes=os.urandom)
+    except DecodeError:
+        raise team_files.corrupt_team_error(settings.data) from None
+
+
 def make_peer(
-    settings: NodeSettings, transport: Transport, address: Address, stored: StoredState
+    settings: NodeSettings,
+    transport: Transport,
+    address: Address,
+    stored: StoredState,
+    team: TeamMachine | None = None,
 ) -> Peer:
     """
     Create the membership, replication, chat and routing state machines.
@@ -36,6 +68,7 @@ def make_peer(
         transport: Supplies the node's identity, label and packet size limit.
         address: The address to advertise if other members can connect to it.
         stored: The state that was persisted by earlier runs.
+        team: The result of ``make_team``.
     """
     rng = Random(secrets.randbits(64))
     routing = Routing(
@@ -60,7 +93,7 @@ def make_peer(
         replication = Replication(
             transport.key, replication_config, rng, feeds={}, has_log=False
         )
-        return Peer(membership, replication, chat=None, routing=routing)
+        return Peer(membership, replication, chat=None, routing=routing, team=team)
 
     # A member without chat never loads this package.
     from gossipchat.chat.machine import Chat
@@ -85,7 +118,7 @@ def make_peer(
         log=replication,
     )
     _name_owner(chat.people, settings, local_node.name, transport.key)
-    return Peer(membership, replication, chat, routing)
+    return Peer(membership, replication, chat, routing, team)
 
 
 def _name_owner(

@@ -361,11 +361,16 @@ def replace_file(path: Path, content: bytes, sync: bool = False) -> None:
             os.fsync(file)
     temporary.replace(path)
     if sync:
-        directory = os.open(path.parent, os.O_RDONLY)
-        try:
-            os.fsync(directory)
-        finally:
-            os.close(directory)
+        sync_directory(path.parent)
+
+
+def sync_directory(path: Path) -> None:
+    """Wait until the creation or renaming of a directory's files is durable."""
+    directory = os.open(path, os.O_RDONLY)
+    try:
+        os.fsync(directory)
+    finally:
+        os.close(directory)
 
 
 def _apply_key_operation(ring: keyring.KeyRing, operation: str, key: bytes) -> None:

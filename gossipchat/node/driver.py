@@ -31,10 +31,13 @@ from gossipchat.membership.events import QueryReply
 from gossipchat.net.connections import wall_ms
 from gossipchat.net.streams import MessageStream
 from gossipchat.net.transport import Transport
+from gossipchat.node.async_utils import deferred
 from gossipchat.node.data_dir import KeyringManager
+from gossipchat.node.team_worker import TeamWorker
 from gossipchat.peer import Effect, Event, Peer
 from gossipchat.replication import events as replication
 from gossipchat.routing.events import SendIfRoom
+from gossipchat.team import events as team_events
 from gossipchat.types import DurationHistogram
 
 if TYPE_CHECKING:
@@ -112,6 +115,7 @@ class Driver:
             delivered chat message.
         on_crash: Called if a bug has left the peer in a state that cannot be trusted.
             The node must then shut down. Data on disk is not affected.
+        team_worker: Carries out the team's effects, if the node is in a team.
 
     Attributes:
         counts: The totals of all ``Count`` effects, and the driver's own counters.
@@ -126,6 +130,7 @@ class Driver:
         keys: KeyringManager,
         on_event: Callable[[object], None],
         on_crash: Callable[[], None],
+        team_worker: TeamWorker | None = None,
     ) -> None:
         self.counts: Counter[str] = Counter()
         self.commit_durations = DurationHistogram()
@@ -135,6 +140,7 @@ class Driver:
         self._links = transport.links
         self._store = store
         self._keys = keys
+        self._team_worker = team_worker
         self._on_event = on_event
         self._on_crash = on_crash
         self._events: deque[Event] = deque()
@@ -274,7 +280,7 @@ class Driver:
 
     # --- Effects ----------------------------------------------------------------------
 
-    def _build_effect_handlers(self) -> dict[type, Callable[[Any], None]]:
+    def _build_effect_handlers(self) -> dict[type, Callable[[Any], object]]:
         return {
             StartTimer: self._start_timer,
             Count: self._count,
@@ -309,6 +315,10 @@ class Driver:
             membership.ForgetMember: self._remember,
             membership.PersistCounter: self._remember,
             membership.KeyTask: self._perform_key_task,
+            # Team
+            team_events.VerifyStatements: self._perform_for_team,
+            team_events.PersistTeam: self._perform_for_team,
+            team_events.UseKeys: self._perform_for_team,
         }
 
     def _perform(self, effect: Effect) -> None:
@@ -498,6 +508,20 @@ class Driver:
 
     def _perform_key_task(self, task: membership.KeyTask) -> None:
         self._keys.perform(task).addCallback(self.feed)
+
+    # --- Effects: team ----------------------------------------------------------------
+
+    @deferred
+    async def _perform_for_team(self, effect: team_events.DriverEffect) -> None:
+        if self._team_worker is None:
+            return
+        try:
+            response = await self._team_worker.perform(effect)
+        except Exception:
+            self._crash(f"internal error while performing {type(effect).__name__}")
+            return
+        if response is not None:
+            self.feed(response)
 
 
 def use_monotonic_clock(reactor: Any, clock: Callable[[], float] | None = None) -> None:

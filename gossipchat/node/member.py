@@ -59,7 +59,7 @@ from gossipchat.node.async_utils import (
     deferred,
     public_api,
 )
-from gossipchat.node.bootstrap import make_peer
+from gossipchat.node.bootstrap import make_peer, make_team
 from gossipchat.node.driver import Driver
 from gossipchat.node.log_events import EventLog
 from gossipchat.node.seeds import AdvertisedAddress, Seeds, watch_bound_address
@@ -74,6 +74,7 @@ from gossipchat.node.status import (
     name_contributor,
     retention_warnings,
 )
+from gossipchat.node.team_worker import TeamWorker
 from gossipchat.peer import Event
 from gossipchat.replication.events import FloorRaised, LinkOpened
 from gossipchat.routing.events import Route
@@ -264,6 +265,14 @@ class RunningMember:
         settings = self.settings
         self.lock_data_dir()
         identity = data_dir.read_identity(settings.data)
+        team = make_team(settings, identity)
+        if team is not None:
+            if self.keyring is not None:
+                raise RefusedError(
+                    f"{settings.data} belongs to a team, which manages its own keys;"
+                    " do not pass a keyring"
+                )
+            self.keyring = KeyRing(team.keys)
         keyring_file = settings.keyring_file if self.keyring is None else None
         if keyring_file is not None:
             is_ours = settings.keyring is None
@@ -290,7 +299,7 @@ class RunningMember:
         self._seed_ips = seed_ips
         self._advertised = self._choose_address(advertise, allow_offline)
 
-        self.peer = make_peer(settings, self.transport, self.address, stored)
+        self.peer = make_peer(settings, self.transport, self.address, stored, team)
         self.transport.name = self.name
         keys = data_dir.KeyringManager(
             ring=self.keyring,
@@ -298,6 +307,12 @@ class RunningMember:
             in_thread=self.transport.in_thread,
             on_change=self.transport.links.keys_changed,
         )
+        self.team_worker: TeamWorker | None = None
+        if team is not None and self.keyring is not None:
+            self.team_worker = TeamWorker(
+                settings.data, self.keyring, self.transport.in_thread
+            )
+            self._closers.append(self.team_worker.close)
         self.driver = Driver(
             peer=self.peer,
             transport=self.transport,
@@ -305,6 +320,7 @@ class RunningMember:
             keys=keys,
             on_event=self._handle_event,
             on_crash=self._fail,
+            team_worker=self.team_worker,
         )
         # Acquiring the lock waits for any write to the keyring to finish.
         self._closers += [keys.lock.acquire, self.driver.stop, self._cancel_jobs]

@@ -7,6 +7,7 @@ to the dataclass in that package's ``config`` module.
 """
 
 import ipaddress
+import os
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass, field, fields, replace
@@ -29,6 +30,9 @@ NO_DATA_DIR = Path("/nonexistent")
 
 NETWORK_FILE = "network.json"
 """The file in the data directory where ``invite`` and ``accept`` save settings."""
+
+TEAM_DIRECTORY = "team"
+"""The directory in the data directory whose presence makes a node part of a team."""
 
 HostPort = tuple[str, int]
 """A host name or IP address, and a port."""
@@ -216,7 +220,8 @@ class NodeSettings:
     @property
     def lacks_key(self) -> bool:
         """Whether the node would listen on the network without a key or ``--open``."""
-        return not (self.open or is_loopback(self.listen[0]) or self.keyring_file)
+        has_key = self.keyring_file or os.path.lexists(self.data / TEAM_DIRECTORY)
+        return not (self.open or is_loopback(self.listen[0]) or has_key)
 
     def require_key(self) -> None:
         """Raise ``RefusedError`` if the node must not start without a key."""

@@ -4,7 +4,15 @@ from collections.abc import Hashable
 
 from msgspec import Struct
 
+from gossipchat import effects as shared
+from gossipchat.identity.roster.events import RosterChanged
 from gossipchat.identity.roster.statements import RosterStatement
+from gossipchat.team.stored import StoredTeam
+from gossipchat.team.verification import VerificationResult, VerificationTask
+from gossipchat.types import AuthorKey
+from gossipchat.wire.frames import TeamFrame
+
+# --- Events ---------------------------------------------------------------------------
 
 
 class AddStatementsRequest(Struct, frozen=True, kw_only=True):
@@ -12,7 +20,102 @@ class AddStatementsRequest(Struct, frozen=True, kw_only=True):
     Add statements that this node has signed, and send them to the other nodes.
 
     The request completes with None once the statements are on disk and in the roster.
+    If it is rejected, none of them has been added.
     """
 
     request_id: Hashable
     statements: tuple[RosterStatement, ...]
+
+
+class OfferStatementsRequest(Struct, frozen=True, kw_only=True):
+    """
+    Consider untrusted statements from a peer that has not been admitted.
+
+    The request completes with None once the valid statements are in the roster. It is
+    rejected if too many offers are waiting.
+    """
+
+    request_id: Hashable
+    statements: tuple[bytes, ...]
+
+
+class TeamFrameReceived(Struct, frozen=True, kw_only=True):
+    """A frame about the roster or the cluster key has arrived from a linked peer."""
+
+    peer: AuthorKey
+    frame: TeamFrame
+
+
+class StatementsVerified(Struct, frozen=True):
+    """The response to a ``VerifyStatements`` effect."""
+
+    result: VerificationResult
+
+
+class TeamPersisted(Struct, frozen=True):
+    """The response to a ``PersistTeam`` effect."""
+
+    error: str | None = None
+    """Why the write failed, or None if the state is on disk."""
+
+
+TeamEvent = (
+    AddStatementsRequest
+    | OfferStatementsRequest
+    | TeamFrameReceived
+    | StatementsVerified
+    | TeamPersisted
+)
+"""The events that only the team state machine handles."""
+
+Event = (
+    TeamEvent | shared.Started | shared.TimerFired | shared.LinkMade | shared.LinkLost
+)
+
+# --- Effects --------------------------------------------------------------------------
+
+
+class VerifyStatements(Struct, frozen=True):
+    """Run a task outside the reactor thread, and respond with its result."""
+
+    task: VerificationTask
+
+
+class PersistTeam(Struct, frozen=True):
+    """Replace the stored state atomically. Only one write is in progress at a time."""
+
+    stored: StoredTeam
+
+
+class UseKeys(Struct, frozen=True):
+    """Replace the contents of the node's keyring."""
+
+    keys: tuple[bytes, ...]
+    """The keys that decrypt, starting with the one that encrypts."""
+    retired: frozenset[bytes] = frozenset()
+    """Those of the keys that a removed device may know."""
+
+    def __repr__(self) -> str:
+        return f"UseKeys({len(self.keys)} keys)"
+
+
+DriverEffect = VerifyStatements | PersistTeam | UseKeys
+Effect = (
+    DriverEffect
+    | RosterChanged
+    | shared.SendOverLinks
+    | shared.CloseLink
+    | shared.StartTimer
+    | shared.Notify
+    | shared.Count
+    | shared.RequestCompleted
+    | shared.RequestRejected
+)
+
+# --- Notifications, which are wrapped in Notify ---------------------------------------
+
+
+class ClusterKeyChanged(Struct, frozen=True):
+    """The node has begun to encrypt with another cluster key."""
+
+    fingerprint: str

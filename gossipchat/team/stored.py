@@ -18,3 +18,6 @@ class StoredTeam(Struct, frozen=True, kw_only=True):
     keys: tuple[bytes, ...] = ()
     """Encoded cluster keys with their signatures. A node without a usable key creates
     one, or receives one over its first link."""
+
+    def __repr__(self) -> str:
+        return f"StoredTeam(person={self.person!r}, {len(self.statements)} statements)"

@@ -12,7 +12,7 @@ limits declared here.
 
 To add a frame, define a class with an unused tag and add it to ``Frame``. Membership
 handles the frames in ``MembershipFrame``, routing handles those in ``RoutingFrame``,
-and replication receives the rest.
+the team handles those in ``TeamFrame``, and replication receives the rest.
 """
 
 from itertools import chain, count
@@ -61,6 +61,15 @@ MAX_ROUTED_PARTS = 32
 
 MAX_ROUTED_BYTES = 1400
 """Maximum total size of the messages in a ``Routed`` frame, which is one packet's."""
+
+MAX_QUERY_IDS = 512
+"""Maximum number of statement IDs in a ``RosterQuery`` frame."""
+
+MAX_STATEMENTS_PER_FRAME = 128
+MAX_STATEMENT_FRAME_BYTES = 262_144
+"""Maximum total size of the statements in a frame, which is that of the largest one."""
+
+SIGNED_KEY_BYTES = 160
 
 MAX_ITEMS = 4_096
 """Maximum length of an array, and maximum number of arrays and maps in a frame. One
@@ -345,6 +354,50 @@ class AddressQuery(ArrayMessage, frozen=True, tag=45):
     """The relay's response, or None in a request."""
 
 
+# --- Teams ----------------------------------------------------------------------------
+
+
+class RosterDigest(ArrayMessage, frozen=True, tag=48):
+    """A hash of the IDs of all roster statements that the sender stores."""
+
+    digest: Hash
+
+
+class RosterQuery(ArrayMessage, frozen=True, tag=49):
+    """Request the statements with IDs above ``after`` and up to ``through``."""
+
+    after: Hash
+    through: Hash
+    held: Annotated[bytes, Meta(max_length=32 * MAX_QUERY_IDS)]
+    """The concatenated IDs in that range that the sender already has."""
+
+
+class RosterStatements(ArrayMessage, frozen=True, tag=50):
+    """Roster statements, exactly as their signers encoded them."""
+
+    statements: Annotated[
+        tuple[Annotated[bytes, Meta(min_length=96)], ...],
+        Meta(max_length=MAX_STATEMENTS_PER_FRAME),
+    ]
+    through: Hash | None = None
+    """In the response to a ``RosterQuery``, the ID up to which it is complete."""
+
+    def is_valid(self) -> bool:
+        """Check the total size of the statements."""
+        return sum(map(len, self.statements)) <= MAX_STATEMENT_FRAME_BYTES
+
+
+class SignedKey(ArrayMessage, frozen=True, tag=51):
+    """The cluster key that the sender has chosen."""
+
+    encoded: Annotated[
+        bytes, Meta(min_length=SIGNED_KEY_BYTES, max_length=SIGNED_KEY_BYTES)
+    ]
+
+    def __repr__(self) -> str:
+        return "SignedKey()"
+
+
 class UnknownFrame(Struct, frozen=True):
     """A placeholder for a frame or datagram whose type this version does not know."""
 
@@ -356,8 +409,16 @@ _ReplicationFrame = Have | Want | Lack | Batches | Graft | Prune | Digest
 HopMessage = Routed | LinkQuery | LinkReport
 """The routing frames that can also be sent as datagrams."""
 RoutingFrame = HopMessage | Keepalive | StartPushPull | AddressQuery
+TeamFrame = RosterDigest | RosterQuery | RosterStatements | SignedKey
 _LinkFrame = Hello | Close | Clock
-Frame = _LinkFrame | _ReplicationFrame | MembershipFrame | RoutingFrame | UnknownFrame
+Frame = (
+    _LinkFrame
+    | _ReplicationFrame
+    | MembershipFrame
+    | RoutingFrame
+    | TeamFrame
+    | UnknownFrame
+)
 _CLASSES_BY_TAG = {cls.__struct_config__.tag: cls for cls in get_args(Frame)}
 
 

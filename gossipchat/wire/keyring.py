@@ -128,6 +128,10 @@ class KeyRing:
         remaining.pop(key, None)
         self._ciphers = remaining
 
+    def replace(self, keys: Sequence[bytes]) -> None:
+        """Replace all keys at once. The first one becomes the primary key."""
+        self._ciphers = KeyRing(keys)._ciphers
+
     def encrypt(self, plain: bytes, aad: bytes = b"") -> bytes:
         """Encrypt with the primary key, and authenticate the associated data too."""
         nonce = self._nonces()

@@ -201,7 +201,7 @@ class RosterStatement(Struct, frozen=True, kw_only=True):
             expected = f"at most {MAX_STATEMENT_BYTES} bytes"
             raise DecodeError("statement", len(encoded), expected)
         body_start = _KEY_BYTES + SIGNATURE_BYTES
-        signer = AuthorKey(encoded[:_KEY_BYTES])
+        signer = statement_signer(encoded)
         signature = encoded[_KEY_BYTES:body_start]
         payload = encoded[body_start:]
         message = _STATEMENT_DOMAIN + team.id + signer + payload
@@ -219,11 +219,12 @@ class RosterStatement(Struct, frozen=True, kw_only=True):
             _check_admission(team, body)
         _check_devices(team, body)
         _check_proofs(team, body)
-        # The signature makes the ID unpredictable. Otherwise, a lower rank could name a
-        # future removal as replaced, and so undo it in advance.
-        statement_id = StatementId(sha256(message + signature).digest())
         return cls(
-            id=statement_id, team_id=team.id, signer=signer, body=body, encoded=encoded
+            id=statement_id(team, encoded),
+            team_id=team.id,
+            signer=signer,
+            body=body,
+            encoded=encoded,
         )
 
     @classmethod
@@ -248,6 +249,20 @@ class RosterStatement(Struct, frozen=True, kw_only=True):
 _DECODER: msgpack.Decoder[RosterGrant | DeviceList] = msgpack.Decoder(
     RosterGrant | DeviceList
 )
+
+
+def statement_signer(encoded: bytes) -> AuthorKey:
+    """Return the key that claims to have signed a statement, without verifying it."""
+    return AuthorKey(encoded[:_KEY_BYTES])
+
+
+def statement_id(team: Team, encoded: bytes) -> StatementId:
+    """Return the ID of an encoded statement, without verifying it."""
+    body_start = _KEY_BYTES + SIGNATURE_BYTES
+    signed = _STATEMENT_DOMAIN + team.id + encoded[:_KEY_BYTES] + encoded[body_start:]
+    # The signature makes the ID unpredictable. Otherwise, a lower rank could name a
+    # future removal as replaced, and so undo it in advance.
+    return StatementId(sha256(signed + encoded[_KEY_BYTES:body_start]).digest())
 
 
 def public_key_of(key: Ed25519PrivateKey) -> AuthorKey:

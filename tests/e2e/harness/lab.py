@@ -38,6 +38,7 @@ from tests.e2e.harness.waiting import (
     pause,
     wait_until,
 )
+from tests.teams import TeamBuilder
 
 TRACEBACK = re.compile(r"Traceback|Unhandled")
 TRACEBACK_LINES = 30
@@ -98,6 +99,20 @@ class Lab:
         nodes = [first, *rest]
         self.wait_for_all_alive(nodes)
         return nodes
+
+    def start_team(
+        self, team: TeamBuilder, *names: str, options: Sequence[str] = ()
+    ) -> list[NodeProcess]:
+        """
+        Start devices of a team, like ``cluster``. The default is all of its devices.
+
+        To start a device in another way, first call ``team.install`` with the directory
+        ``lab.home / name``.
+        """
+        names = names or tuple(team.identities)
+        for name in names:
+            team.install(name, self.home / name)
+        return self.cluster(*names, options=options)
 
     def host_of(self, name: str) -> str:
         """Return the IP address that the named node listens on."""

@@ -1,0 +1,108 @@
+"""
+Read and write the ``team`` directory, whose presence makes a node a device of a team.
+
+The roster and the cluster key share one file, which is replaced atomically. A crash
+therefore leaves either the old state or the new one.
+"""
+
+import os
+import shutil
+from pathlib import Path
+
+import msgspec
+from msgspec import Struct, msgpack
+
+from gossipchat.errors import StoreError
+from gossipchat.node.data_dir import replace_file, sync_directory
+from gossipchat.node.settings import TEAM_DIRECTORY
+from gossipchat.team.stored import StoredTeam
+
+STATE_FILE = "state.msgpack"
+FORMAT_VERSION = 1
+
+
+class _Header(Struct):
+    version: int
+
+
+class _State(_Header):
+    team: StoredTeam
+
+
+def is_in_team(data: Path) -> bool:
+    """Return whether a data directory belongs to a device of a team."""
+    return os.path.lexists(data / TEAM_DIRECTORY)
+
+
+def read_team(data: Path) -> StoredTeam | None:
+    """
+    Return the stored state of the node's team, or None if it is not in a team.
+
+    Raises:
+        StoreError: The state cannot be read.
+    """
+    if not is_in_team(data):
+        return None
+    path = data / TEAM_DIRECTORY / STATE_FILE
+    try:
+        content = path.read_bytes()
+        version = msgpack.decode(content, type=_Header).version
+        if version != FORMAT_VERSION:
+            raise StoreError(
+                f"{path} has format {version}, but this version of gossipchat reads"
+                f" format {FORMAT_VERSION}; run the version that wrote it"
+            )
+        return msgpack.decode(content, type=_State).team
+    except OSError as exc:
+        raise StoreError(f"cannot read {path}: {exc.strerror}") from None
+    except (msgspec.DecodeError, ValueError, RecursionError):
+        raise corrupt_team_error(data) from None
+
+
+def write_team(data: Path, stored: StoredTeam) -> None:
+    """
+    Durably store a team's state, creating the ``team`` directory if necessary.
+
+    Raises:
+        StoreError: The state cannot be written.
+    """
+    if is_in_team(data):
+        update_team(data, stored)
+        return
+    # The directory must never exist without its state.
+    staging = data / f"{TEAM_DIRECTORY}.new"
+    try:
+        shutil.rmtree(staging, ignore_errors=True)
+        staging.mkdir(mode=0o700)
+        replace_file(staging / STATE_FILE, _encode(stored), sync=True)
+        staging.rename(data / TEAM_DIRECTORY)
+        sync_directory(data)
+    except OSError as exc:
+        raise StoreError(f"cannot write {staging}: {exc.strerror}") from None
+
+
+def update_team(data: Path, stored: StoredTeam) -> None:
+    """
+    Durably replace the state in an existing ``team`` directory.
+
+    Raises:
+        StoreError: The state cannot be written.
+    """
+    path = data / TEAM_DIRECTORY / STATE_FILE
+    try:
+        replace_file(path, _encode(stored), sync=True)
+    except OSError as exc:
+        raise StoreError(f"cannot write {path}: {exc.strerror}") from None
+
+
+def corrupt_team_error(data: Path) -> StoreError:
+    """Return the error for a state file whose contents are invalid."""
+    directory = data / TEAM_DIRECTORY
+    return StoreError(
+        f"{directory / STATE_FILE} is corrupt; restore it from a backup, or move"
+        f" {directory} aside and ask for a new invite"
+    )
+
+
+def _encode(stored: StoredTeam) -> bytes:
+    return msgpack.encode(_State(version=FORMAT_VERSION, team=stored))

@@ -1,0 +1,70 @@
+"""Carry out the team state machine's slow effects in other threads."""
+
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+from twisted.internet.defer import Deferred, DeferredLock
+from twisted.logger import Logger
+
+from gossipchat.errors import StoreError
+from gossipchat.node.async_utils import deferred
+from gossipchat.node.team_files import update_team
+from gossipchat.team import events
+from gossipchat.wire.keyring import KeyRing
+
+log = Logger()
+
+
+class TeamWorker:
+    """
+    Verify statements, write the ``team`` directory and update the keyring.
+
+    Args:
+        data: The node's data directory.
+        keyring: The keyring that the node's transport uses.
+        in_thread: Runs a blocking function in a worker thread.
+    """
+
+    def __init__(
+        self, data: Path, keyring: KeyRing, in_thread: Callable[..., Deferred[Any]]
+    ) -> None:
+        self._data = data
+        self._keyring = keyring
+        self._in_thread = in_thread
+        self._write_lock = DeferredLock()
+        self._is_closed = False
+        self._is_failing = False
+
+    @deferred
+    async def perform(self, effect: events.DriverEffect) -> events.TeamEvent | None:
+        """Carry out an effect, and return the event that responds to it, if any."""
+        match effect:
+            case events.UseKeys(keys):
+                self._keyring.replace(keys)
+                return None
+            case events.VerifyStatements(task):
+                return events.StatementsVerified(await self._in_thread(task.run))
+            case events.PersistTeam():
+                return await self._persist(effect)
+
+    @deferred
+    async def close(self) -> None:
+        """Wait for a write that is in progress, and refuse any later ones."""
+        self._is_closed = True
+        async with self._write_lock:
+            pass
+
+    async def _persist(self, write: events.PersistTeam) -> events.TeamPersisted:
+        if self._is_closed:
+            return events.TeamPersisted(error="the node is shutting down")
+        async with self._write_lock:
+            try:
+                await self._in_thread(update_team, self._data, write.stored)
+            except StoreError as exc:
+                if not self._is_failing:
+                    log.error("{error}", error=str(exc))
+                self._is_failing = True
+                return events.TeamPersisted(error=str(exc))
+        self._is_failing = False
+        return events.TeamPersisted()

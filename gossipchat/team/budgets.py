@@ -1,0 +1,131 @@
+"""
+Limit the total size of the statements that a node stores.
+
+The roster's rules limit the statements under each grant, but not the number of grants.
+Each rank therefore has a budget of its own, so a flood at one rank displaces nothing at
+another. Within a budget, the grants that use the most space lose statements first.
+
+Unlike a ``gossipchat.memory.Budget``, the choice depends only on the statements and not
+on the order in which they arrived. Otherwise nodes would disagree about the roster.
+"""
+
+from collections import defaultdict
+from collections.abc import Iterable, Mapping
+from enum import Enum
+from typing import NamedTuple
+
+from gossipchat.identity.roster.evaluation import TeamRoster, evaluate
+from gossipchat.identity.roster.statements import (
+    DeviceList,
+    RosterStatement,
+    StatementId,
+    Team,
+    TeamRank,
+)
+from gossipchat.memory import MIB
+
+
+class StatementClass(Enum):
+    """A group of statements that share a budget."""
+
+    ROOT = "root"
+    OWNER = "owner"
+    ADMIN = "admin"
+    DEVICE_LIST = "device_list"
+    VOID = "void"
+    """Statements that do not count, such as anything that a removed device signs."""
+
+
+StatementLimits = Mapping[StatementClass, int]
+
+DEFAULT_LIMITS: StatementLimits = {
+    StatementClass.ROOT: 2 * MIB,
+    StatementClass.OWNER: 8 * MIB,
+    StatementClass.ADMIN: 8 * MIB,
+    StatementClass.DEVICE_LIST: 4 * MIB,
+    StatementClass.VOID: 2 * MIB,
+}
+"""The memory for each class, as estimated by ``size_of``. 8 MiB hold about 3,000
+invitations. The statements take at most a quarter as much space on disk."""
+
+_GRANT_CLASSES = {
+    TeamRank.ROOT: StatementClass.ROOT,
+    TeamRank.OWNER: StatementClass.OWNER,
+    TeamRank.ADMIN: StatementClass.ADMIN,
+}
+
+
+class LimitedRoster(NamedTuple):
+    """The result of ``evaluate_within``."""
+
+    roster: TeamRoster
+    dropped: int
+    """The number of statements for which there was no space."""
+
+
+def evaluate_within(
+    team: Team, statements: Iterable[RosterStatement], limits: StatementLimits
+) -> LimitedRoster:
+    """Compute the roster from those of the statements that fit the budgets."""
+    roster = evaluate(team, statements)
+    dropped = 0
+    # Dropping a statement can change which of the lower ranks' statements count, so
+    # the classes are settled from the top down.
+    while excess := _first_excess(roster, limits):
+        dropped += len(excess)
+        remaining = [item for item in roster.retained.values() if item.id not in excess]
+        roster = evaluate(team, remaining)
+    return LimitedRoster(roster=roster, dropped=dropped)
+
+
+def size_of(statement: RosterStatement) -> int:
+    """Estimate the memory that a statement takes, with its decoded body and indexes."""
+    return 1536 + 4 * len(statement.encoded)
+
+
+def _first_excess(roster: TeamRoster, limits: StatementLimits) -> set[StatementId]:
+    """Return the statements to drop from the highest class that is over its limit."""
+    by_class = defaultdict(list)
+    for statement in roster.retained.values():
+        by_class[_class_of(roster, statement)].append(statement)
+    for statement_class in StatementClass:
+        statements = by_class[statement_class]
+        if sum(map(size_of, statements)) > limits[statement_class]:
+            return _excess(statements, limits[statement_class])
+    return set()
+
+
+def _class_of(roster: TeamRoster, statement: RosterStatement) -> StatementClass:
+    if statement.id not in roster.counting:
+        return StatementClass.VOID
+    if isinstance(statement.body, DeviceList):
+        return StatementClass.DEVICE_LIST
+    return _GRANT_CLASSES[statement.body.rank]
+
+
+def _excess(statements: Iterable[RosterStatement], limit: int) -> set[StatementId]:
+    """Divide a budget fairly among the signers' grants, and return what is left out."""
+    used_by: dict[StatementId | None, int] = defaultdict(int)
+    positions = []
+    for statement in sorted(statements, key=_importance):
+        authority = statement.body.authority
+        used_by[authority] += size_of(statement)
+        positions.append((used_by[authority], statement.id, size_of(statement)))
+
+    excess = set()
+    total = 0
+    for _, statement_id, size in sorted(positions):
+        total += size
+        if total > limit:
+            excess.add(statement_id)
+    return excess
+
+
+def _importance(statement: RosterStatement) -> tuple[int, bytes]:
+    """Sort first the statements of one grant that must be dropped last."""
+    body = statement.body
+    if body.authority is None:
+        # The root's highest number names the owner.
+        return -body.number, statement.id
+    is_removal = not body.devices or any(former.is_removed for former in body.former)
+    return (0 if is_removal else 1), statement.id

@@ -1,0 +1,110 @@
+"""
+Bring the statements and the cluster key of two linked nodes into agreement.
+
+Each node sends a ``RosterDigest`` when the link opens and whenever its statements
+change. If the digests differ, it makes a *pass* over the space of statement IDs: a
+``RosterQuery`` lists the IDs that it has in a range, and the peer responds with the
+statements that are not listed. A node drops statements whose signers it does not know
+yet, so it makes another pass whenever either digest has changed since the last one
+began. Links are reliable, and a new link starts afresh, so nothing needs a timeout.
+"""
+
+from bisect import bisect_right
+
+from msgspec import Struct
+
+from gossipchat.memory import KIB
+from gossipchat.team.keys import ClusterKey
+from gossipchat.team.snapshot import RosterSnapshot
+from gossipchat.wire.frames import (
+    MAX_QUERY_IDS,
+    MAX_STATEMENTS_PER_FRAME,
+    RosterDigest,
+    RosterQuery,
+    RosterStatements,
+    SignedKey,
+    TeamFrame,
+)
+
+PAGE_BYTES = 64 * KIB
+"""Maximum size of the statements in a response, unless there is only one."""
+
+FIRST_ID = bytes(32)
+LAST_ID = b"\xff" * 32
+
+
+class Exchange(Struct):
+    """The state of the exchange with one linked peer."""
+
+    key: ClusterKey | None = None
+    """The peer's latest choice. It is retained even if its label is not ours, because
+    a key can arrive before the removal that it was made for has been verified."""
+    digest: bytes | None = None
+    """The peer's latest digest."""
+    query: RosterQuery | None = None
+    """The peer's query, until we have responded to it."""
+    _sent_key: ClusterKey | None = None
+    _sent_digest: bytes | None = None
+    _compared: tuple[bytes, bytes] | None = None
+    """Our digest and the peer's when the latest pass began."""
+    _cursor: bytes = LAST_ID
+    """The ID up to which the current pass is complete."""
+    is_awaiting_response: bool = False
+
+    def announcements(
+        self, snapshot: RosterSnapshot, key: ClusterKey | None
+    ) -> list[TeamFrame]:
+        """Return our key and our digest, unless the peer already has them."""
+        frames: list[TeamFrame] = []
+        if key is not None and key != self._sent_key:
+            self._sent_key = key
+            frames.append(SignedKey(encoded=key.encoded))
+        if snapshot.digest != self._sent_digest:
+            self._sent_digest = snapshot.digest
+            frames.append(RosterDigest(digest=snapshot.digest))
+        return frames
+
+    def next_query(self, snapshot: RosterSnapshot) -> RosterQuery | None:
+        """Return a query to send, if the peer may have statements that we lack."""
+        if self.is_awaiting_response or self.digest in (None, snapshot.digest):
+            return None
+        if self._cursor == LAST_ID:
+            digests = (snapshot.digest, self.digest or b"")
+            if digests == self._compared:
+                return None
+            self._compared = digests
+            self._cursor = FIRST_ID
+        start = bisect_right(snapshot.ids, self._cursor)
+        held = snapshot.ids[start : start + MAX_QUERY_IDS]
+        is_last = start + MAX_QUERY_IDS >= len(snapshot.ids)
+        self.is_awaiting_response = True
+        return RosterQuery(
+            after=self._cursor,
+            through=LAST_ID if is_last else held[-1],
+            held=b"".join(held),
+        )
+
+    def finish_query(self, through: bytes | None) -> None:
+        """Advance the pass to an ID, or with None, arrange to repeat the query."""
+        self.is_awaiting_response = False
+        if through is not None:
+            self._cursor = through
+
+
+def respond_to(query: RosterQuery, snapshot: RosterSnapshot) -> RosterStatements:
+    """Return the first page of the statements that the sender of a query lacks."""
+    held = {query.held[start : start + 32] for start in range(0, len(query.held), 32)}
+    statements: list[bytes] = []
+    size = 0
+    first = bisect_right(snapshot.ids, query.after)
+    for index in range(first, bisect_right(snapshot.ids, query.through)):
+        if snapshot.ids[index] in held:
+            continue
+        encoded = snapshot.encoded[index]
+        size += len(encoded)
+        is_full = size > PAGE_BYTES or len(statements) == MAX_STATEMENTS_PER_FRAME
+        if statements and is_full:
+            through = snapshot.ids[index - 1]
+            return RosterStatements(statements=tuple(statements), through=through)
+        statements.append(encoded)
+    return RosterStatements(statements=tuple(statements), through=query.through)

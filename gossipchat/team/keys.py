@@ -1,0 +1,195 @@
+"""
+Agree on a team's cluster key without a leader.
+
+Each key is signed by its maker and carries the roster's label, which changes with every
+removal. A node *chooses* the lowest-hashed key that has the current label and a maker
+on the roster, and creates one if there is none. It tells its peers about its choice, so
+connected nodes with the same roster end up with the same key, whatever they were given.
+
+A node decrypts with a key as soon as it knows it, but encrypts with it only after it
+has been the choice for ``SETTLE_DELAY``. By then the other nodes have it as well, so no
+packet is lost to a change of key.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from hashlib import sha256
+
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+from msgspec import Struct
+
+from gossipchat.errors import DecodeError
+from gossipchat.identity.roster.evaluation import TeamRoster
+from gossipchat.identity.roster.statements import Team, public_key_of
+from gossipchat.log.batch import is_valid_signature
+from gossipchat.types import AuthorKey, BoundedDict
+from gossipchat.wire.frames import SIGNED_KEY_BYTES
+
+SETTLE_DELAY = 0.3
+"""Seconds for which a key must remain the choice before the node encrypts with it."""
+
+OLD_KEY_LIFETIME = 10.0
+"""Seconds for which a key that is not in use still decrypts."""
+
+MAX_OLD_KEYS = 8
+"""Maximum number of keys that still decrypt, of those that the node has encrypted with
+and again of those that it has not. A flood of the second kind spares the first."""
+
+SECRET_BYTES = 32
+
+_KEY_DOMAIN = b"gossipchat cluster key 1\0"
+_FINGERPRINT_DOMAIN = b"gossipchat cluster key fingerprint 1\0"
+
+
+class ClusterKey(Struct, frozen=True, kw_only=True):
+    """A verified cluster key. Create instances with ``parse`` or ``sign`` only."""
+
+    id: bytes
+    maker: AuthorKey
+    label: bytes
+    secret: bytes
+    encoded: bytes
+    """The maker, the label, the secret and the signature, as stored and sent."""
+
+    @classmethod
+    def parse(cls, team: Team, encoded: bytes) -> ClusterKey:
+        """
+        Decode a key and verify its signature, but not its maker's membership.
+
+        Raises:
+            DecodeError: The key is malformed, or was not signed for this team.
+        """
+        if len(encoded) != SIGNED_KEY_BYTES:
+            raise DecodeError("cluster key", len(encoded), f"{SIGNED_KEY_BYTES} bytes")
+        maker = AuthorKey(encoded[:32])
+        message = _KEY_DOMAIN + team.id + encoded[:96]
+        signature = encoded[96:]
+        if not is_valid_signature(maker, signature, message):
+            raise DecodeError("cluster key", signature, "a valid signature")
+        return cls(
+            id=sha256(message + signature).digest(),
+            maker=maker,
+            label=encoded[32:64],
+            secret=encoded[64:96],
+            encoded=encoded,
+        )
+
+    @classmethod
+    def sign(
+        cls, roster: TeamRoster, identity: Ed25519PrivateKey, secret: bytes
+    ) -> ClusterKey:
+        """Create a key with a roster's label from ``SECRET_BYTES`` random bytes."""
+        body = public_key_of(identity) + roster.label + secret
+        signature = identity.sign(_KEY_DOMAIN + roster.team.id + body)
+        return cls.parse(roster.team, body + signature)
+
+    def is_valid_for(self, roster: TeamRoster) -> bool:
+        """Return whether a node with this roster may choose the key."""
+        return self.label == roster.label and self.maker in roster.devices
+
+    def __repr__(self) -> str:
+        return f"ClusterKey({fingerprint_of(self.secret)})"
+
+
+def fingerprint_of(secret: bytes) -> str:
+    """Return a short name for a key that is safe to show and to log."""
+    return sha256(_FINGERPRINT_DOMAIN + secret).hexdigest()[:16]
+
+
+class TeamKeys:
+    """
+    The cluster keys of one node.
+
+    Attributes:
+        chosen: The key that the node tells its peers about. It is None if the node is
+            not on the roster.
+        in_use: The secret that the node encrypts with.
+    """
+
+    def __init__(
+        self,
+        identity: Ed25519PrivateKey,
+        roster: TeamRoster,
+        stored: Iterable[ClusterKey],
+        random_bytes: Callable[[int], bytes],
+    ) -> None:
+        """Start with the best of the stored keys, or with a new one."""
+        self._identity = identity
+        self._device = public_key_of(identity)
+        self._random_bytes = random_bytes
+        self.chosen = self._best(roster, stored)
+        self.in_use = self.chosen.secret if self.chosen else random_bytes(SECRET_BYTES)
+        self._settles_at = 0.0
+        self._label = roster.label
+        self._outdated: frozenset[bytes] = frozenset()
+        # Both tables map a secret to the time at which it expires.
+        self._retired = BoundedDict[bytes, float](MAX_OLD_KEYS)
+        self._unused = BoundedDict[bytes, float](MAX_OLD_KEYS)
+
+    @property
+    def ring(self) -> tuple[bytes, ...]:
+        """The secrets that decrypt, starting with the one that encrypts."""
+        chosen = [self.chosen.secret] if self.chosen else []
+        secrets = [self.in_use, *chosen, *self._retired, *self._unused]
+        return tuple(dict.fromkeys(secrets))
+
+    @property
+    def outdated(self) -> frozenset[bytes]:
+        """The secrets with an earlier label, once the node has stopped using them."""
+        return self._outdated.intersection(self.ring[1:])
+
+    @property
+    def next_deadline(self) -> float | None:
+        """The time at which ``advance`` next has something to do, if there is one."""
+        deadlines = [*self._retired.values(), *self._unused.values()]
+        if self.chosen and self.chosen.secret != self.in_use:
+            deadlines.append(self._settles_at)
+        return min(deadlines, default=None)
+
+    def choose(
+        self, roster: TeamRoster, offered: Iterable[ClusterKey], now: float
+    ) -> None:
+        """Reconsider the choice, because the roster changed or peers offered keys."""
+        valid = [key for key in offered if key.is_valid_for(roster)]
+        if roster.label != self._label:
+            self._label = roster.label
+            self._outdated = frozenset(self.ring) - {key.secret for key in valid}
+        previous = self.chosen
+        self.chosen = self._best(roster, [*valid, previous] if previous else valid)
+        if self.chosen is None:
+            if previous is not None:
+                # With a key that nobody else has, the node can exchange no packets.
+                self.in_use = self._random_bytes(SECRET_BYTES)
+                self._retired.clear()
+                self._unused.clear()
+            return
+        if self.chosen != previous:
+            self._settles_at = now + SETTLE_DELAY
+            if previous is not None:
+                valid.append(previous)
+        # A peer that has just started encrypts with its own key until it learns ours.
+        for key in valid:
+            if key.secret not in self.ring:
+                self._unused.put(key.secret, now + OLD_KEY_LIFETIME)
+
+    def advance(self, now: float) -> None:
+        """Switch to the chosen key if it has settled, and forget expired keys."""
+        chosen = self.chosen
+        if chosen and chosen.secret != self.in_use and now >= self._settles_at:
+            self._retired.put(self.in_use, now + OLD_KEY_LIFETIME)
+            self.in_use = chosen.secret
+        for table in (self._retired, self._unused):
+            for secret, expires_at in list(table.items()):
+                if now >= expires_at:
+                    del table[secret]
+
+    def _best(
+        self, roster: TeamRoster, keys: Iterable[ClusterKey]
+    ) -> ClusterKey | None:
+        if self._device not in roster.devices:
+            return None
+        valid = [key for key in keys if key.is_valid_for(roster)]
+        if valid:
+            return min(valid, key=lambda key: key.id)
+        return ClusterKey.sign(roster, self._identity, self._random_bytes(SECRET_BYTES))

@@ -1,0 +1,126 @@
+"""
+Verify new statements and compute the resulting roster.
+
+One statement can take 1,100 signature checks, and evaluation takes time in proportion
+to the roster. The state machine therefore hands this work to the driver as a task,
+which reads only immutable values and can run in any thread.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Hashable, Iterable
+
+from msgspec import Struct
+
+from gossipchat.errors import DecodeError
+from gossipchat.identity.roster.statements import RosterStatement, Team
+from gossipchat.team.budgets import StatementLimits, evaluate_within
+from gossipchat.team.snapshot import RosterSnapshot
+from gossipchat.types import AuthorKey
+
+MAX_ROUNDS = 8
+"""Maximum number of evaluations per task. Each round can reveal the signers of the next
+rank, and an honest chain needs at most five."""
+
+
+class ReceivedStatements(Struct, frozen=True, kw_only=True):
+    """Unverified statements from one frame or one offer."""
+
+    statements: tuple[bytes, ...]
+    peer: AuthorKey | None = None
+    """The linked peer that sent the statements, or None for an offer."""
+    request_id: Hashable = None
+    """For an offer, the request to complete."""
+
+    @property
+    def size(self) -> int:
+        """The total size of the statements in bytes."""
+        return sum(map(len, self.statements))
+
+
+class VerificationResult(Struct, frozen=True, kw_only=True):
+    """The outcome of a ``VerificationTask``."""
+
+    snapshot: RosterSnapshot
+    added: tuple[RosterStatement, ...]
+    """The statements that the snapshot has gained."""
+    invalid: tuple[ReceivedStatements, ...]
+    """The inputs that contained a malformed or forged statement."""
+    dropped: int
+    """The number of statements that did not fit the budgets."""
+
+
+class VerificationTask(Struct, frozen=True, kw_only=True):
+    """The work of adding statements to a snapshot."""
+
+    snapshot: RosterSnapshot
+    limits: StatementLimits
+    signed: tuple[RosterStatement, ...] = ()
+    """Statements that this node has signed, which need no verification."""
+    received: tuple[ReceivedStatements, ...] = ()
+
+    def run(self) -> VerificationResult:
+        """Do the work. Statements whose signers are unknown are left out."""
+        snapshot = self.snapshot
+        team = snapshot.roster.team
+        valid = list(self.received)
+        invalid = []
+        verified: dict[bytes, RosterStatement] = {}
+        new = list(self.signed)
+        dropped = 0
+        for _ in range(MAX_ROUNDS):
+            for received in list(valid):
+                try:
+                    new += _verify_wanted(snapshot, received.statements, verified)
+                except DecodeError:
+                    valid.remove(received)
+                    invalid.append(received)
+            if not new:
+                break
+            # Earlier rounds' statements are included, because one that was of no use
+            # then may have been kept by a statement that came later.
+            statements = [
+                *self.snapshot.roster.retained.values(),
+                *self.signed,
+                *verified.values(),
+            ]
+            roster, dropped = evaluate_within(team, statements, self.limits)
+            snapshot = RosterSnapshot(roster)
+            new = []
+
+        before = self.snapshot.roster.retained
+        after = snapshot.roster.retained
+        return VerificationResult(
+            snapshot=snapshot,
+            added=tuple(item for item in after.values() if item.id not in before),
+            invalid=tuple(invalid),
+            dropped=dropped,
+        )
+
+
+def load_snapshot(
+    team: Team, statements: Iterable[bytes], limits: StatementLimits
+) -> RosterSnapshot:
+    """
+    Verify and evaluate stored statements.
+
+    Raises:
+        DecodeError: A statement is invalid.
+    """
+    parsed = [RosterStatement.parse(team, encoded) for encoded in statements]
+    return RosterSnapshot(evaluate_within(team, parsed, limits).roster)
+
+
+def _verify_wanted(
+    snapshot: RosterSnapshot,
+    statements: Iterable[bytes],
+    verified: dict[bytes, RosterStatement],
+) -> list[RosterStatement]:
+    """Verify the statements that a snapshot wants, and add them to ``verified``."""
+    new = {
+        encoded: RosterStatement.parse(snapshot.roster.team, encoded)
+        for encoded in dict.fromkeys(statements)
+        if encoded not in verified and snapshot.wants(encoded)
+    }
+    verified.update(new)
+    return list(new.values())
