@@ -75,7 +75,7 @@ CHAT = "chat"
 ROUTING = "routing"
 TEAM = "team"
 
-ROSTER_FOLLOWERS: tuple[str, ...] = ()
+ROSTER_FOLLOWERS = (REPLICATION, CHAT)
 """The state machines that handle ``RosterChanged``, in the order of delivery."""
 
 ROUTES: dict[type, str] = {

@@ -71,6 +71,7 @@ def make_peer(
         team: The result of ``make_team``.
     """
     rng = Random(secrets.randbits(64))
+    roster = team.roster if team else None
     routing = Routing(
         key=transport.key,
         local_address=address,
@@ -91,7 +92,12 @@ def make_peer(
     replication_config = settings.config_for("replication")
     if settings.no_chat:
         replication = Replication(
-            transport.key, replication_config, rng, feeds={}, has_log=False
+            transport.key,
+            replication_config,
+            rng,
+            feeds={},
+            has_log=False,
+            roster=roster,
         )
         return Peer(membership, replication, chat=None, routing=routing, team=team)
 
@@ -102,7 +108,12 @@ def make_peer(
     # even if the database was lost or restored from a backup.
     author = Author(transport.identity, epoch=secrets.randbits(64))
     replication = Replication(
-        transport.key, replication_config, rng, feeds=stored.feeds, author=author
+        transport.key,
+        replication_config,
+        rng,
+        feeds=stored.feeds,
+        author=author,
+        roster=roster,
     )
     introduction = AuthorIntroduction(
         name=local_node.name,
@@ -116,6 +127,8 @@ def make_peer(
         stored,
         random_bytes=os.urandom,
         log=replication,
+        roster=roster,
+        person=team.person if team else None,
     )
     _name_owner(chat.people, settings, local_node.name, transport.key)
     return Peer(membership, replication, chat, routing, team)
