@@ -140,6 +140,7 @@ class ChatOnlyPeer:
     ) -> None:
         self.chat = chat
         self.replication = log
+        self.team = None
         self._wall_ms = wall_ms
         self._transmit = transmit
 

@@ -6,7 +6,7 @@ import msgspec
 
 from gossipchat.api import schema
 from gossipchat.api.caller import Caller, Handlers
-from gossipchat.api.handlers import cluster, conversations, messages, people
+from gossipchat.api.handlers import cluster, conversations, messages, people, team
 from gossipchat.api.protocol import JsonObject
 from gossipchat.api.slash import typed_input
 from gossipchat.errors import RefusedError, UnsupportedError, UsageError, short_repr
@@ -16,6 +16,7 @@ HANDLERS: Handlers = {
     **conversations.HANDLERS,
     **messages.HANDLERS,
     **people.HANDLERS,
+    **team.HANDLERS,
     **typed_input.HANDLERS,
 }
 

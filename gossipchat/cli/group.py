@@ -18,6 +18,7 @@ from gossipchat.cli.commands import (
     rooms,
     sending,
     status,
+    team,
 )
 from gossipchat.cli.examples import EXAMPLES
 
@@ -66,6 +67,13 @@ SECTIONS: dict[str, list[click.Command]] = {
         accounts.account,
         accounts.sessions,
         accounts.irc,
+    ],
+    "Manage the team": [
+        team.team,
+        team.remove,
+        team.role,
+        team.primary_device,
+        team.owner,
     ],
     "Inspect the cluster": [
         status.status,

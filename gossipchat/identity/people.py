@@ -313,8 +313,17 @@ class People:
         return None
 
     def safety_number(self, id: PersonId) -> str:
-        """Return a person's safety number: 40 digits that are the same on all nodes."""
-        digest = sha256(_SAFETY_NUMBER_DOMAIN + id.encode()).digest()
+        """
+        Return a person's safety number: 40 digits that are the same on all nodes.
+
+        It covers the team and every device that can read the person's messages, so it
+        changes if anyone adds a device to them.
+        """
+        team_id = bytes(32) if self.roster is None else self.roster.team.id
+        devices = b"".join(sorted(self.devices_of(id)))
+        digest = sha256(
+            _SAFETY_NUMBER_DOMAIN + team_id + id.encode() + devices
+        ).digest()
         digits = f"{int.from_bytes(digest) % 10**40:040d}"
         return " ".join(digits[start : start + 5] for start in range(0, 40, 5))
 

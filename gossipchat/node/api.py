@@ -36,6 +36,8 @@ from gossipchat.errors import RefusedError as RefusedError
 from gossipchat.errors import StoreError as StoreError
 from gossipchat.errors import UsageError as UsageError
 from gossipchat.identity.handles import casefold_handle as casefold_handle
+from gossipchat.identity.roster.edits import RosterEdit as RosterEdit
+from gossipchat.identity.roster.statements import TeamRank as TeamRank
 from gossipchat.membership.events import KeysResult as KeysResult
 from gossipchat.membership.events import Member as Member
 from gossipchat.membership.events import QueryReply as QueryReply
@@ -61,6 +63,8 @@ from gossipchat.node.person_view import PersonView as PersonView
 from gossipchat.node.person_view import RoomSummary as RoomSummary
 from gossipchat.node.settings import is_loopback as is_loopback
 from gossipchat.node.status import NodeStatus as NodeStatus
+from gossipchat.node.team_admin import DescribedChange as DescribedChange
+from gossipchat.node.team_admin import TeamAdmin as TeamAdmin
 from gossipchat.node.user_files import MuteTarget as MuteTarget
 from gossipchat.types import AuthorKey as AuthorKey
 from gossipchat.types import EntryId as EntryId

@@ -14,6 +14,7 @@ from gossipchat.chat import events
 from gossipchat.chat.conversation import DirectConversation, PrivateRoom
 from gossipchat.chat.message import ChatMessage
 from gossipchat.identity.person import PersonChanged, PersonId, PersonKind
+from gossipchat.identity.roster.events import RosterChanged
 from gossipchat.net.connections import wall_ms
 from gossipchat.node.access import Access
 from gossipchat.node.accounts import Accounts
@@ -27,6 +28,7 @@ from gossipchat.node.people import PeopleService
 from gossipchat.node.person_view import MAX_PAGE_SIZE, PersonView
 from gossipchat.node.rooms import RoomService
 from gossipchat.node.settings import NodeSettings
+from gossipchat.node.team_admin import TeamAdmin
 from gossipchat.node.user_files import PreferenceFiles
 from gossipchat.node.web_access import WebAccess
 from gossipchat.store.startup import StoredState
@@ -47,6 +49,7 @@ class ChatNode(RunningMember):
     Attributes:
         people: The people in the cluster, and those who use this node.
         accounts: The passwords and sessions with which those people sign in.
+        team_admin: Changes the team's roster. It is None outside a team.
         frontends: The address of each frontend by name, or ``none`` if it is off.
         web_url: The address for sign-in links, or None if the web UI is off.
         web_access: Opens the web UI to other devices, or None if it is off.
@@ -67,6 +70,7 @@ class ChatNode(RunningMember):
         super().__init__(settings, reactor, on_event, on_crash)
         self.frontends = {"irc": "none", "web": "none"}
         self.web_url: str | None = None
+        self.team_admin: TeamAdmin | None = None
         self.web_access: WebAccess | None = None
         self._watching: dict[type, Watchers[Any]] = {
             event_type: Watchers() for event_type in WATCHABLE_TYPES
@@ -153,10 +157,24 @@ class ChatNode(RunningMember):
         )
         self._closers.append(self._preferences.flush)
         self._closers.append(self._refreshes.stop)
+        if self.peer.team is not None:
+            self.team_admin = TeamAdmin(
+                self, self.peer.team, self.people, self._reactor
+            )
+            self.warning_sources.append(self.team_admin.warnings)
+            self._closers.append(self.team_admin.stop)
+
+    def start(self) -> None:
+        """Start the protocol, and resume any work that the stored roster asks for."""
+        super().start()
+        if self.team_admin is not None:
+            self.team_admin.roster_changed()
 
     def _handle_event(self, event: object) -> None:
         if isinstance(event, ChatMessage):
             self._refreshes.mark_changed(event.conversation)
+        elif isinstance(event, RosterChanged) and self.team_admin is not None:
+            self.team_admin.roster_changed()
         elif isinstance(event, events.PrivateRoomChanged):
             self._refreshes.mark_changed(PrivateRoom(event.room))
 

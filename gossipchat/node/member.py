@@ -214,6 +214,8 @@ class RunningMember:
         self._warnings = ActiveWarnings(reactor.seconds)
         self.memory_sources: list[Callable[[], MemoryUsage]] = []
         """The ``usage`` method of each budget outside the state machines."""
+        self.warning_sources: list[Callable[[], list[str]]] = []
+        """Functions that return further warnings for the status."""
         self._inbound = InboundMonitor(
             reactor.seconds, settings.config_for("membership").probe_interval
         )
@@ -678,6 +680,7 @@ class RunningMember:
                 *self._storage_warnings(),
                 *memory_warnings(memory),
                 *(self.peer.chat.people.warnings() if self.has_chat else ()),
+                *(text for source in self.warning_sources for text in source()),
             ),
             uptime_s=self._reactor.seconds() - self._opened_at,
             counts=dict(sorted(counts.items())),

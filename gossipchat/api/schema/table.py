@@ -5,7 +5,14 @@ from typing import Any, get_args
 
 from msgspec import Struct
 
-from gossipchat.api.schema import cluster, commands, conversations, messages, people
+from gossipchat.api.schema import (
+    cluster,
+    commands,
+    conversations,
+    messages,
+    people,
+    team,
+)
 from gossipchat.api.schema.base import Request, StreamRequest
 
 
@@ -103,6 +110,7 @@ _ROWS = [
         people.RevokeSessionRequest,
         people.LinkRequest,
         people.IrcSettingsRequest,
+        team.TeamRequest,
         needs_chat=True,
     ),
     *_rows(
@@ -110,6 +118,12 @@ _ROWS = [
         people.AccountsRequest,
         people.AddAccountRequest,
         people.RemoveAccountRequest,
+        team.RemoveRequest,
+        team.RoleRequest,
+        team.PrimaryDeviceRequest,
+        team.OwnerRequest,
+        team.RepeatChangeRequest,
+        team.DismissChangeRequest,
         people.WebAccessRequest,
         needs_chat=True,
     ),

@@ -62,6 +62,8 @@ class RosterReview(Result, frozen=True, kw_only=True):
     """False if nothing was signed, because the user has to review ``changes`` first."""
     changes: tuple[RosterChangeInfo, ...] = ()
     """The earlier changes that depend on the affected person's authority."""
+    warning: str = ""
+    """A consequence that the user should confirm before the request is repeated."""
 
 
 class InviteInfo(Result, frozen=True, kw_only=True):
@@ -196,6 +198,8 @@ class RemoveRequest(
 
     user: PersonRef
     device: DeviceRef | None = None
+    recovery_key: str | None = None
+    """The contents of the recovery key's file, to remove the owner's primary device."""
     keep: tuple[str, ...] | None = None
 
 

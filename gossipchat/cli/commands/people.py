@@ -73,15 +73,19 @@ def verify(session: NodeSession, nick: str, accept: bool) -> None:
     """
     Check that a person is who they claim to be.
 
-    Compare the safety numbers with the person face to face or on the phone. If someone
-    appears with a known nick and a new key, you cannot send them direct messages or
-    invite them to private rooms until you accept that key.
+    Compare the safety numbers with the person face to face or on the phone. A number
+    changes whenever its person gains or loses a device.
+
+    Outside a team, if someone appears with a known nick and a new key, you cannot send
+    them direct messages or invite them to private rooms until you accept that key.
     """
     result = session.client.request(schema.VerifyRequest(user=nick, accept=accept))
     person = result.person
+    devices = ", ".join(device.name or device.id[:8] for device in person.devices)
     lines = [
         f"Safety number of {person.nick}:",
         f"  {result.safety_number}",
+        f"  It covers these devices: {devices}",
         "Your safety number:",
         f"  {result.own_safety_number}",
     ]

@@ -110,7 +110,9 @@ def sign_grant(
     """
     rank = TeamRank.ROOT if signer is None else _role_of(roster, signer)
     is_stepping_down = signer == person and rank is TeamRank.OWNER
-    approved = roster if is_stepping_down else _approved(roster, person, rank, keep)
+    approved = roster
+    if not is_stepping_down:
+        approved = approved_roster(roster, person, rank, keep)
     admission, number = _next_version(roster, person, rank, role)
     current = roster.people.get(person)
     body = RosterGrant(
@@ -160,6 +162,7 @@ def sign_device_list(
     person: PersonId,
     devices: Sequence[DeviceProof],
     tips: TipsByDevice | None = None,
+    leaving: Sequence[KeptTip] | None = None,
 ) -> RosterStatement:
     """
     Link or remove other devices, as a person's primary device.
@@ -170,6 +173,7 @@ def sign_device_list(
         person: The person whose devices change.
         devices: The person's devices from now on, starting with the primary device.
         tips: The entries to keep of the devices that are removed.
+        leaving: Makes the list a request to be removed. See ``DeviceList``.
 
     Raises:
         UsageError: The change is invalid, exceeds a limit, or would not take effect.
@@ -189,12 +193,25 @@ def sign_device_list(
         replaces=_ids_in_force(roster, person),
         devices=tuple(devices),
         former=_truncate(former),
+        leaving=None if leaving is None else tuple(leaving),
     )
     statement = RosterStatement.sign(roster.team, key, body)
     _require_space(roster, statement)
     outcome = evaluate(roster.team, [*roster.retained.values(), statement])
     _require_effect(outcome, statement)
     return statement
+
+
+def approved_roster(
+    roster: TeamRoster, person: PersonId, rank: TeamRank, keep: Collection[StatementId]
+) -> TeamRoster:
+    """Return the roster as it would be without the statements that were not kept."""
+    while True:
+        review = statements_to_review(roster, person, rank)
+        discard = {statement.id for statement in review}.difference(keep)
+        if not discard:
+            return roster
+        roster = _without(roster, discard)
 
 
 def _role_of(roster: TeamRoster, person: PersonId) -> TeamRank:
@@ -268,18 +285,6 @@ def _competes(roster: TeamRoster, grant: RosterGrant, person: PersonId) -> bool:
 def _without(roster: TeamRoster, discard: Collection[StatementId]) -> TeamRoster:
     remaining = roster.retained.keys() - set(discard)
     return evaluate(roster.team, [roster.retained[key] for key in remaining])
-
-
-def _approved(
-    roster: TeamRoster, person: PersonId, rank: TeamRank, keep: Collection[StatementId]
-) -> TeamRoster:
-    """Return the roster as it would be without the statements that were not kept."""
-    while True:
-        review = statements_to_review(roster, person, rank)
-        discard = {statement.id for statement in review}.difference(keep)
-        if not discard:
-            return roster
-        roster = _without(roster, discard)
 
 
 def _choose_kept(

@@ -177,6 +177,10 @@ class RosterGrant(_Change, frozen=True, kw_only=True, tag=1):
 class DeviceList(_Change, frozen=True, kw_only=True, tag=2):
     """A primary device's update to the list of its person's other devices."""
 
+    leaving: Annotated[tuple[KeptTip, ...], Meta(max_length=MAX_DEVICES)] | None = None
+    """If this is not None, the person asks a higher rank to remove them. It lists their
+    latest entries, which the remover waits for, so that the removal hides nothing."""
+
 
 class RosterStatement(Struct, frozen=True, kw_only=True):
     """A verified statement. Create instances with ``parse`` or ``sign`` only."""

@@ -1,0 +1,168 @@
+"""Handle the requests that describe the team and change its roster."""
+
+from gossipchat.api import schema
+from gossipchat.api.caller import Caller, Handlers
+from gossipchat.api.streams import ItemStream, Listing
+from gossipchat.errors import RefusedError, UsageError
+from gossipchat.identity.person import Person, Role
+from gossipchat.node.api import DescribedChange, RosterEdit, TeamAdmin, TeamRank
+
+
+def team_info(caller: Caller) -> schema.TeamInfo:
+    """Describe the team to the caller."""
+    node = caller.node
+    admin = node.team_admin
+    if admin is None:
+        return schema.TeamInfo(mode=node.admission_mode)
+    roster = admin.roster
+    entry = roster.people.get(caller.person.id)
+    is_owner = caller.access >= schema.Access.OWNER
+    return schema.TeamInfo(
+        mode=node.admission_mode,
+        id=roster.team.id.hex(),
+        name=roster.name,
+        role=caller.person.role,
+        is_primary_device=entry is not None and entry.primary == node.key,
+        is_removed=node.key not in roster.devices,
+        recovery_key_path=admin.stored_recovery_key() if is_owner else None,
+        void_changes=tuple(map(_change_info, admin.void_changes() if is_owner else ())),
+        leaving=tuple(admin.leaving()),
+    )
+
+
+def _team(caller: Caller, request: schema.TeamRequest) -> ItemStream:
+    admin = caller.node.team_admin
+    watch = admin.watch if admin else lambda watcher: lambda: None
+    return Listing(
+        lambda: [None],
+        lambda _: team_info(caller),
+        watch=watch if request.follow else None,
+        key=lambda _: None,
+    )
+
+
+async def _remove(caller: Caller, request: schema.RemoveRequest) -> schema.RosterReview:
+    admin = _admin(caller)
+    person = _roster_person(caller, request.user).id
+    if request.device is not None:
+        device = admin.find_device(person, request.device)
+        if admin.roster.devices.get(device) != person:
+            raise RefusedError(f"{request.device} has already been removed")
+        edit = RosterEdit(person=person, unlink=frozenset([device]))
+    elif person == caller.node.people.owner:
+        raise RefusedError("to remove yourself, run `gossipchat leave-team`")
+    else:
+        edit = RosterEdit(person=person, is_removal=True)
+    return await _edit(caller, edit, request.keep, request.recovery_key)
+
+
+async def _role(caller: Caller, request: schema.RoleRequest) -> schema.RosterReview:
+    if request.role is Role.OWNER:
+        raise UsageError("to hand over the ownership, use `gossipchat owner`")
+    person = _roster_person(caller, request.user)
+    if person.role is request.role:
+        return schema.RosterReview(is_done=True)
+    edit = RosterEdit(person=person.id, role=TeamRank[request.role.name])
+    return await _edit(caller, edit, request.keep)
+
+
+async def _primary_device(
+    caller: Caller, request: schema.PrimaryDeviceRequest
+) -> schema.RosterReview:
+    person = _roster_person(caller, request.user or caller.node.people.owner).id
+    device = _admin(caller).find_device(person, request.device)
+    if device == _admin(caller).roster.people[person].primary:
+        return schema.RosterReview(is_done=True)
+    edit = RosterEdit(person=person, primary=device)
+    return await _edit(caller, edit, request.keep, request.recovery_key)
+
+
+async def _owner(caller: Caller, request: schema.OwnerRequest) -> schema.RosterReview:
+    node = caller.node
+    _admin(caller)
+    # A thief with the owner's laptop may have removed the person who is to take over.
+    person = caller.resolve_person(request.user)
+    is_local = person.id == node.people.owner
+    if person.role is Role.OWNER and not is_local:
+        raise RefusedError(
+            f"{person.nick} is already the owner; to recover from the loss of a laptop,"
+            " run this on another of their devices"
+        )
+    edit = RosterEdit(
+        person=person.id, role=TeamRank.OWNER, primary=node.key if is_local else None
+    )
+    return await _edit(caller, edit, request.keep, request.recovery_key)
+
+
+async def _repeat_change(
+    caller: Caller, request: schema.RepeatChangeRequest
+) -> schema.RosterReview:
+    edit = _admin(caller).edit_to_repeat(request.change)
+    return await _edit(caller, edit, request.keep)
+
+
+async def _dismiss_change(
+    caller: Caller, request: schema.DismissChangeRequest
+) -> schema.Done:
+    await _admin(caller).dismiss(request.change)
+    return schema.Done()
+
+
+HANDLERS: Handlers = {
+    schema.TeamRequest: _team,
+    schema.RemoveRequest: _remove,
+    schema.RoleRequest: _role,
+    schema.PrimaryDeviceRequest: _primary_device,
+    schema.OwnerRequest: _owner,
+    schema.RepeatChangeRequest: _repeat_change,
+    schema.DismissChangeRequest: _dismiss_change,
+}
+
+
+def _admin(caller: Caller) -> TeamAdmin:
+    admin = caller.node.team_admin
+    if admin is None:
+        raise RefusedError(
+            "this node is not in a team, so there are no roles and nobody can be"
+            " removed; in a shared-key cluster, replace the key with `gossipchat keys`"
+        )
+    return admin
+
+
+def _roster_person(caller: Caller, reference: str) -> Person:
+    roster = _admin(caller).roster
+    person = caller.resolve_person(reference)
+    if person.id in roster.people:
+        return person
+    if person.is_removed or not person.devices:
+        raise RefusedError(f"{person.nick} is not in the team")
+    host = caller.node.people.node_name(person.devices[0])
+    raise RefusedError(
+        f"{person.nick} has no device of their own and signs in to {host}; use"
+        " `gossipchat account` there"
+    )
+
+
+async def _edit(
+    caller: Caller,
+    edit: RosterEdit,
+    keep: tuple[str, ...] | None,
+    recovery_key: str | None = None,
+) -> schema.RosterReview:
+    pending = await _admin(caller).edit(edit, keep, recovery_key)
+    if pending is None:
+        return schema.RosterReview(is_done=True)
+    return schema.RosterReview(
+        is_done=False,
+        changes=tuple(map(_change_info, pending.changes)),
+        warning=pending.warning,
+    )
+
+
+def _change_info(change: DescribedChange) -> schema.RosterChangeInfo:
+    return schema.RosterChangeInfo(
+        id=change.statement.id.hex(),
+        text=change.text,
+        person=change.statement.body.person,
+        signing_key=change.statement.signer.hex(),
+    )

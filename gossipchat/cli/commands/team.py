@@ -1,0 +1,298 @@
+"""Commands that show the team, and change its people, roles and devices."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any, NamedTuple, TypeVar
+
+import click
+from msgspec.structs import replace
+
+from gossipchat.api import schema
+from gossipchat.cli.completion import complete_nicks
+from gossipchat.cli.parameters import clean_text
+from gossipchat.cli.session import NodeSession, pass_session
+from gossipchat.client.formatting import escape_controls
+from gossipchat.errors import UsageError
+from gossipchat.identity.person import Role
+
+SHORT_ID_DIGITS = 12
+
+MAX_KEY_FILE_BYTES = 4096
+
+Command = TypeVar("Command", bound=Callable[..., Any])
+
+RosterRequest = (
+    schema.RemoveRequest
+    | schema.RoleRequest
+    | schema.PrimaryDeviceRequest
+    | schema.OwnerRequest
+    | schema.RepeatChangeRequest
+)
+
+nick_argument = click.argument(
+    "nick", callback=clean_text, shell_complete=complete_nicks
+)
+
+
+class _ReviewOptions(NamedTuple):
+    """The answers to a review that were given on the command line."""
+
+    yes: bool
+    discard: tuple[str, ...]
+
+
+def review_options(command: Command) -> Command:
+    """Add the options that answer a review in advance."""
+    yes = click.option(
+        "--yes", "-y", is_flag=True, help="Keep the earlier changes without asking."
+    )
+    discard = click.option(
+        "--discard", metavar="ID", multiple=True, help="Discard this earlier change."
+    )
+    return yes(discard(command))
+
+
+def recovery_key_option(*, required: bool) -> Callable[[Command], Command]:
+    """Add ``--recovery-key FILE``, whose value becomes the contents of the file."""
+
+    def read(
+        context: click.Context, parameter: object, path: Path | None
+    ) -> str | None:
+        if path is None:
+            return None
+        with path.open(errors="replace") as file:
+            return file.read(MAX_KEY_FILE_BYTES)
+
+    return click.option(
+        "--recovery-key",
+        metavar="FILE",
+        type=click.Path(exists=True, dir_okay=False, path_type=Path),
+        required=required,
+        callback=read,
+        help="The team's recovery key, which a change to the owner needs.",
+    )
+
+
+@click.command()
+@click.option("--repeat", metavar="ID", help="Make an undone change again.")
+@click.option("--dismiss", metavar="ID", help="Stop reporting an undone change.")
+@review_options
+@pass_session
+def team(
+    session: NodeSession,
+    repeat: str | None,
+    dismiss: str | None,
+    yes: bool,
+    discard: tuple[str, ...],
+) -> None:
+    """
+    Show your team, and anything that needs attention.
+
+    A change is undone if its signer was removed or demoted at the same time, for
+    example on the other side of a partition. Check that it was not made by a thief
+    before you repeat it.
+    """
+    if repeat is not None and dismiss is not None:
+        raise click.UsageError("give only one of --repeat and --dismiss")
+    if repeat is not None:
+        request = schema.RepeatChangeRequest(change=repeat)
+        _change(session, request, _ReviewOptions(yes, discard), "Repeated the change.")
+    elif dismiss is not None:
+        done = session.client.request(schema.DismissChangeRequest(change=dismiss))
+        session.print_result(done, "Dismissed the change.")
+    else:
+        (info,) = session.client.stream(schema.TeamRequest())
+        lines = _describe_team(session, info)
+        session.print_result(info, "\n".join(map(escape_controls, lines)))
+
+
+@click.command()
+@nick_argument
+@click.option(
+    "--device", metavar="NAME", callback=clean_text, help="Remove only this device."
+)
+@recovery_key_option(required=False)
+@review_options
+@pass_session
+def remove(
+    session: NodeSession,
+    nick: str,
+    device: str | None,
+    recovery_key: str | None,
+    yes: bool,
+    discard: tuple[str, ...],
+) -> None:
+    """
+    Remove a person or a lost device from the team.
+
+    Every node closes its links to the removed devices and switches to a new cluster
+    key. The messages that this node has received from them stay visible. If a removed
+    device has changed the team, you are asked which of its changes to keep.
+    """
+    request = schema.RemoveRequest(user=nick, device=device, recovery_key=recovery_key)
+    what = nick if device is None else f"{nick}'s device {device}"
+    _change(session, request, _ReviewOptions(yes, discard), f"Removed {what}.")
+
+
+@click.command()
+@nick_argument
+@click.argument("role", type=click.Choice([Role.ADMIN.value, Role.MEMBER.value]))
+@review_options
+@pass_session
+def role(
+    session: NodeSession, nick: str, role: str, yes: bool, discard: tuple[str, ...]
+) -> None:
+    """
+    Make a person an admin or a member.
+
+    Admins invite and remove members. Only the team's owner can change roles.
+    """
+    request = schema.RoleRequest(user=nick, role=Role(role))
+    noun = "an admin" if request.role is Role.ADMIN else "a member"
+    _change(session, request, _ReviewOptions(yes, discard), f"{nick} is now {noun}.")
+
+
+@click.command("primary-device")
+@click.argument("names", metavar="[NICK] NAME", nargs=-1, required=True)
+@recovery_key_option(required=False)
+@review_options
+@pass_session
+def primary_device(
+    session: NodeSession,
+    names: tuple[str, ...],
+    recovery_key: str | None,
+    yes: bool,
+    discard: tuple[str, ...],
+) -> None:
+    """
+    Choose the device from which a person changes the team.
+
+    Only a primary device can link other devices, invite or remove. So that a thief
+    cannot choose it, an admin does so for a member, the owner for an admin, and the
+    recovery key for the owner.
+    """
+    if len(names) > 2:
+        raise click.UsageError("give a device's NAME, optionally after a NICK")
+    request = schema.PrimaryDeviceRequest(
+        user=names[0] if len(names) == 2 else None,
+        device=names[-1],
+        recovery_key=recovery_key,
+    )
+    outcome = f"{request.device} is now the primary device."
+    _change(session, request, _ReviewOptions(yes, discard), outcome)
+
+
+@click.command()
+@nick_argument
+@recovery_key_option(required=True)
+@review_options
+@pass_session
+def owner(
+    session: NodeSession,
+    nick: str,
+    recovery_key: str,
+    yes: bool,
+    discard: tuple[str, ...],
+) -> None:
+    """
+    Hand over or recover the ownership of the team.
+
+    To hand it over, run this on one of the owner's devices. The former owner becomes an
+    admin. Give the recovery key to the new owner and delete every other copy.
+
+    If the owner's laptop was stolen, run this with their own NICK on another of their
+    devices, which becomes the primary device, and then remove the laptop. If they have
+    no other device, name someone else, who can invite them again.
+    """
+    request = schema.OwnerRequest(user=nick, recovery_key=recovery_key)
+    _change(session, request, _ReviewOptions(yes, discard), f"{nick} is now the owner.")
+
+
+def _change(
+    session: NodeSession, request: RosterRequest, options: _ReviewOptions, outcome: str
+) -> None:
+    """Send a request, and send it again after the review if it needs one."""
+    result = session.client.request(request)
+    if not result.is_done:
+        keep = _review(result, options)
+        result = session.client.request(replace(request, keep=keep))
+    session.print_result(result, escape_controls(outcome))
+
+
+def _review(review: schema.RosterReview, options: _ReviewOptions) -> tuple[str, ...]:
+    """
+    Return the IDs of the earlier changes to keep.
+
+    A script cannot be asked, so it keeps the roster as it is apart from ``--discard``.
+    """
+    ids = [change.id for change in review.changes]
+    discarded = {_find_change(prefix, ids) for prefix in options.discard}
+    changes = [change for change in review.changes if change.id not in discarded]
+    can_ask = sys.stdin.isatty() and not options.yes
+
+    if review.warning:
+        _say(review.warning)
+        if can_ask:
+            click.confirm("Continue?", abort=True, err=True)
+    if changes:
+        _say("These earlier changes stay in effect only if they are kept:")
+        for change in changes:
+            _say(_format_change(change))
+    if changes and can_ask and not click.confirm("Keep them all?", True, err=True):
+        changes = [change for change in changes if _is_kept(change)]
+    return tuple(change.id for change in changes)
+
+
+def _is_kept(change: schema.RosterChangeInfo) -> bool:
+    _say(_format_change(change))
+    return click.confirm("Keep this change?", default=None, err=True)
+
+
+def _find_change(prefix: str, ids: list[str]) -> str:
+    matches = [id for id in ids if id.startswith(prefix)]
+    if len(matches) != 1:
+        raise UsageError(
+            f"--discard {prefix} does not match exactly one earlier change"
+        )
+    return matches[0]
+
+
+def _say(text: str) -> None:
+    click.echo(escape_controls(text), err=True)
+
+
+def _format_change(change: schema.RosterChangeInfo) -> str:
+    return f"  {change.id[:SHORT_ID_DIGITS]}  {change.text}"
+
+
+def _describe_team(session: NodeSession, info: schema.TeamInfo) -> list[str]:
+    if info.mode is schema.AdmissionMode.ALONE:
+        return [
+            "This node is not in a team. Create one with `gossipchat invite`, or join"
+            " one with `gossipchat accept`."
+        ]
+    if info.mode is schema.AdmissionMode.SHARED_KEY:
+        return ["This node is in a shared-key cluster, which has no roster or roles."]
+
+    lines = [f"Team: {info.name or '(unnamed)'} ({info.id[:SHORT_ID_DIGITS]})"]
+    if info.is_removed:
+        lines.append("This device was removed. Run `gossipchat leave-team` to move on.")
+    else:
+        device = "your primary device" if info.is_primary_device else "a linked device"
+        lines.append(f"Your role: {info.role}. This is {device}.")
+    if info.recovery_key_path is not None:
+        lines.append(
+            f"The recovery key is still on this device. Move {info.recovery_key_path}"
+            " to a safe place."
+        )
+    if info.leaving:
+        people = session.client.stream(schema.PeopleRequest())
+        nicks = ", ".join(person.nick for person in people if person.id in info.leaving)
+        lines.append(f"Waiting to be removed: {nicks}")
+    if info.void_changes:
+        lines.append("Undone changes (see --repeat and --dismiss):")
+        lines += map(_format_change, info.void_changes)
+    return lines

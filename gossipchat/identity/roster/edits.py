@@ -1,0 +1,314 @@
+"""
+Turn what a user wants to change about a person into signed statements.
+
+``changes`` builds single statements. This module chooses which statements an edit
+needs and who has to sign them, and explains why an edit is not allowed.
+"""
+
+from collections.abc import Collection
+
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+from msgspec import Struct
+from msgspec.structs import replace
+
+from gossipchat.errors import RefusedError
+from gossipchat.identity.person import PersonId
+from gossipchat.identity.roster.changes import (
+    TipsByDevice,
+    approved_roster,
+    sign_device_list,
+    sign_grant,
+    statements_to_review,
+)
+from gossipchat.identity.roster.evaluation import TeamRoster, evaluate
+from gossipchat.identity.roster.statements import (
+    DeviceList,
+    DeviceProof,
+    RosterGrant,
+    RosterStatement,
+    StatementId,
+    TeamRank,
+    public_key_of,
+)
+from gossipchat.types import AuthorKey
+
+
+class RosterEdit(Struct, frozen=True, kw_only=True):
+    """
+    A change to one person. Whatever it does not mention stays as it is.
+
+    It is a difference and not a final state, because the person's devices depend on
+    which of their earlier statements the user decides to keep.
+    """
+
+    person: PersonId
+    is_removal: bool = False
+    role: TeamRank | None = None
+    primary: AuthorKey | None = None
+    unlink: frozenset[AuthorKey] = frozenset()
+    link: tuple[DeviceProof, ...] = ()
+    handle: str = ""
+    """The handle of a person who is not on the roster yet."""
+
+
+class NotPermittedError(RefusedError):
+    """
+    This device cannot make an edit.
+
+    Attributes:
+        needed: The lowest rank that can make it.
+    """
+
+    def __init__(self, needed: TeamRank) -> None:
+        super().__init__(f"this change needs the rank of {needed.name.lower()}")
+        self.needed = needed
+
+
+class NotPrimaryDeviceError(RefusedError):
+    """The person could make an edit, but only on their primary device."""
+
+
+class RosterEditor(Struct, frozen=True, kw_only=True):
+    """Sign edits on one device. The methods change nothing, and are thread-safe."""
+
+    roster: TeamRoster
+    person: PersonId
+    """The person whom the device belongs to."""
+    key: Ed25519PrivateKey
+    tips: TipsByDevice
+    """The entries to keep of any device that leaves the roster."""
+    recovery_key: Ed25519PrivateKey | None = None
+
+    def review(self, edit: RosterEdit) -> list[RosterStatement]:
+        """
+        Return the earlier statements that the user has to keep or discard.
+
+        Raises:
+            NotPermittedError: The person's rank is too low.
+            NotPrimaryDeviceError: This is not the person's primary device.
+        """
+        rank = self._signing_rank(edit)
+        if rank is None:
+            return []
+        # A device list matters only if the device that signed it may have been stolen.
+        shows_lists = self._changes_primary(edit) and not edit.is_removal
+        return [
+            statement
+            for statement in statements_to_review(self.roster, edit.person, rank)
+            if shows_lists or isinstance(statement.body, RosterGrant)
+        ]
+
+    def sign(
+        self, edit: RosterEdit, keep: Collection[StatementId]
+    ) -> list[RosterStatement]:
+        """
+        Return the statements that carry out an edit.
+
+        Args:
+            edit: The edit.
+            keep: The statements from ``review`` that the user approved.
+
+        Raises:
+            RefusedError: The edit is not allowed, or would not take effect.
+        """
+        rank = self._signing_rank(edit)
+        if rank is None:
+            return [self._sign_device_list(edit)]
+        discard = {statement.id for statement in self.review(edit)}.difference(keep)
+        # Discarding a thief's grant can restore statements that the real owner had
+        # kept. Those were approved at the time, so they need no second review.
+        remaining = statements_to_review(self.roster, edit.person, rank, discard)
+        kept = {statement.id for statement in remaining}
+        if self._is_handover(edit) and self._is_owner:
+            return self._hand_over(edit, kept)
+        return [self._sign_grant(edit, rank, kept)]
+
+    def deposed_owner(self, edit: RosterEdit) -> PersonId | None:
+        """
+        Return the owner whom an edit would remove from the team, if any.
+
+        Only the owner can sign the grant that lets them stay after a handover.
+        """
+        if not self._is_handover(edit) or self._is_owner:
+            return None
+        return next(filter(self._has_owner_role, self.roster.people), None)
+
+    # --- Choosing the signer ----------------------------------------------------------
+
+    @property
+    def _device(self) -> AuthorKey:
+        return public_key_of(self.key)
+
+    @property
+    def _is_owner(self) -> bool:
+        is_on_roster = self.roster.devices.get(self._device) == self.person
+        return is_on_roster and self._has_owner_role(self.person)
+
+    def _has_owner_role(self, person: PersonId) -> bool:
+        return self._role_of(person) is TeamRank.OWNER
+
+    def _role_of(self, person: PersonId) -> TeamRank | None:
+        entry = self.roster.people.get(person)
+        return None if entry is None else entry.role
+
+    def _primary_of(self, person: PersonId) -> AuthorKey | None:
+        entry = self.roster.people.get(person)
+        return None if entry is None else entry.primary
+
+    def _is_handover(self, edit: RosterEdit) -> bool:
+        return edit.role is TeamRank.OWNER and not self._has_owner_role(edit.person)
+
+    def _changes_primary(self, edit: RosterEdit) -> bool:
+        current = self._primary_of(edit.person)
+        return current in edit.unlink or edit.primary not in (None, current)
+
+    def _signing_rank(self, edit: RosterEdit) -> TeamRank | None:
+        """Return the rank that signs the grant, or None if a device list is enough."""
+        is_own_device_list = (
+            edit.person == self.person
+            and edit.role is None
+            and not edit.is_removal
+            and not self._changes_primary(edit)
+        )
+        if is_own_device_list and self._device == self._primary_of(self.person):
+            return None
+
+        roles = (self._role_of(edit.person), edit.role)
+        needed = TeamRank(max(role or TeamRank.MEMBER for role in roles) + 1)
+        if needed is TeamRank.ROOT and self.recovery_key is not None:
+            return needed
+        rank = self._role_of(self.person)
+        if not is_own_device_list and (rank is None or rank < needed):
+            raise NotPermittedError(needed)
+        if rank is None or self._device != self._primary_of(self.person):
+            raise NotPrimaryDeviceError("only a primary device can change the roster")
+        return rank
+
+    # --- Signing ----------------------------------------------------------------------
+
+    def _sign_device_list(self, edit: RosterEdit) -> RosterStatement:
+        return sign_device_list(
+            self.roster,
+            self.key,
+            person=edit.person,
+            devices=_devices_after(edit, self.roster),
+            tips=self.tips,
+        )
+
+    def _sign_grant(
+        self, edit: RosterEdit, rank: TeamRank, keep: Collection[StatementId]
+    ) -> RosterStatement:
+        approved = approved_roster(self.roster, edit.person, rank, keep)
+        # Discarding a former owner's statements can discard the person's invitation.
+        basis = approved if edit.person in approved.people else self.roster
+        devices = _devices_after(edit, basis)
+        role = edit.role or self._role_of(edit.person) or TeamRank.MEMBER
+        if not devices and role is TeamRank.OWNER:
+            raise RefusedError(
+                "the owner would have no device left; hand over the ownership instead"
+            )
+        root_key = self.recovery_key if rank is TeamRank.ROOT else None
+        return sign_grant(
+            self.roster,
+            root_key or self.key,
+            signer=None if root_key else self.person,
+            person=edit.person,
+            role=role if devices else None,
+            keep=keep,
+            devices=devices,
+            tips=self.tips,
+            handle=edit.handle,
+        )
+
+    def _hand_over(
+        self, edit: RosterEdit, keep: Collection[StatementId]
+    ) -> list[RosterStatement]:
+        """Make someone else the owner, and stay in the team as an admin."""
+        signed = []
+        editor = self
+        if self._device != self._primary_of(self.person):
+            # Only a primary device can sign the grant with which the owner steps down.
+            take_over = RosterEdit(person=self.person, primary=self._device)
+            signed.append(self._sign_grant(take_over, TeamRank.ROOT, keep))
+            editor = editor._including(signed[-1])
+        step_down = sign_grant(
+            editor.roster,
+            self.key,
+            signer=self.person,
+            person=self.person,
+            role=TeamRank.ADMIN,
+            keep=(),
+            devices=editor.roster.people[self.person].devices,
+        )
+        editor = editor._including(step_down)
+        handover = editor._sign_grant(edit, TeamRank.ROOT, {*keep, step_down.id})
+        return [*signed, step_down, handover]
+
+    def _including(self, statement: RosterStatement) -> "RosterEditor":
+        statements = [*self.roster.retained.values(), statement]
+        return replace(self, roster=evaluate(self.roster.team, statements))
+
+
+def unmet_intent(roster: TeamRoster, statement: RosterStatement) -> RosterEdit | None:
+    """
+    Return the edit that would achieve what a void statement was meant to.
+
+    Returns:
+        The edit, or None if there is nothing to repeat. For example, two admins may
+        have removed the same person.
+    """
+    body = statement.body
+    current = roster.people.get(body.person)
+    if isinstance(body, RosterGrant) and body.role is TeamRank.OWNER:
+        return None  # The holder of the recovery key has superseded it.
+    if current is None:
+        was_admitted = body.person in roster.in_force
+        if isinstance(body, DeviceList) or body.role is None or was_admitted:
+            return None
+        return RosterEdit(
+            person=body.person, role=body.role, link=body.devices, handle=body.handle
+        )
+    if isinstance(body, RosterGrant) and body.role is None:
+        return RosterEdit(person=body.person, is_removal=True)
+
+    returned = frozenset(
+        former.proof.device
+        for former in body.former
+        if former.is_removed and roster.devices.get(former.proof.device) == body.person
+    )
+    missing = tuple(
+        proof
+        for proof in body.devices
+        if proof.device not in roster.devices
+        and not _was_removed(roster, body.person, proof.device)
+    )
+    role = body.role if isinstance(body, RosterGrant) and body.replaces else None
+    edit = RosterEdit(
+        person=body.person,
+        role=None if role is current.role else role,
+        unlink=returned,
+        link=missing,
+    )
+    return None if edit == RosterEdit(person=body.person) else edit
+
+
+def _was_removed(roster: TeamRoster, person: PersonId, device: AuthorKey) -> bool:
+    former = roster.former_devices.get((person, device))
+    return former is not None and former.is_removed
+
+
+def _devices_after(edit: RosterEdit, roster: TeamRoster) -> list[DeviceProof]:
+    """Return a person's devices after an edit, starting with the primary device."""
+    if edit.is_removal:
+        return []
+    current = roster.people.get(edit.person)
+    proofs = (*(current.devices if current else ()), *edit.link)
+    devices = {
+        proof.device: proof for proof in proofs if proof.device not in edit.unlink
+    }
+    if edit.primary is not None and edit.primary not in devices:
+        raise RefusedError(
+            "the new primary device is not linked to this person; if a thief removed"
+            " it, discard that change during the review"
+        )
+    return sorted(devices.values(), key=lambda proof: proof.device != edit.primary)

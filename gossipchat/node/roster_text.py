@@ -1,0 +1,142 @@
+"""Describe roster statements, and refusals to sign them, in words."""
+
+import shlex
+from collections.abc import Iterable
+
+from gossipchat.errors import UsageError
+from gossipchat.identity.handles import validate_handle
+from gossipchat.identity.person import PersonId
+from gossipchat.identity.roster.edits import RosterEdit
+from gossipchat.identity.roster.evaluation import TeamRoster
+from gossipchat.identity.roster.statements import (
+    DeviceList,
+    RosterGrant,
+    RosterStatement,
+    TeamRank,
+)
+from gossipchat.node.people import PeopleService
+from gossipchat.types import AuthorKey
+
+KEY_PREFIX_DIGITS = 8
+
+_ROLE_NAMES = {
+    TeamRank.OWNER: "the owner",
+    TeamRank.ADMIN: "an admin",
+    TeamRank.MEMBER: "a member",
+}
+
+
+class RosterText:
+    """Put the contents of one roster into sentences."""
+
+    def __init__(self, roster: TeamRoster, people: PeopleService) -> None:
+        self._roster = roster
+        self._people = people
+
+    def statement(self, statement: RosterStatement) -> str:
+        """
+        Describe a statement, including every device that it admits or removes.
+
+        A thief's statement can hide a removal inside an invitation, so nothing that
+        changes who has access is left out.
+        """
+        body = statement.body
+        sentences = [f"{self._signer(statement)} {self._action(body)}."]
+        others = [
+            former.proof.device
+            for former in body.former
+            if former.is_removed
+            and (body.devices or former.proof.person != body.person)
+        ]
+        if others:
+            sentences.append(f"This removed {self._devices(others)}.")
+        return " ".join(sentences)
+
+    def void(self, statement: RosterStatement, unmet: RosterEdit) -> str:
+        """Report the effect of a statement that has become void."""
+        nick = self.nick(unmet.person, unmet.handle)
+        if unmet.is_removal:
+            effect = f"{nick} is back in the team"
+        elif unmet.unlink:
+            effect = (
+                f"{nick}'s {self._devices(sorted(unmet.unlink))} is back in the team"
+            )
+        elif unmet.person not in self._roster.people:
+            effect = f"{nick} is no longer in the team"
+        else:
+            effect = f"A change to {nick} was undone"
+        return (
+            f"{effect}, because a change made elsewhere overruled this one:"
+            f" {self.statement(statement)}"
+        )
+
+    def not_permitted(self, edit: RosterEdit, needed: TeamRank) -> str:
+        """Explain who can make an edit."""
+        if needed is TeamRank.ROOT and edit.is_removal:
+            return "the owner cannot be removed; see `gossipchat owner --help`"
+        if needed is TeamRank.ROOT:
+            return (
+                "only the team's recovery key can change its owner, or the owner's role"
+                " or primary device; see `gossipchat owner --help`"
+            )
+        who = _ROLE_NAMES[needed]
+        if edit.primary is None:
+            return f"only {who} can make this change to {self.nick(edit.person)}"
+        arguments = [self.nick(edit.person), self._people.node_name(edit.primary)]
+        return (
+            f"only {who} can choose this primary device; ask them to run"
+            f" `gossipchat primary-device {shlex.join(arguments)}`"
+        )
+
+    def not_primary(self, person: PersonId) -> str:
+        """Explain that a person has to use their primary device."""
+        entry = self._roster.people.get(person)
+        if entry is None or entry.primary is None:
+            return "this device cannot change the team; ask someone with a higher role"
+        return (
+            f"only your primary device, {self._people.node_name(entry.primary)}, can"
+            " change the team; if it is lost, see `gossipchat primary-device --help`"
+        )
+
+    def nick(self, person: PersonId, given_handle: str = "") -> str:
+        """Name a person, who may never have been on this node's roster."""
+        known = self._people.get(person)
+        if known.devices or known.is_removed:
+            return known.nick
+        try:
+            return f"{validate_handle(given_handle)}~{person[:KEY_PREFIX_DIGITS]}"
+        except UsageError:
+            return known.nick
+
+    def _signer(self, statement: RosterStatement) -> str:
+        if statement.body.authority is None:
+            return "The recovery key"
+        # A kept grant can name someone else's authority, so go by the key that signed.
+        device = statement.signer
+        former = (
+            person for person, key in self._roster.former_devices if key == device
+        )
+        person = self._roster.devices.get(device) or next(former, None)
+        who = "Someone" if person is None else self.nick(person)
+        return f"{who}, on {self._devices([device])},"
+
+    def _action(self, body: RosterGrant | DeviceList) -> str:
+        devices = self._devices(proof.device for proof in body.devices)
+        if isinstance(body, DeviceList):
+            if body.leaving is not None:
+                return "asked to leave the team"
+            return f"changed their devices to {devices}"
+        nick = self.nick(body.person, body.handle)
+        if body.role is None:
+            return f"removed {nick}"
+        role = _ROLE_NAMES[body.role]
+        if body.replaces:
+            return f"made {nick} {role} with {devices}"
+        return f"invited {nick} as {role} with {devices}"
+
+    def _devices(self, devices: Iterable[AuthorKey]) -> str:
+        # Devices choose their own names, so the key tells look-alikes apart.
+        return ", ".join(
+            f"{self._people.node_name(device)} ({device.hex()[:KEY_PREFIX_DIGITS]})"
+            for device in devices
+        )

@@ -1,0 +1,405 @@
+"""
+Administer a team from a running node: removals, roles, primary devices and ownership.
+
+The rules are in ``gossipchat.identity.roster``. This module supplies the node's keys
+and logs to them, publishes the result, and tracks what needs an admin's attention.
+"""
+
+from collections.abc import Callable, Collection, Iterable
+from contextlib import suppress
+from itertools import islice
+from typing import Any, NamedTuple
+
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+from twisted.internet.defer import DeferredLock
+from twisted.internet.task import deferLater
+from twisted.logger import Logger
+
+from gossipchat.errors import GossipChatError, RefusedError, short_repr
+from gossipchat.identity.person import PersonId
+from gossipchat.identity.roster.changes import sign_device_list
+from gossipchat.identity.roster.edits import (
+    NotPermittedError,
+    NotPrimaryDeviceError,
+    RosterEdit,
+    RosterEditor,
+    unmet_intent,
+)
+from gossipchat.identity.roster.evaluation import TeamRoster
+from gossipchat.identity.roster.statements import (
+    DeviceList,
+    KeptTip,
+    RosterStatement,
+    public_key_of,
+)
+from gossipchat.node.async_utils import Unsubscribe, Watchers, deferred
+from gossipchat.node.data_dir import read_json, write_json
+from gossipchat.node.member import RunningMember
+from gossipchat.node.people import PeopleService
+from gossipchat.node.recovery_key import parse_recovery_key, recovery_key_path
+from gossipchat.node.roster_text import RosterText
+from gossipchat.team.events import AddStatementsRequest
+from gossipchat.team.machine import TeamMachine
+from gossipchat.types import AuthorKey
+
+log = Logger()
+
+DISMISSED_FILE = "team/dismissed.json"
+
+MAX_REPORTS = 20
+"""Maximum number of void changes that are reported at a time."""
+
+MAX_EXAMINED_VOID_STATEMENTS = 512
+"""Limits the CPU time of a report. A removed admin can sign thousands of statements."""
+
+MIN_ID_DIGITS = 4
+"""The shortest prefix by which a user can name a device or a change."""
+
+LEAVE_CHECK_INTERVAL = 1.0
+"""Seconds between attempts to remove the people who have asked to leave."""
+
+SPREAD_TIMEOUT = 5.0
+"""Seconds to wait for another node to receive our own request to leave."""
+
+SPREAD_POLL_INTERVAL = 0.05
+
+
+class DescribedChange(NamedTuple):
+    """A roster statement, and a sentence that describes it."""
+
+    statement: RosterStatement
+    text: str
+
+
+class PendingReview(NamedTuple):
+    """What the user has to confirm before an edit is signed."""
+
+    changes: list[DescribedChange]
+    """The earlier changes to keep or discard."""
+    warning: str
+    """A consequence that the user may not expect, or an empty string."""
+
+
+class TeamAdmin:
+    """
+    Change the roster on behalf of the node's own person.
+
+    Args:
+        member: The running node.
+        team: The node's team state machine.
+        people: Supplies the names of people and devices.
+        reactor: The reactor to wait on.
+    """
+
+    def __init__(
+        self,
+        member: RunningMember,
+        team: TeamMachine,
+        people: PeopleService,
+        reactor: Any,
+    ) -> None:
+        self._team = team
+        self._member = member
+        self._people = people
+        self._reactor = reactor
+        self._dismissed_path = member.settings.data / DISMISSED_FILE
+        self._dismissed = set(read_json(self._dismissed_path, list[str]) or ())
+        # Each statement must be signed on top of the previous one.
+        self._lock = DeferredLock()
+        self._watchers: Watchers[None] = Watchers()
+        self._is_removing_leavers = False
+        self._is_stopped = False
+
+    # --- Reading ----------------------------------------------------------------------
+
+    @property
+    def roster(self) -> TeamRoster:
+        """The current roster."""
+        return self._team.roster
+
+    def watch(self, watcher: Callable[[None], None]) -> Unsubscribe:
+        """Call a watcher whenever the roster or the list of reports changes."""
+        return self._watchers.add(watcher)
+
+    def find_device(self, person: PersonId, text: str) -> AuthorKey:
+        """
+        Return a person's current or former device by its name or a prefix of its ID.
+
+        Raises:
+            RefusedError: No device matches, or several do.
+        """
+        entry = self.roster.people.get(person)
+        current = [proof.device for proof in entry.devices] if entry else []
+        # A thief may have removed the device that the user wants to make primary.
+        former = [key for owner, key in self.roster.former_devices if owner == person]
+        for candidates in (current, former):
+            matches = [
+                key
+                for key in candidates
+                if self._people.node_name(key) == text or _is_prefix(text, key)
+            ]
+            if len(matches) == 1:
+                return matches[0]
+            if matches:
+                ids = " or ".join(key.hex() for key in matches)
+                raise RefusedError(f"{short_repr(text)} is ambiguous; use {ids}")
+        names = ", ".join(map(self._people.node_name, current)) or "none"
+        raise RefusedError(
+            f"{self._people.get(person).nick} has no device named {short_repr(text)};"
+            f" their devices are: {names}"
+        )
+
+    def void_changes(self) -> list[DescribedChange]:
+        """Return the changes that were undone, and that the user has not dismissed."""
+        text = self._text()
+        return [
+            DescribedChange(statement, text.void(statement, edit))
+            for statement, edit in islice(self._unmet_intents(), MAX_REPORTS)
+        ]
+
+    def leaving(self) -> list[PersonId]:
+        """Return the people who have asked to be removed."""
+        return list(_leave_requests(self.roster))
+
+    def stored_recovery_key(self) -> str | None:
+        """Return the path of the recovery key if it is still on this device."""
+        path = recovery_key_path(self._member.settings.data)
+        return str(path) if path.exists() else None
+
+    def warnings(self) -> list[str]:
+        """Describe what this node's user should deal with."""
+        warnings = [
+            f"{change.text} See `gossipchat team`." for change in self.void_changes()
+        ]
+        path = self.stored_recovery_key()
+        if path is not None:
+            warnings.append(
+                "the team's recovery key is still on this device, where a thief would"
+                f" find it; move {path} to a safe place"
+            )
+        return warnings
+
+    # --- Changing the roster ----------------------------------------------------------
+
+    @deferred
+    async def edit(
+        self,
+        edit: RosterEdit,
+        keep: Collection[str] | None,
+        recovery_key: str | None = None,
+    ) -> PendingReview | None:
+        """
+        Sign and publish an edit, unless the user has to review something first.
+
+        Args:
+            edit: The edit.
+            keep: The IDs of the reviewed changes to keep, or None before the review.
+            recovery_key: The contents of the recovery key's file.
+
+        Returns:
+            None if the edit has taken effect on this node and is on disk.
+
+        Raises:
+            UsageError: The edit is invalid or not allowed. Nothing has changed.
+        """
+        root_key = None if recovery_key is None else self._check(recovery_key)
+        async with self._lock:
+            try:
+                return await self._apply(self._editor(root_key), edit, keep)
+            except NotPermittedError as exc:
+                reason = self._text().not_permitted(edit, exc.needed)
+            except NotPrimaryDeviceError:
+                reason = self._text().not_primary(self._people.owner)
+        raise RefusedError(reason)
+
+    def edit_to_repeat(self, change: str) -> RosterEdit:
+        """Return the edit that repeats a void change, given a prefix of its ID."""
+        return self._find_void(change)[1]
+
+    @deferred
+    async def dismiss(self, change: str) -> None:
+        """Stop reporting a void change, given a prefix of its ID."""
+        statement, _ = self._find_void(change)
+        async with self._lock:
+            await self._dismiss([statement.id.hex()])
+
+    @deferred
+    async def ask_for_removal(self) -> bool:
+        """
+        Ask a higher rank to remove this node's person from the team.
+
+        Returns:
+            Whether another node has received the request. Only a primary device can
+            sign it, so this is always False on any other device.
+        """
+        person = self._people.owner
+        async with self._lock:
+            editor = self._editor(None)
+            entry = editor.roster.people.get(person)
+            if entry is None or entry.primary != self._member.key:
+                return False
+            request: RosterStatement = await self._member.transport.in_thread(
+                sign_device_list,
+                editor.roster,
+                editor.key,
+                person=person,
+                devices=entry.devices,
+                leaving=[
+                    tip
+                    for proof in entry.devices
+                    for tip in editor.tips[proof.device][:1]
+                ],
+            )
+            await self._publish([request])
+        deadline = self._reactor.seconds() + SPREAD_TIMEOUT
+        while person in self.roster.people:
+            if self._team.is_shared(request.id):
+                break
+            if self._reactor.seconds() >= deadline:
+                return False
+            await deferLater(self._reactor, SPREAD_POLL_INTERVAL)
+        return True
+
+    def roster_changed(self) -> None:
+        """Notify the watchers, and act on any requests to leave."""
+        self._watchers.notify(None)
+        if not self._is_removing_leavers and _leave_requests(self.roster):
+            self._is_removing_leavers = True
+            self._member.transport.call_later(0, self._remove_leavers)
+
+    def stop(self) -> None:
+        """Stop acting on requests to leave."""
+        self._is_stopped = True
+
+    # --- Helpers ----------------------------------------------------------------------
+
+    def _text(self) -> RosterText:
+        return RosterText(self.roster, self._people)
+
+    def _check(self, recovery_key: str) -> Ed25519PrivateKey:
+        key = parse_recovery_key(recovery_key)
+        if public_key_of(key) not in self.roster.team.root_keys:
+            raise RefusedError("this is the recovery key of another team")
+        return key
+
+    def _editor(self, recovery_key: Ed25519PrivateKey | None) -> RosterEditor:
+        kept_tips = self._member.peer.replication.kept_tips
+        return RosterEditor(
+            roster=self.roster,
+            person=self._people.owner,
+            key=self._member.transport.identity,
+            tips={device: kept_tips(device) for device in self.roster.devices},
+            recovery_key=recovery_key,
+        )
+
+    async def _apply(
+        self, editor: RosterEditor, edit: RosterEdit, keep: Collection[str] | None
+    ) -> PendingReview | None:
+        # Both steps evaluate the roster several times, which is slow in a large team.
+        in_thread = self._member.transport.in_thread
+        review: list[RosterStatement] = await in_thread(editor.review, edit)
+        deposed = editor.deposed_owner(edit)
+        if keep is None and (review or deposed):
+            return self._describe_review(review, deposed)
+
+        kept = set(keep or ())
+        approved = {item.id for item in review if item.id.hex() in kept}
+        await self._publish(await in_thread(editor.sign, edit, approved))
+        discarded = [item.id.hex() for item in review if item.id not in approved]
+        if discarded:
+            # The edit has succeeded, even if the disk is now full.
+            with suppress(GossipChatError):
+                await self._dismiss(discarded)
+        return None
+
+    def _describe_review(
+        self, review: Iterable[RosterStatement], deposed: PersonId | None
+    ) -> PendingReview:
+        text = self._text()
+        warning = ""
+        if deposed is not None:
+            warning = (
+                f"This removes {text.nick(deposed)} and their devices from the team."
+                " To let them stay as an admin, do this on one of their devices."
+            )
+        changes = [DescribedChange(item, text.statement(item)) for item in review]
+        return PendingReview(changes=changes, warning=warning)
+
+    async def _publish(self, statements: Iterable[RosterStatement]) -> None:
+        request = AddStatementsRequest(
+            request_id=object(), statements=tuple(statements)
+        )
+        await self._member.driver.request(request)
+
+    def _unmet_intents(self) -> Iterable[tuple[RosterStatement, RosterEdit]]:
+        roster = self.roster
+        statements = (
+            void.statement
+            for void in roster.void
+            if void.statement.id.hex() not in self._dismissed
+        )
+        for statement in islice(statements, MAX_EXAMINED_VOID_STATEMENTS):
+            edit = unmet_intent(roster, statement)
+            if edit is not None:
+                yield statement, edit
+
+    def _find_void(self, change: str) -> tuple[RosterStatement, RosterEdit]:
+        matches = [
+            item for item in self._unmet_intents() if _is_prefix(change, item[0].id)
+        ]
+        if len(matches) != 1:
+            raise RefusedError(
+                f"{short_repr(change)} is not the ID of exactly one undone change;"
+                " see `gossipchat team`"
+            )
+        return matches[0]
+
+    async def _dismiss(self, changes: Iterable[str]) -> None:
+        void = {item.statement.id.hex() for item in self.roster.void}
+        dismissed = void & self._dismissed.union(changes)
+        in_thread = self._member.transport.in_thread
+        await in_thread(write_json, self._dismissed_path, sorted(dismissed))
+        self._dismissed = dismissed
+        self._watchers.notify(None)
+
+    @deferred
+    async def _remove_leavers(self) -> None:
+        """Remove the people who asked for it, unless that needs a review."""
+        is_waiting = False
+        for person, tips in _leave_requests(self.roster).items():
+            if self._is_stopped:
+                return
+            if not self._has_entries(person, tips):
+                is_waiting = True
+                continue
+            # This fails on every device but the primary ones of higher ranks.
+            with suppress(GossipChatError):
+                await self.edit(RosterEdit(person=person, is_removal=True), keep=None)
+        self._is_removing_leavers = is_waiting
+        if is_waiting:
+            self._member.transport.call_later(
+                LEAVE_CHECK_INTERVAL, self._remove_leavers
+            )
+
+    def _has_entries(self, person: PersonId, tips: Iterable[KeptTip]) -> bool:
+        """Check that a removal signed now would keep a person's latest messages."""
+        kept_tips = self._member.peer.replication.kept_tips
+        stored = {
+            tip.epoch: tip.seq
+            for device in self._people.devices_of(person)
+            for tip in kept_tips(device)
+        }
+        return all(stored.get(tip.epoch, 0) >= tip.seq for tip in tips)
+
+
+def _leave_requests(roster: TeamRoster) -> dict[PersonId, tuple[KeptTip, ...]]:
+    latest = (roster.in_force[person][-1].body for person in roster.people)
+    return {
+        body.person: body.leaving
+        for body in latest
+        if isinstance(body, DeviceList) and body.leaving is not None
+    }
+
+
+def _is_prefix(text: str, id: bytes) -> bool:
+    return len(text) >= MIN_ID_DIGITS and id.hex().startswith(text)

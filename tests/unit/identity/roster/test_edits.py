@@ -1,0 +1,281 @@
+"""Tests of what users can ask for: who may make an edit, and what it achieves."""
+
+from collections.abc import Collection
+
+import pytest
+
+from gossipchat.errors import RefusedError
+from gossipchat.identity.roster.edits import (
+    NotPermittedError,
+    NotPrimaryDeviceError,
+    RosterEdit,
+    RosterEditor,
+    unmet_intent,
+)
+from gossipchat.identity.roster.evaluation import TeamRoster
+from gossipchat.identity.roster.statements import DeviceProof, RosterStatement, TeamRank
+from tests.unit.identity.roster.builders import FakeTeam
+
+
+@pytest.fixture
+def team() -> FakeTeam:
+    return FakeTeam()
+
+
+def editor_on(
+    team: FakeTeam,
+    device: DeviceProof,
+    *,
+    has_recovery_key: bool = False,
+    view: TeamRoster | None = None,
+) -> RosterEditor:
+    return RosterEditor(
+        roster=view or team.roster(),
+        person=device.person,
+        key=team.keys[device.device],
+        tips=team.tips,
+        recovery_key=team.recovery_key if has_recovery_key else None,
+    )
+
+
+def apply(
+    team: FakeTeam,
+    editor: RosterEditor,
+    edit: RosterEdit,
+    discard: Collection[RosterStatement] = (),
+) -> TeamRoster:
+    review = editor.review(edit)
+    assert all(statement in review for statement in discard)
+    keep = {statement.id for statement in review if statement not in discard}
+    team.statements += editor.sign(edit, keep)
+    return team.roster()
+
+
+def link(team: FakeTeam, primary: DeviceProof) -> DeviceProof:
+    device = team.new_device(primary)
+    team.list_devices([*team.roster().people[primary.person].devices, device])
+    return device
+
+
+def removal_of(device: DeviceProof) -> RosterEdit:
+    return RosterEdit(person=device.person, is_removal=True)
+
+
+def unlinking(device: DeviceProof) -> RosterEdit:
+    return RosterEdit(person=device.person, unlink=frozenset([device.device]))
+
+
+def test_removing_a_member_needs_no_review_and_keeps_their_messages(
+    team: FakeTeam,
+) -> None:
+    member = team.invite(team.owner, TeamRank.MEMBER)
+    desktop = link(team, member)
+    editor = editor_on(team, team.owner)
+
+    assert editor.review(removal_of(member)) == []
+    roster = apply(team, editor, removal_of(member))
+
+    assert list(roster.people) == [team.owner.person]
+    for proof in (member, desktop):
+        former = roster.former_devices[member.person, proof.device]
+        assert list(former.tips) == team.tips[proof.device]
+
+
+def test_removing_an_admin_keeps_only_the_approved_invitations(team: FakeTeam) -> None:
+    admin = team.invite(team.owner, TeamRank.ADMIN)
+    colleague = team.invite(admin, TeamRank.MEMBER)
+    team.invite(admin, TeamRank.MEMBER)
+    by_thief = team.statements[-1]
+
+    roster = apply(team, editor_on(team, team.owner), removal_of(admin), [by_thief])
+
+    assert set(roster.people) == {team.owner.person, colleague.person}
+
+
+def test_person_removes_their_own_lost_device_without_an_admin(team: FakeTeam) -> None:
+    member = team.invite(team.owner, TeamRank.MEMBER)
+    lost = link(team, member)
+
+    roster = apply(team, editor_on(team, member), unlinking(lost))
+
+    assert roster.people[member.person].devices == (member,)
+
+
+def test_removing_a_primary_device_promotes_the_next_one(team: FakeTeam) -> None:
+    laptop = team.invite(team.owner, TeamRank.MEMBER)
+    desktop = link(team, laptop)
+    link(team, laptop)
+    by_thief = team.statements[-1]
+
+    roster = apply(team, editor_on(team, team.owner), unlinking(laptop), [by_thief])
+
+    assert roster.people[laptop.person].devices == (desktop,)
+    assert roster.people[laptop.person].primary == desktop.device
+
+
+def test_removing_the_only_device_removes_the_person(team: FakeTeam) -> None:
+    member = team.invite(team.owner, TeamRank.MEMBER)
+
+    roster = apply(team, editor_on(team, team.owner), unlinking(member))
+
+    assert member.person not in roster.people
+
+
+def test_role_change_keeps_linked_devices(team: FakeTeam) -> None:
+    member = team.invite(team.owner, TeamRank.MEMBER)
+    desktop = link(team, member)
+    promotion = RosterEdit(person=member.person, role=TeamRank.ADMIN)
+
+    roster = apply(team, editor_on(team, team.owner), promotion)
+
+    assert roster.people[member.person].role is TeamRank.ADMIN
+    assert roster.people[member.person].devices == (member, desktop)
+
+
+def test_edit_names_the_rank_that_it_needs(team: FakeTeam) -> None:
+    admin = team.invite(team.owner, TeamRank.ADMIN)
+    other_admin = team.invite(team.owner, TeamRank.ADMIN)
+    member = team.invite(admin, TeamRank.MEMBER)
+    desktop = link(team, member)
+    promotion = RosterEdit(person=member.person, role=TeamRank.ADMIN)
+    new_primary = RosterEdit(person=member.person, primary=desktop.device)
+
+    for signer, edit, needed in [
+        (member, removal_of(admin), TeamRank.OWNER),
+        (member, new_primary, TeamRank.ADMIN),
+        (desktop, unlinking(member), TeamRank.ADMIN),
+        (admin, removal_of(other_admin), TeamRank.OWNER),
+        (admin, promotion, TeamRank.OWNER),
+        (admin, removal_of(team.owner), TeamRank.ROOT),
+        (team.owner, unlinking(team.owner), TeamRank.ROOT),
+    ]:
+        with pytest.raises(NotPermittedError) as raised:
+            editor_on(team, signer).sign(edit, keep=())
+        assert raised.value.needed is needed
+
+
+def test_linked_device_cannot_change_the_roster(team: FakeTeam) -> None:
+    member = team.invite(team.owner, TeamRank.MEMBER)
+    desktop = link(team, team.owner)
+    tablet = link(team, team.owner)
+
+    for edit in (removal_of(member), unlinking(tablet)):
+        with pytest.raises(NotPrimaryDeviceError):
+            editor_on(team, desktop).sign(edit, keep=())
+
+
+def test_recovery_key_undoes_what_a_thief_did_with_the_owners_laptop(
+    team: FakeTeam,
+) -> None:
+    """The thief removes a colleague and the other device, and links a new one."""
+    laptop = team.owner
+    colleague = team.invite(laptop, TeamRank.ADMIN)
+    desktop = link(team, laptop)
+    by_thief = [
+        team.grant(laptop, colleague.person, None),
+        team.list_devices([laptop, team.new_device(laptop)]),
+    ]
+    editor = editor_on(team, desktop, has_recovery_key=True)
+    edit = RosterEdit(
+        person=laptop.person, primary=desktop.device, unlink=frozenset([laptop.device])
+    )
+
+    with pytest.raises(RefusedError, match="discard that change"):
+        apply(team, editor, edit)
+    roster = apply(team, editor, edit, discard=by_thief)
+
+    assert set(roster.devices) == {desktop.device, colleague.device}
+    assert roster.people[laptop.person].primary == desktop.device
+
+
+def test_discarding_a_thiefs_grant_restores_what_the_owner_had_kept(
+    team: FakeTeam,
+) -> None:
+    """A thief's grant replaces the one that kept a demoted admin's invitation."""
+    desktop = link(team, team.owner)
+    admin = team.invite(team.owner, TeamRank.ADMIN)
+    colleague = team.invite(admin, TeamRank.MEMBER)
+    invitation = team.statements[-1]
+    team.grant(team.owner, admin.person, TeamRank.MEMBER, [admin])
+    by_thief = team.grant(team.owner, admin.person, None, discard=[invitation.id])
+    editor = editor_on(team, desktop, has_recovery_key=True)
+
+    roster = apply(team, editor, unlinking(team.owner), discard=[by_thief])
+
+    assert {admin.person, colleague.person} <= roster.people.keys()
+
+
+def test_owner_cannot_lose_their_last_device(team: FakeTeam) -> None:
+    editor = editor_on(team, team.owner, has_recovery_key=True)
+
+    with pytest.raises(RefusedError, match="hand over"):
+        apply(team, editor, unlinking(team.owner))
+
+
+@pytest.mark.parametrize("is_on_primary", [True, False])
+def test_owner_who_hands_over_stays_as_an_admin(
+    team: FakeTeam, is_on_primary: bool
+) -> None:
+    successor = team.invite(team.owner, TeamRank.ADMIN)
+    member = team.invite(successor, TeamRank.MEMBER)
+    desktop = link(team, team.owner)
+    signer = team.owner if is_on_primary else desktop
+    editor = editor_on(team, signer, has_recovery_key=True)
+    handover = RosterEdit(person=successor.person, role=TeamRank.OWNER)
+
+    assert editor.deposed_owner(handover) is None
+    roster = apply(team, editor, handover)
+
+    assert {key: person.role for key, person in roster.people.items()} == {
+        successor.person: TeamRank.OWNER,
+        team.owner.person: TeamRank.ADMIN,
+        member.person: TeamRank.MEMBER,
+    }
+    assert len(roster.devices) == 4
+    assert not any(unmet_intent(roster, void.statement) for void in roster.void)
+
+
+def test_takeover_without_the_owner_removes_the_owner(team: FakeTeam) -> None:
+    successor = team.invite(team.owner, TeamRank.MEMBER)
+    member = team.invite(team.owner, TeamRank.MEMBER)
+    editor = editor_on(team, successor, has_recovery_key=True)
+    takeover = RosterEdit(person=successor.person, role=TeamRank.OWNER)
+
+    assert editor.deposed_owner(takeover) == team.owner.person
+    roster = apply(team, editor, takeover)
+
+    assert set(roster.people) == {successor.person, member.person}
+    assert not any(unmet_intent(roster, void.statement) for void in roster.void)
+
+
+def test_changes_whose_signer_was_removed_elsewhere_can_be_repeated(
+    team: FakeTeam,
+) -> None:
+    admin = team.invite(team.owner, TeamRank.ADMIN)
+    leaver = team.invite(admin, TeamRank.MEMBER)
+    careless = team.invite(admin, TeamRank.MEMBER)
+    lost = link(team, careless)
+    owners_side = editor_on(team, team.owner)
+    apply(team, editor_on(team, admin), removal_of(leaver))
+    apply(team, editor_on(team, admin), unlinking(lost))
+    newcomer = team.invite(admin, TeamRank.MEMBER)
+
+    roster = apply(team, owners_side, removal_of(admin))
+    assert {leaver.device, lost.device} <= roster.devices.keys()
+    edits = [unmet_intent(roster, void.statement) for void in roster.void]
+    for edit in filter(None, edits):
+        roster = apply(team, editor_on(team, team.owner), edit)
+
+    assert set(roster.devices) == {team.owner.device, careless.device, newcomer.device}
+    assert not any(unmet_intent(roster, void.statement) for void in roster.void)
+
+
+def test_two_removals_of_one_person_leave_nothing_to_repeat(team: FakeTeam) -> None:
+    admins = [team.invite(team.owner, TeamRank.ADMIN) for _ in range(2)]
+    member = team.invite(team.owner, TeamRank.MEMBER)
+
+    for editor in [editor_on(team, admin) for admin in admins]:
+        roster = apply(team, editor, removal_of(member))
+
+    (void,) = roster.void
+    assert unmet_intent(roster, void.statement) is None
