@@ -454,6 +454,8 @@ def format_status(status: schema.StatusInfo) -> list[str]:
         ("web UI", frontends["web"]),
         ("IRC", frontends["irc"]),
     ]
+    if status.team is not None:
+        rows.append(("team", _format_team(status.team)))
     if "metrics" in frontends:
         rows.append(("metrics", frontends["metrics"]))
     if status.proxy:
@@ -469,6 +471,13 @@ def format_status(status: schema.StatusInfo) -> list[str]:
     uptime = _format_duration(status.uptime_s)
     heading = f"{escape_controls(status.name)} has been up for {uptime}"
     return [heading, *(f"{label:<12} {escape_controls(text)}" for label, text in rows)]
+
+
+def _format_team(team: schema.TeamSyncInfo) -> str:
+    if team.removed:
+        return "this device has been removed"
+    devices = f"{team.devices} {'device' if team.devices == 1 else 'devices'}"
+    return f"{devices}, roster {team.roster}, key {team.key}"
 
 
 def _format_reachability(status: schema.StatusInfo) -> str:
@@ -492,6 +501,8 @@ def _format_memory(budgets: dict[str, schema.MemoryStatus]) -> str:
 def format_health_problems(status: schema.StatusInfo) -> str:
     """Explain in one line why a node is not healthy."""
     problems = []
+    if status.team is not None and status.team.removed:
+        problems.append("this device has been removed from the team")
     if not status.reachable:
         problems.append("other members are not reaching this node")
     if status.silent_seeds:

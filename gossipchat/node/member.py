@@ -34,6 +34,7 @@ from gossipchat.errors import (
     RefusedError,
     UsageError,
 )
+from gossipchat.identity.roster.events import RosterChanged
 from gossipchat.log.feed import MAX_BRANCHES
 from gossipchat.membership import events
 from gossipchat.membership.events import KeysResult, Member, QueryReply, Status
@@ -65,14 +66,17 @@ from gossipchat.node.log_events import EventLog
 from gossipchat.node.seeds import AdvertisedAddress, Seeds, watch_bound_address
 from gossipchat.node.settings import NO_DATA_DIR, NodeSettings, check_tags, is_loopback
 from gossipchat.node.status import (
+    REMOVED_WARNING,
     ActiveWarnings,
     ClockWarnings,
     InboundMonitor,
     NodeStatus,
     StatusWatch,
+    TeamStatus,
     memory_warnings,
     name_contributor,
     retention_warnings,
+    team_warnings,
 )
 from gossipchat.node.team_worker import TeamWorker
 from gossipchat.peer import Event
@@ -671,11 +675,13 @@ class RunningMember:
         dead = [name for name, status in statuses.items() if status is Status.DEAD]
         linked = [self.peer.name_of(key) for key in replication.links()]
         memory = self._memory_usage()
+        team = self.peer.team
         return NodeStatus(
             members={status: status_counts[status] for status in Status},
             unreachable=tuple(sorted(dead)),
             linked=tuple(sorted(name for name in linked if name)),
             warnings=self._warnings.list(
+                *team_warnings(team),
                 *self._reachability_warnings(),
                 *self._storage_warnings(),
                 *memory_warnings(memory),
@@ -697,6 +703,7 @@ class RunningMember:
             relays=self.peer.routing.relay_names(),
             proxy=self._proxy_in_use(),
             relay_clients=self.peer.routing.client_count(),
+            team=TeamStatus.of(team) if team else None,
         )
 
     @deferred
@@ -736,7 +743,7 @@ class RunningMember:
             await deferLater(self._reactor, FIRST_CONTACT_POLL_INTERVAL)
 
     def _reachability_warnings(self) -> list[str]:
-        if self._is_leaving:
+        if self._is_leaving or (self.peer.team and self.peer.team.is_removed):
             return []
         if self.peer.routing.is_relayed:
             return self._relay_warnings()
@@ -1044,8 +1051,19 @@ class RunningMember:
                 self._seeds.join_finished(address, reason)
             case events.NameChanged(name):
                 self.transport.name = name
+            case RosterChanged():
+                self._log_own_admission(event)
             case events.LeaveDone():
                 self.left.fire(None)
+
+    def _log_own_admission(self, change: RosterChanged) -> None:
+        is_on_roster = self.key in change.roster.devices
+        if is_on_roster == (self.key in change.previous.devices):
+            return
+        if is_on_roster:
+            log.info("this device is part of the team again")
+        else:
+            log.warn(REMOVED_WARNING)
 
     def _member_changed(self, member: Member, previous_status: Status | None) -> None:
         if member.status is not previous_status:

@@ -19,7 +19,7 @@ from prometheus_client.core import (
 
 from gossipchat import __version__
 from gossipchat.membership.events import Status
-from gossipchat.node.status import NodeStatus
+from gossipchat.node.status import NodeStatus, TeamStatus
 from gossipchat.types import DURATION_BOUNDS, DurationHistogram
 
 PREFIX = "gossipchat_"
@@ -68,6 +68,8 @@ class NodeMetrics(Struct, frozen=True, kw_only=True):
             "Total duration of process stalls longer than 0.2 s.",
             self._count("stalls.ms") / 1000,
         )
+        if self.status.team is not None:
+            yield from self._team_metrics(self.status.team)
         if self.has_chat:
             yield from self._storage_metrics()
 
@@ -157,6 +159,24 @@ class NodeMetrics(Struct, frozen=True, kw_only=True):
         )
         yield _single(
             "heals_total", "Heals started after a partition.", self._count("heals")
+        )
+
+    def _team_metrics(self, team: TeamStatus) -> Iterator[Metric]:
+        yield _single("team_devices", "Devices on the roster.", team.device_count)
+        yield _single(
+            "team_removed",
+            "1 if this device has been removed from the team, otherwise 0.",
+            team.is_removed,
+        )
+        yield _single(
+            "team_roster_changes_total",
+            "Times that this node's roster statements changed.",
+            self._count("roster.changes"),
+        )
+        yield _single(
+            "team_key_changes_total",
+            "Times that this node switched to another cluster key.",
+            self._count("keys.rotated"),
         )
 
     def _memory_metrics(self) -> Iterator[Metric]:

@@ -27,6 +27,7 @@ from gossipchat.replication.events import (
     LinkOpened,
 )
 from gossipchat.routing.events import ReachabilityChanged, UdpChanged
+from gossipchat.team.machine import TeamMachine
 from gossipchat.types import AuthorKey, NodeName, escape_invisible
 from gossipchat.wire.frames import Routed
 from gossipchat.wire.memberlist import Ping
@@ -41,6 +42,11 @@ MAX_CONTRIBUTOR_CHARACTERS = 64
 FEED_WARNING_FRACTION = 0.4
 """The part of the budget for feeds at which the status warns. Refusals begin at one
 half, and ordinary use gets there eventually, because feeds are never released."""
+
+REMOVED_WARNING = (
+    "this device has been removed from the team, so it no longer exchanges messages"
+    " with the others; its history is still available. To rejoin, ask for a new invite"
+)
 
 FEED_WARNING = (
     "the index of feeds is filling up; raise replication.max_feed_bytes and restart, or"
@@ -88,6 +94,27 @@ class StatusWarning(Struct, frozen=True):
     text: str
 
 
+class TeamStatus(Struct, frozen=True, kw_only=True):
+    """The state of a node's roster and cluster key."""
+
+    is_removed: bool
+    """Whether this device is off the roster."""
+    key_fingerprint: str
+    roster_digest: str
+    """The start of a hash of the statements, for comparing nodes."""
+    device_count: int
+
+    @classmethod
+    def of(cls, team: TeamMachine) -> "TeamStatus":
+        """Describe a team state machine."""
+        return cls(
+            is_removed=team.is_removed,
+            key_fingerprint=team.key_fingerprint,
+            roster_digest=team.digest.hex()[:16],
+            device_count=len(team.roster.devices),
+        )
+
+
 class NodeStatus(Struct, frozen=True):
     """A snapshot of a node's health and its view of the cluster."""
 
@@ -125,12 +152,28 @@ class NodeStatus(Struct, frozen=True):
     """The proxy's HOST:PORT, if the latest connection to a public address used it."""
     relay_clients: int = 0
     """The number of relayed members that have a link to this reachable node."""
+    team: TeamStatus | None = None
 
     @property
     def healthy(self) -> bool:
         """Whether the node is in contact with all members and has every entry."""
         has_problem = self.unreachable or self.behind or self.silent_seeds
+        if self.team is not None and self.team.is_removed:
+            return False
         return self.store_ok and self.is_reachable and not has_problem
+
+
+def team_warnings(team: TeamMachine | None) -> list[str]:
+    """Return warnings about this device's place in its team."""
+    warnings = []
+    if team is not None and team.is_removed:
+        warnings.append(REMOVED_WARNING)
+    if team is not None and team.write_error:
+        warnings.append(
+            f"{team.write_error}; until this is fixed, this device cannot change the"
+            " team, and forgets others' changes when it restarts"
+        )
+    return warnings
 
 
 def name_contributor(

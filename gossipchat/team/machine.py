@@ -148,6 +148,11 @@ class TeamMachine:
         return self._snapshot.roster
 
     @property
+    def digest(self) -> bytes:
+        """A hash of the statements, which is the same on nodes that agree."""
+        return self._snapshot.digest
+
+    @property
     def is_removed(self) -> bool:
         """Whether this device is off the roster. A void removal can bring it back."""
         return self.device not in self.roster.devices

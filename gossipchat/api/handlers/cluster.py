@@ -253,6 +253,14 @@ def _status_info(node: ChatNode, status: NodeStatus) -> schema.StatusInfo:
         schema.WarningInfo(member=warning.member, text=warning.text)
         for warning in status.warnings
     )
+    team = None
+    if status.team is not None:
+        team = schema.TeamSyncInfo(
+            removed=status.team.is_removed,
+            key=status.team.key_fingerprint,
+            roster=status.team.roster_digest,
+            devices=status.team.device_count,
+        )
     return schema.StatusInfo(
         name=node.name,
         refused_name=status.refused_name,
@@ -276,6 +284,7 @@ def _status_info(node: ChatNode, status: NodeStatus) -> schema.StatusInfo:
         frontends=dict(node.frontends),
         uptime_s=round(status.uptime_s, 3),
         counts=status.counts,
+        team=team,
     )
 
 

@@ -98,6 +98,18 @@ class WarningInfo(Result, frozen=True, kw_only=True):
     text: str
 
 
+class TeamSyncInfo(Result, frozen=True, kw_only=True):
+    """The state of the node's roster and cluster key."""
+
+    removed: bool
+    """Whether this device has been removed from the team."""
+    key: str
+    """A fingerprint of the cluster key in use. It does not reveal the key."""
+    roster: str
+    """A fingerprint of the roster's statements."""
+    devices: int
+
+
 class StatusInfo(Result, frozen=True, kw_only=True):
     """The node's health and its view of the cluster."""
 
@@ -125,6 +137,7 @@ class StatusInfo(Result, frozen=True, kw_only=True):
     frontends: dict[str, str]
     uptime_s: float
     counts: dict[str, int]
+    team: TeamSyncInfo | None = None
 
 
 class NodeInfo(Result, frozen=True, kw_only=True):
