@@ -88,6 +88,8 @@ ROUTES: dict[type, str] = {
     effects.WantLink: REPLICATION,
     effects.SendOverLinks: REPLICATION,
     effects.RoundTrip: REPLICATION,
+    # Effects of the team.
+    effects.CloseLink: REPLICATION,
     # Effects of replication.
     effects.BatchesArrived: CHAT,
     effects.RegisterChanged: CHAT,
@@ -248,8 +250,6 @@ class Peer:
             case RosterChanged():
                 followed = self._deliver(effect, moment, *ROSTER_FOLLOWERS)
                 return [*followed, Notify(effect)]
-            case effects.CloseLink():
-                return self._deliver(effect, moment, REPLICATION)
             case Notify():
                 return self._route_notification(effect, moment)
         return [effect]
