@@ -20,7 +20,8 @@ Routing lies between these three and the network. Their network effects pass thr
 on the way to the driver, and it passes network events up to them.
 
 In a team, a fifth state machine maintains the roster and the cluster key. The others
-follow the roster through ``RosterChanged``.
+follow the roster through ``RosterChanged``. A sixth, admission, holds back each new
+link until its peer is known to be on the roster.
 
 Elsewhere in the code, a lowercase *peer* is the node at the other end of a link.
 """
@@ -29,9 +30,11 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any, get_args
+from typing import TYPE_CHECKING, Any, cast, get_args
 
 from gossipchat import effects
+from gossipchat.admission import events as admission
+from gossipchat.admission.machine import EvidenceOffer, LinkAdmission
 from gossipchat.chat import events as chat
 from gossipchat.effects import Count, MemberIdentified, Moment, Notify, guarded
 from gossipchat.identity.roster.events import RosterChanged
@@ -50,32 +53,47 @@ from gossipchat.team.machine import TeamMachine
 from gossipchat.types import AuthorKey, NodeName
 from gossipchat.wire import datagrams
 from gossipchat.wire.datagrams import DatagramMessage, SendDatagram
-from gossipchat.wire.frames import HopMessage, MembershipFrame, RoutingFrame, TeamFrame
+from gossipchat.wire.frames import (
+    AdmissionFrame,
+    HopMessage,
+    MembershipFrame,
+    RoutingFrame,
+    TeamFrame,
+)
 from gossipchat.wire.memberlist import encode
 
 if TYPE_CHECKING:
     # A node that runs without chat does not need to load it.
     from gossipchat.chat.machine import Chat
 
-Event = membership.Event | replication.Event | chat.Event | team_events.TeamEvent
+Event = (
+    membership.Event
+    | replication.Event
+    | chat.Event
+    | team_events.TeamEvent
+    | admission.Intercepted
+)
 Effect = (
     membership.Effect
     | replication.Effect
     | chat.Effect
     | routing.SendIfRoom
     | team_events.DriverEffect
+    | admission.DialSeed
+    | admission.TrustLink
 )
 
-InternalEffect = routing.Effect | team_events.Effect
-"""The effects of routing and of the team, some of which never leave ``Peer``."""
+InternalEffect = routing.Effect | team_events.Effect | admission.Effect
+"""Effects of routing, the team and admission, some of which never leave ``Peer``."""
 
 MEMBERSHIP = "membership"
 REPLICATION = "replication"
 CHAT = "chat"
 ROUTING = "routing"
 TEAM = "team"
+ADMISSION = "admission"
 
-ROSTER_FOLLOWERS = (REPLICATION, CHAT)
+ROSTER_FOLLOWERS = (REPLICATION, CHAT, MEMBERSHIP, ROUTING, ADMISSION)
 """The state machines that handle ``RosterChanged``, in the order of delivery."""
 
 ROUTES: dict[type, str] = {
@@ -90,6 +108,8 @@ ROUTES: dict[type, str] = {
     effects.RoundTrip: REPLICATION,
     # Effects of the team.
     effects.CloseLink: REPLICATION,
+    # Effects of admission.
+    team_events.OfferStatementsRequest: TEAM,
     # Effects of replication.
     effects.BatchesArrived: CHAT,
     effects.RegisterChanged: CHAT,
@@ -103,8 +123,9 @@ ROUTES: dict[type, str] = {
 
 OUTGOING = frozenset(get_args(routing.Outgoing))
 INCOMING = frozenset(get_args(routing.Incoming))
+INTERCEPTED = frozenset(get_args(admission.Intercepted))
 
-NON_REPLICATION_FRAMES = MembershipFrame | RoutingFrame | TeamFrame
+NON_REPLICATION_FRAMES = MembershipFrame | RoutingFrame | TeamFrame | AdmissionFrame
 
 REACHABLE = (Status.ALIVE, Status.SUSPECT)
 """The statuses in which a member may be reachable, most promising first."""
@@ -137,6 +158,7 @@ class Peer:
         """
         self._routing = routing
         self.team = team
+        self._admission = LinkAdmission(team) if team else None
         self.membership = membership
         self.replication = replication
         self._chat = chat
@@ -178,6 +200,11 @@ class Peer:
 
     def handle(self, event: Event, moment: Moment) -> list[Effect]:
         """Handle an event, and return the resulting effects in execution order."""
+        if self._admission is not None and type(event) in INTERCEPTED:
+            return self._deliver(event, moment, ADMISSION)
+        return self._handle_admitted(event, moment)
+
+    def _handle_admitted(self, event: Event, moment: Moment) -> list[Effect]:
         if self._routing is not None and type(event) in INCOMING:
             return self._deliver(event, moment, ROUTING)
         return self._dispatch(event, moment)
@@ -218,6 +245,9 @@ class Peer:
             elif machine == ROUTING:
                 router = self._routing
                 produced = router.handle(event, moment.now) if router else []
+            elif machine == ADMISSION:
+                gate = self._admission
+                produced = gate.handle(event, moment.now) if gate else []
             elif machine == TEAM:
                 produced = self.team.handle(event, moment.now) if self.team else []
             else:
@@ -247,11 +277,23 @@ class Peer:
                 return self._route(source, self._address_datagram(effect), moment)
             case effects.Rename():
                 return [effect, *self._deliver(effect, moment, CHAT)]
+            case Notify():
+                return self._route_notification(effect, moment)
+        return (
+            self._route_in_team(effect, moment) if self.team else [cast(Effect, effect)]
+        )
+
+    def _route_in_team(self, effect: Any, moment: Moment) -> list[Effect]:
+        match effect:
             case RosterChanged():
                 followed = self._deliver(effect, moment, *ROSTER_FOLLOWERS)
                 return [*followed, Notify(effect)]
-            case Notify():
-                return self._route_notification(effect, moment)
+            case admission.Release(event):
+                return self._handle_admitted(event, moment)
+            case effects.RequestCompleted(EvidenceOffer()) | effects.RequestRejected(
+                EvidenceOffer()
+            ):
+                return self._deliver(effect, moment, ADMISSION)
         return [effect]
 
     def _route_notification(self, notify: Notify, moment: Moment) -> list[Effect]:
@@ -272,8 +314,9 @@ class Peer:
             case membership.MemberChanged(member):
                 return [notify, *self.report_member(member, moment)]
             case effects.MemberForgotten(name):
+                stopped = self._stop_dialing(name, moment) if self.team else []
                 self._forget_name(name)
-                return [notify, *self._deliver(event, moment, ROUTING, CHAT)]
+                return [notify, *stopped, *self._deliver(event, moment, ROUTING, CHAT)]
             case membership.LeaveDone():
                 # Close the links last, so that the final messages are still replicated.
                 leave = effects.LeaveRequest()
@@ -286,9 +329,11 @@ class Peer:
     def _receive_frame(self, event: FrameReceived, moment: Moment) -> list[Effect]:
         if not isinstance(event.frame, NON_REPLICATION_FRAMES):
             return self._deliver(event, moment, REPLICATION)
+        if isinstance(event.frame, AdmissionFrame):
+            return self._deliver(event, moment, ADMISSION)
         peer = self.replication.peer_on(event.link)
         if peer is None:
-            # The link closed after the frame was read.
+            # The link closed after the frame was read, or has not been admitted.
             return []
         if isinstance(event.frame, RoutingFrame):
             routed = routing.RoutingFrameReceived(peer=peer, frame=event.frame)
@@ -400,6 +445,15 @@ class Peer:
         else:
             result += self._deliver(effects.MemberForgotten(current.name), moment, CHAT)
         return result + self._deliver(identified, moment, REPLICATION)
+
+    def _stop_dialing(self, name: NodeName, moment: Moment) -> list[Effect]:
+        """Tell replication about a team device that is forgotten without dying."""
+        key = self._keys_by_name.get(name)
+        if key is None or len(self._members_by_key[key]) > 1:
+            return []
+        address = self._members_by_key[key][name].address
+        gone = MemberIdentified(name, key, address, reachable=False, left=True)
+        return self._deliver(gone, moment, REPLICATION)
 
     def _report_remembered_members(self, moment: Moment) -> list[Effect]:
         """

@@ -21,6 +21,7 @@ from typing import Any, Protocol, TypeVar, cast
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from msgspec.structs import replace
 
+from gossipchat.admission.events import DialSeed, SeedNotReached
 from gossipchat.chat import events as chat
 from gossipchat.chat.bodies import Say, SendableBody
 from gossipchat.chat.config import ChatConfig
@@ -619,6 +620,7 @@ class SimulatedNode(Process):
             membership.PersistCounter: self._write_membership_state,
             membership.QueryReplyReceived: self._record_query_reply,
             replication.Dial: self._dial,
+            DialSeed: self._dial_seed,
             replication.SendFrames: self._send_frames,
             SendIfRoom: self._send_if_room,
             replication.EndLink: self._close_link,
@@ -1119,6 +1121,25 @@ class SimulatedNode(Process):
         else:
             self._clear_pending_dial(peer)
             self.cluster.links.connect(self, target)
+
+    def _dial_seed(self, dial: DialSeed, retries_left: int = MAX_DIAL_RETRIES) -> None:
+        self._after_handshake(partial(self._finish_seed_dial, dial, retries_left))
+
+    def _finish_seed_dial(self, dial: DialSeed, retries_left: int) -> None:
+        address = dial.address
+        target = self.cluster.node_at(address, self.site)
+        if target is self:
+            self.handle(SeedNotReached(address=address, reason="self", is_local=True))
+        elif target is None or not self._can_reach(target):
+            if retries_left:
+                retry = partial(self._dial_seed, dial, retries_left - 1)
+                self.call_later(DIAL_RETRY_DELAY, retry)
+            else:
+                self.handle(SeedNotReached(address=address, reason="timed out"))
+        elif not target.is_running:
+            self.handle(SeedNotReached(address=address, reason="connection refused"))
+        else:
+            self.cluster.links.connect(self, target, seed=address)
 
     def _fail_dial(self, peer: AuthorKey, reason: str) -> None:
         self._clear_pending_dial(peer)

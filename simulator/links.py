@@ -13,6 +13,7 @@ from functools import partial
 from itertools import count
 from typing import Protocol
 
+from gossipchat.admission.events import SeedReached
 from gossipchat.peer import Event
 from gossipchat.replication.events import (
     Drained,
@@ -22,7 +23,7 @@ from gossipchat.replication.events import (
     LinkOpened,
     LinkSilent,
 )
-from gossipchat.types import AuthorKey
+from gossipchat.types import Address, AuthorKey
 from gossipchat.wire.frames import Close, Frame, encode_frame, take_frame
 from simulator.network import Connection, Network
 
@@ -143,8 +144,17 @@ class SimulatedLinks:
         """The bytes sent over all links so far."""
         return self.bytes_sent.total()
 
-    def connect(self, client: LinkOwner, server: LinkOwner) -> None:
-        """Establish a link between two running nodes and notify both of them."""
+    def connect(
+        self, client: LinkOwner, server: LinkOwner, seed: Address | None = None
+    ) -> None:
+        """
+        Establish a link between two running nodes and notify both of them.
+
+        Args:
+            client: The node that dialed.
+            server: The node that accepted the connection.
+            seed: The address that the client dialed, if it was for ``DialSeed``.
+        """
         connection = self._network.open_connection(client.hostname, server.hostname)
         client_end = LinkEnd(client, next(self._numbers), connection)
         server_end = LinkEnd(server, next(self._numbers), connection)
@@ -157,7 +167,10 @@ class SimulatedLinks:
             opened = LinkOpened(
                 end.number, peer.key, dialed=end is client_end, has_log=peer.has_log
             )
-            end.owner.handle(opened)
+            if seed is not None and end is client_end:
+                end.owner.handle(SeedReached(address=seed, opened=opened))
+            else:
+                end.owner.handle(opened)
 
     def send(self, number: int, frames: tuple[Frame, ...]) -> None:
         """Send frames over a link, and emit ``Drained`` once there is room for more."""

@@ -11,6 +11,7 @@ from enum import Enum
 from msgspec import Struct, field
 
 from gossipchat import effects
+from gossipchat.identity.roster.events import RosterChanged
 from gossipchat.types import Address, AuthorKey, NodeName
 from gossipchat.wire.frames import MembershipFrame
 from gossipchat.wire.memberlist import Alive, Message, Suspect
@@ -517,6 +518,7 @@ Event = (
     | JoinClusterRequest
     | SyncRequest
     | ForgetMemberRequest
+    | RosterChanged
     | SerfRequest
 )
 

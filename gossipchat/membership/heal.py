@@ -20,6 +20,10 @@ time. This module notifies all of them together, in four steps that make up a *h
 
 Both floods stop the way gossip does: a node forwards only what is new to it. It is
 therefore safe for many members to make contact at the same time.
+
+In a team, the two sides may have changed the cluster key, and cannot read each other's
+pings. Dead members are therefore dialed as well. A link needs no cluster key, and once
+it has carried the roster and the keys across, step 1 succeeds.
 """
 
 from collections.abc import Iterable
@@ -91,6 +95,17 @@ SMALL_CLUSTER_SIZE = 8
 """Largest cluster in which every node pings every dead member during a sweep. The worst
 case, four live and four dead members, takes 16 pings."""
 
+KEY_EXCHANGE_DELAYS = (0.4, 0.8, 1.6)
+"""Seconds after a link to a dead team device opens at which the device is pinged again.
+A ping cannot succeed until the link has brought the two nodes to the same key."""
+
+REMOVED_DIAL_INTERVAL = 3.0
+"""Minimum seconds between the dials of a device that was removed from its team. It
+keeps trying, because a removal can become void."""
+
+UNKNOWN_KEY_INTERVAL = 0.1
+"""Minimum seconds between searches for the sender of an undecryptable packet."""
+
 
 class _DeadMember(NamedTuple):
     """A dead member that can be pinged. Instances sort by time of death."""
@@ -123,7 +138,33 @@ def ping_next_dead_member(state: MembershipState, now: float) -> list[Effect]:
         return []
     target = _choose_ping_target(candidates, turn)
     # Most dead members never return, so omit the name to keep the packet small.
-    return [_ping_dead_member(state, target.name, target.address, include_name=False)]
+    ping = _ping_dead_member(state, target.name, target.address, include_name=False)
+    return [ping, *_dial_team_device(state, state.members.get(target.name), now)]
+
+
+def handle_unknown_key(
+    state: MembershipState, source: Address, now: float
+) -> list[Effect]:
+    """Dial a team device whose packet was unreadable, to exchange keys with it."""
+    if not state.cooldowns.allows("find sender", UNKNOWN_KEY_INTERVAL, now):
+        return []
+    for member in state.members.others():
+        if member.address != source:
+            continue
+        if state.cooldowns.allows(("dial", member.name), RETRY_INTERVAL, now):
+            return _dial_team_device(state, member, now)
+    return []
+
+
+def _dial_team_device(
+    state: MembershipState, member: MemberRecord | None, now: float
+) -> list[Effect]:
+    if state.devices is None or member is None or member.key is None:
+        return []
+    is_removed = state.local.key not in state.devices
+    if is_removed and not state.cooldowns.allows("dial", REMOVED_DIAL_INTERVAL, now):
+        return []
+    return [WantLink(peer=member.key, address=member.address)]
 
 
 def reconnect(state: MembershipState, now: float) -> list[Effect]:
@@ -514,6 +555,9 @@ def handle_link_opened(
         newest = dead_records[-1]
         ping = _ping_dead_member(state, newest.name, newest.address, include_name=True)
         effects.append(ping)
+        if state.devices is not None:
+            for delay in KEY_EXCHANGE_DELAYS:
+                effects.append(after(delay, _ping_if_still_dead, newest.name))
 
     if _is_healing(state, now):
         listed = [member for member in state.members if _was_listed(member, now)]
@@ -521,6 +565,15 @@ def handle_link_opened(
         for frame in [*_heal_frames(listed), *_claims_frames(announced)]:
             effects.append(SendOverLinks(frame, to=(peer,)))
     return effects
+
+
+def _ping_if_still_dead(
+    state: MembershipState, name: NodeName, now: float
+) -> list[Effect]:
+    member = state.members.get(name)
+    if member is None or member.status is not Status.DEAD:
+        return []
+    return [_ping_dead_member(state, name, member.address, include_name=True)]
 
 
 def _record_heal_requests(

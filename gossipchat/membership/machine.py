@@ -12,6 +12,8 @@ from random import Random
 
 from gossipchat import effects as shared
 from gossipchat.effects import Count, Notify, WarningRaised
+from gossipchat.identity.roster.evaluation import TeamRoster
+from gossipchat.identity.roster.events import RosterChanged
 from gossipchat.membership import (
     death,
     diagnosis,
@@ -32,6 +34,7 @@ from gossipchat.membership.identity import ROUTE_TAG
 from gossipchat.membership.members import LocalNode, MemberRecord, SerfStatus
 from gossipchat.membership.pacing import WorkDue
 from gossipchat.membership.push_pull import Purpose, PushPullStream
+from gossipchat.membership.roster import handle_roster_changed
 from gossipchat.membership.serf import intents, serf
 from gossipchat.membership.serf.state import MAX_EVENT_BYTES
 from gossipchat.membership.state import (
@@ -63,6 +66,7 @@ class Membership:
         budget: The bytes available for messages in a packet. Must be at least 1,100.
         stored_members: The members that were persisted before the last restart, with
             the most useful first. The node tries to reconnect to them.
+        roster: The team's roster, whose devices alone can be members, or None.
 
     Raises:
         UsageError: The encoded tags exceed 512 bytes.
@@ -76,13 +80,22 @@ class Membership:
         label: bytes = b"",
         budget: int = 1400,
         stored_members: Sequence[events.PersistMember] = (),
+        roster: TeamRoster | None = None,
     ) -> None:
         self.state = MembershipState(
-            local_node=local_node, config=config, rng=rng, label=label, budget=budget
+            local_node=local_node,
+            config=config,
+            rng=rng,
+            label=label,
+            budget=budget,
+            devices=None if roster is None else roster.devices,
         )
         """The complete state. Code outside this package must treat it as read-only."""
         self._stored_members = [
-            stored for stored in stored_members if stored.name != local_node.name
+            stored
+            for stored in stored_members
+            if stored.name != local_node.name
+            and (roster is None or stored.key in roster.devices)
         ]
 
     @property
@@ -386,7 +399,11 @@ class Membership:
                 return intents.start_leave(state, now)
             case events.ForgetMemberRequest(name):
                 return self._forget(name)
+            case RosterChanged():
+                return handle_roster_changed(state, event, now)
             case events.PacketRejected(source, unknown_key=True):
+                if state.devices is not None:
+                    return heal.handle_unknown_key(state, source, now)
                 return diagnosis.record_unknown_key(state, source, now)
         return []
 

@@ -86,6 +86,9 @@ def handle_name_claimed(
     if claim.node == state.local.name:
         return _handle_claim_to_our_name(state, claim, now)
     member = state.members.get(claim.node)
+    if member is None and state.devices is not None:
+        # In a team, a new member that claims another's address has to prove it.
+        return _check_identity(state, claim, now)
     if member is None:
         return apply_alive(state, claim, now)
 

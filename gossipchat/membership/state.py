@@ -7,7 +7,7 @@ consist mostly of functions that update it. Print it when debugging.
 """
 
 from collections import Counter, deque
-from collections.abc import Callable
+from collections.abc import Callable, Container
 from dataclasses import InitVar, dataclass, field
 from enum import Enum, IntEnum, auto
 from random import Random
@@ -38,6 +38,9 @@ Handler = Callable[["MembershipState", *Args, float], list[Effect]]
 
 MAX_HEALTH_SCORE = 7
 """Worst local health score. At this score, a probe takes eight times as long."""
+
+MAX_EARLY_CLAIMS = 256
+"""Maximum number of alive messages that wait for their device to join the roster."""
 
 MAX_PENDING_PINGS = 4096
 """Maximum number of unanswered pings for which a late ack is still recognized."""
@@ -345,12 +348,19 @@ class MembershipState:
     rng: Random
     label: bytes
     budget: InitVar[int]
+    devices: Container[AuthorKey] | None = None
+    """The devices on the team's roster, or None outside a team."""
 
     local: MemberRecord = field(init=False)
     """This node's own record in the member list."""
     members: Members = field(init=False)
     last_addresses: BoundedDict[NodeName, tuple[Address, float]] = field(init=False)
     """The address and time of death of each dead member that has been reaped."""
+    early_claims: BoundedDict[AuthorKey, tuple[Alive, float]] = field(
+        default_factory=lambda: BoundedDict(MAX_EARLY_CLAIMS)
+    )
+    """Alive messages from devices that are not on the roster, with their arrival times.
+    The statement that admits such a device may still be on its way."""
     links: set[AuthorKey] = field(default_factory=set)
     """The peers to which this node has a link."""
     broadcasts: Broadcasts = field(init=False)

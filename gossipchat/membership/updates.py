@@ -43,6 +43,10 @@ GUEST_TIMEOUT = 300.0
 """Seconds for which a guest stays in the member list after it dies or leaves. This is
 short because a guest never returns."""
 
+MAX_NAMES_PER_DEVICE = 4
+"""Maximum number of members with the same key in a team. A device leaves a record
+behind when it is renamed, but must not be able to invent members."""
+
 PROTOCOL_LAYERS = {"protocol": 0, "delegate protocol": 3}
 """The two protocols that a ``Vsn`` describes, and the offset of each one's fields. The
 first is memberlist's protocol, and the delegate protocol is Serf's."""
@@ -98,12 +102,15 @@ def apply_alive(
     if not claim.address.port:
         address = state.local_node.with_default_port(claim.address)
         claim = replace(claim, address=address)
+    if not _is_on_roster(state, claim, now):
+        return [Count("dropped.not_on_roster")]
     member = state.members.get(claim.node)
-    if verified and (member is None or member is state.local):
-        # The member was forgotten, or this node took its name, during the verification.
-        return []
     if member is state.local:
-        return refute_alive(state, claim)
+        # This node may have taken the name during the verification.
+        return [] if verified else refute_alive(state, claim)
+    if verified and member is None and state.devices is None:
+        # The member was forgotten during the verification.
+        return []
 
     problem = _find_version_problem(claim.vsn)
     if problem:
@@ -113,9 +120,68 @@ def apply_alive(
         return [Count("dropped.implausible_incarnation")]
     if not _is_new_information(claim, member):
         return []
+    if state.devices is not None:
+        return _apply_in_team(state, member, claim, now, verified=verified)
     if member is None:
         return _add_member(state, claim, now)
     return _update_member(state, member, claim, now, verified=verified)
+
+
+def _is_on_roster(state: MembershipState, claim: Alive, now: float) -> bool:
+    """Check a claim against the roster, if any, and save it for later if it fails."""
+    if state.devices is None:
+        return True
+    key = verified_key(claim.meta, claim.node, state.label)
+    if key is None:
+        return False
+    if key in state.devices:
+        return True
+    state.early_claims.put(key, (claim, now))
+    return False
+
+
+def _apply_in_team(
+    state: MembershipState,
+    member: MemberRecord | None,
+    claim: Alive,
+    now: float,
+    *,
+    verified: bool,
+) -> list[Effect]:
+    """
+    Apply a new alive message from a roster device, within the limits of a team.
+
+    A device has only a few names. It also needs a handshake to use the address of
+    another live device, because routing would send that device's packets to it.
+    """
+    key = verified_key(claim.meta, claim.node, state.label)
+    if member is not None and member.is_live and member.key == key and not verified:
+        return _update_member(state, member, claim, now, verified=False)
+
+    others = [other for other in state.members if other is not member]
+    occupants = [
+        other
+        for other in others
+        if other.is_live and other.address == claim.address and other.key != key
+    ]
+    if occupants and not verified:
+        return [events.NameClaimed(claim)]
+    if state.local in occupants:
+        return []
+
+    displaced = occupants
+    namesakes = [other for other in others if other.key == key]
+    if len(namesakes) >= MAX_NAMES_PER_DEVICE:
+        unused = [other for other in namesakes if not other.is_live]
+        if not unused:
+            return [Count("dropped.member_limit")]
+        displaced.append(min(unused, key=lambda other: other.changed_at))
+    effects: list[Effect] = []
+    for other in displaced:
+        effects += remove_member(state, other.name)
+    if member is None:
+        return effects + _add_member(state, claim, now)
+    return effects + _update_member(state, member, claim, now, verified=verified)
 
 
 def _has_implausible_incarnation(claim: Alive, member: MemberRecord | None) -> bool:
@@ -448,6 +514,9 @@ def reap(state: MembershipState, now: float) -> list[Effect]:
         if member.is_live:
             if now - member.persisted_at >= config.persist_interval:
                 effects.append(_persist(member, now))
+        elif state.devices is not None and member.status is Status.DEAD:
+            # A roster device is dialed for as long as it is dead (see ``heal``).
+            continue
         elif now - member.changed_at > _retention(config, member):
             if member.status is Status.DEAD and not _is_guest(member):
                 # The member may still be running on the other side of a partition.

@@ -8,6 +8,7 @@ clients can tie up.
 
 from __future__ import annotations
 
+import hmac
 import ipaddress
 import time
 from collections import Counter
@@ -72,6 +73,15 @@ def site_of(address: Address) -> str:
     return str(int(ipaddress.IPv6Address(address.host)) >> 64)
 
 
+def team_key(team_id: bytes, purpose: bytes) -> bytes:
+    """
+    Derive a key from a team's ID, for use when there is no common cluster key.
+
+    Such a key keeps out strangers, but not former devices.
+    """
+    return hmac.digest(team_id, b"gossipchat team key 1\0" + purpose, "sha256")
+
+
 class ClockOffsetMeasured(Struct, frozen=True):
     """A peer's clock is ``offset`` seconds ahead of ours, to within about a second."""
 
@@ -96,6 +106,8 @@ class NetContext:
     """Whether this node stores chat messages. Peers learn this from its hello frame."""
     wall_ms: Callable[[], int] = wall_ms
     proxy: Proxy | None = None
+    team_id: bytes | None = None
+    """The ID of this node's team, or None outside a team."""
 
     def __post_init__(self) -> None:
         self.key = AuthorKey(self.identity.public_key().public_bytes_raw())

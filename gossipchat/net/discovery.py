@@ -8,6 +8,8 @@ beacon joins through that address, as if it were a seed.
 A cluster whose members are connected therefore sends no multicast traffic, and a node
 without the key gets no response. Replaying a beacon gains an attacker nothing, because
 members contact the address inside the beacon and not its sender.
+
+In a team, the key for beacons is derived from the team's ID, so it never changes.
 """
 
 import ipaddress

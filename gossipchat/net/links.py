@@ -9,7 +9,9 @@ them. A link goes through three stages:
    aborts unless the key belongs to the member that it meant to reach.
 2. **Hello.** Each side sends a ``Hello`` frame that proves that it has the cluster key.
    The dialer goes first, so a client without the key never receives anything that was
-   derived from it.
+   derived from it. In a team, the frame proves knowledge of the team's ID instead. The
+   peer then remains subject to the limits for unauthenticated connections until
+   ``gossipchat.admission`` has found it on the roster.
 3. **Frames** flow in both directions until one side sends a ``Close`` frame with the
    reason. ``ReadScheduler`` paces reading, and ``Link.send`` paces writing.
 """
@@ -44,13 +46,20 @@ from twisted.protocols.tls import TLSMemoryBIOFactory, TLSMemoryBIOProtocol
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
+from gossipchat.admission.events import SeedNotReached, SeedReached
 from gossipchat.errors import DecodeError, PeerError, UnreachableError, short_repr
 from gossipchat.membership.events import IdentityChecked
 from gossipchat.memory import Budget
-from gossipchat.net.connections import ClockOffsetMeasured, NetContext, TcpConnection
+from gossipchat.net.connections import (
+    ClockOffsetMeasured,
+    NetContext,
+    TcpConnection,
+    team_key,
+)
 from gossipchat.replication import events
-from gossipchat.types import Address, AuthorKey
+from gossipchat.types import Address, AuthorKey, NodeName
 from gossipchat.wire.frames import (
+    MAX_EVIDENCE_BYTES,
     MAX_FIRST_FRAME_BYTES,
     Batches,
     Clock,
@@ -126,6 +135,17 @@ MAX_TOTAL_ROUTED_BACKLOG = 1 << 20
 
 KEY_MISMATCH = "has a different cluster key, or none: both nodes need the same key"
 
+MISMATCHES = {
+    "key": KEY_MISMATCH,
+    "other team": "belongs to a different team",
+    "team": "belongs to a team, and this node does not: ask for an invite",
+    "no team": "is not in a team: it is alone or belongs to a shared-key cluster",
+}
+"""What each reason for rejecting a hello frame says about the node that rejected it."""
+
+MAX_UNTRUSTED_BYTES = 2 * MAX_EVIDENCE_BYTES
+"""Maximum number of bytes accepted from a peer in a team until it has been admitted."""
+
 
 class TcpInfo(NamedTuple):
     """The fields of Linux's ``struct tcp_info`` that reveal a stalled connection."""
@@ -161,7 +181,9 @@ class LinkManager:
 
     @property
     def cluster_keys(self) -> tuple[bytes, ...]:
-        """The cluster keys, primary first, or one empty key if there is no keyring."""
+        """The keys for hello frames, primary first. An empty key stands for none."""
+        if self.net.team_id is not None:
+            return (team_key(self.net.team_id, b"link"),)
         return (b"",) if self.net.keyring is None else self.net.keyring.keys
 
     def getContext(self) -> SSL.Context:  # noqa: N802
@@ -188,6 +210,25 @@ class LinkManager:
         self._dials[peer] = link
         link.outcome.addBoth(self._dial_finished, peer)
         link.dial()
+
+    def dial_seed(self, address: Address) -> None:
+        """Open a link to any node, and emit ``SeedReached`` or ``SeedNotReached``."""
+
+        def report(failure: Failure) -> None:
+            reason = str(failure.value)
+            self.net.emit(
+                SeedNotReached(address=address, reason=reason, is_local=link.is_to_self)
+            )
+
+        link = Link(self, address, expected_peer=None, is_seed=True)
+        link.outcome.addErrback(report)
+        link.dial()
+
+    def trust(self, number: int) -> None:
+        """Lift the limits for unauthenticated peers from a link in a team."""
+        link = self.open.get(number)
+        if link is not None:
+            link.trust()
 
     def check_key(self, peer: AuthorKey, address: Address) -> None:
         """
@@ -248,7 +289,8 @@ class LinkManager:
     def charge_buffers(self, link: Link) -> None:
         """Update the size of a link's buffers, and close the links that do not fit."""
         size = len(link.unread) + link.unsent_bytes
-        if size <= MAX_UNREAD_BYTES or link.is_ended:
+        # An untrusted link has a quota of its own, so that it cannot displace others.
+        if size <= MAX_UNREAD_BYTES or link.is_ended or not link.is_trusted:
             self.buffers.release(link.peer, link)
             return
         self.buffers.charge(link.peer, link, size)
@@ -313,6 +355,7 @@ class Link(TcpConnection):
         manager: The node's link manager.
         address: The peer's address.
         expected_peer: The member to dial, or None for an incoming link.
+        is_seed: Whether to dial the address without expecting a particular member.
     """
 
     peer: AuthorKey
@@ -321,10 +364,19 @@ class Link(TcpConnection):
     """The cluster key that the peer authenticated with, or None until it has."""
 
     def __init__(
-        self, manager: LinkManager, address: Address, expected_peer: AuthorKey | None
+        self,
+        manager: LinkManager,
+        address: Address,
+        expected_peer: AuthorKey | None,
+        *,
+        is_seed: bool = False,
     ) -> None:
         super().__init__(manager.net, address)
-        self.dialed = expected_peer is not None
+        self.dialed = is_seed or expected_peer is not None
+        self.is_to_self = False
+        self.is_trusted = False
+        self._untrusted_bytes = 0
+        self._is_seed = is_seed
         self.number = next(manager.numbers)
         self.unread = bytearray()
         self.is_paused = False
@@ -402,7 +454,8 @@ class Link(TcpConnection):
         """Check the peer's identity, then send our hello if we are the dialer."""
         peer = certificate_key(self.transport.getPeerCertificate())
         expected = self._expected_peer
-        if peer is None or peer == self.net.key:
+        self.is_to_self = peer == self.net.key
+        if peer is None or self.is_to_self:
             self._fail_handshake("is this node itself")
             return
         if expected is not None and peer != expected:
@@ -424,12 +477,15 @@ class Link(TcpConnection):
             receiver=self.peer,
             is_dialer=self.dialed,
         )
+        is_team = self.net.team_id is not None
         self.write(
             Hello(
                 version=LINK_VERSION,
                 mac=mac,
-                name=self.net.name,
+                # The peer may be a stranger or a removed device.
+                name=NodeName("") if is_team else self.net.name,
                 has_log=self.net.has_log,
+                is_team=is_team,
             )
         )
 
@@ -444,8 +500,8 @@ class Link(TcpConnection):
                 pass  # The frame is still incomplete.
             case Hello():
                 self._handle_hello(frame)
-            case Close(reason="key"):
-                self._fail_handshake(KEY_MISMATCH)
+            case Close(reason=reason) if reason in MISMATCHES:
+                self._fail_handshake(MISMATCHES[reason])
             case Close(reason=reason):
                 self._fail_handshake(f"rejected the link: {short_repr(reason)}")
             case _:
@@ -456,14 +512,15 @@ class Link(TcpConnection):
         if self.cluster_key is not None:
             self._open(hello)
             return
-        problem = KEY_MISMATCH
+        is_team = self.net.team_id is not None
+        problem = MISMATCHES[_mismatch(is_team=hello.is_team, is_peer_team=is_team)]
         if hello.version != LINK_VERSION:
             problem = (
                 f"uses link protocol version {hello.version}, but this node uses"
                 f" version {LINK_VERSION}: run the same release on both"
             )
         self.settle(Failure(PeerError(f"{self.address} {problem}")))
-        self.end("key")
+        self.end(_mismatch(is_team=is_team, is_peer_team=hello.is_team))
 
     def _find_cluster_key(self, hello: Hello) -> bytes | None:
         """Return the key in our keyring that the peer's MAC was made with, if any."""
@@ -481,8 +538,8 @@ class Link(TcpConnection):
 
     def _open(self, hello: Hello) -> None:
         """Put the link into service now that the peer is authenticated."""
-        self.release_quotas()
-        self.net.record_member_address(self.address)
+        if self.net.team_id is None:
+            self.trust()
         if not self.dialed:
             self._send_hello()
         self.settle(None)
@@ -492,15 +549,17 @@ class Link(TcpConnection):
         # Older versions have another format for batches. The link still carries
         # membership's frames, and the node tells its user to upgrade the peer.
         is_older = hello.version < LINK_VERSION
-        self.net.emit(
-            events.LinkOpened(
-                link=self.number,
-                peer=self.peer,
-                dialed=self.dialed,
-                has_log=hello.has_log and not is_older,
-                is_older=is_older,
-            )
+        opened = events.LinkOpened(
+            link=self.number,
+            peer=self.peer,
+            dialed=self.dialed,
+            has_log=hello.has_log and not is_older,
+            is_older=is_older,
         )
+        if self._is_seed:
+            self.net.emit(SeedReached(address=self.address, opened=opened))
+        else:
+            self.net.emit(opened)
         self._manager.cancel_redundant_dial(self)
 
         # The event handler may have closed the link.
@@ -508,6 +567,12 @@ class Link(TcpConnection):
             # Offset the two sides by half an interval so that they take turns.
             interval = self.net.config.clock_interval
             self._request_clock(next_in=interval if self.dialed else interval / 2)
+
+    def trust(self) -> None:
+        """Record that the peer is a member, to which no quota applies."""
+        self.is_trusted = True
+        self.release_quotas()
+        self.net.record_member_address(self.address)
 
     def _handshake_timed_out(self) -> None:
         step = "respond" if self.transport is None else "complete the handshake"
@@ -581,11 +646,21 @@ class Link(TcpConnection):
 
     def dataReceived(self, data: bytes) -> None:
         """Buffer decrypted data until the scheduler gives this link a turn."""
+        if self.net.team_id is not None and not self.is_trusted:
+            self._charge_untrusted(len(data))
         if not self.is_ended:
             self.unread += data
         if not self.outcome.called:
             self._read_hello()
         self._manager.scheduler.request_turn(self)
+
+    def _charge_untrusted(self, size: int) -> None:
+        # The bytes stay charged after they have been read, because the statements in
+        # them may still be waiting for verification.
+        self._untrusted_bytes += size
+        if self._untrusted_bytes > MAX_UNTRUSTED_BYTES:
+            self.abort(PeerError(f"{self.address} sent too much before its admission"))
+        self.net.stream_bytes_quota.acquire(self, size)
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
         """Fail the handshake if it is incomplete, or process the remaining frames."""
@@ -594,6 +669,10 @@ class Link(TcpConnection):
         if not self.outcome.called:
             message = f"{self.address} closed the connection during the handshake"
             self.abort(UnreachableError(message))
+        if self.is_ended and not self.is_trusted:
+            # A quota may have aborted the link while it was waiting for admission.
+            self.unread.clear()
+            self.net.call_later(0, self._emit_ended, None)
         # Buffered frames are still valid, and the last one may say why the link closed.
         self._manager.scheduler.request_turn(self)
 
@@ -722,7 +801,7 @@ class Link(TcpConnection):
         wall_ms = self.net.wall_ms()
         # This is nonzero if our wall clock was set while the request was in flight.
         clock_step = abs((wall_ms - request.wall_ms) / 1000 - round_trip)
-        if round_trip + clock_step <= MAX_CLOCK_ROUND_TRIP:
+        if self.is_trusted and round_trip + clock_step <= MAX_CLOCK_ROUND_TRIP:
             midpoint_ms = (request.wall_ms + wall_ms) / 2
             offset = (response.wall_ms - midpoint_ms) / 1000
             self.net.emit(ClockOffsetMeasured(peer=self.peer, offset=offset))
@@ -864,6 +943,13 @@ class LinkTLSProtocol(TLSMemoryBIOProtocol):
                     return
         if data:
             super().dataReceived(data)  # type: ignore[no-untyped-call]
+
+
+def _mismatch(*, is_team: bool, is_peer_team: bool) -> str:
+    """Return the reason that a node gives for rejecting its peer's hello frame."""
+    if is_team:
+        return "other team" if is_peer_team else "team"
+    return "no team" if is_peer_team else "key"
 
 
 def make_tls_context(key: ed25519.Ed25519PrivateKey) -> SSL.Context:

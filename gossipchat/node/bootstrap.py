@@ -79,6 +79,7 @@ def make_peer(
         rng=rng,
         counters=stored.counters,
         has_log=not settings.no_chat,
+        roster=roster,
     )
     local_node = _make_local_node(settings, transport, routing, stored)
     membership = Membership(
@@ -88,6 +89,7 @@ def make_peer(
         label=transport.label,
         budget=transport.packets.budget,
         stored_members=stored.members,
+        roster=roster,
     )
     replication_config = settings.config_for("replication")
     if settings.no_chat:

@@ -22,6 +22,7 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from gossipchat import effects
+from gossipchat.admission.events import DialSeed, TrustLink
 from gossipchat.chat import events as chat
 from gossipchat.effects import Count, HandlingFailed, Moment, Notify, StartTimer
 from gossipchat.errors import GossipChatError, RateLimitError, RefusedError
@@ -300,6 +301,8 @@ class Driver:
             replication.SendFrames: self._send_frames,
             replication.EndLink: self._end_link,
             SendIfRoom: self._send_if_room,
+            DialSeed: self._dial_seed,
+            TrustLink: self._trust_link,
             # Disk
             chat.Persist: self._persist,
             chat.Reveal: self._reveal,
@@ -419,6 +422,12 @@ class Driver:
 
     def _dial(self, dial: replication.Dial) -> None:
         self._links.dial(dial.peer, dial.address)
+
+    def _dial_seed(self, dial: DialSeed) -> None:
+        self._links.dial_seed(dial.address)
+
+    def _trust_link(self, trust: TrustLink) -> None:
+        self._links.trust(trust.link)
 
     def _send_frames(self, send: replication.SendFrames) -> None:
         has_room_for_more = self._links.send(send.link, send.frames)

@@ -20,6 +20,7 @@ from twisted.internet.task import deferLater
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
+from gossipchat.admission.events import BeaconReceived
 from gossipchat.chat.message import ChatMessage
 from gossipchat.effects import (
     LeaveRequest,
@@ -47,7 +48,7 @@ from gossipchat.net.addresses import (
     resolve,
     source_address_for,
 )
-from gossipchat.net.connections import ClockOffsetMeasured, wall_ms
+from gossipchat.net.connections import ClockOffsetMeasured, team_key, wall_ms
 from gossipchat.net.discovery import Discovery
 from gossipchat.net.proxy import Proxy
 from gossipchat.net.transport import Transport
@@ -293,6 +294,7 @@ class RunningMember:
             label=settings.label.encode(),
             has_log=self.has_chat,
             proxy=Proxy(self._reactor, settings.proxy) if settings.proxy else None,
+            team_id=team.roster.team.id if team else None,
         )
         self.key = self.transport.key
         self.memory_sources += [
@@ -910,13 +912,19 @@ class RunningMember:
 
     def _schedule_discovery(self) -> None:
         if self.keyring is not None and self.settings.uses_discovery:
+            keyring = self.keyring
+            join: Callable[[Address], object] = self._seeds.join
+            if self.transport.team_id is not None:
+                # A device that has been away does not have the current cluster key.
+                keyring = KeyRing([team_key(self.transport.team_id, b"beacon")])
+                join = self._respond_to_beacon
             discovery = Discovery(
                 net=self.transport,
-                keyring=self.keyring,
+                keyring=keyring,
                 bound=self.bound,
                 advertise=self.address if self._advertised.is_settled else None,
                 live_keys=self.peer.membership.live_keys,
-                join=self._seeds.join,
+                join=join,
             )
             self._add_job(discovery.run)
         elif self.settings.discover:
@@ -1112,6 +1120,10 @@ class RunningMember:
     def _request_join(self, address: Address) -> None:
         self._advertised.before_join(address.host)
         self.driver.feed(events.JoinClusterRequest(address))
+
+    def _respond_to_beacon(self, address: Address) -> None:
+        self._advertised.before_join(address.host)
+        self.driver.feed(BeaconReceived(address))
 
     def _store_crashed(self, exc: BaseException) -> None:
         log.failure("the database stopped working", Failure(exc))

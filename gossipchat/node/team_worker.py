@@ -41,6 +41,7 @@ class TeamWorker:
         """Carry out an effect, and return the event that responds to it, if any."""
         match effect:
             case events.UseKeys(keys):
+                self._keyring.retired = frozenset(effect.retired)
                 self._keyring.replace(keys)
                 return None
             case events.VerifyStatements(task):

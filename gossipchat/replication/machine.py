@@ -118,7 +118,7 @@ class Replication:
             inventory=self._inventory,
             link_budget=Budget("link_state", link_state_bytes),
         )
-        self._overlay = Overlay(self.state)
+        self._overlay = Overlay(self.state, is_team=roster is not None)
 
     def handle(self, event: Event, now: float) -> list[Effect]:
         """
@@ -572,6 +572,7 @@ class Replication:
             *self._overlay.close_stalled_links(now),
             *self._schedule(TimerKey.DIGEST),
             *self._overlay.close_spare_link(now),
+            *self._overlay.close_excess_link(now),
         ]
 
     def _compare_after_membership_change(self) -> None:

@@ -100,9 +100,10 @@ class Overlay:
         members: The live members that we may dial.
     """
 
-    def __init__(self, state: ReplicationState) -> None:
+    def __init__(self, state: ReplicationState, *, is_team: bool = False) -> None:
         """Start with no members. The overlay updates the links in ``state``."""
         self._state = state
+        self._is_team = is_team
         self._config = state.config
         self._rng = state.rng
         self.members: dict[AuthorKey, Candidate] = {}
@@ -370,7 +371,9 @@ class Overlay:
             for neighbor in self._state.links.values()
             if not neighbor.dialed and (neighbor.peer in self._relayed) == is_relayed
         ]
-        if is_relayed:
+        # In a team, a device cannot join until a link has brought it the cluster key.
+        # ``close_excess_link`` enforces the usual limit afterward.
+        if is_relayed or self._is_team:
             has_slot = len(inbound) < self._config.max_relay_links
         else:
             inbound = [other for other in inbound if other.has_log == new.has_log]
@@ -513,6 +516,22 @@ class Overlay:
         if spare is None or spare.outbox or is_fetching:
             return []
         return self.close(spare, "spare", now)
+
+    def close_excess_link(self, now: float) -> list[Effect]:
+        """Close the newest settled inbound link if a team's node has too many."""
+        if not self._is_team:
+            return []
+        inbound = [
+            neighbor
+            for neighbor in self._state.links.values()
+            if not neighbor.dialed
+            and neighbor.peer in self._linked
+            and neighbor.peer not in self._retained_peers
+            and now - neighbor.opened_at >= self._config.min_link_lifetime
+        ]
+        if len(inbound) <= self._config.inbound_for(self._cluster_size()):
+            return []
+        return self.close(inbound[-1], "full", now)
 
     def leave(self, now: float) -> list[Effect]:
         """Close all links, and stop dialing and accepting new ones."""

@@ -19,6 +19,8 @@ from random import Random
 from msgspec.structs import replace
 
 from gossipchat import effects as shared
+from gossipchat.identity.roster.evaluation import TeamRoster
+from gossipchat.identity.roster.events import RosterChanged
 from gossipchat.membership import events as membership
 from gossipchat.membership.events import Member, Status
 from gossipchat.replication import events as replication
@@ -58,6 +60,7 @@ class Routing:
         rng: The source of all randomness.
         counters: The values that ``PersistCounter`` stored before the last restart.
         has_log: Whether this node stores chat messages.
+        roster: The team's roster, or None outside a team.
     """
 
     def __init__(
@@ -69,6 +72,7 @@ class Routing:
         counters: Mapping[str, int],
         *,
         has_log: bool = True,
+        roster: TeamRoster | None = None,
     ) -> None:
         was_relayed = bool(counters.get(reachability.RELAYED_COUNTER))
         is_auto = setting is Reachable.AUTO
@@ -80,6 +84,7 @@ class Routing:
             has_log=has_log,
             is_relayed=was_relayed if is_auto else setting is Reachable.NO,
             site=counters.get(reachability.SITE_COUNTER, UNKNOWN_SITE),
+            devices=None if roster is None else roster.devices,
             # Peers must not mistake our packets for copies of those before a restart.
             last_serial=rng.getrandbits(31),
         )
@@ -344,6 +349,8 @@ class Routing:
                 return self._stalled(gap, now)
             case shared.LeaveRequest():
                 state.is_leaving = True
+            case RosterChanged():
+                return relays.handle_roster_changed(state, event, now)
         return []
 
     def _member_changed(self, member: Member, now: float) -> list[Effect]:

@@ -212,6 +212,9 @@ def handle_routed(
         now: The current time in seconds.
         by_link: Whether the packet came over a link, which authenticates ``hop``.
     """
+    if state.devices is not None and routed.origin not in state.devices:
+        # The relay may not have heard of the origin's removal yet.
+        return [Count("dropped.not_on_roster")]
     if routed.target != state.key:
         return _forward(state, hop, routed, now, by_link=by_link)
     if routed.address_hash != address_hash(state.address):

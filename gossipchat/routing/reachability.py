@@ -401,7 +401,11 @@ def _is_outside(state: RoutingState, address: Address) -> bool:
 def _is_newcomer(state: RoutingState) -> bool:
     # Relayed members count too. A node that knows only those may be their only relay.
     # After a restart, they have links to it before it lists them as alive.
-    return not state.links and not any(member.is_live for member in state.members)
+    has_links = bool(state.links)
+    if state.devices is not None:
+        # In a team, even a newcomer has a link, over which it received the cluster key.
+        has_links = not state.members.relayed.keys().isdisjoint(state.links)
+    return not has_links and not any(member.is_live for member in state.members)
 
 
 def _is_relayed_and_online(state: RoutingState, now: float) -> bool:

@@ -11,6 +11,7 @@ from collections import Counter
 from math import inf
 
 from gossipchat.effects import CloseLink, Count, KeepLinks
+from gossipchat.identity.roster.events import RosterChanged
 from gossipchat.membership.events import JoinClusterRequest
 from gossipchat.replication.events import Dial, Link, LinkOpened
 from gossipchat.routing.directory import RELAY_COUNT, KnownNode, relay_id
@@ -115,6 +116,17 @@ def handle_dial_failed(
     _record_failure(state, peer, now)
     delay = _pause_between_dials(state, now)
     return [*_resume_joins(state, peer), *schedule_review(state, now, delay)]
+
+
+def handle_roster_changed(
+    state: RoutingState, change: RosterChanged, now: float
+) -> list[Effect]:
+    """Stop using a removed seed as a relay. Membership reports the removed members."""
+    devices = change.roster.devices
+    state.devices = devices
+    for key in [key for key in state.seed_addresses if key not in devices]:
+        del state.seed_addresses[key]
+    return schedule_review(state, now)
 
 
 def link_then_join(

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Container
 from dataclasses import dataclass, field
 from math import inf
 from random import Random
@@ -148,6 +148,8 @@ class RoutingState:
     has_log: bool
     is_relayed: bool
     site: int
+    devices: Container[AuthorKey] | None = None
+    """The devices on the team's roster, or None outside a team."""
 
     members: RouteDirectory = field(default_factory=RouteDirectory)
     links: dict[AuthorKey, OpenLink] = field(default_factory=dict)

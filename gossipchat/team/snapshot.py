@@ -13,12 +13,9 @@ from gossipchat.identity.roster.statements import (
     statement_id,
     statement_signer,
 )
-from gossipchat.memory import KIB
 from gossipchat.team.budgets import size_of
 from gossipchat.types import AuthorKey
-
-MAX_EVIDENCE_BYTES = 512 * KIB
-"""Maximum total size of the statements that ``evidence_for`` returns."""
+from gossipchat.wire.frames import MAX_EVIDENCE_BYTES
 
 MAX_EVIDENCE_STATEMENTS = 64
 """Maximum number of statements that ``evidence_for`` returns."""

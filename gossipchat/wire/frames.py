@@ -34,6 +34,9 @@ MAX_FRAME_BYTES = 1024 * 1024
 MAX_FIRST_FRAME_BYTES = 4096
 """Maximum size of a frame from a peer that has not authenticated yet."""
 
+MAX_EVIDENCE_BYTES = 512 * 1024
+"""Maximum total size of the statements in an ``Evidence`` frame."""
+
 MAX_BATCHES_PER_FRAME = 64
 MAX_MULTI_BATCH_BYTES = 8192
 """Maximum total size of the batches in a frame that has more than one. A frame is
@@ -107,6 +110,9 @@ class Hello(ArrayMessage, frozen=True, tag=0):
     name: _Name
     has_log: bool = True
     """Whether the sender stores logs. If not, the link is only for membership."""
+    is_team: bool = False
+    """Whether the sender is in a team. If so, the team's ID determines the MAC's key,
+    and the link is not used until both sides have sent a positive ``Verdict``."""
 
 
 class Close(ArrayMessage, frozen=True, tag=8):
@@ -127,6 +133,24 @@ class Clock(ArrayMessage, frozen=True, tag=24):
     wall_ms: Annotated[int, Meta(ge=0, le=2**53)]
     """Milliseconds since the Unix epoch."""
     is_response: bool = False
+
+
+class Verdict(ArrayMessage, frozen=True, tag=52):
+    """Tell a new link's peer whether it is on the sender's roster."""
+
+    is_admitted: bool
+    is_removed: bool = False
+    """Whether the sender is not on its own roster, and therefore admits nobody."""
+
+
+class Evidence(ArrayMessage, frozen=True, tag=53):
+    """Roster statements that admit the sender, or that remove the receiver."""
+
+    statements: tuple[bytes, ...]
+
+    def is_valid(self) -> bool:
+        """Check the total size of the statements."""
+        return sum(map(len, self.statements)) <= MAX_EVIDENCE_BYTES
 
 
 # --- Replication ----------------------------------------------------------------------
@@ -410,7 +434,8 @@ HopMessage = Routed | LinkQuery | LinkReport
 """The routing frames that can also be sent as datagrams."""
 RoutingFrame = HopMessage | Keepalive | StartPushPull | AddressQuery
 TeamFrame = RosterDigest | RosterQuery | RosterStatements | SignedKey
-_LinkFrame = Hello | Close | Clock
+AdmissionFrame = Verdict | Evidence
+_LinkFrame = Hello | Close | Clock | AdmissionFrame
 Frame = (
     _LinkFrame
     | _ReplicationFrame

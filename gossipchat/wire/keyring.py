@@ -53,6 +53,10 @@ class KeyRing:
     A set of cluster keys. The *primary* key encrypts, and any key can decrypt.
 
     It is safe to decrypt in another thread while the keys are being changed.
+
+    Attributes:
+        retired: The installed keys that a removed device may have. Only probes are
+            accepted under them. Replace the set instead of modifying it.
     """
 
     def __init__(
@@ -71,6 +75,7 @@ class KeyRing:
         if not keys:
             raise ConfigError("keys", [], "must contain at least one key")
         self._nonces = nonces
+        self.retired: frozenset[bytes] = frozenset()
         # Other threads iterate over this dict, so replace it instead of modifying it.
         self._ciphers: dict[bytes, AESGCM] = {}
         for key in keys:
@@ -145,6 +150,11 @@ class KeyRing:
         Raises:
             DecodeError: The message is malformed, or no key authenticates it.
         """
+        plain, _is_retired = self.decrypt_and_classify(encrypted, aad)
+        return plain
+
+    def decrypt_and_classify(self, encrypted: bytes, aad: bytes) -> tuple[bytes, bool]:
+        """Decrypt a message as ``decrypt`` does, and report if its key is retired."""
         if len(encrypted) < OVERHEAD:
             raise DecodeError("encrypted", encrypted, f"at least {OVERHEAD} bytes")
         version = encrypted[0]
@@ -152,12 +162,14 @@ class KeyRing:
             raise DecodeError("encryption version", version, "0 or 1")
         nonce = encrypted[1 : 1 + NONCE_BYTES]
         ciphertext = encrypted[1 + NONCE_BYTES :]
-        for cipher in self._ciphers.values():
+        for key, cipher in self._ciphers.items():
             try:
                 plain = cipher.decrypt(nonce, ciphertext, aad)
             except InvalidTag:
                 continue
-            return _remove_padding(plain) if version == 0 else plain
+            if version == 0:
+                plain = _remove_padding(plain)
+            return plain, key in self.retired
         raise KeyMismatchError(
             "encryption",
             "the other node uses another cluster key, so one of the two hosts has an"

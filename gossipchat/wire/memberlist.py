@@ -182,6 +182,9 @@ class PushPull(Struct, frozen=True):
 
 _Probe = Ping | IndirectPing | Ack | Nack
 _Claim = Suspect | Alive | Dead
+ProbeMessage = Ping | IndirectPing | Ack | Nack
+"""The messages that only test whether a member responds, and change no member list."""
+
 Message = _Probe | _Claim | UserMessage | Err | PushPull | DatagramMessage
 
 _READERS = go.readers(*get_args(Message))

@@ -22,7 +22,7 @@ from gossipchat.errors import ConfigError, DecodeError, UsageError
 from gossipchat.wire import go_codec as go
 from gossipchat.wire.keyring import OVERHEAD, KeyRing
 from gossipchat.wire.lzw import lzw_decompress
-from gossipchat.wire.memberlist import Message, decode
+from gossipchat.wire.memberlist import Message, ProbeMessage, decode
 
 MAX_DATAGRAM_BYTES = 65_507
 """The largest UDP payload that IPv4 can carry."""
@@ -54,7 +54,7 @@ COMPRESSED = go.struct(Algo=go.uint(0), Buf=go.BYTES)
 
 
 class Unpacked(NamedTuple):
-    """The result of unpacking a packet: at least one message, plus any errors."""
+    """The messages in a packet, plus any errors."""
 
     messages: tuple[Message, ...]
     errors: tuple[DecodeError, ...] = ()
@@ -117,18 +117,28 @@ class PacketCodec:
         """
         Decode the messages in a packet, in order.
 
+        Under a retired key, everything but probes is dropped, which may leave nothing.
+
         Raises:
             DecodeError: The label, key or checksum is wrong, or no message is valid.
         """
         check_label(datagram, self._header)
         payload = datagram[len(self._header) :]
+        is_retired = False
         if self._keyring:
-            payload = self._keyring.decrypt(payload, self._label)
+            payload, is_retired = self._keyring.decrypt_and_classify(
+                payload, self._label
+            )
         if payload and payload[0] == HAS_CRC:
             payload = _strip_checksum(payload)
         if _is_container(payload):
-            return _unpack_container(payload)
-        return Unpacked(messages=(decode(payload),))
+            unpacked = _unpack_container(payload)
+        else:
+            unpacked = Unpacked(messages=(decode(payload),))
+        if not is_retired:
+            return unpacked
+        probes = [item for item in unpacked.messages if isinstance(item, ProbeMessage)]
+        return Unpacked(messages=tuple(probes))
 
 
 def label_header(label: bytes) -> bytes:

@@ -184,14 +184,22 @@ class StreamReader:
         body = self._body
         if not body:
             raise UsageError("the message has not been received completely")
+        is_retired = False
         if self._keyring:
             header = body[:_ENCRYPTED_HEADER_BYTES]
             encrypted = body[_ENCRYPTED_HEADER_BYTES:]
-            body = self._keyring.decrypt(encrypted, header + self._label)
+            body, is_retired = self._keyring.decrypt_and_classify(
+                encrypted, header + self._label
+            )
         if body and body[0] == COMPRESS:
             _algorithm, compressed = packets.COMPRESSED.read(go.unpack_large(body[1:]))
             body = lzw_decompress(compressed, MAX_DECOMPRESSED_BYTES)
-        return _decode_message(body)
+        message = _decode_message(body)
+        if is_retired and not isinstance(message, memberlist.ProbeMessage):
+            raise KeyMismatchError(
+                "encryption", "the other node uses a cluster key that is being replaced"
+            )
+        return message
 
 
 # --- Messages -------------------------------------------------------------------------

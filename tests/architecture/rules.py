@@ -19,7 +19,7 @@ LAYERS = (
     ("wire", "log"),
     ("effects", "identity"),
     ("membership", "replication", "chat", "team"),
-    ("routing",),
+    ("routing", "admission"),
     ("peer",),
     ("store", "locks", "signals"),
     ("net",),

@@ -68,6 +68,11 @@ asks for. This limits traffic amplification."""
 RELAY_PROTOCOL = 5
 """First protocol version in which members relay query responses."""
 
+KEYS_IN_TEAM = (
+    "a team manages its cluster key automatically, so keys cannot be listed or changed;"
+    " to lock out a device, use `gossipchat remove`"
+)
+
 MAX_KEY_TASKS = 64
 """Maximum number of key queries that can be waiting for the driver."""
 
@@ -439,6 +444,8 @@ def start_key_query(
         UsageError: The operation or key is invalid, or too many queries are in
             progress.
     """
+    if state.devices is not None:
+        raise UsageError(KEYS_IN_TEAM)
     if request.operation not in QUERY_BY_KEY_OPERATION:
         operations = ", ".join(QUERY_BY_KEY_OPERATION)
         raise UsageError(
@@ -475,6 +482,12 @@ def handle_key_task_done(
 
 
 def _start_key_task(state: MembershipState, query: Query) -> list[Effect]:
+    if state.devices is not None:
+        # Whoever has any key in the ring could otherwise list the others.
+        refusal = wire.KeyResponse(
+            result=False, message=KEYS_IN_TEAM, keys=None, primary=""
+        )
+        return _send_response(state, query, encode_serf(refusal))
     if len(state.serf.key_tasks) >= MAX_KEY_TASKS:
         return [Count("dropped.key_request")]
     operation = KEY_OPERATION_BY_QUERY[query.name]

@@ -1,0 +1,31 @@
+"""
+Keep the member list in step with a team's roster.
+
+A device that leaves the roster is forgotten, and is never declared dead. Every node
+does this when the statement reaches it, so nothing is gossiped. ``updates`` then
+ignores the device's alive messages, and claims about unknown members have no effect.
+"""
+
+from gossipchat.identity.roster.events import RosterChanged
+from gossipchat.membership.events import Effect
+from gossipchat.membership.state import MembershipState
+from gossipchat.membership.updates import DEFERRED_CLAIM_TTL, apply_alive, remove_member
+
+
+def handle_roster_changed(
+    state: MembershipState, change: RosterChanged, now: float
+) -> list[Effect]:
+    """Forget the devices that have left, and add those whose gossip arrived early."""
+    devices = change.roster.devices
+    state.devices = devices
+    effects: list[Effect] = []
+    for member in list(state.members.others()):
+        if member.key not in devices:
+            state.broadcasts.claims.drop(member.name)
+            effects += remove_member(state, member.name)
+
+    for key in [key for key in state.early_claims if key in devices]:
+        claim, received_at = state.early_claims.pop(key)
+        if now - received_at <= DEFERRED_CLAIM_TTL:
+            effects += apply_alive(state, claim, now)
+    return effects
