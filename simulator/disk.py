@@ -15,7 +15,13 @@ from msgspec.structs import replace
 
 from gossipchat.chat.bodies import RuleChange
 from gossipchat.chat.conversation import ConversationId
-from gossipchat.chat.deletions import erase_batch, erased_arrivals, without_content
+from gossipchat.chat.deletions import (
+    deletions_in,
+    erase_batch,
+    erased_arrivals,
+    lock_owner,
+    without_content,
+)
 from gossipchat.chat.events import (
     RECENT_MESSAGES_PER_ROOM,
     OrderKey,
@@ -193,27 +199,35 @@ class SimulatedDisk:
     def _apply_deletions(self, arriving: Sequence[StoredBatch]) -> list[StoredBatch]:
         """Erase what new batches delete, and return them as they are to be stored."""
         for stored in arriving:
-            for entry in stored.batch.whole.entries():
-                if entry.published_key is not None:
-                    self._add_deletion(stored.batch.feed.author, entry.published_key)
+            for target, key in deletions_in(stored):
+                self._add_deletion(target.author, key)
         result = []
         for stored in arriving:
-            keys = self._deletion_keys.get(stored.batch.feed.author)
-            erased = erase_batch(stored, keys) if keys else stored
+            erased = erase_batch(stored, self._keys_for(stored.batch))
             if erased is not stored:
                 self.erased_batches.append(stored.batch.encoded)
             result.append(erased)
         return result
+
+    def _keys_for(self, batch: Batch) -> dict[bytes, bytes]:
+        """Return the known keys for the bodies in a batch, by their locks."""
+        if not self._deletion_keys:
+            return {}
+        keys = {}
+        for entry in batch.whole.entries():
+            known = self._deletion_keys.get(lock_owner(entry, batch.feed.author), {})
+            if entry.lock is not None and entry.lock in known:
+                keys[entry.lock] = known[entry.lock]
+        return keys
 
     def _add_deletion(self, author: AuthorKey, key: bytes) -> None:
         keys = self._deletion_keys.setdefault(author, {})
         if lock_of(key) in keys:
             return
         keys[lock_of(key)] = key
-        for feed, batches in self._batches.items():
-            if feed.author == author:
-                for batch in list(batches.values()):
-                    self._replace_batch(batch, batch.erase(keys))
+        for batches in self._batches.values():
+            for batch in list(batches.values()):
+                self._replace_batch(batch, batch.erase(self._keys_for(batch)))
 
     def _replace_batch(self, original: Batch, erased: Batch) -> None:
         if erased is original:

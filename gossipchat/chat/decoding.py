@@ -4,6 +4,8 @@ Turn the payload of a log entry into a ``ChatMessage``.
 These functions use no state, so the store can call them from its own thread.
 """
 
+from collections.abc import Callable
+
 from msgspec.structs import replace
 
 from gossipchat.chat.bodies import (
@@ -19,17 +21,17 @@ from gossipchat.chat.bodies import (
     Written,
     text_of,
 )
-from gossipchat.chat.conversation import Conversation
+from gossipchat.chat.conversation import Conversation, DirectConversation
 from gossipchat.chat.deletions import is_allowed_in
 from gossipchat.chat.entries import MAX_TEXT_BYTES, MessagePayload, try_decode
 from gossipchat.chat.markup import parse_markup
 from gossipchat.chat.message import ChatMessage
 from gossipchat.chat.spans import Spans
 from gossipchat.chat.validation import clean_body, is_oversized
-from gossipchat.identity.person import PersonId
+from gossipchat.identity.person import OWNER, AccountId, PersonId
 from gossipchat.log.clock import MAX_FUTURE_MS, SKEW_MARGIN_MS, milliseconds
 from gossipchat.log.entry import MAX_SEQ, Entry
-from gossipchat.types import EntryId, Reference
+from gossipchat.types import AuthorKey, EntryId, Reference
 
 RoomOnlyBody = Topic | Hide | RuleChange
 """The bodies that have no meaning in a direct conversation."""
@@ -37,6 +39,9 @@ RoomOnlyBody = Topic | Hide | RuleChange
 MAX_CLOCK_ADVANCE_MS = MAX_FUTURE_MS - SKEW_MARGIN_MS
 """How far ahead an entry can be dated and still advance our clock. The limit for
 showing a message is ``MAX_FUTURE_MS``."""
+
+SenderOf = Callable[[AuthorKey, AccountId, PersonId | None], PersonId | None]
+"""The type of ``People.sender_of``, which is thread-safe."""
 
 _AUTHOR_KEY_BYTES = 32
 
@@ -63,9 +68,15 @@ def build_message(
     *,
     conversation: Conversation,
     sender: PersonId,
+    sender_of: SenderOf | None = None,
 ) -> ChatMessage:
-    """Build a message from a remote entry, cleaning and parsing its text."""
-    is_valid = is_allowed_in(entry, payload.body) and not _is_forged(id, payload.body)
+    """
+    Build a message from a remote entry, cleaning and parsing its text.
+
+    Without ``sender_of``, the entry can amend only messages of its own device.
+    """
+    is_forged = _is_forged(id, payload.body, sender, sender_of)
+    is_valid = is_allowed_in(entry, payload.body) and not is_forged
     body = clean_body(payload.body) if is_valid else Void()
     if isinstance(body, Written) and not _can_precede(body.reply_to, entry):
         # The message is kept, but must not be shown as an answer to a later one.
@@ -83,6 +94,24 @@ def build_message(
     )
 
 
+def build_direct_message(
+    id: EntryId, entry: Entry, plaintext: bytes, sender_of: SenderOf
+) -> ChatMessage | None:
+    """Build a direct message from its decrypted body, or return None if invalid."""
+    payload = decode_payload(plaintext)
+    if payload is None or payload.to is None or isinstance(payload.body, RoomOnlyBody):
+        return None
+    # The sender follows from the signature, so an author can write only to the
+    # conversations of its own people.
+    sender = sender_of(id.author, payload.account, payload.person)
+    if sender is None:
+        return None
+    direct = DirectConversation.between(sender, payload.to)
+    return build_message(
+        id, entry, payload, conversation=direct, sender=sender, sender_of=sender_of
+    )
+
+
 def postponed(message: ChatMessage) -> ChatMessage:
     """Mark a message that is dated too far ahead with the time at which it is due."""
     return replace(message, due_ms=milliseconds(message.hlc) - MAX_CLOCK_ADVANCE_MS)
@@ -95,14 +124,20 @@ def formatting_of(body: Body) -> Spans | None:
     return None
 
 
-def _is_forged(id: EntryId, body: Body) -> bool:
+def _is_forged(
+    id: EntryId, body: Body, sender: PersonId, sender_of: SenderOf | None
+) -> bool:
     """
-    Return whether a body edits or deletes a message that another device has signed.
+    Return whether a body edits or deletes a message from someone else's device.
 
     The store would not apply it, but IRC clients and scripts that follow new messages
     cannot tell, and would remove or replace the message.
     """
-    return isinstance(body, Edit | Redaction) and body.target.id.author != id.author
+    if not isinstance(body, Edit | Redaction) or body.target.id.author == id.author:
+        return False
+    return (
+        sender_of is None or sender_of(body.target.id.author, OWNER, sender) != sender
+    )
 
 
 def _can_precede(parent: Reference | None, reply: Entry) -> bool:

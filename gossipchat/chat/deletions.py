@@ -10,11 +10,14 @@ header, which is never encrypted:
 - A redaction gets the key to that lock.
 - Everything else is permanent.
 
-A key is derived from the device's identity, so the caller must have checked that the
-person who edits or deletes a message is also the one who sent it.
+A key is derived from a *deletion secret*, which belongs to one person on one device.
+The person's devices hand their secrets to each other (see ``handovers``), so each of
+them can erase the messages of the others. The caller must have checked that the person
+who edits or deletes a message is also the one who sent it.
 """
 
-from collections.abc import Callable, Container, Iterable, Mapping
+from collections.abc import Callable, Container, Iterable, Iterator, Mapping
+from typing import Protocol
 
 from msgspec.structs import replace
 
@@ -30,13 +33,16 @@ from gossipchat.chat.bodies import (
     Say,
     Written,
 )
-from gossipchat.chat.events import StoredBatch
+from gossipchat.chat.events import SendRequest, StoredBatch
 from gossipchat.chat.message import ChatMessage
 from gossipchat.chat.state import LogView
-from gossipchat.errors import UsageError
+from gossipchat.errors import RefusedError, UsageError
+from gossipchat.identity.people import People
+from gossipchat.identity.person import OWNER, PersonId
+from gossipchat.log.batch import Batch
 from gossipchat.log.entry import SALT_BYTES, Entry, lock_of
-from gossipchat.log.feed import Author
-from gossipchat.types import EntryId
+from gossipchat.log.feed import derive_deletion_key
+from gossipchat.types import AuthorKey, EntryId, Reference
 
 _PLACEHOLDERS: dict[MessageKind, Written] = {
     MessageKind.SAY: Say(text=""),
@@ -45,44 +51,127 @@ _PLACEHOLDERS: dict[MessageKind, Written] = {
 }
 
 
+class DeletionSecrets(Protocol):
+    """The source of the secrets from which deletion keys are derived."""
+
+    def current_deletion_secret(self, sender: PersonId) -> bytes:
+        """Return the secret for a local person's next message."""
+
+    def deletion_secrets(self, sender: PersonId, device: AuthorKey) -> Iterator[bytes]:
+        """Yield the secrets that a device may have used, the most likely first."""
+
+
 class Locksmith:
     """
     Add locks and deletion keys to the headers of local entries.
 
     Args:
-        author: The writer of the local feed.
+        secrets: The deletion secrets of this device and of the owner's other devices.
         log: The view of the replicated log.
         random_bytes: Returns the given number of cryptographically random bytes.
     """
 
     def __init__(
         self,
-        author: Author,
+        secrets: DeletionSecrets,
         log: LogView,
         random_bytes: Callable[[int], bytes],
     ) -> None:
-        self._author = author
+        self._secrets = secrets
         self._log = log
         self._random_bytes = random_bytes
 
-    def complete(self, entry: Entry, entry_id: EntryId, body: Body) -> Entry:
-        """Return the entry with the lock or deletion key that its ``body`` needs."""
+    def check(self, request: SendRequest) -> None:
+        """Raise ``RefusedError`` if a deletion would only hide its message."""
+        body = request.body
+        if not isinstance(body, Redaction) or request.target_lock is None:
+            return
+        if self._key_for(request, body.target) is None:
+            raise RefusedError(
+                f"cannot erase message {body.target.id} from this device yet, because"
+                " the key from the device that sent it has not arrived; try again"
+                " later, or delete the message on that device"
+            )
+
+    def complete(self, entry: Entry, entry_id: EntryId, request: SendRequest) -> Entry:
+        """Return the entry with the lock or deletion key that its body needs."""
+        body = request.body
         if isinstance(body, Deletable):
-            return self._lock(entry, self._author.deletion_key(entry_id, entry.hlc))
+            secret = self._secrets.current_deletion_secret(request.sender)
+            key = derive_deletion_key(secret, entry_id, entry.hlc)
+            return self._lock(entry, lock_of(key))
         if not isinstance(body, Edit | Redaction):
             return entry
-        reference = body.target
-        # A fork can change a message's ID, but not the ID that it was signed with.
-        target = self._log.signed_feed(reference.id.feed).entry(reference.id.seq)
-        key = self._author.deletion_key(target, reference.hlc or 0)
-        if isinstance(body, Edit):
-            return self._lock(replace(entry, target=target), key)
-        if target.author != entry_id.author:
+        target = self._signed_id(body.target)
+        if isinstance(body, Edit) and request.target_lock is not None:
+            return self._lock(replace(entry, target=target), request.target_lock)
+        target_key = self._key_for(request, body.target)
+        if target_key is None:
             return entry
-        return replace(entry, target=target, deletes=key)
+        if isinstance(body, Edit):
+            return self._lock(replace(entry, target=target), lock_of(target_key))
+        return replace(entry, target=target, deletes=target_key)
 
-    def _lock(self, entry: Entry, key: bytes) -> Entry:
-        return replace(entry, lock=lock_of(key), salt=self._random_bytes(SALT_BYTES))
+    def _key_for(self, request: SendRequest, reference: Reference) -> bytes | None:
+        """Return the key that opens a target's lock, or the likeliest if unknown."""
+        target = self._signed_id(reference)
+        for secret in self._secrets.deletion_secrets(request.sender, target.author):
+            key = derive_deletion_key(secret, target, reference.hlc or 0)
+            if request.target_lock in (None, lock_of(key)):
+                return key
+        return None
+
+    def _signed_id(self, reference: Reference) -> EntryId:
+        # A fork can change a message's ID, but not the ID that it was signed with.
+        return self._log.signed_feed(reference.id.feed).entry(reference.id.seq)
+
+    def _lock(self, entry: Entry, lock: bytes) -> Entry:
+        return replace(entry, lock=lock, salt=self._random_bytes(SALT_BYTES))
+
+
+def erasable_devices(people: People, batch: Batch) -> frozenset[AuthorKey] | None:
+    """
+    Return the devices whose messages a batch may erase in a team.
+
+    A removed device still knows some of its person's deletion secrets, and could pass
+    them to a member. A key therefore counts only if the person's own device signed it.
+
+    Returns:
+        None in the usual case that the batch concerns only its author's messages.
+    """
+    author = batch.feed.author
+    targets = {
+        entry.target.author
+        for entry in batch.whole.entries()
+        if entry.target is not None and entry.published_key is not None
+    }
+    if targets <= {author}:
+        return None
+    person = people.person_on(author)
+    siblings = (each for each in targets if people.sender_of(each, OWNER, person))
+    return frozenset([author, *siblings])
+
+
+def deletions_in(stored: StoredBatch) -> Iterator[tuple[EntryId, bytes]]:
+    """
+    Yield each deletion key that counts in a batch, with the ID of its message.
+
+    An erased entry counts too, because the entry that deleted it may have expired.
+    """
+    whole = stored.batch.whole
+    devices = (whole.signed.author,) if stored.may_erase is None else stored.may_erase
+    for seq, entry in enumerate(whole.entries(), start=whole.first):
+        key = entry.published_key
+        if key is None:
+            continue
+        target = entry.target or EntryId(*whole.signed, seq)
+        if target.author in devices:
+            yield target, key
+
+
+def lock_owner(entry: Entry, author: AuthorKey) -> AuthorKey:
+    """Return the device that made an entry's lock. An edit has that of its message."""
+    return author if entry.target is None else entry.target.author
 
 
 def check_target(body: Body) -> None:

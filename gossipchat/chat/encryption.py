@@ -72,8 +72,18 @@ class Envelope(Struct, frozen=True):
     box: bytes
     """The encrypted note."""
 
-    def for_reader(self, reader: AuthorKey) -> Envelope:
-        """Return a copy without the parts that ``reader`` cannot decrypt."""
+    def for_reader(self, reader: AuthorKey, *, keep: bool = False) -> Envelope:
+        """
+        Return a copy without the parts that ``reader`` cannot decrypt.
+
+        Args:
+            reader: This node's key.
+            keep: Whether to keep the note and the names of the other readers. In a
+                team, the key may yet be handed to or from a linked device.
+        """
+        if keep:
+            keys = {key: self.keys[key] if key == reader else b"" for key in self.keys}
+            return replace(self, keys=keys)
         if reader not in self.keys:
             return replace(self, keys={}, box=b"")
         return replace(self, keys={reader: self.keys[reader]})
@@ -105,6 +115,8 @@ class NodeCipher:
     def __init__(self, author: Author, random_bytes: Callable[[int], bytes]) -> None:
         self.local_key = author.feed.author
         self.random_bytes = random_bytes
+        self.handed_keys: dict[bytes, bytes] = {}
+        """The keys of private rooms that linked devices have handed over, by hash."""
         self._key = author.exchange_key()
 
     def make_envelope(
@@ -130,25 +142,28 @@ class NodeCipher:
         box = ChaCha20Poly1305(key).encrypt(ENVELOPE_NONCE, padded, associated_data)
         return key, Envelope(pen=public, keys=keys, sum=sha256(key).digest(), box=box)
 
+    def can_open(self, envelope: Envelope) -> bool:
+        """Return whether an envelope names this node, or its key was handed over."""
+        return self.local_key in envelope.keys or envelope.sum in self.handed_keys
+
     def open_envelope(
         self, context: bytes, by: bytes, envelope: Envelope
     ) -> tuple[bytes, bytes]:
         """Return the key and the note, both empty if this node cannot decrypt them."""
+        key = self.handed_keys.get(envelope.sum) or self._unwrap(context, by, envelope)
+        note = _open_box(context, by, envelope, key) if key else None
+        return (b"", b"") if note is None else (key, note)
+
+    def _unwrap(self, context: bytes, by: bytes, envelope: Envelope) -> bytes:
         wrapped = envelope.keys.get(self.local_key)
         if not wrapped:
-            return b"", b""
-        associated_data = DOMAIN + context + by
+            return b""
         try:
             salt = envelope.pen + _x25519_of(self.local_key)
             wrapper = _key_wrapping_cipher(self._key, envelope.pen, salt)
-            key = wrapper.decrypt(ENVELOPE_NONCE, wrapped, associated_data)
-            cipher = ChaCha20Poly1305(key)
-            note = cipher.decrypt(ENVELOPE_NONCE, envelope.box, associated_data)
+            return wrapper.decrypt(ENVELOPE_NONCE, wrapped, DOMAIN + context + by)
         except (InvalidTag, ValueError):
-            return b"", b""
-        if sha256(key).digest() != envelope.sum:
-            return b"", b""
-        return key, _unpadded(note)
+            return b""
 
     def encrypt(self, plaintext: bytes, readers: Collection[AuthorKey]) -> bytes:
         """
@@ -213,6 +228,24 @@ class MessageCipher:
 def key_seq(body: bytes) -> int:
     """Return the sequence number of an encrypted message's key, in the same feed."""
     return int.from_bytes(body[:_SEQ_BYTES])
+
+
+def open_with_key(context: bytes, by: bytes, envelope: Envelope, key: bytes) -> bytes:
+    """Return an envelope's note, or empty bytes if ``key`` is not its key."""
+    return _open_box(context, by, envelope, key) or b""
+
+
+def _open_box(
+    context: bytes, by: bytes, envelope: Envelope, key: bytes
+) -> bytes | None:
+    if sha256(key).digest() != envelope.sum:
+        return None
+    try:
+        cipher = ChaCha20Poly1305(key)
+        note = cipher.decrypt(ENVELOPE_NONCE, envelope.box, DOMAIN + context + by)
+    except (InvalidTag, ValueError):
+        return None
+    return _unpadded(note)
 
 
 def _key_wrapping_cipher(

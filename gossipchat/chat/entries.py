@@ -50,6 +50,8 @@ class EntryKind(StrEnum):
     """A key with which one member encrypts messages for a private room."""
     ROOM_WELCOME = "room-welcome"
     """The state of a private room, encrypted for a person who is being invited."""
+    HANDOVER = "handover"
+    """Keys and preferences, encrypted for the devices of the author's own person."""
 
 
 class EntryDraft(NamedTuple):

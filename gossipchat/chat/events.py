@@ -15,9 +15,11 @@ from msgspec import Struct, field
 from gossipchat import effects
 from gossipchat.chat.bodies import Invitation, SendableBody
 from gossipchat.chat.conversation import Conversation, ConversationId, PrivateRoom
+from gossipchat.chat.encryption import Envelope
 from gossipchat.chat.message import ChatMessage
 from gossipchat.chat.presence_types import PeopleEdited, SessionsChanged
 from gossipchat.chat.room_members import HashChain, HeldSpan
+from gossipchat.chat.shared_items import HeldItem, SharedItem
 from gossipchat.identity.person import PersonId
 from gossipchat.identity.roster.events import RosterChanged
 from gossipchat.identity.statements import PersistPeople, PersonRecord
@@ -47,6 +49,10 @@ class PrivateRoomChanged(Struct, frozen=True):
     """A notification that a private room's members or their states may have changed."""
 
     room: RoomName
+
+
+class PreferencesChanged(Struct, frozen=True):
+    """A notification that the owner's shared preferences or devices have changed."""
 
 
 class Receipt(Struct, frozen=True):
@@ -103,6 +109,10 @@ class StoredBatch(Struct, frozen=True):
     records: tuple[RoomRecord, ...] = ()
     broadcasts: tuple[Broadcast, ...] = ()
     """The store ignores these, because a broadcast is delivered only on arrival."""
+    shared: tuple[HeldItem, ...] = ()
+    """The items that the batch hands to or from the owner's devices."""
+    may_erase: frozenset[AuthorKey] | None = None
+    """The devices whose messages the batch may erase. None stands for its author."""
 
 
 class StoredRoom(NamedTuple):
@@ -137,6 +147,8 @@ class StoredChat(Struct, frozen=True, kw_only=True):
     records: tuple[RoomRecord, ...] = ()
     """All records of some of those rooms. The other rooms need a ``LoadRoom``."""
     room_names: tuple[RememberRoom, ...] = ()
+    shared: tuple[HeldItem, ...] = ()
+    """The items that the owner's devices share, except the keys of direct messages."""
     needs_reread: bool = False
     """Whether stored messages may still have to be decoded again. See
     ``Persist.needs_reread``."""
@@ -162,6 +174,14 @@ class SendRequest(Struct, frozen=True):
     """Stored with the message, so that a client can check whether it was sent."""
     tags: str = ""
     """The client-only tags that an IRC client attached."""
+    target_lock: bytes | None = None
+    """The lock of the message that the body edits or deletes, if it is known."""
+
+
+class SharePreferences(Struct, frozen=True):
+    """The owner has changed some preferences, which their other devices should get."""
+
+    values: Mapping[bytes, bytes]
 
 
 class BroadcastRequest(Struct, frozen=True, kw_only=True):
@@ -243,6 +263,8 @@ class Persisted(Struct, frozen=True):
     erased: frozenset[int] = frozenset()
     """The arrival numbers of the messages that had been deleted before they arrived.
     Their content was not written, and must not be shown."""
+    has_new_keys: bool = False
+    """Whether ``OpenMessages`` has new work to do."""
 
 
 class PersistFailed(Struct, frozen=True):
@@ -288,12 +310,40 @@ class KeysLoaded(Struct, frozen=True):
     records: tuple[RoomRecord, ...] = ()
 
 
+class UnsharedKeysFound(Struct, frozen=True, kw_only=True):
+    """The response to ``FindUnsharedKeys``."""
+
+    devices: frozenset[AuthorKey]
+    items: tuple[SharedItem, ...] = ()
+    resume_after: int = 0
+    is_finished: bool = False
+    failed: bool = False
+
+
+class MessagesOpened(Struct, frozen=True, kw_only=True):
+    """The response to ``OpenMessages``. The messages have new arrival numbers."""
+
+    messages: tuple[ChatMessage, ...] = ()
+    has_more: bool = False
+    next_due_ms: int | None = None
+    failed: bool = False
+
+
+_FromDevices = SharePreferences | UnsharedKeysFound | MessagesOpened
 _FromUsers = WriteRequest | SessionsChanged | ReceiptRequest | PeopleEdited
 _FromNode = effects.Started | effects.LeaveRequest | effects.TimerFired | RosterChanged
 _FromStore = Persisted | PersistFailed | Revealed | RereadDone | RoomLoaded | KeysLoaded
 _FromPeers = effects.MemberIdentified | effects.MemberForgotten | ClocksCompared
 _FromLogs = effects.BatchesArrived | effects.RegisterChanged | effects.Rename
-Event = _FromUsers | _FromNode | _FromStore | _FromPeers | _FromLogs | DatagramMessage
+Event = (
+    _FromUsers
+    | _FromDevices
+    | _FromNode
+    | _FromStore
+    | _FromPeers
+    | _FromLogs
+    | DatagramMessage
+)
 
 # --- Effects --------------------------------------------------------------------------
 
@@ -353,6 +403,26 @@ class LoadKeys(Struct, frozen=True):
     """The IDs that the keys were signed with."""
 
 
+class FindUnsharedKeys(Struct, frozen=True, kw_only=True):
+    """Find the next few direct messages of a person that some devices cannot read."""
+
+    person: PersonId
+    devices: frozenset[AuthorKey]
+    after: int | None
+    """The arrival number up to which all keys have been sent. The store remembers it,
+    and resumes from there if a later request for the same devices has None."""
+    key_of: Callable[[AuthorKey, Envelope], bytes]
+    """Returns the key of an author's envelope, or empty bytes if it is not for us."""
+
+
+class OpenMessages(Struct, frozen=True, kw_only=True):
+    """Decrypt and store the next few direct messages whose keys were handed over."""
+
+    read: Callable[[Batch, int, bytes], ChatMessage | None]
+    """Decrypts the entry with a sequence number in a batch, given its key."""
+    wall_ms: int
+
+
 class RereadsFinished(Struct, frozen=True):
     """Tell the store that no more messages need to be decoded again."""
 
@@ -400,6 +470,8 @@ _ToStore = (
     | RememberRoom
     | LoadRoom
     | LoadKeys
+    | FindUnsharedKeys
+    | OpenMessages
     | PersistPeople
 )
 _ToPeers = effects.Publish | SendDatagram

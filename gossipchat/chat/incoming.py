@@ -14,10 +14,10 @@ from msgspec.structs import replace
 
 from gossipchat.chat.bodies import MarkedUp, Void
 from gossipchat.chat.causal_buffer import IncomingBatch, dependencies_of
-from gossipchat.chat.conversation import DirectConversation, PublicRoom
+from gossipchat.chat.conversation import PublicRoom
 from gossipchat.chat.decoding import (
     MAX_CLOCK_ADVANCE_MS,
-    RoomOnlyBody,
+    build_direct_message,
     build_message,
     decode_payload,
     postponed,
@@ -25,7 +25,6 @@ from gossipchat.chat.decoding import (
 from gossipchat.chat.entries import (
     BroadcastPayload,
     EntryKind,
-    MessagePayload,
     try_decode,
 )
 from gossipchat.chat.events import LATE_MS, Broadcast, StoredBatch
@@ -33,10 +32,10 @@ from gossipchat.chat.heads import position_of
 from gossipchat.chat.markup import may_have_markup
 from gossipchat.chat.message import ChatMessage
 from gossipchat.chat.private_rooms import PrivateRooms, records_in
+from gossipchat.chat.shared_items import HeldItem, read_handover
 from gossipchat.chat.state import ChatState, LogView
 from gossipchat.effects import HandlingFailed
 from gossipchat.errors import UsageError
-from gossipchat.identity.person import PersonId
 from gossipchat.identity.statements import NameStatement
 from gossipchat.log.batch import Batch
 from gossipchat.log.clock import MAX_FUTURE_MS, milliseconds
@@ -50,12 +49,13 @@ The time is estimated, not measured, so that a simulation can be replayed."""
 
 ENTRY_MICROSECONDS = 8
 ENVELOPE_MICROSECONDS = 150
+ITEM_MICROSECONDS = 5
 STATEMENT_MICROSECONDS = 250
 MARKUP_MICROSECONDS = 150
 MARKUP_MICROSECONDS_PER_CHARACTER = 10
 PLAIN_CHARACTERS_PER_MICROSECOND = 50
-"""The estimated costs of decoding an entry, decrypting it, applying a name statement
-and parsing text."""
+"""The estimated costs of decoding an entry, decrypting it, checking an item in a
+handover, applying a name statement and parsing text."""
 
 
 class _PartialBatch(Struct):
@@ -65,6 +65,7 @@ class _PartialBatch(Struct):
     next_seq: int
     messages: list[ChatMessage] = field(default_factory=list)
     broadcasts: list[Broadcast] = field(default_factory=list)
+    shared: list[HeldItem] = field(default_factory=list)
 
     @property
     def is_complete(self) -> bool:
@@ -76,6 +77,7 @@ class _PartialBatch(Struct):
             messages=tuple(self.messages),
             records=self.incoming.records,
             broadcasts=tuple(self.broadcasts),
+            shared=tuple(self.shared),
         )
 
 
@@ -151,7 +153,7 @@ class BatchDecoder:
                 return
 
     def _decode_entry(self, current: _PartialBatch, id: EntryId, entry: Entry) -> None:
-        """Decode an entry as a message, a broadcast or a name statement."""
+        """Decode an entry as a message, a broadcast, a handover or a name statement."""
         self._microseconds_left -= ENTRY_MICROSECONDS
         ahead_ms = milliseconds(entry.hlc) - self._state.reference_ms
         if ahead_ms <= MAX_CLOCK_ADVANCE_MS:
@@ -162,6 +164,8 @@ class BatchDecoder:
         if entry.kind == EntryKind.BROADCAST:
             if broadcast := _decode_broadcast(id, entry):
                 current.broadcasts.append(broadcast)
+        elif entry.kind == EntryKind.HANDOVER:
+            current.shared += self._decode_handover(id, entry)
         elif entry.kind == EntryKind.PERSON:
             self._microseconds_left -= STATEMENT_MICROSECONDS
             if statement := NameStatement.decode(entry.body):
@@ -190,28 +194,29 @@ class BatchDecoder:
             room = PublicRoom(room_name(payload.room))
         except UsageError:
             return None
-        sender = self._sender_of(id, payload)
+        sender_of = self._state.people.sender_of
+        sender = sender_of(id.author, payload.account, payload.person)
         if sender is None:
             return None
-        return build_message(id, entry, payload, conversation=room, sender=sender)
+        return build_message(
+            id, entry, payload, conversation=room, sender=sender, sender_of=sender_of
+        )
 
     def _decode_direct_message(self, id: EntryId, entry: Entry) -> ChatMessage | None:
         self._microseconds_left -= ENVELOPE_MICROSECONDS
-        payload = decode_payload(self._rooms.cipher.decrypt(id.author, entry.body))
-        if payload is None or payload.to is None:
-            return None
-        if isinstance(payload.body, RoomOnlyBody):
-            return None
-        # The sender follows from the signature, so an author can write only to the
-        # conversations of its own people.
-        sender = self._sender_of(id, payload)
-        if sender is None:
-            return None
-        direct = DirectConversation.between(sender, payload.to)
-        return build_message(id, entry, payload, conversation=direct, sender=sender)
+        plaintext = self._rooms.cipher.decrypt(id.author, entry.body)
+        return build_direct_message(id, entry, plaintext, self._state.people.sender_of)
 
-    def _sender_of(self, id: EntryId, payload: MessagePayload) -> PersonId | None:
-        return self._state.people.sender_of(id.author, payload.account, payload.person)
+    def _decode_handover(self, id: EntryId, entry: Entry) -> list[HeldItem]:
+        state = self._state
+        cipher = self._rooms.cipher
+        items = read_handover(
+            state.people, cipher, id.author, entry, state.reference_ms
+        )
+        self._microseconds_left -= ENVELOPE_MICROSECONDS + ITEM_MICROSECONDS * len(
+            items
+        )
+        return items
 
     def _mark(
         self, message: ChatMessage, incoming: IncomingBatch, ahead_ms: int

@@ -23,10 +23,11 @@ from gossipchat.chat.bodies import Kick, RuleChange, Void
 from gossipchat.chat.causal_buffer import CausalBuffer, IncomingBatch, dependencies_of
 from gossipchat.chat.config import ChatConfig
 from gossipchat.chat.conversation import PrivateRoom, PublicRoom
-from gossipchat.chat.deletions import hide_erased
+from gossipchat.chat.deletions import erasable_devices, hide_erased
 from gossipchat.chat.encryption import NodeCipher
 from gossipchat.chat.entries import AuthorIntroduction, EntryDraft, EntryKind
 from gossipchat.chat.events import Deliver, Effect, Persist, StoredBatch
+from gossipchat.chat.handovers import Handovers
 from gossipchat.chat.heads import position_of
 from gossipchat.chat.message import ChatMessage
 from gossipchat.chat.moderation import Moderation
@@ -106,13 +107,14 @@ class Chat:
         self.rules = state.rules
         self.presence = PresenceTable(state)
         cipher = NodeCipher(author, random_bytes)
+        self.handovers = Handovers(state, cipher, stored.shared, self._append_entries)
         self.private_rooms = PrivateRooms(cipher, stored, state.people.sender_of)
         self.room_actions = RoomActions(state, self.private_rooms)
         self.moderation = Moderation(state, self.presence, self.room_actions)
         self.receipts = Receipts(
             state, self._persisted_up_to, self.room_actions.access.member_nodes
         )
-        self._local_feed = LocalFeed(state, self.room_actions)
+        self._local_feed = LocalFeed(state, self.room_actions, self.handovers)
         self._names = Names(state, self._append_entries)
         self._buffer = CausalBuffer(config, log.holds)
         self._decoder = incoming.BatchDecoder(state, self.private_rooms)
@@ -139,6 +141,8 @@ class Chat:
         self._state.wall_ms = moment.wall_ms
         handler = self._handlers.get(type(event))
         result = [] if handler is None else handler(event)
+        if self.handovers.has_new_offers:
+            result = [*result, *self.handovers.advance()]
         # Many events change the table of people, and so do frontends between events.
         if self.people.has_changes:
             return [*result, *self._flush_people()]
@@ -161,6 +165,7 @@ class Chat:
             **dict.fromkeys(get_args(events.RoomRequest), self._handle_write_request),
             SessionsChanged: self.presence.handle_sessions_changed,
             events.ReceiptRequest: self.receipts.handle_request,
+            events.SharePreferences: self.handovers.set_preferences,
             # From the node
             effects.Started: self._handle_started,
             effects.LeaveRequest: self._handle_leave,
@@ -174,6 +179,8 @@ class Chat:
             events.RereadDone: self._handle_reread_done,
             events.RoomLoaded: self._handle_room_loaded,
             events.KeysLoaded: self._handle_keys_loaded,
+            events.UnsharedKeysFound: self.handovers.handle_keys_found,
+            events.MessagesOpened: self._handle_messages_opened,
             # From membership and replication
             effects.MemberIdentified: self._handle_member_identified,
             effects.MemberForgotten: self._handle_member_forgotten,
@@ -197,6 +204,7 @@ class Chat:
             *self._reveal_later(),
             *self.private_rooms.unpersisted_names,
             *self._reread(),
+            *self.handovers.start(),
         ]
 
     def _handle_leave(self, _: effects.LeaveRequest) -> list[Effect]:
@@ -211,7 +219,7 @@ class Chat:
 
     def _handle_roster_changed(self, change: RosterChanged) -> list[Effect]:
         self.people.follow(change.roster)
-        return []
+        return self.handovers.handle_roster_changed()
 
     def _handle_member_identified(
         self, member: effects.MemberIdentified
@@ -283,6 +291,8 @@ class Chat:
         stored, rejections = self._local_feed.sign()
         if stored is None:
             return [*rejections]
+        if shared := self.handovers.items_in(stored.batch):
+            stored = replace(stored, shared=shared)
         return [*self._write([stored], is_local=True), *rejections]
 
     def _finish_local_write(self, write: Persist, shown: list[Effect]) -> list[Effect]:
@@ -452,6 +462,28 @@ class Chat:
             self._next_due_ms = min(self._next_due_ms, done.next_due_ms)
         return [shown, *self._reveal_later(), *self._reread()]
 
+    # --- Linked devices ---------------------------------------------------------------
+
+    def _apply_handovers(self, write: Persist, done: events.Persisted) -> list[Effect]:
+        """Take in the items of a persisted write, including keys of private rooms."""
+        if self.people.roster is None:
+            return []
+        _room_keys, result = self.handovers.handle_persisted(write, done)
+        return result
+
+    def _handle_messages_opened(self, opened: events.MessagesOpened) -> list[Effect]:
+        if opened.next_due_ms is not None:
+            self._next_due_ms = min(self._next_due_ms, opened.next_due_ms)
+        return [
+            self._redeliver(opened.messages),
+            *self._reveal_later(),
+            *self.handovers.handle_messages_opened(opened),
+        ]
+
+    def _with_erasable_devices(self, stored: StoredBatch) -> StoredBatch:
+        devices = erasable_devices(self.people, stored.batch)
+        return stored if devices is None else replace(stored, may_erase=devices)
+
     # --- Persistence ------------------------------------------------------------------
 
     def _write(self, batches: Sequence[StoredBatch], *, is_local: bool) -> list[Effect]:
@@ -461,6 +493,8 @@ class Chat:
             for stored in batches
         )
         self._needs_reread |= needs_reread
+        if self.people.roster is not None:
+            batches = [self._with_erasable_devices(stored) for stored in batches]
         write = Persist(
             number=self._next_write_number,
             batches=tuple(batches),
@@ -477,6 +511,7 @@ class Chat:
         if write is None:
             return []
         shown = self._index_and_deliver(write, done)
+        shown += self._apply_handovers(write, done)
         if write.is_local:
             return self._finish_local_write(write, shown) + self._reread()
         return self._finish_remote_write(write, shown) + self._reread()
@@ -529,7 +564,8 @@ class Chat:
         batches = _batches_of(write)
         if write.is_local:
             self._names.handle_local_write_failed(batches[0])
-            return [*self._local_feed.handle_write_failed(batches[0], failure.reason)]
+            rejected = self._local_feed.handle_write_failed(batches[0], failure.reason)
+            return [*rejected, *self.handovers.handle_write_failed()]
         last_write = self._next_write_number - 1
         self._last_write_at_risk = last_write if self._decoder.is_idle else inf
         self._buffer.handle_write_failed(batches)
@@ -590,7 +626,11 @@ class Chat:
     def _handle_revealed(self, revealed: events.Revealed) -> list[Effect]:
         due_ms = revealed.next_due_ms
         self._next_due_ms = inf if due_ms is None else due_ms
-        return [self._redeliver(revealed.messages), *self._reveal_later()]
+        return [
+            self._redeliver(revealed.messages),
+            *self._reveal_later(),
+            *self.handovers.handle_messages(revealed.messages),
+        ]
 
     def _reveal_later(self) -> list[Effect]:
         if self._next_due_ms == inf:
@@ -636,7 +676,8 @@ def _deserves_receipt(batch: Batch, arrived_ms: int) -> bool:
     if entries[-1].wall_ms < arrived_ms - RECENT_MS:
         return False
     # In a private room, only members send receipts, and only on request.
-    return any(entry.kind != EntryKind.ROOM_MESSAGE for entry in entries)
+    unacknowledged = (EntryKind.ROOM_MESSAGE, EntryKind.HANDOVER)
+    return any(entry.kind not in unacknowledged for entry in entries)
 
 
 def _last_entry_by_audience(stored: StoredBatch) -> dict[PrivateRoom | None, EntryId]:
@@ -655,7 +696,7 @@ def _last_entry_by_audience(stored: StoredBatch) -> dict[PrivateRoom | None, Ent
     public_seqs = [
         seq
         for seq, entry in enumerate(batch.entries(), batch.first)
-        if entry.kind not in PRIVATE_ROOM_KINDS
+        if entry.kind not in PRIVATE_ROOM_KINDS and entry.kind != EntryKind.HANDOVER
     ]
     if public_seqs:
         last_entries[None] = batch.feed.entry(public_seqs[-1])

@@ -20,7 +20,7 @@ from msgspec.structs import replace
 from gossipchat.chat.bodies import Written
 from gossipchat.chat.conversation import ConversationId, PrivateRoom
 from gossipchat.chat.decoding import MAX_CLOCK_ADVANCE_MS
-from gossipchat.chat.deletions import Locksmith
+from gossipchat.chat.deletions import DeletionSecrets, Locksmith
 from gossipchat.chat.drafts import (
     Drafter,
     KeylessJoin,
@@ -124,14 +124,16 @@ class LocalFeed:
         signing_limiter: Limits how often a batch is signed.
     """
 
-    def __init__(self, state: ChatState, rooms: RoomActions) -> None:
+    def __init__(
+        self, state: ChatState, rooms: RoomActions, secrets: DeletionSecrets
+    ) -> None:
         self._state = state
         self._rooms = rooms
         self._author = state.author
         self._config = state.config
         self._drafter = Drafter(state, rooms.cipher)
         self._locksmith = Locksmith(
-            author=state.author, log=state.log, random_bytes=rooms.cipher.random_bytes
+            secrets=secrets, log=state.log, random_bytes=rooms.cipher.random_bytes
         )
         self.signing_limiter = TokenBucket(
             burst=state.config.signing_burst, interval=state.config.signing_interval
@@ -165,6 +167,8 @@ class LocalFeed:
             )
         # The rate is checked first, because preparing a message can take milliseconds.
         limiter = self._check_rate_limit(request)
+        if isinstance(request, SendRequest):
+            self._locksmith.check(request)
         self._push(self._drafter.prepare(request))
         if limiter is not None:
             limiter.spend(self._state.now)
@@ -375,8 +379,7 @@ class LocalFeed:
                 body=item.draft.body,
             )
             if isinstance(item.content, SendRequest):
-                body = item.content.body
-                entry = self._locksmith.complete(entry, feed.entry(seq), body)
+                entry = self._locksmith.complete(entry, feed.entry(seq), item.content)
             yield entry
 
     def _next_timestamp(self, parent: Reference | None) -> int:

@@ -333,17 +333,17 @@ class Author:
         writer.tip = b"\xff" * 32
         return writer
 
-    def deletion_key(self, signed_id: EntryId, hlc: int) -> bytes:
+    def deletion_secret(self, account: str = "", generation: int = 0) -> bytes:
         """
-        Derive the key that deletes one of this author's messages, in any epoch.
+        Derive the secret for ``derive_deletion_key``. It is the same in every epoch.
 
         Args:
-            signed_id: The message's ID, with the epoch that it was signed for.
-            hlc: Its hybrid timestamp, which tells apart the branches of a forked feed.
+            account: The sender's account. Secrets are shared with the sender's other
+                devices, which must not be able to erase the messages of anyone else.
+            generation: Increases when one of those devices is removed.
         """
-        message = _DELETION_INPUT.pack(signed_id.epoch, signed_id.seq, hlc)
-        key = hmac.digest(self._deletion_secret, message, "sha256")
-        return key[:DELETION_KEY_BYTES]
+        scope = generation.to_bytes(8) + account.encode()
+        return hmac.digest(self._deletion_secret, scope, "sha256")
 
     def sign_change(self, change: bytes) -> bytes:
         """Sign an encoded change to the membership of a private room."""
@@ -376,6 +376,19 @@ class Author:
         if batch.signed == self.feed and batch.first < self.next_seq:
             self.next_seq = batch.first
             self.tip = batch.prev
+
+
+def derive_deletion_key(secret: bytes, signed_id: EntryId, hlc: int) -> bytes:
+    """
+    Derive the key that deletes a message.
+
+    Args:
+        secret: The result of ``Author.deletion_secret`` on the device that sent it.
+        signed_id: The message's ID, with the epoch that it was signed for.
+        hlc: Its hybrid timestamp, which tells apart the branches of a forked feed.
+    """
+    message = _DELETION_INPUT.pack(signed_id.epoch, signed_id.seq, hlc)
+    return hmac.digest(secret, message, "sha256")[:DELETION_KEY_BYTES]
 
 
 def branch_of(signed: FeedId, first: int, first_hash: bytes) -> FeedId:

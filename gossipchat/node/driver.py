@@ -309,6 +309,8 @@ class Driver:
             chat.Reread: self._reread,
             chat.LoadRoom: self._load_room,
             chat.LoadKeys: self._load_keys,
+            chat.FindUnsharedKeys: self._find_unshared_keys,
+            chat.OpenMessages: self._open_messages,
             chat.RememberRoom: self._remember,
             PersistPeople: self._remember,
             chat.RereadsFinished: self._remember,
@@ -479,6 +481,15 @@ class Driver:
     def _load_keys(self, request: chat.LoadKeys) -> None:
         failed = chat.KeysLoaded()
         self._store.load_keys(request, partial(self._feed_result, on_error=failed))
+
+    def _find_unshared_keys(self, request: chat.FindUnsharedKeys) -> None:
+        failed = chat.UnsharedKeysFound(devices=request.devices, failed=True)
+        done = partial(self._feed_result, on_error=failed)
+        self._store.find_unshared_keys(request, done)
+
+    def _open_messages(self, request: chat.OpenMessages) -> None:
+        failed = chat.MessagesOpened(failed=True)
+        self._store.open_messages(request, partial(self._feed_result, on_error=failed))
 
     def _feed_result(self, result: Event | GossipChatError, *, on_error: Event) -> None:
         self.feed_from_thread(

@@ -301,16 +301,24 @@ class PersonView:
         # Every node enforces the same rules again when it reads the message.
         message = await self._require_message(target)
         if not message.redacted:
-            return await self._send(message.conversation, build(message), token, tags)
+            return await self._send_amendment(message, build(message), token, tags)
         if message.is_hidden and message.sender == self.id:
             # Hiding erases nothing, so the sender must still be able to.
             body = build(message)
             if isinstance(body, Redaction):
-                return await self._send(message.conversation, body, token, tags)
+                return await self._send_amendment(message, body, token, tags)
         # This may be a retry of the request that deleted the message.
         if token and (earlier := await self._messages.find_by_token(self.id, token)):
             return earlier
         raise RefusedError(f"message {target} has been deleted")
+
+    async def _send_amendment(
+        self, target: ChatMessage, body: Amendment, token: str | None, tags: str
+    ) -> EntryId:
+        lock = None
+        if isinstance(body, Edit | Redaction):
+            lock = await self._read(lambda reader: reader.lock_of(target.id))
+        return await self._send(target.conversation, body, token, tags, lock)
 
     def _send(
         self,
@@ -318,6 +326,7 @@ class PersonView:
         body: SendableBody,
         token: str | None,
         tags: str,
+        target_lock: bytes | None = None,
     ) -> Deferred[EntryId]:
         self._access.require(conversation)
         request = SendRequest(
@@ -327,6 +336,7 @@ class PersonView:
             body=body,
             token=token,
             tags=tags,
+            target_lock=target_lock,
         )
         return self._rooms.send(request, self._messages.send_once)
 

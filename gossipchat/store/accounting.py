@@ -116,6 +116,7 @@ CHARGED_THROUGH = {
     "entries": "runs",
     "future": "runs",
     "edits": "runs",
+    "message_keys": "runs",
     "erasure_queue": "runs",
     "conversations": "runs",
     "words": "runs",
@@ -130,6 +131,9 @@ BOUNDED = {
     ),
     "marks": "There is a fixed set of marks.",
     "people": "There are at most twice as many rows as people that fit in memory.",
+    "shared_items": (
+        "Only the owner's own devices add items, up to a fixed number of each kind."
+    ),
     "shards": "There is one row for each shard of the search index.",
 }
 """The tables that are not charged to authors, and what limits their size instead."""
@@ -174,7 +178,7 @@ def batch_cost(stored: StoredBatch) -> int:
     extra_rows = sum(
         entry.target is not None or entry.is_erased for entry in batch.entries()
     )
-    rows_cost = ROW_BYTES * (1 + 2 * extra_rows)
+    rows_cost = ROW_BYTES * (1 + 2 * extra_rows + 2 * len(stored.shared))
     return rows_cost + len(batch.encoded) + messages_cost(stored.messages)
 
 

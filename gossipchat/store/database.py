@@ -23,7 +23,7 @@ from gossipchat.types import Reference
 APPLICATION_ID = 0x67636874
 """The value of ``PRAGMA application_id``, which is "gcht" in ASCII."""
 
-SCHEMA_VERSION = 21
+SCHEMA_VERSION = 22
 """The value of ``PRAGMA user_version``. Increment it whenever the schema changes. There
 are no migrations: a node refuses to open a database with another version."""
 
@@ -220,6 +220,29 @@ SCHEMA = f"""
     CREATE INDEX keys_by_id ON room_records (author, epoch, seq)
         WHERE kind = 'room-key';
     CREATE INDEX records_by_payer ON room_records (payer, is_protected);
+
+    -- The keys of direct messages that the owner's devices have handed to each other.
+    CREATE TABLE message_keys (
+        name BLOB NOT NULL UNIQUE,  -- see shared_items.message_key_name
+        run INTEGER NOT NULL,  -- the latest batch that contained the key
+        is_due INTEGER NOT NULL,  -- whether it may open a stored message
+        key BLOB NOT NULL,
+        holders BLOB NOT NULL  -- the keys of the devices that were given it
+    ) STRICT;
+    CREATE INDEX message_keys_by_run ON message_keys (run);
+    CREATE INDEX due_message_keys ON message_keys (is_due) WHERE is_due;
+    CREATE TRIGGER handover_deleted AFTER DELETE ON runs BEGIN
+        DELETE FROM message_keys WHERE run = old.n;
+    END;
+
+    -- The other items that those devices share, which outlive their batches.
+    CREATE TABLE shared_items (
+        kind TEXT NOT NULL,
+        name BLOB NOT NULL,
+        item BLOB NOT NULL,  -- as MessagePack
+        holders BLOB NOT NULL,
+        UNIQUE (kind, name)
+    ) STRICT;
 
     -- Members, counters and the names of private rooms, as JSON.
     CREATE TABLE facts (kind TEXT, key ANY, fact TEXT, UNIQUE (kind, key)) STRICT;

@@ -1,8 +1,10 @@
 """
 Erase deleted messages from the database's rows.
 
-The store remembers every deletion key that it has seen, in the ``deletions`` table. It
-applies those keys to a batch in two situations:
+The store remembers every deletion key that it has seen, in the ``deletions`` table,
+under the device that sent the deleted message. Edits are filed under that device too,
+because they can come from any device of the same person. The store applies the keys to
+a batch in two situations:
 
 - **The batch arrives after the deletion.** It is erased before it is written, so the
   body never reaches the disk.
@@ -30,7 +32,13 @@ from typing import NamedTuple
 from msgspec import msgpack
 
 from gossipchat.chat.bodies import MessageKind, Redaction, Written
-from gossipchat.chat.deletions import empty_body, erase_batch, placeholder_for
+from gossipchat.chat.deletions import (
+    deletions_in,
+    empty_body,
+    erase_batch,
+    lock_owner,
+    placeholder_for,
+)
 from gossipchat.chat.events import StoredBatch
 from gossipchat.chat.message import ChatMessage
 from gossipchat.errors import DecodeError
@@ -135,10 +143,11 @@ class Eraser:
     def before_write(self, batches: Sequence[StoredBatch]) -> list[StoredBatch]:
         """Record the deletions in new batches, and return the batches to be written."""
         for stored in batches:
-            author = stored.batch.feed.author
-            keys = [key for _, key in _published_keys(stored.batch)]
-            if keys and write_deletions(self._database, author, keys):
-                self._database.execute(_ENQUEUE_EXCERPTS, (author,))
+            for device, published in _by_device(stored).items():
+                keys = [key for _, key in published]
+                if write_deletions(self._database, device, keys):
+                    for author in {device, stored.batch.feed.author}:
+                        self._database.execute(_ENQUEUE_EXCERPTS, (author,))
         return [self._erase_arrival(stored) for stored in batches]
 
     def after_write(self, batches: Iterable[StoredBatch]) -> int:
@@ -153,14 +162,11 @@ class Eraser:
         """
         count = 0
         for stored in batches:
-            published = list(_published_keys(stored.batch))
-            if not published:
-                continue
-            count += len(published)
-            author = stored.batch.feed.author
-            locks = [lock_of(key).hex() for _, key in published]
-            self._database.execute(_ENQUEUE_EDITS, (author, json.dumps(locks)))
-            self._enqueue_messages(author, [target for target, _ in published])
+            for device, published in _by_device(stored).items():
+                count += len(published)
+                locks = [lock_of(key).hex() for _, key in published]
+                self._database.execute(_ENQUEUE_EDITS, (device, json.dumps(locks)))
+                self._enqueue_messages(device, [target for target, _ in published])
         if not count:
             return 0
         # Newest first, so that a flood of deletions does not delay an ordinary one.
@@ -169,7 +175,8 @@ class Eraser:
     def handle_late_message(self, message: ChatMessage) -> None:
         """Look for a missing placeholder if a redaction is readable only now."""
         if isinstance(message.body, Redaction):
-            self._enqueue_messages(message.id.author, [message.body.target.id])
+            target = message.body.target.id
+            self._enqueue_messages(target.author, [target])
             self.has_backlog = True
 
     def _erase_arrival(self, stored: StoredBatch) -> StoredBatch:
@@ -180,18 +187,20 @@ class Eraser:
 
     def _keys_for(self, batch: Batch) -> dict[bytes, bytes]:
         """Return the known keys for the bodies in a batch, by their locks."""
-        locks = [
-            entry.lock.hex()
-            for entry in batch.whole.entries()
-            if entry.lock is not None and not entry.is_erased
+        locks: dict[AuthorKey, list[str]] = {}
+        for entry in batch.whole.entries():
+            if entry.lock is not None and not entry.is_erased:
+                device = lock_owner(entry, batch.feed.author)
+                locks.setdefault(device, []).append(entry.lock.hex())
+        columns = [
+            key
+            for device, its_locks in locks.items()
+            for (key,) in self._database.execute(
+                f"SELECT key FROM deletions WHERE author = ? AND lock IN {_ITEMS}",
+                (device, json.dumps(its_locks)),
+            )
         ]
-        if not locks:
-            return {}
-        rows = self._database.execute(
-            f"SELECT key FROM deletions WHERE author = ? AND lock IN {_ITEMS}",
-            (batch.feed.author, json.dumps(locks)),
-        )
-        return {lock_of(key): key for key in _parse_keys(key for (key,) in rows)}
+        return {lock_of(key): key for key in _parse_keys(columns)}
 
     def _enqueue_messages(self, author: AuthorKey, targets: Iterable[EntryId]) -> None:
         positions = [(to_signed(target.epoch), target.seq) for target in targets]
@@ -285,7 +294,8 @@ class Eraser:
         Add rows for the messages whose bodies this node never had.
 
         The conversation and the sender were part of the body, so they are taken from
-        the redaction. A node that cannot read the redaction gets no row.
+        the redaction. A node that cannot read the redaction gets no row. Chat has
+        already voided any redaction from a device of another person.
         """
         batch = run.batch
         references = {
@@ -297,8 +307,8 @@ class Eraser:
             return
         rows = self._database.execute(
             f"{SELECT_MESSAGES} WHERE target IN ({', '.join('?' * len(references))})"
-            " AND +kind = ? AND +author = ? GROUP BY target",
-            (*references, MessageKind.REDACT.value, batch.feed.author),
+            " AND +kind = ? GROUP BY target",
+            (*references, MessageKind.REDACT.value),
         ).fetchall()
         for redaction in map(message_from_row, rows):
             if isinstance(redaction.body, Redaction):
@@ -342,7 +352,7 @@ def edit_rows(batch: Batch, first_n: int) -> Iterator[tuple[int, AuthorKey, str]
     """Yield a row of the ``edits`` table for each edit in a batch that has its body."""
     for n, entry in enumerate(batch.entries(), start=first_n):
         if entry.target is not None and entry.lock is not None and not entry.is_erased:
-            yield n, batch.feed.author, entry.lock.hex()
+            yield n, entry.target.author, entry.lock.hex()
 
 
 def write_deletions(
@@ -375,17 +385,9 @@ def _parse_keys(columns: Iterable[str]) -> Iterator[bytes]:
             yield bytes.fromhex(column)
 
 
-def _published_keys(batch: Batch) -> Iterator[tuple[EntryId, bytes]]:
-    """
-    Yield each deletion key in a batch, with the ID of the message that it deletes.
-
-    An erased entry counts too, because the entry that deleted it may have expired.
-    """
-    whole = batch.whole
-    for seq, entry in enumerate(whole.entries(), start=whole.first):
-        key = entry.published_key
-        if key is None:
-            continue
-        target = entry.target or EntryId(*whole.signed, seq)
-        if target.author == whole.signed.author:
-            yield target, key
+def _by_device(stored: StoredBatch) -> dict[AuthorKey, list[tuple[EntryId, bytes]]]:
+    """Group the deletions in a batch by the device that sent the deleted message."""
+    groups: dict[AuthorKey, list[tuple[EntryId, bytes]]] = {}
+    for target, key in deletions_in(stored):
+        groups.setdefault(target.author, []).append((target, key))
+    return groups

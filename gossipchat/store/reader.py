@@ -12,6 +12,7 @@ from __future__ import annotations
 import json
 import sqlite3
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from itertools import chain, islice
 from math import inf
 from pathlib import Path
@@ -38,7 +39,7 @@ from gossipchat.chat.deletions import empty_body
 from gossipchat.chat.message import ChatMessage
 from gossipchat.chat.replies import ParentState, ReplyParent
 from gossipchat.effects import Gap
-from gossipchat.errors import UsageError
+from gossipchat.errors import DecodeError, UsageError
 from gossipchat.identity.person import PersonId
 from gossipchat.log.batch import MAX_BATCH_ENTRIES, Batch
 from gossipchat.log.clock import COUNTER_BITS, MAX_FUTURE_MS
@@ -489,6 +490,14 @@ class Reader:
                 break
             batches.append(Batch.parse(encoded).with_feed(feed))
         return batches
+
+    def lock_of(self, entry_id: EntryId) -> bytes | None:
+        """Return the lock of an entry, or None if it has none or cannot be read."""
+        seq = entry_id.seq
+        with suppress(DecodeError):
+            for batch in self.batches(entry_id.feed, seq, seq, max_bytes=0):
+                return batch.entries()[seq - batch.first].lock
+        return None
 
     def bytes_on_disk(self) -> int:
         """Return the total size of the database, its WAL and the WAL index."""

@@ -34,6 +34,7 @@ from gossipchat.store.database import (
     to_signed,
     to_unsigned,
 )
+from gossipchat.store.handovers import read_shared_items
 from gossipchat.store.people import read_people
 from gossipchat.store.reader import MAX_CONVERSATIONS, NEWEST_FIRST
 from gossipchat.store.room_records import read_private_rooms
@@ -123,6 +124,7 @@ def read_state(
         room_names=tuple(
             islice(tables.read_facts(database, RememberRoom), MAX_ROOM_NAMES)
         ),
+        shared=read_shared_items(database),
         needs_reread=bool(get_mark(database, "unsettled")),
     )
 

@@ -373,6 +373,18 @@ class Store:
         """Read keys of private rooms, after all earlier writes."""
         self._queue_write(lambda: load_keys(self._connection, request), done)
 
+    def find_unshared_keys(
+        self, request: events.FindUnsharedKeys, done: Callback[events.UnsharedKeysFound]
+    ) -> None:
+        """Find the next few direct messages that a linked device cannot read."""
+        self._queue_write(lambda: self._tables.find_unshared_keys(request), done)
+
+    def open_messages(
+        self, request: events.OpenMessages, done: Callback[events.MessagesOpened]
+    ) -> None:
+        """Show the next few direct messages whose keys have been handed over."""
+        self._queue_write(lambda: self._tables.open_messages(request), done)
+
     def rename(self, change: Rename) -> None:
         """Move batches to another feed ID before any later write is applied."""
 

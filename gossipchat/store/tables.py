@@ -69,6 +69,7 @@ from gossipchat.store.database import (
     to_unsigned,
 )
 from gossipchat.store.erasure import Eraser, edit_rows
+from gossipchat.store.handovers import SharedItemTables
 from gossipchat.store.people import write_people
 from gossipchat.store.reader import OLDEST_FIRST
 from gossipchat.store.retention import Retention
@@ -161,6 +162,7 @@ class LogTables:
         self.written_bytes = 0
         self.retention = Retention(database, local_author)
         self.eraser = Eraser(database)
+        self._shared = SharedItemTables(database)
         self._local_author = local_author
         self._committed_next_n = next_n
         self._committed_written_bytes = 0
@@ -206,6 +208,7 @@ class LogTables:
         # Rows are inserted at the end, so duplicates within the request need tracking.
         added: dict[FeedId, Ranges] = defaultdict(Ranges)
         already_stored: list[int] = []
+        has_new_keys = False
         batches = self.eraser.before_write(request.batches)
 
         for position, stored in enumerate(batches):
@@ -219,6 +222,9 @@ class LogTables:
                 added[batch.feed] = added[batch.feed].union(batch_range)
                 cost = batch_cost(stored)
                 self._record_new_batch(feed, stored, request, cost)
+                has_new_keys |= self._shared.add(
+                    stored, self.next_n, is_local=request.is_local
+                )
                 for table, row in self._rows_for_batch(feed, stored, request, cost):
                     rows_by_table[table].append(row)
             self.next_n += batch.count
@@ -233,6 +239,7 @@ class LogTables:
             first_n=first_n,
             already_stored=tuple(already_stored),
             erased=erased_arrivals(batches, first_n),
+            has_new_keys=has_new_keys,
         )
 
     def erase_queued(self) -> None:
@@ -403,6 +410,34 @@ class LogTables:
             rules=tuple(rules.items()),
             next_due_ms=next_due_ms(self.database),
         )
+
+    def find_unshared_keys(
+        self, request: events.FindUnsharedKeys
+    ) -> events.UnsharedKeysFound:
+        """Find the next few direct messages that a linked device cannot read."""
+        return self._shared.find_unshared(request, last_n=self.next_n - 1)
+
+    def open_messages(self, request: events.OpenMessages) -> events.MessagesOpened:
+        """Show the next few direct messages whose keys have been handed over."""
+        decrypted, has_more = self._shared.open_due(request)
+        shown = []
+        for feed_row, message in decrypted:
+            if self._postpone(feed_row, message):
+                continue
+            is_old = request.wall_ms - message.wall_ms > events.LATE_MS
+            marked = replace(message, late=is_old and self._has_newer(message))
+            shown.append(self._insert_late(feed_row, marked, request.wall_ms))
+            self._charge_again(feed_row, message)
+        return events.MessagesOpened(
+            messages=tuple(shown),
+            has_more=has_more,
+            next_due_ms=next_due_ms(self.database),
+        )
+
+    def _has_newer(self, message: ChatMessage) -> bool:
+        query = "SELECT 1 FROM entries WHERE conversation = ? AND hlc > ? LIMIT 1"
+        row = self._conversation_row(message.conversation)
+        return bool(fetch_value(self.database, query, row, to_signed(message.hlc)))
 
     def _next_reread(
         self, request: events.Reread, step_end: int

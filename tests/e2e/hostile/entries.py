@@ -302,6 +302,10 @@ class Attacker:
         payload = replace(self._payload(MessageKind.SAY, size), to=recipient)
         return self._cipher.encrypt(msgpack.encode(payload), [self.target.key])
 
+    def handover(self, size: int) -> bytes:
+        """Return an envelope for the target, which is not the attacker's own device."""
+        return self._cipher.encrypt(self.rng.randbytes(size), [self.target.key])
+
     def room_message(self, size: int) -> bytes:
         """Return a message in the private room that the target is invited to."""
         payload = replace(self._payload(MessageKind.SAY, size), account=OWNER)
@@ -469,6 +473,7 @@ _ENTRY_GENERATORS: dict[str, Callable[[Attacker, int], bytes]] = {
     EntryKind.PRESENCE: Attacker.profile,
     EntryKind.BROADCAST: Attacker.broadcast,
     EntryKind.DIRECT_MESSAGE: Attacker.direct_message,
+    EntryKind.HANDOVER: Attacker.handover,
     EntryKind.ROOM_MESSAGE: Attacker.room_message,
     EntryKind.ROOM_KEY: Attacker.room_key,
     EntryKind.ROOM_WELCOME: Attacker.room_welcome,

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from gossipchat.errors import DecodeError, UsageError
 from gossipchat.log.batch import MAX_BATCH_BYTES, Batch, verify_batch
 from gossipchat.log.entry import MAX_ENTRY_BYTES, Entry, content_hash, lock_of
-from gossipchat.log.feed import Author
+from gossipchat.log.feed import Author, derive_deletion_key
 from gossipchat.types import EntryId
 
 PRIVATE_KEY = Ed25519PrivateKey.from_private_bytes(bytes(range(32)))
@@ -132,12 +132,18 @@ def test_deletion_key_survives_a_restart_and_fits_only_one_message() -> None:
     author = Author(PRIVATE_KEY, epoch=1)
     restarted = Author(PRIVATE_KEY, epoch=2)
     stranger = Author(Ed25519PrivateKey.generate(), epoch=1)
-    key = author.deletion_key(TARGET, hlc=5)
+    secret = author.deletion_secret()
+    key = derive_deletion_key(secret, TARGET, hlc=5)
 
-    assert restarted.deletion_key(TARGET, hlc=5) == key
+    assert restarted.deletion_secret() == secret
+    assert secret not in (
+        stranger.deletion_secret(),
+        author.deletion_secret(account="1a2b"),
+        author.deletion_secret(generation=1),
+    )
     assert key not in (
-        stranger.deletion_key(TARGET, hlc=5),
-        author.deletion_key(TARGET, hlc=6),
-        author.deletion_key(TARGET._replace(seq=2), hlc=5),
-        author.deletion_key(TARGET._replace(epoch=2), hlc=5),
+        derive_deletion_key(stranger.deletion_secret(), TARGET, hlc=5),
+        derive_deletion_key(secret, TARGET, hlc=6),
+        derive_deletion_key(secret, TARGET._replace(seq=2), hlc=5),
+        derive_deletion_key(secret, TARGET._replace(epoch=2), hlc=5),
     )

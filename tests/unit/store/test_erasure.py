@@ -1,6 +1,7 @@
 """Tests for erasing deleted messages from the database's rows and files."""
 
 import os
+from collections.abc import Iterator
 from itertools import chain
 
 import pytest
@@ -18,16 +19,17 @@ from gossipchat.chat.bodies import (
     Void,
 )
 from gossipchat.chat.deletions import Locksmith
-from gossipchat.chat.events import StoredBatch
+from gossipchat.chat.events import SendRequest, StoredBatch
 from gossipchat.effects import Rename
+from gossipchat.identity.person import PersonId
 from gossipchat.log.batch import Batch
 from gossipchat.log.entry import MAX_SEQ, Entry, lock_of
-from gossipchat.log.feed import Author, Segment, branch_of
+from gossipchat.log.feed import Author, Segment, branch_of, derive_deletion_key
 from gossipchat.replication.events import BatchesErased
 from gossipchat.store.database import get_mark
 from gossipchat.store.erasure import MAX_BATCHES_PER_STEP
 from gossipchat.store.repair import verify_batches
-from gossipchat.types import FeedId, Reference
+from gossipchat.types import AuthorKey, FeedId, Reference
 from tests.unit.replication.builders import ReplicationHarness
 from tests.unit.store.builders import (
     ANN,
@@ -56,7 +58,14 @@ class Sender:
         self.author = author or make_author()
         self.wall_ms = wall_ms
         log = ReplicationHarness().core
-        self._locksmith = Locksmith(self.author, log, random_bytes=os.urandom)
+        self._locksmith = Locksmith(self, log, random_bytes=os.urandom)
+
+    def current_deletion_secret(self, sender: PersonId) -> bytes:
+        return self.author.deletion_secret()
+
+    def deletion_secrets(self, sender: PersonId, device: AuthorKey) -> Iterator[bytes]:
+        if device == self.author.feed.author:
+            yield self.author.deletion_secret()
 
     def send(self, *bodies: SendableBody | str) -> Batch:
         entries = []
@@ -65,7 +74,8 @@ class Sender:
             self.wall_ms += 1
             entry = make_entry(body=body, wall_ms=self.wall_ms)
             entry_id = self.author.feed.entry(seq)
-            entries.append(self._locksmith.complete(entry, entry_id, body))
+            request = SendRequest(None, PersonId(""), LOBBY, body)
+            entries.append(self._locksmith.complete(entry, entry_id, request))
         return self.author.compose(entries)
 
     def delete(self, batch: Batch, kind: MessageKind = MessageKind.SAY) -> Batch:
@@ -284,7 +294,7 @@ def test_only_the_author_can_erase_a_message(store: BlockingStore) -> None:
     message = Sender().send(SENSITIVE)
     target = last_of(message)
     bob = make_author(BOB)
-    guess = bob.deletion_key(target.id, target.hlc or 0)
+    guess = derive_deletion_key(bob.deletion_secret(), target.id, target.hlc or 0)
     redaction = make_entry(body=Redaction(target=target), wall_ms=DUE)
     store.put(message)
 

@@ -1,0 +1,517 @@
+"""
+Keep the devices of this node's owner supplied with each other's keys and preferences.
+
+There is one rule. A device sends an item (see ``shared_items``) if one of the owner's
+other current devices, its *siblings*, is not known to hold it. The item travels in a
+``handover`` entry, which is encrypted for all of the owner's current devices. Every
+node stores and forwards that entry, so two devices need never be online together.
+
+The holders of an item are the readers of the entries that contain it. The store records
+them in the transaction that writes the entry, so nothing is lost or repeated after a
+restart. Only one entry is written at a time, which paces a large handover.
+
+The keys of direct messages do not fit in memory. The store finds those that a sibling
+lacks (``FindUnsharedKeys``), and applies those that have arrived (``OpenMessages``).
+"""
+
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from functools import partial
+from itertools import chain, islice
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+from gossipchat.chat import events
+from gossipchat.chat.conversation import DirectConversation
+from gossipchat.chat.decoding import SenderOf, build_direct_message, postponed
+from gossipchat.chat.encryption import (
+    DIRECT_CONTEXT,
+    KEY_BYTES,
+    Envelope,
+    NodeCipher,
+    open_with_key,
+)
+from gossipchat.chat.entries import EntryDraft, EntryKind, try_decode
+from gossipchat.chat.events import Effect, StoredBatch
+from gossipchat.chat.message import ChatMessage
+from gossipchat.chat.shared_items import (
+    MAX_ITEMS,
+    MAX_ITEMS_PER_ENTRY,
+    HeldItem,
+    ItemKind,
+    SharedItem,
+    deletion_secret_item,
+    read_handover,
+    room_key_item,
+    write_handover,
+)
+from gossipchat.chat.state import ChatState
+from gossipchat.chat.token_bucket import TokenBucket
+from gossipchat.effects import Notify
+from gossipchat.identity.person import OWNER, PersonId
+from gossipchat.log.batch import Batch
+from gossipchat.log.clock import MAX_FUTURE_MS, milliseconds
+from gossipchat.types import AuthorKey
+
+SEND_DELAY = 0.1
+"""Seconds for which items are collected before they are sent."""
+
+SCAN_DELAY = 1.0
+"""Seconds after a direct message until the store checks that every sibling can read
+it."""
+
+RETRY_DELAY = 5.0
+"""Seconds before a step is repeated after a disk error."""
+
+PREFERENCE_BURST = 10
+PREFERENCE_INTERVAL = 15.0
+"""Seconds between two entries with changed preferences, once the burst is used up. A
+read marker moves with every message, and every node stores every entry."""
+
+MAX_ITEM_BYTES_PER_ENTRY = 32 * 1024
+
+OFFERS_PER_TURN = 16
+"""Number of envelopes of private rooms that are opened in one reactor turn."""
+
+MAX_OFFERS = MAX_ITEMS[ItemKind.ROOM_KEY]
+
+SPARE_GENERATIONS = 16
+"""Number of our own deletion secrets beyond the current one that may have been used.
+The generation falls when a removal becomes void."""
+
+_ItemId = tuple[ItemKind, bytes]
+
+
+class _Offer(NamedTuple):
+    """An envelope of a private room, whose key a sibling lacks."""
+
+    room: bytes
+    author: AuthorKey
+    envelope: Envelope
+
+
+class Handovers:
+    """
+    The items that this device shares with its siblings. Outside a team, there are none.
+
+    Args:
+        state: The shared chat state.
+        cipher: This node's cipher, which is given the room keys that arrive.
+        stored: The items that were loaded from disk, oldest first.
+        append: Queues entries for signing.
+    """
+
+    def __init__(
+        self,
+        state: ChatState,
+        cipher: NodeCipher,
+        stored: Iterable[HeldItem],
+        append: Callable[[Iterable[EntryDraft]], list[Effect]],
+    ) -> None:
+        self._state = state
+        self._people = state.people
+        self._cipher = cipher
+        self._append = append
+        self.siblings = self._find_siblings()
+        """The owner's other current devices. A removed device has none."""
+        self._held: dict[ItemKind, dict[bytes, HeldItem]] = {
+            kind: {} for kind in MAX_ITEMS
+        }
+        """The items that are on disk, by name."""
+        self._unsent: dict[_ItemId, SharedItem] = {}
+        self._changed_preferences: dict[bytes, SharedItem] = {}
+        """The local changes that wait for ``_preference_limiter``."""
+        self._preference_limiter = TokenBucket(PREFERENCE_BURST, PREFERENCE_INTERVAL)
+        self._offers: dict[bytes, _Offer] = {}
+        self._sending: list[SharedItem] = []
+        """The items in the entry that is being written."""
+        self._sending_to = self.siblings
+        self._shared_generation = 0
+        self._scan_position: int | None = None
+        """The arrival number up to which direct messages have been examined, or None
+        if only the store knows. It is given to the store once their keys are sent."""
+        self._needs_scan = True
+        self._is_scanning = False
+        self._needs_opening = self._people.roster is not None
+        self._is_opening = False
+        self.has_new_offers = False
+        """Whether ``advance`` has to be called because of ``offer``."""
+        for held in stored:
+            self._hold(held)
+
+    # --- Reading ----------------------------------------------------------------------
+
+    @property
+    def is_complete(self) -> bool:
+        """Whether this device has been sent the keys from before it was linked."""
+        is_first_device = self._people.linked_to is None
+        return (
+            is_first_device or self._state.local_key in self._held[ItemKind.COMPLETION]
+        )
+
+    def unsaved_preferences(self) -> dict[bytes, bytes]:
+        """Return the latest local changes that are not on disk yet, by name."""
+        names = [name for kind, name in self._unsent if kind is ItemKind.PREFERENCE]
+        stored = self._held[ItemKind.PREFERENCE]
+        changes = {}
+        for name in chain(names, self._changed_preferences):
+            latest = self._latest_preference(name)
+            if latest is not None and (
+                name not in stored or latest != stored[name].item
+            ):
+                changes[name] = latest.value
+        return changes
+
+    def room_keys(self) -> dict[bytes, set[bytes]]:
+        """Return the hashes of all keys that have been handed over, by room."""
+        return _by_room(held.item for held in self._held[ItemKind.ROOM_KEY].values())
+
+    def stored_preferences(self) -> dict[bytes, bytes]:
+        """Return the values of the preferences that are on disk, by name."""
+        stored = self._held[ItemKind.PREFERENCE]
+        return {name: held.item.value for name, held in stored.items()}
+
+    def deletion_secrets(self, sender: PersonId, device: AuthorKey) -> Iterator[bytes]:
+        """Yield the secrets that a device may have used for a local person."""
+        if device != self._state.local_key:
+            if sender == self._people.owner:
+                for name, held in self._held[ItemKind.DELETION_SECRET].items():
+                    if name.startswith(device):
+                        yield held.item.value
+            return
+        yield self.current_deletion_secret(sender)
+        if sender == self._people.owner:
+            yield from self._own_secrets(self._generation() + SPARE_GENERATIONS)
+
+    def current_deletion_secret(self, sender: PersonId) -> bytes:
+        """Return the secret for a local person's next message."""
+        account = self._people.account_on(sender, self._state.local_key) or OWNER
+        generation = self._generation() if account == OWNER else 0
+        return self._state.author.deletion_secret(account, generation)
+
+    def _generation(self) -> int:
+        # A removed device knows the earlier secrets, so each removal starts a new one.
+        return len(self._people.former_devices_of(self._people.owner))
+
+    def _own_secrets(self, last_generation: int) -> Iterator[bytes]:
+        for generation in range(last_generation + 1):
+            yield self._state.author.deletion_secret(OWNER, generation)
+
+    # --- Sharing ----------------------------------------------------------------------
+
+    def start(self) -> list[Effect]:
+        """Queue every item that a sibling lacks. Call this again if they change."""
+        self._shared_generation = self._generation()
+        if self.siblings:
+            for secret in self._own_secrets(self._shared_generation):
+                self._queue(deletion_secret_item(self._state.local_key, secret))
+            for table in self._held.values():
+                for held in table.values():
+                    if not self.siblings <= held.holders:
+                        self._queue(held.item)
+        return self.advance()
+
+    def handle_roster_changed(self) -> list[Effect]:
+        """Start over if the owner has gained or lost a device."""
+        siblings = self._find_siblings()
+        if siblings != self.siblings:
+            self.siblings = siblings
+            self._scan_position = None
+            self._needs_scan = True
+        elif self._generation() == self._shared_generation:
+            return []
+        return [Notify(events.PreferencesChanged()), *self.start()]
+
+    def offer(self, room: bytes, author: AuthorKey, envelope: Envelope) -> None:
+        """
+        Hand over the key of an envelope in a private room, if a sibling lacks it.
+
+        The caller has checked that the owner may read the envelope. It must offer the
+        envelope again after a restart, and when the owner has gained a device.
+        """
+        lacking = self.siblings.difference(envelope.keys)
+        if not lacking or len(self._offers) >= MAX_OFFERS:
+            return
+        held = self._held[ItemKind.ROOM_KEY].get(envelope.sum + room)
+        if held is None or not lacking <= held.holders:
+            self._offers[envelope.sum] = _Offer(room, author, envelope)
+            self.has_new_offers = True
+
+    def set_preferences(self, changed: events.SharePreferences) -> list[Effect]:
+        """Give preferences new values, which win over all that this device knows."""
+        for name, value in changed.values.items():
+            latest = self._latest_preference(name)
+            if latest is not None and latest.value == value:
+                continue
+            version = max(self._state.wall_ms, latest.version + 1 if latest else 0)
+            if len(self._changed_preferences) < MAX_ITEMS[ItemKind.PREFERENCE]:
+                item = SharedItem(ItemKind.PREFERENCE, name, value, version)
+                self._changed_preferences[name] = item
+        return self._release_preferences()
+
+    def advance(self) -> list[Effect]:
+        """Start the next steps, unless they are in progress."""
+        self.has_new_offers = False
+        result = self._open_messages()
+        if not self.siblings or self._sending:
+            return result
+        if self._unsent or self._offers:
+            return result + self._state.call_later(SEND_DELAY, self._send)
+        return result + self._scan()
+
+    def _find_siblings(self) -> frozenset[AuthorKey]:
+        devices = frozenset(self._people.devices_of(self._people.owner))
+        local_key = self._state.local_key
+        return devices - {local_key} if local_key in devices else frozenset()
+
+    def _latest_preference(self, name: bytes) -> SharedItem | None:
+        held = self._held[ItemKind.PREFERENCE].get(name)
+        candidates = [
+            held.item if held else None,
+            self._unsent.get((ItemKind.PREFERENCE, name)),
+            self._changed_preferences.get(name),
+        ]
+        known = (item for item in candidates if item is not None)
+        return max(known, key=lambda item: (item.version, item.value), default=None)
+
+    def _release_preferences(self) -> list[Effect]:
+        if not self._changed_preferences:
+            return []
+        now = self._state.now
+        wait = self._preference_limiter.time_until_token(now)
+        if wait:
+            return self._state.call_later(wait, self._release_preferences)
+        self._preference_limiter.spend(now)
+        for item in self._changed_preferences.values():
+            self._queue(item)
+        self._changed_preferences.clear()
+        return self.advance()
+
+    def _queue(self, item: SharedItem) -> None:
+        queued = self._unsent.get((item.kind, item.name))
+        if self._is_needed(item) and (queued is None or item.supersedes(queued)):
+            self._unsent[item.kind, item.name] = item
+
+    def _is_needed(self, item: SharedItem) -> bool:
+        """Return whether a sibling may lack an item, and nothing has replaced it."""
+        held = self._held.get(item.kind, {}).get(item.name)
+        if held is None or item.supersedes(held.item):
+            return True
+        return item == held.item and not self.siblings <= held.holders
+
+    def _send(self) -> list[Effect]:
+        """Write one entry with the next few items."""
+        if not self.siblings or self._sending:
+            return []
+        if self._offers:
+            self._open_offers()
+        if self._offers and len(self._unsent) < MAX_ITEMS_PER_ENTRY:
+            return self._state.call_later(0, self._send)
+        free_bytes = MAX_ITEM_BYTES_PER_ENTRY
+        for item in list(islice(self._unsent.values(), MAX_ITEMS_PER_ENTRY)):
+            if not self._is_needed(item):
+                del self._unsent[item.kind, item.name]  # A sibling was faster.
+            elif free_bytes > 0:
+                free_bytes -= len(item.name) + len(item.value)
+                self._sending.append(item)
+        if not self._sending:
+            return self.advance()
+        self._sending_to = self.siblings
+        return self._append([write_handover(self._people, self._cipher, self._sending)])
+
+    def _open_offers(self) -> None:
+        for key_hash in list(islice(self._offers, OFFERS_PER_TURN)):
+            room, author, envelope = self._offers.pop(key_hash)
+            key, _ = self._cipher.open_envelope(room, author, envelope)
+            if key:
+                self._queue(room_key_item(room, key))
+
+    # --- Writes -----------------------------------------------------------------------
+
+    def items_in(self, batch: Batch) -> tuple[HeldItem, ...]:
+        """Return the items in a local batch, for the store."""
+        if not self._sending:
+            return ()
+        author = batch.feed.author
+        now_ms = max(self._state.wall_ms, self._state.reference_ms)
+        return tuple(
+            chain.from_iterable(
+                read_handover(self._people, self._cipher, author, entry, now_ms)
+                for entry in batch.entries()
+                if entry.kind == EntryKind.HANDOVER
+            )
+        )
+
+    def handle_persisted(
+        self, write: events.Persist, done: events.Persisted
+    ) -> tuple[dict[bytes, set[bytes]], list[Effect]]:
+        """
+        Take note of the items and direct messages in a write.
+
+        Returns:
+            The hashes of the new keys of each private room, and the effects.
+        """
+        result: list[Effect] = []
+        arrived = [held for stored in write.batches for held in stored.shared]
+        new = [held.item for held in arrived if self._hold(held)]
+        if write.is_local and _has_handover(write.batches):
+            self._finish_sending()
+        elif not write.is_local:
+            # The sender may not have known of our newest sibling.
+            for item in new:
+                self._queue(item)
+
+        if any(item.kind is ItemKind.PREFERENCE for item in new):
+            result.append(Notify(events.PreferencesChanged()))
+        if any(item.kind is ItemKind.COMPLETION for item in new):
+            self._needs_scan = True
+        self._needs_opening |= done.has_new_keys
+        for stored in write.batches:
+            result += self.handle_messages(stored.messages)
+        return _by_room(new), result + self.advance()
+
+    def handle_write_failed(self) -> list[Effect]:
+        """Try again later, because a failed local write discards all queued entries."""
+        if not self._sending:
+            return []
+        self._sending = []
+        return self._state.call_later(RETRY_DELAY, self.advance)
+
+    def _finish_sending(self) -> None:
+        # If a device was linked during the write, the items have to be sent again.
+        if self.siblings <= self._sending_to:
+            for item in self._sending:
+                if self._unsent.get((item.kind, item.name)) == item:
+                    del self._unsent[item.kind, item.name]
+        self._sending = []
+
+    def _hold(self, arrived: HeldItem) -> bool:
+        """Remember an item that is on disk, and return whether its value is new."""
+        item = arrived.item
+        table = self._held.get(item.kind)
+        if table is None:
+            return False
+        known = table.get(item.name)
+        merged = arrived.merge(known)
+        if merged == known:
+            return False
+        table.pop(item.name, None)
+        table[item.name] = merged
+        if item.kind is ItemKind.ROOM_KEY:
+            self._cipher.handed_keys[item.name[:KEY_BYTES]] = item.value
+        if len(table) > MAX_ITEMS[item.kind]:
+            evicted = table.pop(next(iter(table))).item
+            self._unsent.pop((evicted.kind, evicted.name), None)
+            if evicted.kind is ItemKind.ROOM_KEY:
+                self._cipher.handed_keys.pop(evicted.name[:KEY_BYTES], None)
+        return known is None or known.item != merged.item
+
+    # --- The keys of direct messages --------------------------------------------------
+
+    def handle_messages(self, messages: Sequence[ChatMessage]) -> list[Effect]:
+        """Schedule a scan if a direct message has become visible."""
+        conversations = (message.conversation for message in messages)
+        if self.siblings and DirectConversation in map(type, conversations):
+            return self._state.call_later(SCAN_DELAY, self._request_scan)
+        return []
+
+    def handle_keys_found(self, found: events.UnsharedKeysFound) -> list[Effect]:
+        """Queue the keys that a step of the scan has found."""
+        self._is_scanning = False
+        if found.failed:
+            return self._state.call_later(RETRY_DELAY, self._request_scan)
+        if found.devices != self.siblings:
+            return self.advance()
+        self._scan_position = found.resume_after
+        for item in found.items:
+            self._queue(item)
+        # After sending keys, one more step lets the store record the position.
+        self._needs_scan |= bool(found.items) or not found.is_finished
+        if not self._needs_scan and self.is_complete:
+            for sibling in sorted(self.siblings):
+                self._queue(SharedItem(ItemKind.COMPLETION, sibling))
+        return self.advance()
+
+    def handle_messages_opened(self, opened: events.MessagesOpened) -> list[Effect]:
+        """Continue with the next messages whose keys have arrived."""
+        self._is_opening = False
+        self._needs_opening |= opened.has_more or opened.failed
+        if opened.failed:
+            return self._state.call_later(RETRY_DELAY, self.advance)
+        return self.handle_messages(opened.messages) + self.advance()
+
+    def _request_scan(self) -> list[Effect]:
+        self._needs_scan = True
+        return self.advance()
+
+    def _scan(self) -> list[Effect]:
+        if self._is_scanning or not self._needs_scan:
+            return []
+        self._is_scanning = True
+        self._needs_scan = False
+        request = events.FindUnsharedKeys(
+            person=self._people.owner,
+            devices=self.siblings,
+            after=self._scan_position,
+            key_of=partial(_key_of, self._cipher),
+        )
+        return [request]
+
+    def _open_messages(self) -> list[Effect]:
+        if self._is_opening or not self._needs_opening:
+            return []
+        self._is_opening = True
+        self._needs_opening = False
+        people = self._people
+        reference_ms = self._state.reference_ms
+        read = partial(_read_message, people.owner, people.sender_of, reference_ms)
+        return [events.OpenMessages(read=read, wall_ms=self._state.wall_ms)]
+
+
+def _by_room(items: Iterable[SharedItem]) -> dict[bytes, set[bytes]]:
+    hashes: dict[bytes, set[bytes]] = {}
+    for item in items:
+        if item.kind is ItemKind.ROOM_KEY:
+            hashes.setdefault(item.name[KEY_BYTES:], set()).add(item.name[:KEY_BYTES])
+    return hashes
+
+
+def _has_handover(batches: Iterable[StoredBatch]) -> bool:
+    entries = chain.from_iterable(stored.batch.entries() for stored in batches)
+    return any(entry.kind == EntryKind.HANDOVER for entry in entries)
+
+
+# The store calls the following functions from its own thread.
+
+
+def _key_of(cipher: NodeCipher, author: AuthorKey, envelope: Envelope) -> bytes:
+    key, _ = cipher.open_envelope(DIRECT_CONTEXT, author, envelope)
+    return key
+
+
+def _read_message(
+    owner: PersonId,
+    sender_of: SenderOf,
+    reference_ms: int,
+    batch: Batch,
+    seq: int,
+    key: bytes,
+) -> ChatMessage | None:
+    """Decrypt one of the owner's direct messages with a key from a sibling."""
+    entry = batch.entries()[seq - batch.first]
+    envelope = try_decode(entry.body, Envelope)
+    if entry.kind != EntryKind.DIRECT_MESSAGE or envelope is None:
+        return None
+    plaintext = open_with_key(DIRECT_CONTEXT, batch.feed.author, envelope, key)
+    message = build_direct_message(batch.feed.entry(seq), entry, plaintext, sender_of)
+    if message is None:
+        return None
+    conversation = message.conversation
+    if (
+        isinstance(conversation, DirectConversation)
+        and owner not in conversation.people
+    ):
+        return None
+    message = replace(message, fork=batch.feed != batch.signed)
+    is_too_early = milliseconds(message.hlc) - reference_ms > MAX_FUTURE_MS
+    return postponed(message) if is_too_early else message

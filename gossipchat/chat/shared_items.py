@@ -1,0 +1,190 @@
+"""
+The items that a person's devices hand to each other, and the entries that carry them.
+
+An item is a small named value, such as the key of a direct message or a read marker.
+It never contains the text of a message, so deleting a message leaves no second copy.
+``handovers`` decides when to send an item.
+"""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Sequence
+from enum import StrEnum
+from hashlib import sha256
+from typing import Annotated, NamedTuple
+
+from msgspec import Meta, Struct, msgpack
+
+from gossipchat.chat.encryption import KEY_BYTES, Envelope, NodeCipher
+from gossipchat.chat.entries import EntryDraft, EntryKind, Unsigned, try_decode
+from gossipchat.identity.people import People
+from gossipchat.log.entry import MAX_SEQ, Entry
+from gossipchat.types import AuthorKey, EntryId
+
+MAX_ITEMS_PER_ENTRY = 256
+MAX_NAME_BYTES = 256
+MAX_VALUE_BYTES = 1024
+
+MAX_VERSION_LEAD_MS = 366 * 24 * 3_600_000
+"""How far an item's version can be ahead of the clock. Without a limit, a thief could
+give a preference the highest possible version, and nobody could change it again."""
+
+_CONTEXT = b"handover 1\0"
+_PADDING = 128
+_ENTRY_ID = struct.Struct(">32sQQ")
+_DIGEST_BYTES = 8
+
+
+class ItemKind(StrEnum):
+    """The kinds of item. See docs/reference/wire-format.md for names and values."""
+
+    MESSAGE_KEY = "message"
+    """The key of one direct message."""
+    ROOM_KEY = "room"
+    """The key of an envelope in a private room."""
+    DELETION_SECRET = "deletion"  # noqa: S105
+    """The secret from which a device derives the keys that delete its messages."""
+    PREFERENCE = "preference"
+    """A read marker, a mute or another choice of the person."""
+    COMPLETION = "complete"
+    """A note that the named device has been sent all earlier keys."""
+
+
+MAX_ITEMS = {
+    ItemKind.ROOM_KEY: 16_384,
+    ItemKind.DELETION_SECRET: 1024,
+    ItemKind.PREFERENCE: 4096,
+    ItemKind.COMPLETION: 64,
+}
+"""The number of items of each kind that a node retains, in memory and on disk. The one
+that changed longest ago is evicted. Message keys are only on disk, and are deleted with
+the batch that carried them."""
+
+
+class SharedItem(Struct, frozen=True, array_like=True):
+    """A value that all of a person's devices should have."""
+
+    kind: ItemKind
+    name: Annotated[bytes, Meta(max_length=MAX_NAME_BYTES)]
+    value: Annotated[bytes, Meta(max_length=MAX_VALUE_BYTES)] = b""
+    version: Unsigned = 0
+    """For a preference, the time of the change in Unix milliseconds."""
+
+    def __repr__(self) -> str:
+        # The value may be a key, which must not reach a log.
+        return f"SharedItem({self.kind})"
+
+    def supersedes(self, other: SharedItem) -> bool:
+        """Return whether this item wins over another of the same kind and name."""
+        return (self.version, self.value) > (other.version, other.value)
+
+
+class HeldItem(NamedTuple):
+    """An item, and the devices that have it or can read it from the log."""
+
+    item: SharedItem
+    holders: frozenset[AuthorKey]
+
+    def merge(self, known: HeldItem | None) -> HeldItem:
+        """Combine this with an item of the same name. The order does not matter."""
+        if known is None or self.item.supersedes(known.item):
+            return self
+        if known.item == self.item:
+            return HeldItem(self.item, known.holders | self.holders)
+        return known
+
+
+class _Note(Struct, frozen=True):
+    """The plaintext of a ``handover`` entry."""
+
+    items: Annotated[list[SharedItem], Meta(max_length=MAX_ITEMS_PER_ENTRY)]
+
+
+def message_key_item(signed_id: EntryId, key: bytes) -> SharedItem:
+    """Build the item for the key of a direct message."""
+    name = message_key_name(signed_id, sha256(key).digest())
+    return SharedItem(ItemKind.MESSAGE_KEY, name, key)
+
+
+def message_key_name(signed_id: EntryId, key_hash: bytes) -> bytes:
+    """Return the name of a message's key. Names sort by feed and sequence number."""
+    # The hash tells apart the messages that share an ID after a fork.
+    return _ENTRY_ID.pack(*signed_id) + key_hash[:_DIGEST_BYTES]
+
+
+def message_id_in(name: bytes) -> EntryId:
+    """Return the ID in the name of a message's key."""
+    return EntryId(*_ENTRY_ID.unpack_from(name))
+
+
+def room_key_item(room: bytes, key: bytes) -> SharedItem:
+    """Build the item for the key of an envelope in a private room."""
+    return SharedItem(ItemKind.ROOM_KEY, sha256(key).digest() + room, key)
+
+
+def deletion_secret_item(device: AuthorKey, secret: bytes) -> SharedItem:
+    """Build the item for one of a device's deletion secrets."""
+    name = device + sha256(secret).digest()[:_DIGEST_BYTES]
+    return SharedItem(ItemKind.DELETION_SECRET, name, secret)
+
+
+def write_handover(
+    people: People, cipher: NodeCipher, items: Sequence[SharedItem]
+) -> EntryDraft:
+    """Encrypt items for the owner's current devices, including this one."""
+    _, envelope = cipher.make_envelope(
+        _context(people),
+        to=people.devices_of(people.owner),
+        note=msgpack.encode(_Note(list(items))),
+        pad=_PADDING,
+    )
+    return EntryDraft(EntryKind.HANDOVER, msgpack.encode(envelope))
+
+
+def read_handover(
+    people: People, cipher: NodeCipher, author: AuthorKey, entry: Entry, now_ms: int
+) -> list[HeldItem]:
+    """Return the valid items in a ``handover`` entry, if it is meant for this node."""
+    if people.roster is None or entry.is_erasable:
+        return []
+    current = people.devices_of(people.owner)
+    if author not in current and author not in people.former_devices_of(people.owner):
+        return []
+    envelope = try_decode(entry.body, Envelope)
+    if envelope is None:
+        return []
+    _, plaintext = cipher.open_envelope(_context(people), author, envelope)
+    note = try_decode(plaintext, _Note)
+    items = [] if note is None else note.items
+    if author not in current:
+        # A replaced laptop's keys are still needed, and a wrong key decrypts nothing.
+        # Its preferences, however, may be a thief's.
+        items = [item for item in items if item.kind is not ItemKind.PREFERENCE]
+    holders = frozenset(device for device in current if device in envelope.keys)
+    return [HeldItem(item, holders) for item in items if _is_valid(item, now_ms)]
+
+
+def _context(people: People) -> bytes:
+    roster = people.roster
+    team = b"" if roster is None else roster.team.id
+    return _CONTEXT + team + people.owner.encode()
+
+
+def _is_valid(item: SharedItem, now_ms: int) -> bool:
+    """Check an item. A key is named after its hash, so nobody can overwrite it."""
+    name = item.name
+    if item.kind is ItemKind.PREFERENCE:
+        return item.version <= now_ms + MAX_VERSION_LEAD_MS
+    if item.kind is ItemKind.COMPLETION:
+        return item == SharedItem(ItemKind.COMPLETION, name)
+    if len(item.value) != KEY_BYTES:
+        return False
+    if item.kind is ItemKind.ROOM_KEY:
+        return item == room_key_item(name[KEY_BYTES:], item.value)
+    if item.kind is ItemKind.DELETION_SECRET:
+        return item == deletion_secret_item(AuthorKey(name[:KEY_BYTES]), item.value)
+    if len(name) != _ENTRY_ID.size + _DIGEST_BYTES:
+        return False
+    id = message_id_in(name)
+    return 1 <= id.seq <= MAX_SEQ and item == message_key_item(id, item.value)

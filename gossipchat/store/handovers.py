@@ -1,0 +1,312 @@
+"""
+Store the items that the owner's devices share, and find the keys that they lack.
+
+``chat.handovers`` drives this. The functions that write must be called inside a
+transaction.
+"""
+
+import json
+import sqlite3
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import suppress
+from functools import lru_cache
+from hashlib import sha256
+
+from msgspec import msgpack
+
+from gossipchat.chat.encryption import Envelope
+from gossipchat.chat.entries import EntryKind, try_decode
+from gossipchat.chat.events import (
+    FindUnsharedKeys,
+    OpenMessages,
+    StoredBatch,
+    UnsharedKeysFound,
+)
+from gossipchat.chat.message import ChatMessage
+from gossipchat.chat.shared_items import (
+    MAX_ITEMS,
+    MAX_ITEMS_PER_ENTRY,
+    HeldItem,
+    ItemKind,
+    SharedItem,
+    message_id_in,
+    message_key_item,
+    message_key_name,
+)
+from gossipchat.errors import DecodeError
+from gossipchat.log.batch import MAX_BATCH_ENTRIES, Batch
+from gossipchat.store.database import (
+    fetch_value,
+    get_mark,
+    set_mark,
+    to_signed,
+    to_unsigned,
+)
+from gossipchat.types import AuthorKey, EntryId, FeedId
+
+MAX_SCANNED_ROWS = 50_000
+"""Number of arrivals, in any conversation, that one step of a scan passes over."""
+
+MAX_OPENED_MESSAGES = 64
+"""Number of messages that one step decrypts. They are shown in one reactor turn."""
+
+MAX_STEP_BYTES = 256 * 1024
+"""Total size of the messages after which a step takes on no more."""
+
+_DEVICE_BYTES = 32
+
+_CONTAINS_ENTRY = (
+    f"first BETWEEN :seq - {MAX_BATCH_ENTRIES - 1} AND :seq AND last >= :seq"
+)
+
+
+class SharedItemTables:
+    """
+    The ``shared_items`` and ``message_keys`` tables.
+
+    Args:
+        database: The writer's connection.
+    """
+
+    def __init__(self, database: sqlite3.Connection) -> None:
+        self._database = database
+        # Most nodes never have a key, and this spares them a query for each batch.
+        self._may_have_keys = bool(
+            fetch_value(database, "SELECT 1 FROM message_keys LIMIT 1")
+        )
+
+    def add(self, stored: StoredBatch, n: int, *, is_local: bool) -> bool:
+        """
+        Store the items in a batch, whose first entry has the arrival number ``n``.
+
+        Returns:
+            Whether a direct message and its key may have come together.
+        """
+        has_new_keys = False
+        for held in stored.shared:
+            if held.item.kind is ItemKind.MESSAGE_KEY:
+                self._add_message_key(held, n, is_due=not is_local)
+                has_new_keys = not is_local
+            else:
+                self._add_item(held)
+        for kind in {held.item.kind for held in stored.shared} & MAX_ITEMS.keys():
+            self._database.execute(
+                "DELETE FROM shared_items WHERE rowid IN ("
+                "SELECT rowid FROM shared_items"
+                " WHERE kind = ? ORDER BY rowid DESC LIMIT -1 OFFSET ?)",
+                (kind.value, MAX_ITEMS[kind]),
+            )
+        if self._may_have_keys and not is_local:
+            has_new_keys |= self._mark_keys_due(stored.batch)
+        return has_new_keys
+
+    def _add_item(self, arrived: HeldItem) -> None:
+        key = (arrived.item.kind.value, arrived.item.name)
+        row = self._database.execute(
+            "SELECT item, holders FROM shared_items WHERE kind = ? AND name = ?", key
+        ).fetchone()
+        known = _held_item(*row) if row else None
+        merged = arrived.merge(known)
+        if merged != known:
+            self._database.execute(
+                "REPLACE INTO shared_items VALUES (?, ?, ?, ?)",
+                (*key, msgpack.encode(merged.item), _pack(merged.holders)),
+            )
+
+    def _add_message_key(self, arrived: HeldItem, n: int, *, is_due: bool) -> None:
+        self._may_have_keys = True
+        item = arrived.item
+        _, holders = self._message_key(item.name)
+        self._database.execute(
+            "INSERT INTO message_keys VALUES (:name, :n, :is_due, :key, :holders)"
+            " ON CONFLICT DO UPDATE SET run = :n, holders = :holders",
+            {
+                "name": item.name,
+                "n": n,
+                "is_due": int(is_due),
+                "key": item.value,
+                "holders": _pack(holders | arrived.holders),
+            },
+        )
+
+    def _message_key(self, name: bytes) -> tuple[bytes, frozenset[AuthorKey]]:
+        """Return a key that has been handed over and its holders, or empty values."""
+        row = self._database.execute(
+            "SELECT key, holders FROM message_keys WHERE name = ?", (name,)
+        ).fetchone()
+        return (row[0], _unpack(row[1])) if row else (b"", frozenset())
+
+    def _mark_keys_due(self, batch: Batch) -> bool:
+        """Mark any keys that arrived before their messages, which are in a batch."""
+        if all(entry.kind != EntryKind.DIRECT_MESSAGE for entry in batch.entries()):
+            return False
+        lowest = message_key_name(batch.signed.entry(batch.first), b"")
+        highest = message_key_name(batch.signed.entry(batch.last), b"\xff" * 32)
+        updated = self._database.execute(
+            "UPDATE message_keys SET is_due = 1 WHERE name BETWEEN ? AND ?",
+            (lowest, highest),
+        )
+        return updated.rowcount > 0
+
+    # --- Sending keys -----------------------------------------------------------------
+
+    def find_unshared(
+        self, request: FindUnsharedKeys, last_n: int
+    ) -> UnsharedKeysFound:
+        """Examine the next few direct messages, up to arrival number ``last_n``."""
+        after = self._scan_start(request)
+        end = min(after + MAX_SCANNED_ROWS, last_n)
+        rows = self._database.execute(
+            """
+            SELECT n, feed, seq FROM entries
+            WHERE n > :after AND n <= :end AND NOT erased AND +conversation IN (
+                SELECT id FROM conversations
+                WHERE :person IN (first_person, second_person)
+            ) ORDER BY n LIMIT :limit
+            """,
+            {
+                "after": after,
+                "end": end,
+                "person": request.person,
+                "limit": MAX_ITEMS_PER_ENTRY,
+            },
+        ).fetchall()
+        if len(rows) == MAX_ITEMS_PER_ENTRY:
+            end = rows[-1][0]
+        load = lru_cache(maxsize=1)(self._load_batch)
+        items = []
+        for _, feed_row, seq in rows:
+            run = fetch_value(
+                self._database,
+                "SELECT n FROM runs WHERE feed = ? AND first <= ?"
+                " ORDER BY first DESC LIMIT 1",
+                feed_row,
+                seq,
+            )
+            batch = load(run)
+            if batch is not None and batch.first <= seq <= batch.last:
+                items += self._unshared_key(request, batch, seq)
+        return UnsharedKeysFound(
+            devices=request.devices,
+            items=tuple(items),
+            resume_after=end,
+            is_finished=end >= last_n,
+        )
+
+    def _scan_start(self, request: FindUnsharedKeys) -> int:
+        """Record the position in a request, or look it up if the request has none."""
+        devices = sha256(_pack(request.devices)).digest()
+        if request.after is not None:
+            set_mark(self._database, "shared_with", devices)
+            set_mark(self._database, "shared_up_to", request.after)
+            return request.after
+        if get_mark(self._database, "shared_with") != devices:
+            return 0
+        position: int = get_mark(self._database, "shared_up_to")
+        return position
+
+    def _unshared_key(
+        self, request: FindUnsharedKeys, batch: Batch, seq: int
+    ) -> Iterator[SharedItem]:
+        envelope = try_decode(batch.entries()[seq - batch.first].body, Envelope)
+        if envelope is None or request.devices <= envelope.keys.keys():
+            return
+        signed_id = batch.signed.entry(seq)
+        key, holders = self._message_key(message_key_name(signed_id, envelope.sum))
+        if request.devices.difference(envelope.keys, holders):
+            key = key or request.key_of(signed_id.author, envelope)
+            if key:
+                yield message_key_item(signed_id, key)
+
+    # --- Applying keys ----------------------------------------------------------------
+
+    def open_due(
+        self, request: OpenMessages
+    ) -> tuple[list[tuple[int, ChatMessage]], bool]:
+        """
+        Decrypt the next few messages whose keys are due. The caller stores them.
+
+        A key whose message is missing becomes due again when that message arrives.
+
+        Returns:
+            Each message with the row ID of its feed, and whether keys remain.
+        """
+        due = self._database.execute(
+            "SELECT rowid, name, key FROM message_keys INDEXED BY due_message_keys"
+            " WHERE is_due ORDER BY is_due, rowid LIMIT ?",
+            (MAX_OPENED_MESSAGES,),
+        ).fetchall()
+        load = lru_cache(maxsize=1)(self._load_batch)
+        opened = []
+        finished = []
+        size = 0
+        for rowid, name, key in due:
+            if size >= MAX_STEP_BYTES:
+                break
+            finished.append(rowid)
+            id = message_id_in(name)
+            for run, feed_row in self._batches_without_row(id):
+                batch = load(run)
+                message = batch and request.read(batch, id.seq, key)
+                if message:
+                    opened.append((feed_row, message))
+                    size += message.content_size
+        self._database.execute(
+            "UPDATE message_keys SET is_due = 0"
+            " WHERE rowid IN (SELECT value FROM json_each(?))",
+            (json.dumps(finished),),
+        )
+        has_more = len(finished) < len(due) or len(due) == MAX_OPENED_MESSAGES
+        return opened, has_more
+
+    def _batches_without_row(self, signed_id: EntryId) -> Sequence[tuple[int, int]]:
+        """Find the batches, in any branch, in which an entry has not been decoded."""
+        return self._database.execute(
+            f"""
+            SELECT n, feed FROM feeds CROSS JOIN runs ON feed = feeds.id
+            WHERE author = :author AND signed = :epoch AND {_CONTAINS_ENTRY}
+            AND NOT EXISTS (SELECT 1 FROM entries WHERE feed = feeds.id AND seq = :seq)
+            """,
+            {
+                "author": signed_id.author,
+                "epoch": to_signed(signed_id.epoch),
+                "seq": signed_id.seq,
+            },
+        ).fetchall()
+
+    def _load_batch(self, run: int | None) -> Batch | None:
+        """Read a batch by its arrival number. A corrupt one counts as missing."""
+        row = self._database.execute(
+            "SELECT author, epoch, encoded FROM runs JOIN feeds ON id = feed"
+            " WHERE n = ?",
+            (run,),
+        ).fetchone()
+        if row is None:
+            return None
+        author, epoch, encoded = row
+        with suppress(DecodeError):
+            batch = Batch.parse(encoded).with_feed(FeedId(author, to_unsigned(epoch)))
+            batch.entries()
+            return batch
+        return None
+
+
+def read_shared_items(database: sqlite3.Connection) -> tuple[HeldItem, ...]:
+    """Return all items except message keys, oldest first. Corrupt ones are skipped."""
+    rows = database.execute("SELECT item, holders FROM shared_items ORDER BY rowid")
+    decoded = (_held_item(item, holders) for item, holders in rows)
+    return tuple(held for held in decoded if held is not None)
+
+
+def _held_item(encoded: bytes, holders: bytes) -> HeldItem | None:
+    item = try_decode(encoded, SharedItem)
+    return None if item is None else HeldItem(item, _unpack(holders))
+
+
+def _pack(devices: Iterable[AuthorKey]) -> bytes:
+    return b"".join(sorted(devices))
+
+
+def _unpack(packed: bytes) -> frozenset[AuthorKey]:
+    starts = range(0, len(packed), _DEVICE_BYTES)
+    return frozenset(AuthorKey(packed[at : at + _DEVICE_BYTES]) for at in starts)
