@@ -17,6 +17,7 @@ from typing import Any, NamedTuple, TypeVar
 from msgspec import Struct
 
 from gossipchat.log.batch import Batch
+from gossipchat.log.chains import KeptRanges
 from gossipchat.log.feed import Segment
 from gossipchat.types import Address, AuthorKey, FeedId, NodeName
 from gossipchat.wire.frames import MembershipFrame, TeamFrame
@@ -258,6 +259,19 @@ class Rename(Struct, frozen=True):
     """The entries to move."""
     first_hash: bytes | None = None
     """The hash of the first of those entries, if it is known."""
+
+
+class KeptEntriesChanged(Struct, frozen=True):
+    """
+    The entries of a team's device that count may have changed.
+
+    This follows every change to the stored feeds of a restricted device, including a
+    ``Rename``. It does not occur in a shared-key cluster.
+    """
+
+    device: AuthorKey
+    kept: KeptRanges | None
+    """The entries that count, or None if all of them do."""
 
 
 # --- Messages from chat ---------------------------------------------------------------

@@ -113,6 +113,7 @@ ROUTES: dict[type, str] = {
     # Effects of replication.
     effects.BatchesArrived: CHAT,
     effects.RegisterChanged: CHAT,
+    effects.KeptEntriesChanged: CHAT,
     # Datagrams from other nodes.
     datagrams.DigestDatagram: REPLICATION,
     datagrams.DialBack: REPLICATION,

@@ -220,6 +220,11 @@ class Batch(Struct, frozen=True, eq=False, dict=True):
         return _parse_signed(encoded)
 
 
+def claimed_author(encoded: bytes) -> AuthorKey:
+    """Return the author in the header of a batch or excerpt, without any checks."""
+    return AuthorKey(encoded[1:33])
+
+
 def verify_batch(batch: Batch) -> bytes:
     """
     Check that every entry of a batch is valid and that its author signed it.

@@ -128,7 +128,8 @@ class ForkedFeed:
             branch.is_provisional and not branch.floor
             for branch in self._branches_at(Root(batch.last + 1, batch.tip))
         )
-        if self._provisional_count() >= MAX_PROVISIONAL_BRANCHES + will_merge:
+        limit = self._inventory.limit_for(self._signed.author, MAX_PROVISIONAL_BRANCHES)
+        if self._provisional_count() >= limit + will_merge:
             raise BranchLimitError
         self._check_room()
         return self._open_provisional(root)

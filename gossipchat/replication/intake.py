@@ -52,7 +52,8 @@ from gossipchat.types import FeedId
 
 FROM_DISK: Link = -1
 """Placeholder link for batches that are read from disk, either to salvage them from a
-corrupt database or to compare them with an incoming batch."""
+corrupt database or to compare them with an incoming batch. It also stands for any other
+source that is not a neighbor."""
 
 MAX_COMPARED_FEEDS = 64
 """Maximum number of feeds with batches that wait to be compared. Each of them has at
@@ -123,6 +124,11 @@ def publish(state: ReplicationState, batch: Batch, now: float) -> list[Effect]:
     if _is_register(batch.feed):
         return _Intake(state, None, offered, now).update_register(batch)
     return _insert(state, Arrival(batch, None, offered), now)
+
+
+def insert_verified(state: ReplicationState, batch: Batch, now: float) -> list[Effect]:
+    """Insert a batch that the caller has verified, and for which it has made room."""
+    return _insert(state, Arrival(batch, FROM_DISK, EncodedBatch.of(batch)), now)
 
 
 def finish_load(state: ReplicationState, loaded: Loaded, now: float) -> list[Effect]:

@@ -26,6 +26,7 @@ from gossipchat.memory import Budget, MemoryUsage
 from gossipchat.replication.config import ReplicationConfig
 from gossipchat.replication.digests import Buckets
 from gossipchat.replication.events import FloorRaised
+from gossipchat.replication.kept import KeptLogs
 from gossipchat.types import AuthorKey, BoundedDict, FeedId
 from gossipchat.wire.frames import FeedRanges
 
@@ -46,6 +47,10 @@ chat's decoded copy, which consists of many short strings."""
 RANGES_PER_HINT = 16
 """One unverified claim about a branch is remembered for this many of the ranges that
 ``max_link_ranges`` allows. Forks are rare."""
+
+KEPT_ENTRIES_PER_REQUEST = 64
+"""Number of a former device's entries that are requested at a time. They are verified
+and inserted together, in one reactor turn."""
 
 MAX_RECENT_MOVES = 256
 """Number of moves between feeds that are remembered until the store has caught up."""
@@ -72,6 +77,7 @@ class Inventory:
             These claims are unverified and only influence what we request.
         limit_reached: Whether the limit on authors has been hit since startup.
         lacks_registers: Whether a register has been rejected or evicted since startup.
+        kept: In a team, the kept feeds of former devices. Otherwise None.
     """
 
     def __init__(
@@ -79,10 +85,12 @@ class Inventory:
         local_key: AuthorKey,
         config: ReplicationConfig,
         feeds: Mapping[FeedId, Feed],
+        kept: KeptLogs | None = None,
     ) -> None:
         """Build the inventory from the feeds that are on disk."""
         self._local_key = local_key
         self._config = config
+        self.kept = kept
         self.feeds = dict(feeds)
         self.buckets = Buckets()
         self.cache = BatchCache(config.cache_bytes, config.max_pending_bytes)
@@ -120,14 +128,32 @@ class Inventory:
     def memory_usage(self) -> list[MemoryUsage]:
         """Return the usage of the inventory's budgets."""
         budgets = (self._feed_budget, self._register_budget)
-        return [*(budget.usage() for budget in budgets), *self.cache.memory_usage()]
+        usage = [*(budget.usage() for budget in budgets), *self.cache.memory_usage()]
+        if self.kept is not None:
+            usage.append(self.kept.unverified.budget.usage())
+        return usage
 
     def feeds_by(self, author: AuthorKey) -> list[Feed]:
         """Return an author's feeds, ending with the one that changed most recently."""
         return [self.feeds[feed_id] for feed_id in self._feed_budget.items_of(author)]
 
+    def feeds_of(self, signed: FeedId) -> list[Feed]:
+        """Return a feed and any branches of it."""
+        feed = self.feeds.get(signed)
+        if feed is None:
+            return []
+        return self.branches(signed) or [feed]
+
+    def sendable(self, feed_id: FeedId) -> Ranges:
+        """Return the entries that a neighbor can request under a feed ID."""
+        if self.kept is not None and self.is_restricted(feed_id.author):
+            return self.kept.offered(feed_id)
+        return self[feed_id].ranges
+
     def describe(self, feed_id: FeedId, ranges: Ranges) -> FeedRanges:
         """Build the item of a ``Have`` frame that advertises some ranges of a feed."""
+        if self.is_restricted(feed_id.author):
+            return FeedRanges.of(feed_id, ranges)
         feed = self[feed_id]
         tip = feed.tip_at(ranges.highest) or b""
         signed = feed.signed.epoch if feed.signed in self._forked else None
@@ -139,6 +165,8 @@ class Inventory:
 
     def missing(self, feed_id: FeedId, offered: Ranges) -> Ranges:
         """Return the offered entries that this node lacks and should request."""
+        if self.kept is not None and self.is_restricted(feed_id.author):
+            return self._missing_kept(self.kept, feed_id, offered)
         feed = self.feeds.get(feed_id)
         missing = offered.minus(feed.ranges) if feed else offered
         if not missing or not self.has_room_for(feed_id):
@@ -174,7 +202,8 @@ class Inventory:
 
     def has_room_for_branch(self, author: AuthorKey) -> bool:
         """Return whether one of an author's feeds may get another branch."""
-        if self.is_blocked(author):
+        branches = self.branches_by_author.get(author, ())
+        if len(branches) > self.limit_for(author, MAX_BRANCHES):
             return False
         return self._feed_budget.admits(author, FEED_BYTES)
 
@@ -182,7 +211,7 @@ class Inventory:
         """Return whether a feed may get a segment that touches none of its others."""
         if not feed.segments:
             return True
-        if len(feed.segments) >= MAX_SEGMENTS:
+        if len(feed.segments) >= self.limit_for(feed.id.author, MAX_SEGMENTS):
             return False
         return self._feed_budget.admits(feed.id.author, SEGMENT_BYTES)
 
@@ -230,6 +259,8 @@ class Inventory:
         yield feed
         self.entries -= size_before - feed.ranges.size
         self.cache.remove_range(feed_id, first, last)
+        if self.kept is not None:
+            self.kept.forget_hashes(feed.signed)
         self._update_digest(feed)
 
     def _has_room_for_author(self, author: AuthorKey) -> bool:
@@ -237,7 +268,9 @@ class Inventory:
         if author in self.authors:
             return True
         author_limit = config.max_authors
-        if author not in self.members and author != self._local_key:
+        # In a team, only the roster's devices get this far.
+        is_known = self.kept is not None or author in self.members
+        if not is_known and author != self._local_key:
             author_limit = min(author_limit, config.max_unknown_authors)
         return len(self.authors) < author_limit
 
@@ -253,7 +286,12 @@ class Inventory:
         if feed.id.epoch not in REGISTERS and feed.id in self.feeds:
             size = FEED_BYTES + SEGMENT_BYTES * max(0, len(feed.segments) - 1)
             self._feed_budget.charge(feed.id.author, feed.id, size)
+        if self.kept is not None and self.is_restricted(feed.id.author):
+            self.kept.mark_stale(feed.signed)
+        else:
+            self._hash_segments(feed)
 
+    def _hash_segments(self, feed: Feed) -> None:
         summary = b""
         if not self.is_blocked(feed.id.author):
             for segment in (*feed.segments, *feed.corrupt):
@@ -262,6 +300,58 @@ class Inventory:
                 first = 1 if segment.first == feed.floor + 1 else segment.first
                 summary += _SEGMENT_SUMMARY.pack(first, segment.last, segment.tip)
         self.buckets.put(feed.id, summary)
+
+    # --- Devices that are not on a team's roster --------------------------------------
+
+    def is_restricted(self, author: AuthorKey) -> bool:
+        """Return whether an author's entries count only if a removal keeps them."""
+        return self.kept is not None and self.kept.limits.restricts(author)
+
+    def limit_for(self, author: AuthorKey, limit: int) -> int:
+        """
+        Return a limit on branches or segments, as it applies to an author.
+
+        A thief may have used up the limit before the removal. Only kept entries are
+        accepted afterward, so they get room of their own.
+        """
+        return 3 * limit if self.is_restricted(author) else limit
+
+    def refresh_digest(self, feed_id: FeedId) -> None:
+        """Rehash a feed after its author's status or its trace has changed."""
+        if self.kept is None or not self.is_restricted(feed_id.author):
+            self._hash_segments(self[feed_id])
+            return
+        # Hidden entries and branch IDs differ between nodes, so neither is included.
+        feed = self.kept.get(feed_id)
+        summary = b""
+        if feed is not None and feed.offered:
+            summary = b"kept" + b"".join(anchor.hash for anchor in feed.wanted)
+        self.buckets.put(feed_id, summary)
+
+    def kept_parts(self, signed: FeedId, ranges: Ranges) -> dict[FeedId, Ranges]:
+        """Return the kept entries in some ranges, by the ID that they are stored under."""
+        feed = None if self.kept is None else self.kept.get(signed)
+        if feed is None or feed.trace is None:
+            return {}
+        return {
+            feed_id: self[feed_id].ranges.intersection(verified).intersection(ranges)
+            for feed_id, verified in feed.trace.verified.items()
+        }
+
+    def _missing_kept(self, kept: KeptLogs, signed: FeedId, offered: Ranges) -> Ranges:
+        """Return the next entries of a kept chain, if the last of them is offered."""
+        feed = kept.get(signed)
+        if feed is None or kept.is_stale(signed) or not self.has_room_for(signed):
+            return NO_RANGES
+        for anchor in feed.wanted:
+            window = offered.within(anchor.seq - KEPT_ENTRIES_PER_REQUEST + 1, anchor.seq)
+            if window.highest != anchor.seq:
+                continue
+            # Stored entries before a gap are usually the right ones. If they are not,
+            # the frontier stops among them, and they are requested in the next step.
+            absent = window.minus(self[signed].ranges)
+            return Ranges([(absent if absent.highest == anchor.seq else window)[-1]])
+        return NO_RANGES
 
     # --- Registers --------------------------------------------------------------------
 
@@ -295,6 +385,20 @@ class Inventory:
         self.feeds[feed_id] = Feed(feed_id, [segment])
         self._update_digest(self.feeds[feed_id])
         return self.cache.add(batch), evicted
+
+    def drop_registers(self, author: AuthorKey) -> list[FeedId]:
+        """Remove all of a remote author's registers, and return their IDs."""
+        values = self.registers_of(author)
+        for value in values:
+            self._register_budget.release(author, value.feed)
+            self._remove_register(value)
+        self._absent_authors.pop(author, None)
+        return [value.feed for value in values]
+
+    def _remove_register(self, value: EncodedBatch) -> None:
+        self.cache.remove(value.encoded)
+        self.buckets.put(value.feed, b"")
+        del self.feeds[value.feed]
 
     def _charge_register(self, batch: Batch) -> tuple[bool, list[FeedId]]:
         """
@@ -334,9 +438,7 @@ class Inventory:
             value = self.cache.find(feed_id, 1)
             # The new value can be a victim itself, and may have no predecessor.
             if value is not None:
-                self.cache.remove(value.encoded)
-                self.buckets.put(feed_id, b"")
-                del self.feeds[feed_id]
+                self._remove_register(value)
                 evicted.append(feed_id)
         return batch.feed not in victims, evicted
 
@@ -356,7 +458,8 @@ class Inventory:
         """
         Return whether an author has too many branches for us to forward its batches.
         """
-        return len(self.branches_by_author.get(author, ())) > MAX_BRANCHES
+        has_too_many = len(self.branches_by_author.get(author, ())) > MAX_BRANCHES
+        return has_too_many and not self.is_restricted(author)
 
     def begin_branch(self, branch_id: FeedId, signed: FeedId, root: Root) -> Feed:
         """Create an empty branch of ``signed`` under an unused ID."""
@@ -377,6 +480,8 @@ class Inventory:
         target.root = min(target.root, change.part.root)
         self.cache.rename(source.id, target.id, change.part)
         self._recent_moves.append(change)
+        if self.kept is not None:
+            self.kept.forget_hashes(source.signed)
         self._update_digest(source)
         self._update_digest(target)
         self._remove_if_unused(source)

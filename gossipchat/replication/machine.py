@@ -10,6 +10,7 @@ dispatches events to the parts of the protocol and assembles the outgoing frames
 - ``push`` broadcasts live batches.
 - ``pull`` requests missing entries.
 - ``digests`` finds the differences between two nodes.
+- ``removals`` replicates the kept history of a team's former devices.
 
 The design is explained in docs/explanation/replication.md.
 """
@@ -26,7 +27,8 @@ from gossipchat.errors import DecodeError
 from gossipchat.identity.roster.evaluation import TeamRoster
 from gossipchat.identity.roster.events import RosterChanged
 from gossipchat.identity.roster.statements import KeptTip
-from gossipchat.log.batch import Batch
+from gossipchat.identity.roster.kept_tips import DeviceLimits
+from gossipchat.log.batch import Batch, claimed_author
 from gossipchat.log.feed import REGISTERS, Author, Feed, Segment
 from gossipchat.log.ranges import NO_RANGES, Ranges, span
 from gossipchat.memory import MIB, Budget, MemoryUsage
@@ -35,6 +37,8 @@ from gossipchat.replication.config import ReplicationConfig
 from gossipchat.replication.events import Effect, Event, Link, Load, SendFrames
 from gossipchat.replication.intake import FROM_DISK
 from gossipchat.replication.inventory import EncodedBatch, Inventory
+from gossipchat.replication.kept import KeptLogs
+from gossipchat.replication.removals import FOR_TRACING, Removals
 from gossipchat.replication.overlay import Overlay, RedialDue
 from gossipchat.replication.state import Neighbor, ReplicationState, TimerKey
 from gossipchat.types import AuthorKey, EntryId, FeedId
@@ -104,8 +108,8 @@ class Replication:
             roster: The team's roster, or None outside a team.
         """
         self.local_key = local_key
-        self._roster = roster
-        self._inventory = Inventory(local_key, config, feeds)
+        kept = None if roster is None else KeptLogs(DeviceLimits(roster, local_key))
+        self._inventory = Inventory(local_key, config, feeds, kept)
         link_state_bytes = max(
             MIN_LINK_STATE_BYTES, LINK_STATE_BYTES_PER_RANGE * config.max_link_ranges
         )
@@ -119,6 +123,7 @@ class Replication:
             link_budget=Budget("link_state", link_state_bytes),
         )
         self._overlay = Overlay(self.state, is_team=roster is not None)
+        self._removals = None if kept is None else Removals(self.state, kept)
 
     def handle(self, event: Event, now: float) -> list[Effect]:
         """
@@ -128,6 +133,8 @@ class Replication:
         """
         self.state.comparison_work = 0
         effects = self._dispatch(event, now)
+        if self._removals is not None:
+            effects += self._removals.update()
         # Almost any event can produce output for any neighbor, so check all of them.
         sends: list[Effect] = []
         for neighbor in self.state.neighbors:
@@ -201,10 +208,7 @@ class Replication:
 
     def feeds_of(self, signed: FeedId) -> list[Feed]:
         """Return a feed and any branches of it. The caller must not modify them."""
-        feed = self._inventory.feeds.get(signed)
-        if feed is None:
-            return []
-        return self._inventory.branches(signed) or [feed]
+        return self._inventory.feeds_of(signed)
 
     def feeds_by(self, author: AuthorKey) -> list[Feed]:
         """Return an author's feeds, ending with the one that changed most recently."""
@@ -296,8 +300,9 @@ class Replication:
         return self._handle_driver_event(event, now)
 
     def _handle_roster_changed(self, change: RosterChanged, now: float) -> list[Effect]:
-        self._roster = change.roster
-        return []
+        if self._removals is None:
+            return []
+        return self._removals.follow(DeviceLimits(change.roster, self.local_key))
 
     def _handle_link_event(self, event: events.LinkEvent, now: float) -> list[Effect]:
         links = self.state.links
@@ -434,11 +439,15 @@ class Replication:
     ) -> list[Effect]:
         """Accept batches in order, and close the link at the first invalid one."""
         effects: list[Effect] = []
+        removals = self._removals
         try:
             for encoded in frame.batches:
-                effects += intake.receive(
-                    self.state, encoded, sender.link, now, branch=frame.branch
-                )
+                if removals and self._inventory.is_restricted(claimed_author(encoded)):
+                    effects += removals.receive(sender, encoded, now)
+                else:
+                    effects += intake.receive(
+                        self.state, encoded, sender.link, now, branch=frame.branch
+                    )
         except DecodeError:
             effects += [Count("dropped.invalid_batch"), Count("links.faulty")]
             return effects + self._overlay.close(sender, INVALID_BATCH_REASON, now)
@@ -478,6 +487,8 @@ class Replication:
         match event:
             case events.Loaded(link) if link == FROM_DISK:
                 return self._coalesce(intake.finish_load(self.state, event, now))
+            case events.Loaded(link) if link == FOR_TRACING and self._removals:
+                return self._removals.finish_load(event)
             case events.Loaded(link, feed, first, last, batches) if link in links:
                 loaded = [EncodedBatch.of(batch) for batch in batches]
                 links[link].outbox.finish_load(feed, first, last, loaded)

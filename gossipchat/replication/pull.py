@@ -62,16 +62,17 @@ def next_haves(state: ReplicationState, neighbor: Neighbor) -> list[Have]:
     node or by another. Otherwise the neighbor would request those entries and receive
     them twice.
     """
+    inventory = state.inventory
     items_by_freshness: dict[bool, list[FeedRanges]] = {}
     for feed_id in list(islice(neighbor.haves, FEEDS_PER_FRAME)):
         fresh = neighbor.haves.pop(feed_id)
-        feed = state.inventory[feed_id]
-        ranges = feed.ranges.minus(neighbor.outbox.queued(feed_id))
+        ranges = inventory.sendable(feed_id).minus(neighbor.outbox.queued(feed_id))
         for waiting in (neighbor.unannounced, neighbor.deferred):
             ranges = ranges.minus(waiting.get(feed_id, NO_RANGES))
-        if ranges or feed.floor:
+        has_floor = inventory[feed_id].floor and not inventory.is_restricted(feed_id.author)
+        if ranges or has_floor:
             ranges = Ranges(ranges[:MAX_RANGES_PER_FEED])
-            item = state.inventory.describe(feed_id, ranges)
+            item = inventory.describe(feed_id, ranges)
             items_by_freshness.setdefault(fresh, []).append(item)
     return [
         Have(feeds=tuple(items), fresh=fresh)
@@ -95,7 +96,9 @@ def receive_have(state: ReplicationState, sender: Neighbor, item: FeedRanges) ->
         _send_fork_evidence(state, sender, feed_id.author)
         return False
 
-    if item.signed is not None or inventory.has_forked(feed_id):
+    if inventory.is_restricted(feed_id.author):
+        pass  # The kept tips decide what to fetch, so forks need no examination.
+    elif item.signed is not None or inventory.has_forked(feed_id):
         _examine_forked_feed(state, sender, item)
     elif _has_conflicting_tip(state, feed_id, ranges.highest, item.tip):
         sender.doubt(feed_id, span(ranges.highest, ranges.highest))
@@ -239,12 +242,16 @@ def receive_want(state: ReplicationState, sender: Neighbor, want: Want) -> None:
     for item in want.feeds:
         feed = state.inventory[item.feed]
         requested = Ranges(item.ranges[:MAX_RANGES_PER_FEED])
-        available = feed.ranges.intersection(requested)
+        available = state.inventory.sendable(feed.id).intersection(requested)
         if state.inventory.is_blocked(feed.id.author):
             available = NO_RANGES
         if available:
             sender.unlearn(feed.id, available)
-            sender.outbox.add(feed.id, available, urgent=want.urgent)
+            parts = {feed.id: available}
+            if state.inventory.is_restricted(feed.id.author):
+                parts = state.inventory.kept_parts(feed.id, available)
+            for stored_id, ranges in parts.items():
+                sender.outbox.add(stored_id, ranges, urgent=want.urgent)
         if available != requested and len(sender.lacks) < MAX_FEEDS_PER_FRAME:
             lacking = requested.minus(available)
             lacking = lacking.union(sender.lacks.get(feed.id, NO_RANGES))
@@ -257,7 +264,7 @@ def next_lacks(state: ReplicationState, neighbor: Neighbor) -> list[Lack]:
     for feed, ranges in neighbor.lacks.items():
         if not state.inventory.is_blocked(feed.author):
             # Entries may have arrived, and been advertised, since the request.
-            ranges = ranges.minus(state.inventory[feed].ranges)
+            ranges = ranges.minus(state.inventory.sendable(feed))
         if ranges:
             items.append(FeedRanges.of(feed, ranges[:MAX_RANGES_PER_FEED]))
     neighbor.lacks.clear()
@@ -342,6 +349,9 @@ def _fill_window(state: ReplicationState, neighbor: Neighbor, now: float) -> Non
 
     wanted, urgent = _choose_requests(state, neighbor, free_feeds)
     for feed, ranges in wanted.items():
+        if state.inventory.is_restricted(feed.author):
+            # The other entries are useless without the last one, which proves them.
+            ranges = ranges.within(ranges.highest - free_entries + 1, ranges.highest)
         chosen = Ranges(ranges[:MAX_SEGMENTS]).take(free_entries)
         if chosen:
             _request(neighbor, feed, chosen, now, urgent=urgent)
@@ -406,6 +416,10 @@ def _requestable(
     The result is empty if enough other neighbors are already sending the feed.
     """
     sources = [source for source in state.neighbors if feed in source.requests]
+    is_in_progress = bool(sources) or feed in state.comparisons
+    if is_in_progress and state.inventory.is_restricted(feed.author):
+        # Entries that have arrived are still missing until their chain is inserted.
+        return NO_RANGES
     max_sources = 1 if state.inventory.has_forked(feed) else MAX_LINKS_PER_FEED
     if len(sources) >= max_sources and neighbor not in sources:
         return NO_RANGES

@@ -55,7 +55,9 @@ def forward(
     """
     state.last_batch_at = now
     feed = batch.feed
-    if state.inventory.is_blocked(feed.author):
+    inventory = state.inventory
+    # A restricted device's entries are advertised once they are known to be kept.
+    if inventory.is_blocked(feed.author) or inventory.is_restricted(feed.author):
         return []
 
     needs_announcement = False

@@ -61,6 +61,8 @@ class TimerKey(Enum):
     """Dial more members, now that membership changes have had time to accumulate."""
     COMPARE = auto()
     """Continue to compare queued batches with stored entries."""
+    TRACE = auto()
+    """Continue to find out which entries of former devices are kept."""
 
 
 class Parent(NamedTuple):

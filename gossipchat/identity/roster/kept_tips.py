@@ -1,0 +1,42 @@
+"""Find out from a roster where the history of each former device ends."""
+
+from gossipchat.identity.roster.evaluation import TeamRoster
+from gossipchat.identity.roster.statements import KeptTip
+from gossipchat.types import AuthorKey
+
+
+class DeviceLimits:
+    """
+    The devices whose entries count only in part, or not at all.
+
+    A device is *restricted* if it is not on the roster, or if it has ever left a
+    person. Its entries then count only if they lead to one of its kept tips.
+
+    Args:
+        roster: The team's roster.
+        local_key: This node's key. A node never restricts itself, so that its user can
+            still read what they wrote after a removal.
+
+    Attributes:
+        tips: The kept tips of each former device.
+    """
+
+    def __init__(self, roster: TeamRoster, local_key: AuthorKey) -> None:
+        self.tips: dict[AuthorKey, frozenset[KeptTip]] = {}
+        for (_, device), former in roster.former_devices.items():
+            # Only a stolen key belongs to two people. Whoever links it as their own
+            # must not be able to uncover entries by keeping them in turn.
+            tips = frozenset(former.tips)
+            self.tips[device] = tips & self.tips.get(device, tips)
+        self.tips.pop(local_key, None)
+        self._unrestricted = (roster.devices.keys() - self.tips.keys()) | {local_key}
+
+    def restricts(self, device: AuthorKey) -> bool:
+        """Return whether a device's entries count only if they lead to a kept tip."""
+        return device not in self._unrestricted
+
+    def changed_since(self, previous: "DeviceLimits") -> list[AuthorKey]:
+        """Return the devices for which other entries count now, sorted by key."""
+        changed = self._unrestricted ^ previous._unrestricted
+        changed.update(device for device, _ in self.tips.items() ^ previous.tips.items())
+        return sorted(changed)

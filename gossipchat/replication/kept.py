@@ -1,0 +1,144 @@
+"""
+What a node in a team knows about the logs of devices that are not on the roster.
+
+A removal names the last entry to keep in each of a device's feeds. For each such feed,
+the node traces the hash chain back from that *kept tip* (``gossipchat.log.chains``).
+This module holds the results, and ``removals`` has the protocol rules that use them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from gossipchat.identity.roster.kept_tips import DeviceLimits
+from gossipchat.log.batch import Batch
+from gossipchat.log.chains import Anchor, ChainTrace
+from gossipchat.log.feed import REGISTERS
+from gossipchat.log.ranges import NO_RANGES, Ranges
+from gossipchat.memory import MIB, Budget
+from gossipchat.types import AuthorKey, FeedId
+
+MAX_TIPS_PER_FEED = 32
+"""Number of a feed's kept tips that count, starting with the highest. An honest node
+names one for each segment of each branch."""
+
+MAX_UNVERIFIED_BYTES = 2 * MIB
+"""Memory for batches that wait for the later batch that proves them to be kept."""
+
+_BatchEnd = tuple[FeedId, Anchor]
+
+
+class KeptFeed:
+    """
+    The state of one signed feed that has kept tips.
+
+    Attributes:
+        tips: The kept tips, highest first.
+        trace: The latest result of following them, or None before the first.
+        wanted: The entries to fetch next: the frontier, and the ends of kept batches
+            that are corrupt on disk.
+        offered: The stored entries that are known to be kept, in all branches.
+        hashes: Hashes that were looked up in the middle of stored segments. None stands
+            for an entry that could not be read.
+        loading: The entry that is being read from disk, if any.
+        failed_loads: The number of consecutive reads that have returned nothing.
+    """
+
+    def __init__(self, tips: Iterable[Anchor]) -> None:
+        self.tips = sorted(tips, reverse=True)[:MAX_TIPS_PER_FEED]
+        self.trace: ChainTrace | None = None
+        self.wanted: tuple[Anchor, ...] = ()
+        self.offered = NO_RANGES
+        self.hashes: dict[tuple[FeedId, int], bytes | None] = {}
+        self.loading: tuple[FeedId, int] | None = None
+        self.failed_loads = 0
+
+
+class KeptLogs:
+    """
+    The kept feeds of all former devices.
+
+    Attributes:
+        limits: The restricted devices and their tips, from the current roster.
+        feeds: The feeds that have kept tips, by author and signed epoch.
+        stale: By author, the feeds whose trace and digest have to be computed again.
+        unverified: The batches that cannot be checked yet.
+    """
+
+    def __init__(self, limits: DeviceLimits) -> None:
+        self.limits = limits
+        self.feeds: dict[AuthorKey, dict[int, KeptFeed]] = {}
+        self.stale: dict[AuthorKey, dict[FeedId, None]] = {}
+        self.unverified = UnverifiedBatches()
+
+    def get(self, signed: FeedId) -> KeptFeed | None:
+        """Return the state of a feed, or None if it has no kept tips."""
+        return self.feeds.get(signed.author, {}).get(signed.epoch)
+
+    def mark_stale(self, signed: FeedId) -> None:
+        """Record that the stored entries of a feed, or its tips, have changed."""
+        self.stale.setdefault(signed.author, {})[signed] = None
+
+    def is_stale(self, signed: FeedId) -> bool:
+        """Return whether a feed's trace is out of date."""
+        return signed in self.stale.get(signed.author, ())
+
+    def forget_hashes(self, signed: FeedId) -> None:
+        """Discard what was looked up, because entries have left their positions."""
+        feed = self.get(signed)
+        if feed is not None:
+            feed.hashes.clear()
+
+    def reset(self, author: AuthorKey) -> None:
+        """Start over with an author's current tips."""
+        for epoch in self.feeds.pop(author, {}):
+            self.mark_stale(FeedId(author, epoch))
+        anchors: dict[int, list[Anchor]] = {}
+        for tip in self.limits.tips.get(author, ()):
+            if tip.epoch not in REGISTERS:
+                anchors.setdefault(tip.epoch, []).append(Anchor(tip.seq, tip.hash))
+        for epoch in sorted(anchors):
+            self.feeds.setdefault(author, {})[epoch] = KeptFeed(anchors[epoch])
+            self.mark_stale(FeedId(author, epoch))
+        # Chat needs a result even for an author without any feeds.
+        self.stale.setdefault(author, {})
+
+    def offered(self, signed: FeedId) -> Ranges:
+        """Return the entries of a restricted feed that we can send to others."""
+        feed = self.get(signed)
+        return NO_RANGES if feed is None else feed.offered
+
+
+class UnverifiedBatches:
+    """
+    Batches of former devices that arrived ahead of the batch that vouches for them.
+
+    Chains are verified backward, but a neighbor sends each requested range in ascending
+    order. An evicted batch is simply requested again.
+    """
+
+    def __init__(self) -> None:
+        self._batches: dict[_BatchEnd, tuple[Batch, AuthorKey]] = {}
+        self.budget = Budget[AuthorKey, _BatchEnd](
+            "unverified_batches", MAX_UNVERIFIED_BYTES, is_cache=True
+        )
+
+    def add(self, batch: Batch, sender: AuthorKey) -> None:
+        """Hold a batch whose signature is valid, at its sender's expense."""
+        end = (batch.signed, Anchor(batch.last, batch.tip))
+        if end in self._batches:
+            return
+        self._batches[end] = (batch, sender)
+        self.budget.charge(sender, end, batch.footprint)
+        for _, evicted in self.budget.evict():
+            del self._batches[evicted]
+
+    def take_before(self, batch: Batch) -> Batch | None:
+        """Remove and return the batch that a batch continues, if it is held."""
+        end = (batch.signed, Anchor(batch.first - 1, batch.prev))
+        held = self._batches.pop(end, None)
+        if held is None:
+            return None
+        previous, sender = held
+        self.budget.release(sender, end)
+        return previous

@@ -1,0 +1,261 @@
+"""
+Replicate only the kept history of the devices that are not on a team's roster.
+
+A stolen key can sign anything, so a signature no longer shows that an entry counts.
+Only the hash chain from a kept tip does. That changes replication in three ways:
+
+- **Fetching runs backward.** A node accepts a batch only if it contains an entry whose
+  hash the node already knows. It then knows the hash of the entry before that batch.
+  Nothing that a thief signs is stored by a node that knows of the removal.
+- **Only kept entries are offered**, and only they are covered by digests. Entries that
+  arrived before the removal stay on disk, in case the removal becomes void.
+- **Feeds are named by the ID that they were signed for.** Nodes that saw a thief's fork
+  store the kept entries in a branch, which other nodes never hear of.
+
+Chat learns from ``KeptEntriesChanged`` which of the stored entries count.
+"""
+
+from collections.abc import Iterable
+from functools import partial
+
+from gossipchat.effects import Count, KeptEntriesChanged, RegisterChanged
+from gossipchat.identity.roster.kept_tips import DeviceLimits
+from gossipchat.log.batch import Batch, verify_batch
+from gossipchat.log.chains import Anchor, ChainTrace, KeptRanges, trace_chains
+from gossipchat.log.feed import Feed
+from gossipchat.log.ranges import NO_RANGES, span
+from gossipchat.replication import intake, pull
+from gossipchat.replication.comparison import NotCachedError
+from gossipchat.replication.events import Effect, Link, Load, Loaded
+from gossipchat.replication.inventory import KEPT_ENTRIES_PER_REQUEST, EncodedBatch
+from gossipchat.replication.kept import KeptFeed, KeptLogs
+from gossipchat.replication.state import Neighbor, ReplicationState, TimerKey
+from gossipchat.types import AuthorKey, FeedId
+
+FOR_TRACING: Link = -2
+"""Placeholder link for the disk reads that compare a stored entry with a kept tip."""
+
+MAX_WORK_PER_EVENT = 64
+"""Number of feeds and tips that are traced in one event. The rest wait for a timer."""
+
+TRACE_DELAY = 0.02
+"""Seconds after which tracing continues."""
+
+MAX_FAILED_LOADS = 50
+"""Number of times that a read is tried before the entry counts as unreadable. A read
+finds nothing while the store is still moving the entry to a branch."""
+
+
+class Removals:
+    """
+    Follow the roster, and apply the rules for restricted devices.
+
+    Args:
+        state: The replication state, which is updated in place.
+        kept: The state of the kept feeds, which the inventory shares.
+    """
+
+    def __init__(self, state: ReplicationState, kept: KeptLogs) -> None:
+        self._state = state
+        self._inventory = state.inventory
+        self._kept = kept
+        self._work_left = 0
+        stored = filter(kept.limits.restricts, self._inventory.authors)
+        for author in dict.fromkeys([*stored, *sorted(kept.limits.tips)]):
+            kept.reset(author)
+
+    # --- Changes to the roster --------------------------------------------------------
+
+    def follow(self, limits: DeviceLimits) -> list[Effect]:
+        """Switch to the limits from a new roster."""
+        changed = limits.changed_since(self._kept.limits)
+        self._kept.limits = limits
+        effects: list[Effect] = []
+        for author in changed:
+            self._kept.reset(author)
+            for feed in self._inventory.feeds_by(author):
+                self._kept.mark_stale(feed.id)
+            if limits.restricts(author):
+                dropped = self._inventory.drop_registers(author)
+                effects += [RegisterChanged(feed=feed, batch=None) for feed in dropped]
+        if changed:
+            for neighbor in self._state.neighbors:
+                self._reconsider(neighbor, set(changed))
+        return effects
+
+    def _reconsider(self, neighbor: Neighbor, authors: set[AuthorKey]) -> None:
+        """Stop the transfers for some authors, and start those that are allowed now."""
+        outbox = neighbor.outbox
+        queues = (outbox.urgent, outbox.normal, neighbor.unannounced, neighbor.deferred)
+        for table in (*queues, neighbor.doubted, neighbor.examined):
+            for feed in [feed for feed in table if feed.author in authors]:
+                del table[feed]
+        # A new device's entries can arrive before its grant. They were dropped, but we
+        # remember who had them.
+        for feed in neighbor.known:
+            if feed.author in authors:
+                neighbor.offer(feed)
+        neighbor.digests.force_next = True
+        neighbor.digests.tick()
+
+    # --- Batches ----------------------------------------------------------------------
+
+    def receive(self, sender: Neighbor, encoded: bytes, now: float) -> list[Effect]:
+        """
+        Handle a batch by a restricted device.
+
+        Dropping it is not the sender's fault, because its roster may differ from ours.
+
+        Raises:
+            DecodeError: The batch is malformed or its signature is invalid.
+        """
+        sent = Batch.parse(encoded)
+        offered = EncodedBatch.of(sent)
+        sender.learn(offered.feed, offered.span)
+        sender.resolve_doubt(offered.feed, offered.span)
+        pull.clear_requests(self._state, sender, offered, now)
+
+        batch = sent.whole
+        feed = self._kept.get(batch.signed)
+        wanted = () if feed is None else feed.wanted
+        nearby = [
+            anchor
+            for anchor in wanted
+            if batch.first <= anchor.seq < batch.last + KEPT_ENTRIES_PER_REQUEST
+        ]
+        if not nearby:
+            return [Count("dropped.not_kept")]
+        verify_batch(batch)
+        contained = [anchor for anchor in nearby if anchor.seq <= batch.last]
+        matches = [each for each in contained if batch.hash_at(each.seq) == each.hash]
+        if matches and not self._inventory.cache.admits(batch):
+            return [Count("dropped.busy")]
+        # Whatever happens to this batch, requesting it again would give the same result.
+        for anchor in contained:
+            sender.unlearn(batch.signed, span(anchor.seq, anchor.seq))
+        if not matches:
+            self._kept.unverified.add(batch, sender.peer)
+            return []
+        return self._accept(batch.excerpt(batch.first, matches[0].seq), now)
+
+    def _accept(self, last: Batch, now: float) -> list[Effect]:
+        """Insert a batch that is known to be kept, and the held ones that lead to it."""
+        if not self._inventory.has_room_for(last.signed):
+            return [Count("dropped.feed_limit")]
+        chain = [last]
+        while len(chain) < KEPT_ENTRIES_PER_REQUEST:
+            previous = self._kept.unverified.take_before(chain[-1])
+            if previous is None:
+                break
+            chain.append(previous)
+        effects: list[Effect] = []
+        for batch in reversed(chain):
+            effects += intake.insert_verified(self._state, batch, now)
+        return effects
+
+    # --- Tracing ----------------------------------------------------------------------
+
+    def update(self) -> list[Effect]:
+        """Trace some of the stale feeds. Call this after every event."""
+        self._work_left = MAX_WORK_PER_EVENT
+        effects: list[Effect] = []
+        for author, stale in list(self._kept.stale.items()):
+            for feed_id in list(stale):
+                if self._work_left <= 0:
+                    return effects + self._state.start_timer(
+                        TimerKey.TRACE, TRACE_DELAY
+                    )
+                effects += self._update_feed(feed_id)
+            if not stale:
+                del self._kept.stale[author]
+                effects.append(KeptEntriesChanged(author, self._kept_ranges(author)))
+        return effects
+
+    def finish_load(self, loaded: Loaded) -> list[Effect]:
+        """Record the hash that a disk read found, or try again a little later."""
+        position = (loaded.feed, loaded.first)
+        for feed in self._kept.feeds.get(loaded.feed.author, {}).values():
+            if feed.loading != position:
+                continue
+            feed.loading = None
+            batch = loaded.batches[0] if loaded.batches else None
+            if batch is not None and batch.first <= loaded.first <= batch.last:
+                feed.hashes[position] = batch.hash_at(loaded.first)
+                feed.failed_loads = 0
+            elif feed.failed_loads >= MAX_FAILED_LOADS:
+                feed.hashes[position] = None
+            else:
+                feed.failed_loads += 1
+                return self._state.start_timer(TimerKey.TRACE, TRACE_DELAY)
+        return []
+
+    def _update_feed(self, feed_id: FeedId) -> list[Effect]:
+        """Bring a feed's trace and digest up to date, unless that needs a disk read."""
+        feed = self._kept.get(feed_id)
+        if feed is not None:
+            is_retry_pending = feed.failed_loads and TimerKey.TRACE in self._state.timers
+            if feed.loading or is_retry_pending:
+                return []
+            self._work_left -= len(feed.tips)
+            try:
+                self._trace(feed_id, feed)
+            except NotCachedError as exc:
+                feed.loading = exc.position
+                stored_id, seq = exc.position
+                return [Load(FOR_TRACING, stored_id, first=seq, last=seq, max_bytes=1)]
+        self._work_left -= 1
+        del self._kept.stale[feed_id.author][feed_id]
+        self._inventory.refresh_digest(feed_id)
+        for neighbor in self._state.neighbors:
+            neighbor.advertise(feed_id)
+            if feed_id in neighbor.known:
+                neighbor.offer(feed_id)
+        return []
+
+    def _trace(self, signed: FeedId, feed: KeptFeed) -> None:
+        stored = self._inventory.feeds_of(signed)
+        trace = trace_chains(feed.tips, stored, partial(self._hash_of, feed))
+        feed.trace = trace
+        feed.wanted = tuple(
+            sorted({*trace.frontier, *_corrupt_ends(trace, stored)}, reverse=True)
+        )
+        feed.offered = NO_RANGES
+        for branch in stored:
+            verified = trace.verified.get(branch.id, NO_RANGES)
+            feed.offered = feed.offered.union(branch.ranges.intersection(verified))
+
+    def _hash_of(self, feed: KeptFeed, stored_id: FeedId, seq: int) -> bytes | None:
+        known = feed.hashes.get((stored_id, seq))
+        if known is not None:
+            return known
+        cached = self._inventory.cache.find(stored_id, seq)
+        if cached is not None:
+            self._work_left -= 1 + cached.span.size // 32
+            feed.hashes[stored_id, seq] = Batch.parse(cached.encoded).hash_at(seq)
+        elif not self._inventory[stored_id].ranges.within(seq, seq):
+            return None  # The batch is corrupt.
+        elif (stored_id, seq) not in feed.hashes:
+            raise NotCachedError(stored_id, seq)
+        return feed.hashes[stored_id, seq]
+
+    def _kept_ranges(self, author: AuthorKey) -> KeptRanges | None:
+        if not self._kept.limits.restricts(author):
+            return None
+        ranges = {}
+        for epoch, feed in self._kept.feeds.get(author, {}).items():
+            if feed.trace is None:
+                continue
+            signed = FeedId(author, epoch)
+            branches = (branch.id for branch in self._inventory.branches(signed))
+            for feed_id in (signed, *branches):
+                ranges[feed_id.epoch] = feed.trace.not_ruled_out(feed_id)
+        return ranges
+
+
+def _corrupt_ends(trace: ChainTrace, feeds: Iterable[Feed]) -> list[Anchor]:
+    return [
+        Anchor(seq=corrupt.last, hash=corrupt.tip)
+        for feed in feeds
+        for corrupt in feed.corrupt
+        if trace.verified.get(feed.id, NO_RANGES).within(corrupt.last, corrupt.last)
+    ]
