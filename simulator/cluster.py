@@ -628,6 +628,7 @@ class SimulatedNode(Process):
             chat.Persist: self._persist,
             PersistPeople: self._persist_people,
             chat.Reveal: self._reveal,
+            chat.ApplyKept: self._apply_kept,
             chat.Deliver: self._deliver,
         }
 
@@ -812,6 +813,7 @@ class SimulatedNode(Process):
             conversations=disk.newest,
             highest_hlc=disk.highest_hlc,
             people=tuple(disk.people.values()),
+            restricted_devices=tuple(disk.restricted_devices),
             next_due_ms=disk.next_due_ms,
             rules=tuple(disk.rules),
         )
@@ -987,6 +989,9 @@ class SimulatedNode(Process):
 
     def _reveal(self, effect: chat.Reveal) -> None:
         self._queue_write(lambda: self.handle(self.disk.reveal(effect)))
+
+    def _apply_kept(self, effect: chat.ApplyKept) -> None:
+        self._queue_write(lambda: self.handle(self.disk.apply_kept(effect)))
 
     def _queue_write(self, write: Callable[[], object]) -> None:
         """Run a write after the disk's latency, and after all earlier writes."""

@@ -15,6 +15,7 @@ from msgspec.structs import replace
 
 from gossipchat.chat.bodies import RuleChange
 from gossipchat.chat.conversation import ConversationId
+from gossipchat.chat.decoding import postponed
 from gossipchat.chat.deletions import (
     deletions_in,
     erase_batch,
@@ -24,6 +25,9 @@ from gossipchat.chat.deletions import (
 )
 from gossipchat.chat.events import (
     RECENT_MESSAGES_PER_ROOM,
+    ApplyKept,
+    HiddenMessage,
+    KeptApplied,
     OrderKey,
     Persist,
     Persisted,
@@ -32,12 +36,14 @@ from gossipchat.chat.events import (
     StoredBatch,
 )
 from gossipchat.chat.heads import position_of
+from gossipchat.chat.hidden import kept_names
 from gossipchat.chat.incoming import messages_of
 from gossipchat.chat.message import ChatMessage
 from gossipchat.effects import Rename
 from gossipchat.identity.person import PersonId
 from gossipchat.identity.statements import PersistPeople, PersonRecord
 from gossipchat.log.batch import Batch
+from gossipchat.log.chains import is_kept
 from gossipchat.log.entry import content_hash, lock_of
 from gossipchat.log.feed import Feed, Segment
 from gossipchat.membership.events import ForgetMember, PersistCounter, PersistMember
@@ -66,6 +72,9 @@ class SimulatedDisk:
         messages: The visible messages, in order of arrival.
         future_messages: Messages that are hidden because their timestamps are too far
             in the future.
+        hidden_messages: Messages that are hidden because their device has left the
+            team's roster.
+        restricted_devices: The devices whose messages may have been hidden.
         newest: The order keys of each conversation's latest messages, newest first.
         highest_hlc: The highest hybrid logical clock value of any visible message.
         members: The persisted member list.
@@ -82,6 +91,8 @@ class SimulatedDisk:
         self.latency = COMMIT_LATENCY
         self.messages: list[ChatMessage] = []
         self.future_messages: dict[EntryId, ChatMessage] = {}
+        self.hidden_messages: dict[EntryId, ChatMessage] = {}
+        self.restricted_devices: dict[AuthorKey, None] = {}
         self.newest: dict[ConversationId, list[OrderKey]] = {}
         self.highest_hlc = 0
         self.members: dict[NodeName, PersistMember] = {}
@@ -172,6 +183,44 @@ class SimulatedDisk:
         self.messages += revealed
         return Revealed(messages=tuple(revealed), next_due_ms=self.next_due_ms)
 
+    def apply_kept(self, request: ApplyKept) -> KeptApplied:
+        """Hide or restore all of a former device's messages, in a single step."""
+        if self.write_error:
+            return KeptApplied(failed=True)
+        device = request.device
+        if request.kept is None:
+            self.restricted_devices.pop(device, None)
+        else:
+            self.restricted_devices[device] = None
+
+        def hides(entry_id: EntryId) -> bool:
+            return entry_id.author == device and not is_kept(request.kept, entry_id)
+
+        hidden = [message for message in self.messages if hides(message.id)]
+        self.messages = [message for message in self.messages if not hides(message.id)]
+        unseen = self.hidden_messages | self.future_messages
+        unseen.update((message.id, postponed(message)) for message in hidden)
+        for entry_id, message in unseen.items():
+            if entry_id.author == device:
+                self.hidden_messages.pop(entry_id, None)
+                self.future_messages.pop(entry_id, None)
+                table = (
+                    self.hidden_messages if hides(entry_id) else self.future_messages
+                )
+                table[entry_id] = message
+        rules = [each for each in self.rules if each.conversation.id in request.rooms]
+        return KeptApplied(
+            hidden=tuple(map(HiddenMessage.of, hidden)),
+            next_due_ms=self.next_due_ms,
+            rules=tuple(rules),
+            names=tuple(
+                name
+                for batch in self.batches()
+                if batch.feed.author in request.name_sources
+                for name in kept_names(batch, request.name_sources[batch.feed.author])
+            ),
+        )
+
     def remember(self, write: Fact) -> None:
         """Persist a fact. These small writes succeed even on a full disk."""
         if self.is_failing:
@@ -248,6 +297,7 @@ class SimulatedDisk:
         ]
         for entry_id in erased_ids:
             self.future_messages.pop(entry_id, None)
+            self.hidden_messages.pop(entry_id, None)
 
     def _insert(self, stored: StoredBatch, arrived_ms: int) -> None:
         batch = stored.batch
@@ -290,6 +340,10 @@ class SimulatedDisk:
             if message.id.feed == request.old and message.id.seq in moved:
                 entry_id = EntryId(*new_id, message.id.seq)
                 self.messages[position] = replace(message, id=entry_id, fork=is_branch)
+        for table in (self.future_messages, self.hidden_messages):
+            for old_id in list(table):
+                if old_id.feed == request.old and old_id.seq in moved:
+                    table[new_id.entry(old_id.seq)] = table.pop(old_id)
 
     def _move_batch(self, batch: Batch, request: Rename) -> None:
         """Move the entries of a batch that a rename covers, and keep the others."""
@@ -465,6 +519,12 @@ class WriteBackDisk(SimulatedDisk):
         if not self.write_error:
             self._journal.append(lambda disk: disk.reveal(request))
         return super().reveal(request)
+
+    def apply_kept(self, request: ApplyKept) -> KeptApplied:
+        """Hide or restore a former device's messages, and journal the change."""
+        if not self.write_error:
+            self._journal.append(lambda disk: disk.apply_kept(request))
+        return super().apply_kept(request)
 
     def remember(self, write: Fact) -> None:
         """Persist a fact and journal the change."""

@@ -13,7 +13,7 @@ from typing import NamedTuple
 from msgspec import Struct, field
 
 from gossipchat import effects
-from gossipchat.chat.bodies import Invitation, SendableBody
+from gossipchat.chat.bodies import Invitation, MessageKind, SendableBody
 from gossipchat.chat.conversation import Conversation, ConversationId, PrivateRoom
 from gossipchat.chat.encryption import Envelope
 from gossipchat.chat.message import ChatMessage
@@ -22,8 +22,9 @@ from gossipchat.chat.room_members import HashChain, HeldSpan
 from gossipchat.chat.shared_items import HeldItem, SharedItem
 from gossipchat.identity.person import PersonId
 from gossipchat.identity.roster.events import RosterChanged
-from gossipchat.identity.statements import PersistPeople, PersonRecord
+from gossipchat.identity.statements import NameStatement, PersistPeople, PersonRecord
 from gossipchat.log.batch import Batch
+from gossipchat.log.chains import KeptRanges
 from gossipchat.types import AuthorKey, EntryId, FeedId, NodeName, RoomName
 from gossipchat.wire.datagrams import DatagramMessage, SendDatagram
 
@@ -53,6 +54,33 @@ class PrivateRoomChanged(Struct, frozen=True):
 
 class PreferencesChanged(Struct, frozen=True):
     """A notification that the owner's shared preferences or devices have changed."""
+
+
+class HiddenMessage(Struct, frozen=True, kw_only=True):
+    """A message that was shown, but has turned out not to count."""
+
+    id: EntryId
+    conversation: Conversation
+    sender: PersonId
+    kind: MessageKind
+    hlc: int
+
+    @classmethod
+    def of(cls, message: ChatMessage) -> HiddenMessage:
+        """Describe a message without its content."""
+        return cls(
+            id=message.id,
+            conversation=message.conversation,
+            sender=message.sender,
+            kind=message.kind,
+            hlc=message.hlc,
+        )
+
+
+class MessagesHidden(Struct, frozen=True):
+    """A notification that the removal of a device has hidden some of its messages."""
+
+    messages: tuple[HiddenMessage, ...]
 
 
 class Receipt(Struct, frozen=True):
@@ -115,6 +143,13 @@ class StoredBatch(Struct, frozen=True):
     """The devices whose messages the batch may erase. None stands for its author."""
 
 
+class StoredName(NamedTuple):
+    """A name statement, and the entry that contains it."""
+
+    entry: EntryId
+    statement: NameStatement
+
+
 class StoredRoom(NamedTuple):
     """A private room that has a stored change that mentions this node."""
 
@@ -138,6 +173,8 @@ class StoredChat(Struct, frozen=True, kw_only=True):
     """If local entries are left out, the highest plausible timestamp among them."""
     people: Sequence[PersonRecord] = ()
     """Everyone that this node knows, in any order."""
+    restricted_devices: tuple[AuthorKey, ...] = ()
+    """The devices whose messages an ``ApplyKept`` may have hidden."""
     next_due_ms: int | None = None
     """The time at which the next future-dated entry is due, or None if there is
     none."""
@@ -295,6 +332,23 @@ class RereadDone(Struct, frozen=True):
     failed: bool = False
 
 
+class KeptApplied(Struct, frozen=True, kw_only=True):
+    """The response to ``ApplyKept``."""
+
+    hidden: tuple[HiddenMessage, ...] = ()
+    resume_from: int | None = None
+    """The position for the next step, or None if this step was the last."""
+    next_due_ms: int | None = None
+    """The time at which the next message is due. Restored messages are usually due."""
+    rules: tuple[ChatMessage, ...] = ()
+    """In the last step, the rule changes of the device and of the requested rooms."""
+    names: tuple[StoredName, ...] = ()
+    """In the last step, the latest kept statements of the requested devices."""
+    branch_records: frozenset[bytes] = frozenset()
+    """In the last step, the digests of the device's kept room records in branches."""
+    failed: bool = False
+
+
 class RoomLoaded(Struct, frozen=True):
     """The response to ``LoadRoom``."""
 
@@ -335,9 +389,11 @@ _FromNode = effects.Started | effects.LeaveRequest | effects.TimerFired | Roster
 _FromStore = Persisted | PersistFailed | Revealed | RereadDone | RoomLoaded | KeysLoaded
 _FromPeers = effects.MemberIdentified | effects.MemberForgotten | ClocksCompared
 _FromLogs = effects.BatchesArrived | effects.RegisterChanged | effects.Rename
+_AboutRemovals = effects.KeptEntriesChanged | KeptApplied
 Event = (
     _FromUsers
     | _FromDevices
+    | _AboutRemovals
     | _FromNode
     | _FromStore
     | _FromPeers
@@ -382,6 +438,24 @@ class Reread(Struct, frozen=True):
     last: int | None = None
     chains: Mapping[HeldSpan, HashChain] | None = None
     """The store fills in ``last`` and ``chains`` during the first step."""
+
+
+class ApplyKept(Struct, frozen=True, kw_only=True):
+    """
+    Hide some of a device's messages that are not kept, and restore some that are.
+
+    The store responds with ``KeptApplied``.
+    """
+
+    device: AuthorKey
+    kept: KeptRanges | None
+    """The entries that count, or None if all of them do."""
+    position: int = 0
+    """0 at the start, and then the ``resume_from`` of the previous response."""
+    rooms: frozenset[str] = frozenset()
+    """The names of the rooms whose rule changes the last step reads."""
+    name_sources: Mapping[AuthorKey, KeptRanges | None] = field(default_factory=dict)
+    """The devices whose name statements the last step reads, and their kept entries."""
 
 
 class LoadRoom(Struct, frozen=True):
@@ -465,6 +539,7 @@ _ToNode = effects.StartTimer | effects.Notify
 _ToStore = (
     Persist
     | Reveal
+    | ApplyKept
     | Reread
     | RereadsFinished
     | RememberRoom

@@ -5,7 +5,7 @@ A new entry lists up to four heads in its ``after`` field, so that other nodes s
 those entries first, regardless of their clocks.
 """
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 
 from gossipchat.chat.conversation import ConversationId
 from gossipchat.chat.events import OrderKey
@@ -88,6 +88,14 @@ class Heads:
                 if head.id.feed == old and head.seq in moved:
                     self._remove(conversation, old)
                     self.add(conversation, head._replace(epoch=new.epoch), after=())
+
+    def forget(self, author: AuthorKey, is_hidden: Callable[[EntryId], bool]) -> None:
+        """Remove an author's hidden heads, so that no new entry depends on them."""
+        for conversation, epoch in list(self.budget.items_of(author)):
+            feed = FeedId(author, epoch)
+            ids = (head.id for head in self._heads[conversation])
+            if any(id.feed == feed and is_hidden(id) for id in ids):
+                self._remove(conversation, feed)
 
     def _charge(self, conversation: ConversationId, head: OrderKey) -> None:
         """Account for the head of an additional feed, and enforce both limits."""

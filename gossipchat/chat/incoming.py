@@ -23,6 +23,7 @@ from gossipchat.chat.decoding import (
     postponed,
 )
 from gossipchat.chat.entries import (
+    AuthorIntroduction,
     BroadcastPayload,
     EntryKind,
     try_decode,
@@ -41,7 +42,7 @@ from gossipchat.log.batch import Batch
 from gossipchat.log.clock import MAX_FUTURE_MS, milliseconds
 from gossipchat.log.entry import Entry
 from gossipchat.log.feed import NEWEST_FIRST_ENTRIES
-from gossipchat.types import EntryId, room_name
+from gossipchat.types import AuthorKey, EntryId, room_name
 
 MICROSECONDS_PER_TURN = 4000
 """Estimated CPU time after which further entries are left for the next reactor turn.
@@ -161,18 +162,35 @@ class BatchDecoder:
 
         if entry.is_erased:
             return
+        # Replication accepts no hidden entries, but some may have been on their way.
+        is_hidden = self._state.hidden.hides(id)
         if entry.kind == EntryKind.BROADCAST:
-            if broadcast := _decode_broadcast(id, entry):
+            broadcast = _decode_broadcast(id, entry)
+            if broadcast is not None and not is_hidden:
                 current.broadcasts.append(broadcast)
         elif entry.kind == EntryKind.HANDOVER:
             current.shared += self._decode_handover(id, entry)
         elif entry.kind == EntryKind.PERSON:
             self._microseconds_left -= STATEMENT_MICROSECONDS
-            if statement := NameStatement.decode(entry.body):
+            statement = NameStatement.decode(entry.body)
+            if statement is not None and not is_hidden:
                 self._state.people.apply(statement, id)
+        elif entry.kind == EntryKind.INTRODUCTION and not is_hidden:
+            self._name_device(id.author, entry)
         elif message := self._decode_message(current.incoming.batch, id, entry):
             self._microseconds_left -= _markup_microseconds(message)
+            if is_hidden:
+                message = postponed(message)
             current.messages.append(self._mark(message, current.incoming, ahead_ms))
+
+    def _name_device(self, device: AuthorKey, entry: Entry) -> None:
+        """Learn the name of a team's device from its log, in case it stays offline."""
+        people = self._state.people
+        if people.roster is None or people.device_name(device) is not None:
+            return
+        introduction = try_decode(entry.body, AuthorIntroduction)
+        if introduction is not None:
+            people.name_device(device, introduction.name)
 
     def _decode_message(
         self, batch: Batch, id: EntryId, entry: Entry

@@ -29,6 +29,7 @@ from gossipchat.chat.entries import AuthorIntroduction, EntryDraft, EntryKind
 from gossipchat.chat.events import Deliver, Effect, Persist, StoredBatch
 from gossipchat.chat.handovers import Handovers
 from gossipchat.chat.heads import position_of
+from gossipchat.chat.hiding import Hiding
 from gossipchat.chat.message import ChatMessage
 from gossipchat.chat.moderation import Moderation
 from gossipchat.chat.names import Names
@@ -47,7 +48,7 @@ from gossipchat.identity.roster.events import RosterChanged
 from gossipchat.log.batch import Batch
 from gossipchat.log.feed import Author
 from gossipchat.memory import MemoryUsage
-from gossipchat.types import EntryId, FeedId, RoomName
+from gossipchat.types import AuthorKey, EntryId, FeedId, RoomName
 from gossipchat.wire.datagrams import DatagramMessage
 
 RECENT_MS = 30_000
@@ -116,7 +117,9 @@ class Chat:
         )
         self._local_feed = LocalFeed(state, self.room_actions, self.handovers)
         self._names = Names(state, self._append_entries)
-        self._buffer = CausalBuffer(config, log.holds)
+        self._buffer = CausalBuffer(
+            config, log.holds if roster is None else self._has_or_skips
+        )
         self._decoder = incoming.BatchDecoder(state, self.private_rooms)
         self._needs_reread = stored.needs_reread
         """The flag that the store has recorded. See ``Persist.needs_reread``."""
@@ -133,6 +136,9 @@ class Chat:
         """The number of the last write that may depend on a failed one, because its
         batches had already left the causal buffer at the time of the failure. This is
         infinite while such batches are still being decoded."""
+        self._hiding = Hiding(
+            state, self._hidden_entries_changed, stored.restricted_devices
+        )
         self._handlers = self._build_handlers()
 
     def handle(self, event: events.Event, moment: Moment) -> list[Effect]:
@@ -147,6 +153,10 @@ class Chat:
         if self.people.has_changes:
             return [*result, *self._flush_people()]
         return result
+
+    def is_hidden(self, entry: EntryId) -> bool:
+        """Return whether an entry does not count, because its device was removed."""
+        return self._state.hidden.hides(entry)
 
     def memory_usage(self) -> list[MemoryUsage]:
         """Return the usage of each of chat's budgets."""
@@ -176,6 +186,7 @@ class Chat:
             events.Persisted: self._handle_persisted,
             events.PersistFailed: self._handle_persist_failed,
             events.Revealed: self._handle_revealed,
+            events.KeptApplied: self._handle_kept_applied,
             events.RereadDone: self._handle_reread_done,
             events.RoomLoaded: self._handle_room_loaded,
             events.KeysLoaded: self._handle_keys_loaded,
@@ -187,6 +198,7 @@ class Chat:
             effects.BatchesArrived: self._handle_batches,
             effects.RegisterChanged: self._handle_register_changed,
             effects.Rename: self._handle_rename,
+            effects.KeptEntriesChanged: self._hiding.handle_report,
             DatagramMessage: self.receipts.handle_datagram,
         }
 
@@ -201,6 +213,7 @@ class Chat:
             *self._names.start(),
             *self._flush_people(),
             *self._sign(),
+            *self._hiding.start(),
             *self._reveal_later(),
             *self.private_rooms.unpersisted_names,
             *self._reread(),
@@ -219,6 +232,8 @@ class Chat:
 
     def _handle_roster_changed(self, change: RosterChanged) -> list[Effect]:
         self.people.follow(change.roster)
+        self._state.hidden.follow(change.roster)
+        self.receipts.forget_removed()
         return self.handovers.handle_roster_changed()
 
     def _handle_member_identified(
@@ -238,6 +253,7 @@ class Chat:
     def _handle_rename(self, rename: effects.Rename) -> list[Effect]:
         moved = range(rename.part.first, rename.part.last + 1)
         self._state.heads.rename(rename.old, rename.new, moved)
+        self._hiding.handle_rename(rename.old.author)
         return []
 
     def _flush_people(self) -> list[Effect]:
@@ -385,7 +401,33 @@ class Chat:
             result.append(persisted)
         result += shown
         result += self._add_persisted_records(write)
+        if self.people.roster is not None:
+            batches = map(self._log.with_current_feed, _batches_of(write))
+            result += self._hide_stragglers(
+                each.feed.entry(each.last) for each in batches
+            )
         return [*result, *self._reveal_later(), *receipts]
+
+    # --- Entries of devices that have left a team's roster ----------------------------
+
+    def _hidden_entries_changed(self, device: AuthorKey) -> list[Effect]:
+        """Update what depends on which of a device's entries are hidden."""
+        return []
+
+    def _handle_kept_applied(self, applied: events.KeptApplied) -> list[Effect]:
+        if not applied.failed:
+            due_ms = applied.next_due_ms
+            self._next_due_ms = inf if due_ms is None else due_ms
+        return self._hiding.handle_applied(applied) + self._reveal()
+
+    def _hide_stragglers(self, written: Iterable[EntryId]) -> list[Effect]:
+        """Hide entries that were stored or decrypted after their device's removal."""
+        devices = dict.fromkeys(id.author for id in written if self.is_hidden(id))
+        return [effect for key in devices for effect in self._hiding.recheck(key)]
+
+    def _has_or_skips(self, entry: EntryId) -> bool:
+        """Return whether there is no need to wait for an entry."""
+        return self._log.holds(entry) or self._state.hidden.will_never_arrive(entry)
 
     # --- Private rooms ----------------------------------------------------------------
 
@@ -451,7 +493,8 @@ class Chat:
             return self._state.call_later(REREAD_RETRY_DELAY, self._reread)
         shown = self._redeliver(done.messages)
         for room, rule_changes in done.rules:
-            self.rules.replace(room.name, rule_changes)
+            counting = (each for each in rule_changes if not self.is_hidden(each.id))
+            self.rules.replace(room.name, counting)
             # The backlog may contain a change that has just become void.
             self._rule_backlog = deque(
                 item
@@ -460,7 +503,7 @@ class Chat:
             )
         if done.next_due_ms is not None:
             self._next_due_ms = min(self._next_due_ms, done.next_due_ms)
-        return [shown, *self._reveal_later(), *self._reread()]
+        return [*shown, *self._reveal_later(), *self._reread()]
 
     # --- Linked devices ---------------------------------------------------------------
 
@@ -475,7 +518,7 @@ class Chat:
         if opened.next_due_ms is not None:
             self._next_due_ms = min(self._next_due_ms, opened.next_due_ms)
         return [
-            self._redeliver(opened.messages),
+            *self._redeliver(opened.messages),
             *self._reveal_later(),
             *self.handovers.handle_messages_opened(opened),
         ]
@@ -553,7 +596,7 @@ class Chat:
 
     def _with_gap(self, batch: Batch, message: ChatMessage) -> ChatMessage:
         """Set ``gap`` on a message if one of its dependencies failed to persist."""
-        if all(map(self._log.holds, dependencies_of(batch, message.id.seq))):
+        if all(map(self._has_or_skips, dependencies_of(batch, message.id.seq))):
             return message
         return replace(message, gap=True)
 
@@ -604,6 +647,8 @@ class Chat:
 
     def _apply_rule(self, message: ChatMessage) -> list[Effect]:
         """Apply a rule change. A kick removes a local person from the room."""
+        if self.is_hidden(message.id):
+            return []
         self.rules.add(message)
         kick = message.body
         room = message.conversation
@@ -627,7 +672,7 @@ class Chat:
         due_ms = revealed.next_due_ms
         self._next_due_ms = inf if due_ms is None else due_ms
         return [
-            self._redeliver(revealed.messages),
+            *self._redeliver(revealed.messages),
             *self._reveal_later(),
             *self.handovers.handle_messages(revealed.messages),
         ]
@@ -642,19 +687,21 @@ class Chat:
     def _reveal(self) -> list[Effect]:
         """Ask the store for the messages that are now due, if there are any."""
         state = self._state
-        if self._next_due_ms > state.reference_ms:
+        # Postponed messages may still have to be marked as hidden.
+        if self._next_due_ms > state.reference_ms or not self._hiding.is_idle:
             return self._reveal_later()
         return [events.Reveal(now_ms=state.reference_ms, wall_ms=state.wall_ms)]
 
-    def _redeliver(self, messages: tuple[ChatMessage, ...]) -> Deliver:
-        """Index and show messages that were already on disk but hidden or encrypted."""
-        for message in messages:
+    def _redeliver(self, messages: tuple[ChatMessage, ...]) -> list[Effect]:
+        """Index and show messages that were on disk, but postponed or encrypted."""
+        shown = tuple(each for each in messages if not self.is_hidden(each.id))
+        for message in shown:
             self._state.clock.witness(message.hlc)
             if not isinstance(message.body, Void):
                 conversation = message.conversation.id
                 self._state.heads.add(conversation, position_of(message), after=())
             self.rules.add(message)
-        return Deliver(messages)
+        return [Deliver(shown), *self._hide_stragglers(each.id for each in messages)]
 
 
 def _rejection(request: events.WriteRequest, exc: UsageError) -> RequestRejected:

@@ -108,9 +108,10 @@ class Receipts:
 
     def handle_member(self, member: MemberIdentified) -> None:
         """Record that a member has joined, left or changed."""
-        if member.left or member.key not in self._members:
+        is_gone = member.left or not self._state.people.is_admitted(member.key)
+        if is_gone or member.key not in self._members:
             self._clear_caches()
-        if member.left:
+        if is_gone and member.key != self._local_key:
             self._members.pop(member.key, None)
         else:
             self._members[member.key] = _Member(
@@ -121,6 +122,13 @@ class Receipts:
         """Stop counting a member that has been forgotten."""
         for key, member in list(self._members.items()):
             if member.name == name and key != self._local_key:
+                del self._members[key]
+                self._clear_caches()
+
+    def forget_removed(self) -> None:
+        """Stop counting the devices that are no longer on the team's roster."""
+        for key in list(self._members):
+            if key != self._local_key and not self._state.people.is_admitted(key):
                 del self._members[key]
                 self._clear_caches()
 

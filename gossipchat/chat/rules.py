@@ -13,7 +13,7 @@ runs a modified node.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import NamedTuple
 
 from gossipchat.chat.bodies import (
@@ -351,6 +351,19 @@ class Rules:
         for message in messages:
             self.add(message)
 
+    def forget(
+        self, author: AuthorKey, is_hidden: Callable[[EntryId], bool]
+    ) -> set[RoomName]:
+        """Remove the rules from an author's hidden entries, and return their rooms."""
+        rooms = set()
+        for room, key in list(self.budget.items_of(author)):
+            _, entry = self._rooms[room].registers[key].position
+            if is_hidden(entry):
+                self.budget.release(author, (room, key))
+                self._remove(room, key)
+                rooms.add(room)
+        return rooms
+
     def add(self, message: ChatMessage) -> None:
         """Apply a persisted message. Messages that are not about rules are ignored."""
         room = message.conversation
@@ -367,9 +380,12 @@ class Rules:
             )
             self._write(room.name, RuleKey.of(change), register)
         for _, (name, key) in self.budget.evict():
-            self._rooms[name].forget(key)
-            if not self._rooms[name].registers:
-                del self._rooms[name]
+            self._remove(name, key)
+
+    def _remove(self, room: RoomName, key: RuleKey) -> None:
+        self._rooms[room].forget(key)
+        if not self._rooms[room].registers:
+            del self._rooms[room]
 
     def _write(self, room: RoomName, key: RuleKey, register: Register) -> None:
         if room not in self._rooms:

@@ -8,6 +8,8 @@ from gossipchat.chat.config import ChatConfig
 from gossipchat.chat.entries import AuthorIntroduction
 from gossipchat.chat.events import Effect, StoredChat
 from gossipchat.chat.heads import Heads
+from gossipchat.chat.hidden import HiddenEntries
+from gossipchat.chat.message import ChatMessage
 from gossipchat.chat.rules import Rules
 from gossipchat.effects import StartTimer
 from gossipchat.identity.people import People
@@ -93,10 +95,18 @@ class ChatState:
         self.clock = HybridClock(stored.highest_hlc, stored.highest_local_hlc)
         self.timers: set[ChatTimer] = set()
         self.heads = Heads(stored.conversations)
-        self.rules = Rules(stored.rules)
+        self.hidden = HiddenEntries(roster, self.local_key)
+        self.rules = Rules()
+        for change in stored.rules:
+            self.apply_rule(change)
         self.people = People(
             self.local_key, stored.people, roster=roster, person=person
         )
+
+    def apply_rule(self, message: ChatMessage) -> None:
+        """Apply a persisted message to the rules of its room, unless it is hidden."""
+        if not self.hidden.hides(message.id):
+            self.rules.add(message)
 
     def call_later(
         self, delay: float, callback: TimerCallback, *args: Hashable

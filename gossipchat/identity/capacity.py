@@ -62,6 +62,14 @@ class Capacity:
         self._latest_device = device
         return dropped
 
+    def remove(self, record: PersonRecord) -> None:
+        """Stop counting a person that ``add`` has counted and has not dropped."""
+        if record.id in self._recent:
+            self._drop(record.id)
+            return
+        self._established_count -= 1
+        self._established_by_device[record.device] -= 1
+
     def usage(self) -> MemoryUsage:
         """Return a snapshot for the status and the metrics."""
         return MemoryUsage(

@@ -331,6 +331,10 @@ class People:
         """Return the record of a person, or None if the ID is unknown."""
         return self._records.get(id)
 
+    def records_signed_by(self, device: AuthorKey) -> list[PersonRecord]:
+        """Return the records whose current statement is from a device."""
+        return [record for record in self._records.values() if record.device == device]
+
     def local_records(self) -> list[PersonRecord]:
         """Return the records of the local people whose names others should learn."""
         records = (self._records[id] for id in self._local)
@@ -532,6 +536,33 @@ class People:
         for id in dict.fromkeys(affected):
             if id in self._records:
                 self._refresh(self._claims.add(self._claim_of(self._records[id])))
+
+    def retract(self, id: PersonId) -> None:
+        """
+        Discard a person's current statement, because a removal has hidden its entry.
+
+        A person on the roster gets their handle from there again, and anyone else is
+        forgotten. The caller then applies the statements that still count.
+        """
+        team = self._team
+        if team is None:
+            raise ValueError("this node is not in a team")
+        record = self._records[id]
+        handle = team.admission_handle(id)
+        if handle is not None:
+            reset = replace(
+                record,
+                device=team.first_devices.get(id, record.device),
+                statement=NameStatement(number=0, handle=handle),
+                entry=None,
+                former_handles=(),
+                has_changed_key=False,
+            )
+            self._put(reset)
+        elif id != self.owner:
+            if record.statement.account != OWNER:
+                self._capacity.remove(record)
+            self._forget(id)
 
     def name_device(self, device: AuthorKey, name: str) -> None:
         """Remember the member name of a team's device, for when it is offline."""

@@ -16,7 +16,7 @@ from gossipchat.log.ranges import NO_RANGES, Ranges, span
 from gossipchat.types import EntryId, FeedId
 
 KeptRanges = Mapping[int, Ranges]
-"""The entries of a former device that count, by the epoch that they are stored under."""
+"""The entries of a former device that count, by the epoch of their current feed."""
 
 HashLookup = Callable[[FeedId, int], bytes | None]
 """Returns the hash of a stored entry, or None if it cannot be read."""

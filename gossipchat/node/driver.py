@@ -306,6 +306,7 @@ class Driver:
             # Disk
             chat.Persist: self._persist,
             chat.Reveal: self._reveal,
+            chat.ApplyKept: self._apply_kept,
             chat.Reread: self._reread,
             chat.LoadRoom: self._load_room,
             chat.LoadKeys: self._load_keys,
@@ -469,6 +470,10 @@ class Driver:
     def _reveal(self, request: chat.Reveal) -> None:
         retry = chat.Revealed(messages=(), next_due_ms=request.now_ms + REVEAL_RETRY_MS)
         self._store.reveal(request, partial(self._feed_result, on_error=retry))
+
+    def _apply_kept(self, request: chat.ApplyKept) -> None:
+        failed = chat.KeptApplied(failed=True)
+        self._store.apply_kept(request, partial(self._feed_result, on_error=failed))
 
     def _reread(self, request: chat.Reread) -> None:
         failed = chat.RereadDone(messages=(), remaining=request, failed=True)

@@ -121,7 +121,10 @@ class PeopleService:
         return self._people.safety_number(id)
 
     def node_name(self, device: AuthorKey) -> NodeName:
-        """Return a device's member name, or the start of its key if it has none."""
+        """Return a device's last known member name, or else the start of its key."""
+        remembered = self._people.device_name(device)
+        if remembered is not None:
+            return NodeName(remembered)
         return self._chat.presence.node_name(device)
 
     def presence(self, id: PersonId) -> Presence | None:

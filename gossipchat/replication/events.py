@@ -202,7 +202,12 @@ class Load(Struct, frozen=True):
 
 
 _ForNetwork = Dial | EndLink | SendFrames | SendDatagram
-_ForChat = (shared.BatchesArrived | shared.RegisterChanged | shared.Rename | shared.KeptEntriesChanged)
+_ForChat = (
+    shared.BatchesArrived
+    | shared.RegisterChanged
+    | shared.Rename
+    | shared.KeptEntriesChanged
+)
 _ForDriver = Load | shared.StartTimer | shared.Notify | shared.Count
 Effect = _ForNetwork | _ForChat | _ForDriver
 

@@ -329,7 +329,7 @@ class Inventory:
         self.buckets.put(feed_id, summary)
 
     def kept_parts(self, signed: FeedId, ranges: Ranges) -> dict[FeedId, Ranges]:
-        """Return the kept entries in some ranges, by the ID that they are stored under."""
+        """Return the kept entries in some ranges, by the feed that holds them."""
         feed = None if self.kept is None else self.kept.get(signed)
         if feed is None or feed.trace is None:
             return {}
@@ -344,7 +344,9 @@ class Inventory:
         if feed is None or kept.is_stale(signed) or not self.has_room_for(signed):
             return NO_RANGES
         for anchor in feed.wanted:
-            window = offered.within(anchor.seq - KEPT_ENTRIES_PER_REQUEST + 1, anchor.seq)
+            window = offered.within(
+                anchor.seq - KEPT_ENTRIES_PER_REQUEST + 1, anchor.seq
+            )
             if window.highest != anchor.seq:
                 continue
             # Stored entries before a gap are usually the right ones. If they are not,

@@ -26,8 +26,8 @@ from gossipchat.effects import BatchesArrived, Count, Gap, guarded
 from gossipchat.errors import DecodeError
 from gossipchat.identity.roster.evaluation import TeamRoster
 from gossipchat.identity.roster.events import RosterChanged
-from gossipchat.identity.roster.statements import KeptTip
 from gossipchat.identity.roster.kept_tips import DeviceLimits
+from gossipchat.identity.roster.statements import KeptTip
 from gossipchat.log.batch import Batch, claimed_author
 from gossipchat.log.feed import REGISTERS, Author, Feed, Segment
 from gossipchat.log.ranges import NO_RANGES, Ranges, span
@@ -38,8 +38,8 @@ from gossipchat.replication.events import Effect, Event, Link, Load, SendFrames
 from gossipchat.replication.intake import FROM_DISK
 from gossipchat.replication.inventory import EncodedBatch, Inventory
 from gossipchat.replication.kept import KeptLogs
-from gossipchat.replication.removals import FOR_TRACING, Removals
 from gossipchat.replication.overlay import Overlay, RedialDue
+from gossipchat.replication.removals import FOR_TRACING, Removals
 from gossipchat.replication.state import Neighbor, ReplicationState, TimerKey
 from gossipchat.types import AuthorKey, EntryId, FeedId
 from gossipchat.wire import frames

@@ -69,7 +69,9 @@ def next_haves(state: ReplicationState, neighbor: Neighbor) -> list[Have]:
         ranges = inventory.sendable(feed_id).minus(neighbor.outbox.queued(feed_id))
         for waiting in (neighbor.unannounced, neighbor.deferred):
             ranges = ranges.minus(waiting.get(feed_id, NO_RANGES))
-        has_floor = inventory[feed_id].floor and not inventory.is_restricted(feed_id.author)
+        has_floor = inventory[feed_id].floor and not inventory.is_restricted(
+            feed_id.author
+        )
         if ranges or has_floor:
             ranges = Ranges(ranges[:MAX_RANGES_PER_FEED])
             item = inventory.describe(feed_id, ranges)

@@ -130,7 +130,7 @@ class Removals:
         matches = [each for each in contained if batch.hash_at(each.seq) == each.hash]
         if matches and not self._inventory.cache.admits(batch):
             return [Count("dropped.busy")]
-        # Whatever happens to this batch, requesting it again would give the same result.
+        # Even if this batch is refused, another request would give the same result.
         for anchor in contained:
             sender.unlearn(batch.signed, span(anchor.seq, anchor.seq))
         if not matches:
@@ -139,7 +139,7 @@ class Removals:
         return self._accept(batch.excerpt(batch.first, matches[0].seq), now)
 
     def _accept(self, last: Batch, now: float) -> list[Effect]:
-        """Insert a batch that is known to be kept, and the held ones that lead to it."""
+        """Insert a batch that is known to be kept, and any held ones before it."""
         if not self._inventory.has_room_for(last.signed):
             return [Count("dropped.feed_limit")]
         chain = [last]
@@ -193,7 +193,9 @@ class Removals:
         """Bring a feed's trace and digest up to date, unless that needs a disk read."""
         feed = self._kept.get(feed_id)
         if feed is not None:
-            is_retry_pending = feed.failed_loads and TimerKey.TRACE in self._state.timers
+            is_retry_pending = (
+                feed.failed_loads and TimerKey.TRACE in self._state.timers
+            )
             if feed.loading or is_retry_pending:
                 return []
             self._work_left -= len(feed.tips)

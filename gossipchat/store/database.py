@@ -23,7 +23,7 @@ from gossipchat.types import Reference
 APPLICATION_ID = 0x67636874
 """The value of ``PRAGMA application_id``, which is "gcht" in ASCII."""
 
-SCHEMA_VERSION = 22
+SCHEMA_VERSION = 23
 """The value of ``PRAGMA user_version``. Increment it whenever the schema changes. There
 are no migrations: a node refuses to open a database with another version."""
 
@@ -82,6 +82,7 @@ SCHEMA = f"""
         -- Where a branch starts, once retention has deleted its first entries.
         root_first INTEGER,
         root_prev BLOB,
+        is_restricted INTEGER NOT NULL DEFAULT 0,  -- whether hiding has been applied
         UNIQUE (author, epoch)
     ) STRICT;
     CREATE INDEX branches ON feeds (author, signed);
@@ -183,10 +184,14 @@ SCHEMA = f"""
     CREATE TRIGGER entry_erased AFTER UPDATE OF erased ON entries
         WHEN old.text != '' BEGIN {_MARK_SHARD_STALE} END;
 
-    -- Messages that are dated too far in the future to be shown yet, as MessagePack.
-    CREATE TABLE future (feed INTEGER, seq INTEGER, due INTEGER, line BLOB) STRICT;
+    -- Messages that are not shown, as MessagePack. They are dated too far ahead, or are
+    -- hidden because their device has left a team's roster. See hiding.
+    CREATE TABLE future (
+        feed INTEGER, seq INTEGER, due INTEGER, is_hidden INTEGER NOT NULL, line BLOB
+    ) STRICT;
+    CREATE INDEX future_by_state ON future (feed, is_hidden, seq);
     CREATE INDEX future_by_id ON future (feed, seq);
-    CREATE INDEX future_by_due ON future (due);
+    CREATE INDEX future_by_due ON future (due) WHERE NOT is_hidden;
 
     -- Names, which outlive their batches, as MessagePack. See people.
     CREATE TABLE people (id TEXT PRIMARY KEY, record BLOB NOT NULL) STRICT;

@@ -35,6 +35,7 @@ from gossipchat.store.database import (
     to_unsigned,
 )
 from gossipchat.store.handovers import read_shared_items
+from gossipchat.store.hiding import read_restricted_devices
 from gossipchat.store.people import read_people
 from gossipchat.store.reader import MAX_CONVERSATIONS, NEWEST_FIRST
 from gossipchat.store.room_records import read_private_rooms
@@ -117,6 +118,7 @@ def read_state(
         highest_local_hlc=highest_local_hlc,
         last_n=last_n,
         people=read_people(database),
+        restricted_devices=read_restricted_devices(database),
         next_due_ms=tables.next_due_ms(database),
         rules=tuple(tables.read_rule_changes(database)),
         private_rooms=private_rooms,

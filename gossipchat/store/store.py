@@ -353,6 +353,12 @@ class Store:
         """Publish the future-dated messages that are now due."""
         self._queue_write(lambda: self._tables.reveal(request), done)
 
+    def apply_kept(
+        self, request: events.ApplyKept, done: Callback[events.KeptApplied]
+    ) -> None:
+        """Do one step of hiding a former device's messages, or of restoring them."""
+        self._queue_write(lambda: self._tables.apply_kept(request), done)
+
     def reread(self, request: events.Reread, done: Callback[events.RereadDone]) -> None:
         """
         Decode stored private-room messages again with the current room keys.

@@ -53,6 +53,7 @@ from gossipchat.log.ranges import Ranges, span
 from gossipchat.membership.events import ForgetMember, PersistCounter, PersistMember
 from gossipchat.membership.remembered import worth_remembering
 from gossipchat.memory import MIB, Budget
+from gossipchat.store import hiding
 from gossipchat.store.accounting import batch_cost, messages_cost
 from gossipchat.store.branches import (
     has_other_entry,
@@ -333,7 +334,7 @@ class LogTables:
         """Publish the future-dated messages that are due, with new arrival numbers."""
         cursor = self.database.execute(
             "SELECT future.rowid, feed, epoch, line FROM future JOIN feeds ON id = feed"
-            " WHERE due <= ? ORDER BY due, future.rowid LIMIT ?",
+            " WHERE due <= ? AND NOT is_hidden ORDER BY due, future.rowid LIMIT ?",
             (request.now_ms, MAX_ENTRIES_PER_STEP),
         )
         rows = []
@@ -575,6 +576,49 @@ class LogTables:
         self.written_bytes += WAL_BYTES_PER_ROW + messages_cost([message])
         return message.with_arrival(n, wall_ms)
 
+    # --- Messages of devices that have left a team's roster ---------------------------
+
+    def apply_kept(self, request: events.ApplyKept) -> events.KeptApplied:
+        """Do one step of hiding a device's messages, or of restoring them."""
+        step = hiding.HidingStep(self.database, request)
+        resume_from = step.run()
+        if step.hidden:
+            self.written_bytes += step.written_bytes
+            self.written_bytes += WAL_BYTES_PER_ROW * len(step.hidden)
+            self.clear_caches()
+            # The message with the highest arrival number may be among them.
+            set_mark(self.database, "n", self.next_n - 1)
+        applied = events.KeptApplied(
+            hidden=tuple(step.hidden),
+            resume_from=resume_from,
+            next_due_ms=next_due_ms(self.database),
+        )
+        if resume_from is not None:
+            return applied
+        return replace(
+            applied,
+            rules=self._rules_to_apply_again(request),
+            names=hiding.read_names(self.database, request.name_sources),
+            branch_records=hiding.read_branch_records(
+                self.database, request.device, request.kept
+            ),
+        )
+
+    def _rules_to_apply_again(
+        self, request: events.ApplyKept
+    ) -> tuple[ChatMessage, ...]:
+        # Rules that have outlived their entries are not moved. Chat ignores the hidden
+        # ones, so it needs them again in case they count now.
+        query = "SELECT 1 FROM old_rules WHERE author = ?"
+        if not request.rooms and not fetch_value(self.database, query, request.device):
+            return ()
+        return tuple(
+            change
+            for change in read_rule_changes(self.database)
+            if change.conversation.id in request.rooms
+            or change.id.author == request.device
+        )
+
     # --- Forks ------------------------------------------------------------------------
 
     def rename(self, change: Rename) -> None:
@@ -674,7 +718,7 @@ class LogTables:
 
 
 def _future_row(feed_row: int, message: ChatMessage) -> Row:
-    return feed_row, message.id.seq, message.due_ms, msgpack.encode(message)
+    return feed_row, message.id.seq, message.due_ms, False, msgpack.encode(message)
 
 
 def _search_text(message: ChatMessage) -> str | None:
@@ -687,7 +731,8 @@ def _search_text(message: ChatMessage) -> str | None:
 
 def next_due_ms(database: sqlite3.Connection) -> int | None:
     """Return when the next future-dated message is due, or None if there is none."""
-    due_ms: int | None = fetch_value(database, "SELECT min(due) FROM future")
+    query = "SELECT min(due) FROM future WHERE NOT is_hidden"
+    due_ms: int | None = fetch_value(database, query)
     return due_ms
 
 

@@ -26,7 +26,11 @@ def person_info(caller: Caller, person: Person) -> schema.PersonInfo:
     people = caller.node.people
     reader = caller.person.id
     devices = tuple(
-        schema.DeviceInfo(id=key.hex(), name=people.node_name(key))
+        schema.DeviceInfo(
+            id=key.hex(),
+            name=people.node_name(key),
+            is_primary=key == person.primary_device,
+        )
         for key in person.devices
     )
     info = schema.PersonInfo(
@@ -35,6 +39,7 @@ def person_info(caller: Caller, person: Person) -> schema.PersonInfo:
         handle=person.handle,
         name=person.name,
         kind=person.kind,
+        role=person.role,
         conversation=DirectConversation.between(reader, person.id).id,
         devices=devices,
         is_self=person.id == reader,

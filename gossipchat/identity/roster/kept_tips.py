@@ -38,5 +38,7 @@ class DeviceLimits:
     def changed_since(self, previous: "DeviceLimits") -> list[AuthorKey]:
         """Return the devices for which other entries count now, sorted by key."""
         changed = self._unrestricted ^ previous._unrestricted
-        changed.update(device for device, _ in self.tips.items() ^ previous.tips.items())
+        changed.update(
+            device for device, _ in self.tips.items() ^ previous.tips.items()
+        )
         return sorted(changed)

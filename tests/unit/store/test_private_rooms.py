@@ -310,7 +310,9 @@ class RoomsInMemory:
     """Runs ``PrivateRooms`` alone, with dictionaries in place of the database."""
 
     def __init__(self, cipher: NodeCipher) -> None:
-        self.rooms = PrivateRooms(cipher, events.StoredChat(), person_id)
+        self.rooms = PrivateRooms(
+            cipher, events.StoredChat(), lambda key, account, _: person_id(key, account)
+        )
         self._records: list[events.RoomRecord] = []
         self._batches: dict[bytes, Batch] = {}
         self._messages: dict[tuple[bytes, int], ChatMessage | None] = {}

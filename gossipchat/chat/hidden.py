@@ -1,0 +1,116 @@
+"""Decide which log entries are hidden because their device has left a team's roster."""
+
+from collections.abc import Iterator
+from hashlib import sha256
+
+from gossipchat.chat.entries import EntryKind
+from gossipchat.chat.events import RoomRecord, StoredName
+from gossipchat.identity.roster.evaluation import TeamRoster
+from gossipchat.identity.roster.kept_tips import DeviceLimits
+from gossipchat.identity.statements import NameStatement
+from gossipchat.log.batch import Batch
+from gossipchat.log.chains import KeptRanges, is_kept
+from gossipchat.log.ranges import span
+from gossipchat.types import AuthorKey, EntryId
+
+
+class HiddenEntries:
+    """
+    The entries that do not count. Outside a team, there are none.
+
+    Replication checks the hash chains and reports which entries are kept. Until it has,
+    as at startup, the answers rely on the sequence numbers in the roster alone. That is
+    exact unless the device's key has signed a fork.
+
+    Args:
+        roster: The team's roster, or None outside a team.
+        local_key: This node's key. Its own entries are never hidden.
+    """
+
+    def __init__(self, roster: TeamRoster | None, local_key: AuthorKey) -> None:
+        self._local_key = local_key
+        self._limits: DeviceLimits | None = None
+        self._from_roster: dict[AuthorKey, KeptRanges] = {}
+        """A cache of the ranges that follow from the tips alone."""
+        self._reported: dict[AuthorKey, KeptRanges | None] = {}
+        self._branch_records: dict[AuthorKey, frozenset[bytes]] = {}
+        """The digests of the kept room records that a fork has moved to a branch."""
+        if roster is not None:
+            self.follow(roster)
+
+    def hides(self, entry: EntryId) -> bool:
+        """Return whether an entry is hidden, given the ID that it is stored under."""
+        return self._limits is not None and not is_kept(self.kept(entry.author), entry)
+
+    def hides_record(self, record: RoomRecord) -> bool:
+        """
+        Return whether a record of a private room is hidden.
+
+        A record has the ID that it was signed with, which a thief's fork can share.
+        """
+        if not self.hides(record.id):
+            return False
+        in_branches = self._branch_records.get(record.id.author)
+        return not in_branches or digest_of(record) not in in_branches
+
+    def will_never_arrive(self, entry: EntryId) -> bool:
+        """Return whether an entry is hidden by a removal, and so is not fetched."""
+        is_former = self._limits is not None and entry.author in self._limits.tips
+        return is_former and self.hides(entry)
+
+    def kept(self, device: AuthorKey) -> KeptRanges | None:
+        """Return the entries of a device that count, or None if all of them do."""
+        if device in self._reported:
+            return self._reported[device]
+        if self._limits is None or not self._limits.restricts(device):
+            return None
+        tips = self._limits.tips.get(device)
+        if not tips:
+            return {}
+        if device not in self._from_roster:
+            # The tips are sorted, so the highest one of each epoch remains.
+            ranges = {tip.epoch: span(1, tip.seq) for tip in sorted(tips)}
+            self._from_roster[device] = ranges
+        return self._from_roster[device]
+
+    def follow(self, roster: TeamRoster) -> None:
+        """Switch to a new version of the roster."""
+        self._limits = DeviceLimits(roster, self._local_key)
+        self._from_roster.clear()
+
+    def set_kept(self, device: AuthorKey, kept: KeptRanges | None) -> bool:
+        """Record a report from replication, and return whether it changes anything."""
+        is_new = device not in self._reported or self._reported[device] != kept
+        self._reported[device] = kept
+        return is_new
+
+    def forget_report(self, device: AuthorKey) -> None:
+        """Rely on the roster again, because a fork has changed the IDs of entries."""
+        self._reported.pop(device, None)
+
+    def is_reported(self, device: AuthorKey) -> bool:
+        """Return whether the answers for a device are based on its hash chains."""
+        return device in self._reported
+
+    def set_branch_records(self, device: AuthorKey, digests: frozenset[bytes]) -> bool:
+        """Set a device's kept records in branches, and return whether they differ."""
+        previous = self._branch_records.pop(device, frozenset())
+        if digests:
+            self._branch_records[device] = digests
+        return digests != previous
+
+
+def kept_names(batch: Batch, kept: KeptRanges | None) -> Iterator[StoredName]:
+    """Yield the valid name statements among the kept entries of a batch."""
+    for seq, entry in enumerate(batch.entries(), batch.first):
+        entry_id = batch.feed.entry(seq)
+        if entry.kind != EntryKind.PERSON or not is_kept(kept, entry_id):
+            continue
+        statement = NameStatement.decode(entry.body)
+        if statement is not None:
+            yield StoredName(entry=entry_id, statement=statement)
+
+
+def digest_of(record: RoomRecord) -> bytes:
+    """Return a hash that tells apart the records that were signed with the same ID."""
+    return sha256(f"{record.id} {record.kind} ".encode() + record.body).digest()

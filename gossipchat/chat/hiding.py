@@ -1,0 +1,216 @@
+"""
+Take a removed device's entries out of everything that was derived from them.
+
+``hidden`` says which entries do not count. This module makes the stored messages, the
+rules of rooms and the names of people agree with that, for one device at a time:
+
+1. The store moves the hidden messages to the table of future-dated messages, where no
+   query sees them. Messages that count again are released from there, and are then
+   delivered like future-dated messages that have become due.
+2. The store reads the rule changes and name statements that the hidden ones overrode,
+   and chat applies them again.
+
+Both parts proceed in small steps. The work is repeated at every start, which is cheap
+if there is nothing left to move.
+"""
+
+from collections import defaultdict, deque
+from collections.abc import Callable, Iterable
+from functools import partial
+
+from gossipchat.chat.events import (
+    ApplyKept,
+    Effect,
+    KeptApplied,
+    MessagesHidden,
+    StoredName,
+)
+from gossipchat.chat.state import ChatState
+from gossipchat.effects import KeptEntriesChanged, Notify
+from gossipchat.identity.person import PersonId
+from gossipchat.log.chains import KeptRanges
+from gossipchat.types import AuthorKey, RoomName
+
+REPAIRS_PER_TURN = 16
+"""Number of names and rule changes that are applied again in one reactor turn."""
+
+RETRY_DELAY = 5.0
+"""Seconds before a step is repeated after a disk error."""
+
+
+class Hiding:
+    """
+    Apply changes in which entries are hidden.
+
+    Args:
+        state: The shared state of chat.
+        on_change: Called with a device whenever ``state.hidden`` may give different
+            answers about its entries. It returns the resulting effects.
+        restricted: The devices that had hidden entries when this node last ran.
+    """
+
+    def __init__(
+        self,
+        state: ChatState,
+        on_change: Callable[[AuthorKey], list[Effect]],
+        restricted: Iterable[AuthorKey],
+    ) -> None:
+        self._state = state
+        self._hidden = state.hidden
+        self._on_change = on_change
+        self._restricted = dict.fromkeys(restricted)
+        """The devices of which the store may have hidden something."""
+        self._queue: dict[AuthorKey, int] = {}
+        """The devices with work left, and the position from which each continues."""
+        self._running: ApplyKept | None = None
+        self._is_outdated = False
+        """Whether the running step has been overtaken by a change."""
+        self._needs_names: set[AuthorKey] = set()
+        """The devices whose name statements may count although they were ignored."""
+        self._rooms: set[RoomName] = set()
+        """The rooms that have lost a rule, which an earlier change has to replace."""
+        self._repairs: deque[Callable[[], None]] = deque()
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether every stored message has been checked."""
+        return not self._queue
+
+    def start(self) -> list[Effect]:
+        """Restore the devices whose removal became void just before the last stop."""
+        effects: list[Effect] = []
+        for device in list(self._restricted):
+            if self._hidden.kept(device) is None:
+                effects += self.handle_report(KeptEntriesChanged(device, None))
+        return effects
+
+    def handle_report(self, report: KeptEntriesChanged) -> list[Effect]:
+        """Handle replication's report on which of a device's entries count."""
+        device = report.device
+        previous = self._hidden.kept(device)
+        if not self._hidden.set_kept(device, report.kept):
+            return []
+        if report.kept is not None:
+            self._restricted[device] = None
+        elif device not in self._restricted:
+            return self._on_change(device)
+        if report.kept is None or (previous is not None and report.kept != previous):
+            self._needs_names.add(device)
+        return [*self._on_change(device), *self.recheck(device)]
+
+    def handle_rename(self, device: AuthorKey) -> None:
+        """Pause the work on a device until replication has traced its new branches."""
+        if self._hidden.kept(device) is not None:
+            self._hidden.forget_report(device)
+            self._needs_names.add(device)
+
+    def recheck(self, device: AuthorKey) -> list[Effect]:
+        """Examine all stored messages of a device again, if it is restricted."""
+        if device not in self._restricted:
+            return []
+        self._queue[device] = 0
+        if self._running is not None and self._running.device == device:
+            self._is_outdated = True
+        return self._next_step()
+
+    def handle_applied(self, applied: KeptApplied) -> list[Effect]:
+        """Report the messages that a step has hidden, and start the next step."""
+        request = self._running
+        self._running = None
+        if request is None:
+            return []
+        if applied.failed:
+            return self._state.call_later(RETRY_DELAY, self._next_step)
+
+        effects: list[Effect] = []
+        if applied.hidden:
+            effects.append(Notify(MessagesHidden(applied.hidden)))
+        if self._is_outdated:
+            pass  # The device is already queued from the start.
+        elif applied.resume_from is not None:
+            self._queue[request.device] = applied.resume_from
+        else:
+            effects += self._finish(request, applied)
+        return effects + self._next_step()
+
+    def _next_step(self) -> list[Effect]:
+        if self._running is not None or self._state.is_scheduled(self._next_step):
+            return []
+        device = next(filter(self._hidden.is_reported, self._queue), None)
+        if device is None:
+            return []
+        state = self._state
+        position = self._queue[device]
+        if position == 0:
+            state.heads.forget(device, self._hidden.hides)
+            self._rooms |= state.rules.forget(device, self._hidden.hides)
+        self._is_outdated = False
+        self._running = ApplyKept(
+            device=device,
+            kept=self._hidden.kept(device),
+            position=position,
+            rooms=frozenset(self._rooms),
+            name_sources=self._name_sources(device),
+        )
+        return [self._running]
+
+    def _name_sources(self, device: AuthorKey) -> dict[AuthorKey, KeptRanges | None]:
+        """Return the devices whose statements may have to replace the current names."""
+        people = self._state.people
+        if not self._misnamed(device) and device not in self._needs_names:
+            return {}
+        user = people.person_on(device)
+        sources = (device, *people.devices_of(user), *people.former_devices_of(user))
+        return {source: self._hidden.kept(source) for source in sources}
+
+    def _misnamed(self, device: AuthorKey) -> list[PersonId]:
+        """Return the people whose current name is from a hidden entry of a device."""
+        return [
+            record.id
+            for record in self._state.people.records_signed_by(device)
+            if record.entry is not None and self._hidden.hides(record.entry)
+        ]
+
+    def _finish(self, request: ApplyKept, applied: KeptApplied) -> list[Effect]:
+        device = request.device
+        del self._queue[device]
+        self._needs_names.discard(device)
+        self._rooms -= request.rooms
+        if request.kept is None:
+            del self._restricted[device]
+
+        people = self._state.people
+        names: dict[PersonId, list[StoredName]] = defaultdict(list)
+        names.update((person, []) for person in self._misnamed(device))
+        for name in applied.names:
+            statement = name.statement
+            person = people.sender_of(
+                name.entry.author, statement.account, statement.person
+            )
+            if person is not None:
+                names[person].append(name)
+        self._repairs.extend(
+            partial(self._repair_name, *item) for item in names.items()
+        )
+        self._repairs.extend(
+            partial(self._state.apply_rule, change) for change in applied.rules
+        )
+
+        effects = self._repair()
+        if self._hidden.set_branch_records(device, applied.branch_records):
+            effects += self._on_change(device)
+        return effects
+
+    def _repair(self) -> list[Effect]:
+        for _ in range(min(REPAIRS_PER_TURN, len(self._repairs))):
+            self._repairs.popleft()()
+        return self._state.call_later(0, self._repair) if self._repairs else []
+
+    def _repair_name(self, person: PersonId, names: Iterable[StoredName]) -> None:
+        people = self._state.people
+        record = people.record(person)
+        if record and record.entry is not None and self._hidden.hides(record.entry):
+            people.retract(person)
+        for name in names:
+            if not self._hidden.hides(name.entry):
+                people.apply(name.statement, name.entry)

@@ -1,0 +1,222 @@
+"""
+Hide the stored messages of a device that has left a team's roster, or restore them.
+
+A hidden message moves from ``entries`` to ``future``, with ``is_hidden`` set. No query
+reads that table, and retention, erasure and forks already take care of its rows.
+Clearing the flag makes the message due, so that it is revealed with a new arrival
+number. The batches themselves never change.
+
+See ``gossipchat.chat.hiding``. All functions must be called inside a transaction.
+"""
+
+import json
+import sqlite3
+from collections.abc import Iterator, Mapping
+from contextlib import suppress
+
+from msgspec import msgpack
+
+from gossipchat.chat.decoding import postponed
+from gossipchat.chat.entries import EntryKind
+from gossipchat.chat.events import ApplyKept, HiddenMessage, StoredName
+from gossipchat.chat.hidden import digest_of, kept_names
+from gossipchat.chat.private_rooms import records_in
+from gossipchat.errors import DecodeError
+from gossipchat.identity.person import OWNER
+from gossipchat.log.batch import Batch
+from gossipchat.log.chains import KeptRanges, is_kept
+from gossipchat.log.entry import MAX_SEQ
+from gossipchat.log.ranges import NO_RANGES, Ranges, span
+from gossipchat.store.database import to_unsigned
+from gossipchat.store.rows import SELECT_MESSAGES, message_from_row
+from gossipchat.types import AuthorKey, FeedId
+
+MAX_ROWS_PER_STEP = 256
+"""Number of messages and feeds after which a step ends."""
+
+MAX_BYTES_PER_STEP = 256 * 1024
+
+MAX_NAMES_PER_DEVICE = 1024
+"""Maximum number of a device's people whose name statements are read again."""
+
+MAX_BRANCH_RECORDS = 4096
+"""Maximum number of a device's room records that are recognized in branches."""
+
+_NAME_HEADER_END = msgpack.encode([EntryKind.PERSON, None, None, None])[1:]
+"""The last bytes of a name statement's header. Few other batches contain them."""
+
+_ALL_ENTRIES = span(1, MAX_SEQ)
+
+
+class HidingStep:
+    """
+    Do one step of an ``ApplyKept`` request.
+
+    Attributes:
+        hidden: The messages that have left ``entries``.
+        written_bytes: The size of the rows that were written for them.
+    """
+
+    def __init__(self, database: sqlite3.Connection, request: ApplyKept) -> None:
+        self._database = database
+        self._request = request
+        self._rows_left = MAX_ROWS_PER_STEP
+        self.hidden: list[HiddenMessage] = []
+        self.written_bytes = 0
+
+    def run(self) -> int | None:
+        """Return the position at which the next step starts, or None at the end."""
+        request = self._request
+        feeds = self._database.execute(
+            "SELECT id, epoch FROM feeds WHERE author = ? AND id >= ? ORDER BY id",
+            (request.device, request.position),
+        ).fetchall()
+        for feed_row, epoch in feeds:
+            kept = _ALL_ENTRIES
+            if request.kept is not None:
+                kept = request.kept.get(to_unsigned(epoch), NO_RANGES)
+                self._mark_feed(feed_row)
+            self._update_feed(feed_row, kept)
+            if self._is_finished:
+                return int(feed_row)
+            self._rows_left -= 1
+        if request.kept is None:
+            self._database.execute(
+                "UPDATE feeds SET is_restricted = 0 WHERE author = ? AND is_restricted",
+                (request.device,),
+            )
+        return None
+
+    @property
+    def _is_finished(self) -> bool:
+        return self._rows_left <= 0 or self.written_bytes >= MAX_BYTES_PER_STEP
+
+    def _mark_feed(self, feed_row: int) -> None:
+        self._database.execute(
+            "UPDATE feeds SET is_restricted = 1 WHERE id = ? AND NOT is_restricted",
+            (feed_row,),
+        )
+
+    def _update_feed(self, feed_row: int, kept: Ranges) -> None:
+        for first, last in _ALL_ENTRIES.minus(kept):
+            self._move_out(feed_row, first, last)
+            self._set_flag(feed_row, first, last, is_hidden=True)
+        for first, last in kept:
+            self._set_flag(feed_row, first, last, is_hidden=False)
+
+    def _move_out(self, feed_row: int, first: int, last: int) -> None:
+        execute = self._database.execute
+        cursor = execute(
+            f"{SELECT_MESSAGES} WHERE feed = ? AND seq BETWEEN ? AND ? ORDER BY seq",
+            (feed_row, first, last),
+        )
+        numbers = []
+        rows = []
+        while not self._is_finished and (row := cursor.fetchone()):
+            self._rows_left -= 1
+            numbers.append(row[0])
+            # A corrupt row could not have been shown anyway.
+            with suppress(DecodeError):
+                message = postponed(message_from_row(row))
+                encoded = msgpack.encode(message)
+                self.written_bytes += len(encoded)
+                rows.append((feed_row, message.id.seq, message.due_ms, encoded))
+                self.hidden.append(HiddenMessage.of(message))
+        cursor.close()
+        if not numbers:
+            return
+        self._database.executemany("INSERT INTO future VALUES (?, ?, ?, 1, ?)", rows)
+        conversations = execute(
+            "DELETE FROM entries WHERE n IN (SELECT value FROM json_each(?))"
+            " RETURNING conversation",
+            (json.dumps(numbers),),
+        ).fetchall()
+        # A room that only hidden messages mention must not be listed.
+        self._database.executemany(
+            "DELETE FROM conversations WHERE id = ?1"
+            " AND NOT EXISTS (SELECT 1 FROM entries WHERE conversation = ?1)",
+            sorted(set(conversations)),
+        )
+
+    def _set_flag(
+        self, feed_row: int, first: int, last: int, *, is_hidden: bool
+    ) -> None:
+        if self._is_finished:
+            return
+        updated = self._database.execute(
+            """
+            UPDATE future SET is_hidden = ?1 WHERE rowid IN (
+                SELECT rowid FROM future INDEXED BY future_by_state
+                WHERE feed = ?2 AND is_hidden = 1 - ?1 AND seq BETWEEN ?3 AND ?4
+                LIMIT ?5
+            )
+            """,
+            (is_hidden, feed_row, first, last, self._rows_left),
+        )
+        self._rows_left -= updated.rowcount
+
+
+def read_restricted_devices(database: sqlite3.Connection) -> tuple[AuthorKey, ...]:
+    """Return the devices that may have hidden entries."""
+    rows = database.execute("SELECT DISTINCT author FROM feeds WHERE is_restricted")
+    return tuple(author for (author,) in rows)
+
+
+def read_names(
+    database: sqlite3.Connection, sources: Mapping[AuthorKey, KeptRanges | None]
+) -> tuple[StoredName, ...]:
+    """Return the latest name statements of some devices among their kept entries."""
+    names: list[StoredName] = []
+    for device, kept in sources.items():
+        latest: dict[object, StoredName] = {}
+        for name in _names_by(database, device, kept):
+            statement = name.statement
+            key = (statement.account, statement.person)
+            if key not in latest:
+                if statement.account == OWNER or len(latest) < MAX_NAMES_PER_DEVICE:
+                    latest[key] = name
+            elif statement.supersedes(latest[key].statement):
+                latest[key] = name
+        names += latest.values()
+    return tuple(names)
+
+
+def read_branch_records(
+    database: sqlite3.Connection, device: AuthorKey, kept: KeptRanges | None
+) -> frozenset[bytes]:
+    """Return the digests of a device's kept room records that are in branches."""
+    if kept is None:
+        return frozenset()
+    digests: set[bytes] = set()
+    for batch in _batches_of(database, device, "signed != epoch"):
+        for record in records_in(batch):
+            is_wanted = is_kept(kept, batch.feed.entry(record.id.seq))
+            if is_wanted and len(digests) < MAX_BRANCH_RECORDS:
+                digests.add(digest_of(record))
+    return frozenset(digests)
+
+
+def _names_by(
+    database: sqlite3.Connection, device: AuthorKey, kept: KeptRanges | None
+) -> Iterator[StoredName]:
+    has_name = f"instr(encoded, x'{_NAME_HEADER_END.hex()}')"
+    for batch in _batches_of(database, device, has_name):
+        yield from kept_names(batch, kept)
+
+
+def _batches_of(
+    database: sqlite3.Connection, device: AuthorKey, condition: str
+) -> Iterator[Batch]:
+    """Yield a device's intact batches that match an SQL condition."""
+    rows = database.execute(
+        "SELECT epoch, encoded FROM feeds CROSS JOIN runs ON feed = feeds.id"
+        f" WHERE author = ? AND {condition}",
+        (device,),
+    )
+    for epoch, encoded in rows:
+        try:
+            batch = Batch.parse(encoded).with_feed(FeedId(device, to_unsigned(epoch)))
+            batch.entries()
+        except DecodeError:
+            continue
+        yield batch
