@@ -50,6 +50,10 @@ ADMISSION_TIMEOUT = 10.0
 MAX_EVIDENCE_FRAMES = 2
 """A peer sends evidence about itself, and about this node if there is a dispute."""
 
+MAX_APPLICANTS_PER_DEVICE = 4
+"""Maximum number of waiting links to one roster device, to which the transport's limits
+do not apply. A dial, a join and an identity check can legitimately overlap."""
+
 KEY_POLL_INTERVAL = 0.02
 """Seconds between checks of whether this node shares a key with a seed."""
 
@@ -157,10 +161,18 @@ class LinkAdmission:
     def _start(
         self, opened: LinkOpened, seed: Address | None, now: float
     ) -> list[Effect]:
-        applicant = _Applicant(opened=opened, seed=seed)
-        self._applicants[opened.link] = applicant
         timer = StartTimer(_AdmissionDeadline(opened.link), ADMISSION_TIMEOUT)
         effects: list[Effect] = [timer]
+        earlier = [
+            other
+            for other in self._applicants.values()
+            if other.opened.peer == opened.peer
+        ]
+        if len(earlier) >= MAX_APPLICANTS_PER_DEVICE:
+            effects += self._refuse(earlier[0], "overloaded")
+
+        applicant = _Applicant(opened=opened, seed=seed)
+        self._applicants[opened.link] = applicant
         is_removed = self._team.is_removed
         if is_removed or opened.peer not in self._team.roster.devices:
             verdict = Verdict(is_admitted=False, is_removed=is_removed)
@@ -267,6 +279,8 @@ class LinkAdmission:
         """Forget a link that has closed, and tell whoever asked for it."""
         opened = applicant.opened
         del self._applicants[opened.link]
+        if self._team.is_removed:
+            problem = THIS_DEVICE_REMOVED
         if applicant.seed is not None:
             reason = f"cannot link to {applicant.seed}: {problem}"
             return self._fail_join(applicant.seed, reason)

@@ -1000,7 +1000,9 @@ class RunningMember:
                 self._check_peer_version(event)
             case events.PacketRejected():
                 self.driver.counts["dropped.undecodable"] += 1
-                self._handle_event(event)
+                # In a team, unknown keys are normal, and a link resolves them.
+                if self.peer.team is None or not event.unknown_key:
+                    self._handle_event(event)
             case events.StreamReceived(message=PushPull()):
                 # Do this first, so that our response advertises the right address.
                 self._advertised.member_contacted(event.source.host)
@@ -1040,7 +1042,8 @@ class RunningMember:
             "the cluster is encrypted and this node has no key; copy keyring.json from"
             f" a member to {self.settings.data / 'keyring.json'} or pass --keyring"
             " FILE, then restart this node. For a Serf cluster, the file must contain"
-            ' the agents\' -encrypt key as ["KEY"]'
+            ' the agents\' -encrypt key as ["KEY"]. To join a team, ask for an'
+            " invite instead"
         )
         return replace(failure, reason=reason)
 

@@ -173,7 +173,8 @@ class KeyRing:
         raise KeyMismatchError(
             "encryption",
             "the other node uses another cluster key, so one of the two hosts has an"
-            " outdated or wrong keyring.json",
+            " outdated or wrong keyring.json, or belongs to a team, which needs an"
+            " invite",
         )
 
 

@@ -33,6 +33,7 @@ EXPECTED_ERRORS = {
     "scale --with kinship": "--with requires --real",
     "ablation --seeds 0": "--seeds: 0 must be at least 1",
     "throughput --rates fast": "--rates: 'fast' is not a number",
+    "removal --members 4": "--members: 4 must be at least 8",
     "idle --members 0": "--members: 0 must be at least 2",
     "idle --encrypt": "--encrypt requires --real",
     "idle --with serf": "--with requires --real",

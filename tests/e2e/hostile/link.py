@@ -2,6 +2,8 @@
 
 import select
 import socket
+from collections.abc import Callable
+from contextlib import suppress
 from typing import Self
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
@@ -28,7 +30,7 @@ class LinkClosedError(Exception):
 
 
 class RawLink:
-    """An authenticated link to a node. Frames from the node are read and discarded."""
+    """An authenticated link to a node. Frames from the node go to ``on_frame``."""
 
     def __init__(
         self,
@@ -37,7 +39,10 @@ class RawLink:
         identity: Ed25519PrivateKey,
         name: NodeName,
         cluster_key: bytes,
+        is_team: bool = False,
+        on_frame: Callable[[frames.Frame], None] = lambda frame: None,
     ) -> None:
+        self._on_frame = on_frame
         self._socket = socket.create_connection(address)
         self._tls = SSL.Connection(make_tls_context(identity), self._socket)
         self._tls.set_connect_state()
@@ -55,7 +60,7 @@ class RawLink:
             receiver=peer_key,
             is_dialer=True,
         )
-        hello = frames.Hello(version=LINK_VERSION, mac=mac, name=name)
+        hello = frames.Hello(version=LINK_VERSION, mac=mac, name=name, is_team=is_team)
         self.send(frames.encode_frame(hello))
 
     def __enter__(self) -> Self:
@@ -86,6 +91,12 @@ class RawLink:
         while not self._has_clock_response:
             self._wait(for_writing=False)
 
+    def wait_until_closed(self) -> None:
+        """Read frames until the node closes the link."""
+        with suppress(LinkClosedError):
+            while True:
+                self._wait(for_writing=False)
+
     def _wait(self, *, for_writing: bool) -> bool:
         """Wait for the socket, read any input, and return whether it is writable."""
         writers = [self._socket] if for_writing else []
@@ -103,6 +114,11 @@ class RawLink:
             pass
         except SSL.Error as exc:
             raise LinkClosedError(exc) from None
+        finally:
+            self._handle_frames()
+
+    def _handle_frames(self) -> None:
         while frame := frames.take_frame(self._unread):
+            self._on_frame(frame)
             if isinstance(frame, frames.Clock) and frame.is_response:
                 self._has_clock_response = True

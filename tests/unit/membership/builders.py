@@ -18,6 +18,7 @@ from gossipchat.effects import (
     TimerFired,
     WarningRaised,
 )
+from gossipchat.identity.roster.evaluation import TeamRoster
 from gossipchat.membership import events
 from gossipchat.membership.config import DAY, MembershipConfig
 from gossipchat.membership.events import OpenStream, Status
@@ -245,6 +246,7 @@ class Harness:
         budget: The bytes available for messages in a packet.
         seed: The seed for the node's random number generator.
         auto_ack: Whether the node's UDP pings are acked immediately.
+        roster: The roster of the node's team, if it is in one.
     """
 
     def __init__(
@@ -256,6 +258,7 @@ class Harness:
         budget: int = 1400,
         seed: int = 0,
         auto_ack: bool = False,
+        roster: TeamRoster | None = None,
     ) -> None:
         self.now = 100.0
         self.effects = Effects()
@@ -269,6 +272,7 @@ class Harness:
             Random(seed),
             budget=budget,
             stored_members=stored_members,
+            roster=roster,
         )
         self._auto_ack = auto_ack
         self._timers: list[tuple[float, int, object]] = []

@@ -1,0 +1,96 @@
+"""Tests for the transport's part in a team: hello frames and untrusted links."""
+
+from gossipchat.admission.events import SeedNotReached, SeedReached
+from gossipchat.net.connections import team_key
+from gossipchat.net.links import MAX_UNTRUSTED_BYTES
+from gossipchat.replication.events import FrameReceived, LinkEnded, LinkOpened
+from gossipchat.wire.frames import Batches, Close
+from tests.integration.harness import (
+    KEY,
+    OTHER_KEY,
+    LinkClient,
+    RecordingTransport,
+    TransportTestCase,
+)
+
+TEAM = b"a" * 32
+OTHER_TEAM = b"b" * 32
+
+LARGE_FRAME = Batches((bytes(MAX_UNTRUSTED_BYTES // 3),))
+
+
+class TeamLinkTests(TransportTestCase):
+    def start_in(
+        self, team: bytes | None, key: bytes = KEY, **settings: int
+    ) -> RecordingTransport:
+        transport = self.start_transport(key, label=b"", **settings)
+        transport.team_id = team
+        return transport
+
+    def connect_client(self, server: RecordingTransport) -> tuple[LinkClient, int]:
+        count = len(server.emitted(LinkOpened))
+        client = LinkClient(server, cluster_key=team_key(TEAM, b"link"))
+        return client, server.wait_for(LinkOpened, count + 1)[-1].link
+
+    def test_seed_is_reached_without_its_identity_or_a_common_cluster_key(self) -> None:
+        anna = self.start_in(TEAM, KEY)
+        bert = self.start_in(TEAM, OTHER_KEY)
+
+        anna.links.dial_seed(bert.address)
+        anna.links.dial_seed(anna.address)
+
+        assert anna.wait_for(SeedReached)[0].opened.peer == bert.key
+        assert anna.wait_for(SeedNotReached)[0].is_local
+
+    def test_nodes_of_different_kinds_explain_why_they_refuse_each_other(self) -> None:
+        for ours, theirs, explanation in [
+            (TEAM, OTHER_TEAM, "belongs to a different team"),
+            (TEAM, None, "is not in a team"),
+            (None, TEAM, "ask for an invite"),
+        ]:
+            dialer = self.start_in(ours)
+            listener = self.start_in(theirs)
+
+            dialer.links.dial_seed(listener.address)
+
+            assert explanation in dialer.wait_for(SeedNotReached)[0].reason
+            assert not listener.has_emitted(LinkOpened)
+
+    def test_stranger_receives_only_a_refusal(self) -> None:
+        client = LinkClient(self.start_in(TEAM), cluster_key=KEY)
+
+        self.reactor.run_until(client.frames)
+
+        assert client.frames() == [Close(reason="team")]
+
+    def test_link_is_limited_in_size_until_it_is_trusted(self) -> None:
+        server = self.start_in(TEAM)
+        untrusted, untrusted_link = self.connect_client(server)
+        trusted, trusted_link = self.connect_client(server)
+        server.links.trust(trusted_link)
+
+        for client in (untrusted, trusted):
+            client.send(*[LARGE_FRAME] * 4)
+
+        assert [end.link for end in server.wait_for(LinkEnded)] == [untrusted_link]
+        self.reactor.run_until(
+            lambda: (
+                server.emitted(FrameReceived).count(
+                    FrameReceived(trusted_link, LARGE_FRAME)
+                )
+                == 4
+            )
+        )
+
+    def test_untrusted_links_share_the_quotas_for_unauthenticated_peers(self) -> None:
+        server = self.start_in(
+            TEAM, max_unauthenticated_links=2, max_stream_buffer_bytes=100_000
+        )
+        _, oldest = self.connect_client(server)
+        self.connect_client(server)
+        greedy, greedy_link = self.connect_client(server)
+
+        greedy.send(LARGE_FRAME)
+
+        ended = server.wait_for(LinkEnded, 2)
+        assert [end.link for end in ended] == [oldest, greedy_link]

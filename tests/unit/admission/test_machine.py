@@ -1,0 +1,302 @@
+"""Tests for link admission between two real team state machines."""
+
+from collections import deque
+from random import Random
+from typing import TypeVar
+
+import pytest
+
+from gossipchat.admission.events import (
+    BeaconReceived,
+    DialSeed,
+    Event,
+    Release,
+    SeedNotReached,
+    SeedReached,
+    TrustLink,
+)
+from gossipchat.admission.machine import (
+    ADMISSION_TIMEOUT,
+    KEY_TIMEOUT,
+    MAX_APPLICANTS_PER_DEVICE,
+    LinkAdmission,
+)
+from gossipchat.effects import (
+    Notify,
+    RequestCompleted,
+    RequestRejected,
+    StartTimer,
+    TimerFired,
+)
+from gossipchat.identity.roster.events import RosterChanged
+from gossipchat.identity.roster.statements import TeamRank
+from gossipchat.membership.events import JoinClusterRequest, JoinFailed
+from gossipchat.replication.events import (
+    DialFailed,
+    EndLink,
+    FrameReceived,
+    LinkEnded,
+    LinkOpened,
+    SendFrames,
+)
+from gossipchat.team import events as team_events
+from gossipchat.team.machine import TeamMachine
+from gossipchat.types import Address
+from gossipchat.wire.frames import Evidence, Frame, Verdict
+from tests.teams import TeamBuilder
+
+T = TypeVar("T")
+
+SEED = Address("192.0.2.1", 7946)
+LINK = 1
+
+
+class Device:
+    """A device that knows the statements that the team has made so far."""
+
+    def __init__(self, team: TeamBuilder, name: str) -> None:
+        identity = team.identities[name]
+        self.team = TeamMachine(identity, team.stored(name), Random(name).randbytes)
+        self.admission = LinkAdmission(self.team)
+        self.now = 0.0
+        self.sent: list[Frame] = []
+        self.outbox: deque[FrameReceived | LinkEnded] = deque()
+        self.effects: list[object] = []
+        self.timers: list[StartTimer] = []
+
+    def handle(self, event: Event) -> None:
+        for effect in self.admission.handle(event, self.now):
+            self.effects.append(
+                effect.event if isinstance(effect, Release | Notify) else effect
+            )
+            match effect:
+                case SendFrames(link, frames):
+                    self.sent += frames
+                    self.outbox += [FrameReceived(link, frame) for frame in frames]
+                case EndLink(link, reason):
+                    self.outbox.append(LinkEnded(link, reason))
+                case StartTimer():
+                    self.timers.append(effect)
+                case team_events.OfferStatementsRequest():
+                    self._run_team(effect)
+
+    def fire_timers(self, after: float) -> None:
+        self.now += after
+        timers = self.timers
+        self.timers = []
+        for timer in timers:
+            self.handle(TimerFired(timer.key))
+
+    def of(self, kind: type[T]) -> list[T]:
+        return [effect for effect in self.effects if isinstance(effect, kind)]
+
+    @property
+    def is_linked(self) -> bool:
+        return bool(self.of(LinkOpened))
+
+    def _run_team(self, event: team_events.Event) -> None:
+        for effect in self.team.handle(event, self.now):
+            match effect:
+                case team_events.VerifyStatements(task):
+                    self._run_team(team_events.StatementsVerified(task.run()))
+                case RosterChanged() | RequestCompleted() | RequestRejected():
+                    self.handle(effect)
+                case StartTimer(key) if not isinstance(key, float):
+                    self._run_team(TimerFired(key))
+
+
+def connect(dialer: Device, listener: Device, start: Event | None = None) -> None:
+    """Open a link, for a join if ``start`` is given, and deliver all of its frames."""
+    opened = LinkOpened(LINK, listener.team.device, dialed=True)
+    if start is None:
+        dialer.handle(opened)
+    else:
+        dialer.handle(start)
+        dialer.handle(SeedReached(address=SEED, opened=opened))
+    listener.handle(LinkOpened(LINK, dialer.team.device, dialed=False))
+    while dialer.outbox or listener.outbox:
+        for sender, receiver in ((dialer, listener), (listener, dialer)):
+            while sender.outbox:
+                receiver.handle(sender.outbox.popleft())
+
+
+def invited_by_different_admins() -> tuple[Device, Device]:
+    """Return two devices, each of which knows neither the other nor its inviter."""
+    devices = []
+    team = TeamBuilder.of("anna")
+    founding = list(team.statements)
+    for admin, member in (("bert", "dora"), ("carl", "emil")):
+        team.statements = list(founding)
+        team.invite(admin, TeamRank.ADMIN)
+        team.invite(member, by=admin)
+        devices.append(Device(team, member))
+    return devices[0], devices[1]
+
+
+def test_devices_that_know_each_other_exchange_only_verdicts() -> None:
+    team = TeamBuilder.of("anna", "bert")
+    anna, bert = Device(team, "anna"), Device(team, "bert")
+
+    connect(anna, bert)
+
+    for device in (anna, bert):
+        assert device.is_linked
+        assert device.sent == [Verdict(is_admitted=True)]
+        assert device.of(TrustLink) == [TrustLink(LINK)]
+
+
+@pytest.mark.parametrize("does_newcomer_dial", [True, False])
+def test_new_device_proves_itself_to_a_stale_one(does_newcomer_dial: bool) -> None:
+    team = TeamBuilder.of("anna", "bert")
+    stale = Device(team, "bert")
+    team.invite("carl", TeamRank.ADMIN)
+    team.invite("dora", by="carl")
+    newcomer = Device(team, "dora")
+
+    if does_newcomer_dial:
+        connect(newcomer, stale)
+    else:
+        connect(stale, newcomer, JoinClusterRequest(SEED))
+
+    assert stale.is_linked
+    assert newcomer.is_linked
+
+
+def test_devices_invited_by_admins_unknown_to_the_other_link_through_a_seed() -> None:
+    dora, emil = invited_by_different_admins()
+
+    connect(dora, emil, JoinClusterRequest(SEED))
+
+    assert dora.is_linked
+    assert emil.is_linked
+
+
+def test_beacon_does_not_make_a_node_reveal_its_grants_to_an_unknown_device() -> None:
+    dora, emil = invited_by_different_admins()
+
+    connect(dora, emil, BeaconReceived(SEED))
+
+    assert dora.sent == emil.sent == [Verdict(is_admitted=False)]
+    assert not dora.of(JoinFailed)
+
+
+@pytest.mark.parametrize("claims_to_admit", [True, False])
+def test_unknown_device_learns_nothing_and_is_never_trusted(
+    claims_to_admit: bool,
+) -> None:
+    team = TeamBuilder.of("anna", "bert")
+    anna = Device(team, "anna")
+    other_team = TeamBuilder("mallory", seed=1)
+    forged = tuple(statement.encoded for statement in other_team.statements)
+
+    anna.handle(LinkOpened(LINK, other_team.device("mallory"), dialed=False))
+    anna.handle(FrameReceived(LINK, Verdict(is_admitted=claims_to_admit)))
+    anna.handle(FrameReceived(LINK, Evidence(statements=forged)))
+
+    assert anna.sent == [Verdict(is_admitted=False)]
+    assert anna.of(EndLink) == [EndLink(LINK, "unknown device")]
+    assert not anna.of(TrustLink)
+    assert not anna.is_linked
+
+
+@pytest.mark.parametrize("does_removed_dial", [True, False])
+def test_removed_device_learns_only_of_its_removal(does_removed_dial: bool) -> None:
+    team = TeamBuilder.of("anna", "bert", "carl")
+    carl = Device(team, "carl")
+    known = set(carl.team.roster.retained)
+    removal = team.remove("carl")
+    team.invite("dora")
+    dora = Device(team, "dora")
+    dialer, listener = (carl, dora) if does_removed_dial else (dora, carl)
+
+    connect(dialer, listener, JoinClusterRequest(SEED))
+
+    assert not dora.is_linked
+    assert not carl.is_linked
+    assert "was removed from the team" in dialer.of(JoinFailed)[0].reason
+    assert carl.team.is_removed
+    assert set(carl.team.roster.retained) - known == {removal.id}
+
+
+@pytest.mark.parametrize("does_removed_dial", [True, False])
+def test_device_whose_removal_is_void_is_admitted_again(
+    does_removed_dial: bool,
+) -> None:
+    """Bert removes Carl during a partition, while Anna removes Bert."""
+    team = TeamBuilder.of("anna", "bert", "carl", admins=["bert"])
+    before = list(team.statements)
+    team.remove("carl", by="bert")
+    carl = Device(team, "carl")
+    assert carl.team.is_removed
+    team.statements = before
+    team.remove("bert")
+    anna = Device(team, "anna")
+
+    connect(*((carl, anna) if does_removed_dial else (anna, carl)))
+
+    assert not carl.team.is_removed
+    assert carl.is_linked
+    assert anna.is_linked
+
+
+def test_device_that_is_removed_during_admission_is_refused() -> None:
+    team = TeamBuilder.of("anna", "bert")
+    anna = Device(team, "anna")
+    anna.handle(LinkOpened(LINK, team.device("bert"), dialed=True))
+
+    removal = Evidence(statements=(team.remove("bert").encoded,))
+    anna.handle(FrameReceived(LINK, removal))
+    anna.handle(FrameReceived(LINK, Verdict(is_admitted=True)))
+
+    assert anna.of(EndLink) == [EndLink(LINK, "removed")]
+    assert [failure.peer for failure in anna.of(DialFailed)] == [team.device("bert")]
+    assert not anna.is_linked
+
+
+def test_links_that_never_finish_admission_are_limited_and_time_out() -> None:
+    team = TeamBuilder.of("anna", "bert")
+    anna = Device(team, "anna")
+    for link in range(10):
+        anna.handle(LinkOpened(link, team.device("bert"), dialed=False))
+    assert len(anna.of(EndLink)) == 10 - MAX_APPLICANTS_PER_DEVICE
+
+    anna.fire_timers(after=ADMISSION_TIMEOUT)
+
+    assert [end.link for end in anna.of(EndLink)] == list(range(10))
+
+
+def test_peer_cannot_submit_evidence_without_limit() -> None:
+    team = TeamBuilder.of("anna", "bert")
+    anna = Device(team, "anna")
+    anna.handle(LinkOpened(LINK, team.device("bert"), dialed=False))
+
+    for _ in range(10):
+        anna.handle(FrameReceived(LINK, Evidence(statements=())))
+
+    assert len(anna.of(team_events.OfferStatementsRequest)) == 2
+    assert anna.of(EndLink) == [EndLink(LINK, "error")]
+
+
+def test_join_waits_for_a_shared_key_but_not_forever() -> None:
+    team = TeamBuilder.of("anna", "bert")
+    bert = Device(team, "bert")
+    connect(bert, Device(team, "anna"), JoinClusterRequest(SEED))
+    bert.handle(JoinClusterRequest(SEED))
+
+    bert.fire_timers(after=1)
+    assert not bert.of(JoinClusterRequest)
+    bert.fire_timers(after=KEY_TIMEOUT)
+
+    assert bert.of(DialSeed) == [DialSeed(SEED)]
+    assert bert.of(JoinClusterRequest) == [JoinClusterRequest(SEED)]
+
+
+def test_unreachable_seed_fails_the_join_but_our_own_address_does_not() -> None:
+    anna = Device(TeamBuilder.of("anna"), "anna")
+
+    for is_local in (False, True):
+        anna.handle(JoinClusterRequest(SEED))
+        anna.handle(SeedNotReached(address=SEED, reason="no", is_local=is_local))
+
+    assert anna.of(JoinFailed) == [JoinFailed(address=SEED, reason="no")]
+    assert anna.of(JoinClusterRequest) == [JoinClusterRequest(SEED)]

@@ -1,0 +1,19 @@
+"""Tests for routing in a team."""
+
+from msgspec.structs import replace
+
+from gossipchat.identity.roster.events import RosterChanged
+from gossipchat.membership.events import PacketReceived
+from tests.teams import TeamBuilder
+from tests.unit.routing.builders import RoutingHarness, key_of, routed
+
+
+def test_packet_from_a_removed_device_is_dropped_even_if_a_relay_forwards_it() -> None:
+    team = TeamBuilder.of("anna")
+    devices = dict.fromkeys(map(key_of, ["me", "hub", "bert"]), team.person("anna"))
+    roster = replace(team.roster, devices=devices)
+    node = RoutingHarness.behind_nat("hub")
+    node.handle(RosterChanged(roster=roster, previous=roster))
+
+    assert node.receive("hub", routed("bert", "me")).of(PacketReceived)
+    assert not node.receive("hub", routed("carl", "me")).of(PacketReceived)
