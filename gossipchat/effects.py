@@ -20,7 +20,7 @@ from gossipchat.log.batch import Batch
 from gossipchat.log.chains import KeptRanges
 from gossipchat.log.feed import Segment
 from gossipchat.types import Address, AuthorKey, FeedId, NodeName
-from gossipchat.wire.frames import MembershipFrame, TeamFrame
+from gossipchat.wire.frames import InviteFrame, MembershipFrame, TeamFrame
 
 EffectT = TypeVar("EffectT")
 
@@ -92,6 +92,13 @@ class HandlingFailed(Struct, frozen=True):
 
     item: object
     exc: Exception
+
+
+class InviteFrameReceived(Struct, frozen=True):
+    """A notification of a frame that a peer forwards for a joining device."""
+
+    peer: AuthorKey
+    frame: InviteFrame
 
 
 # --- Events from the driver -----------------------------------------------------------

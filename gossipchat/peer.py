@@ -56,6 +56,7 @@ from gossipchat.wire.datagrams import DatagramMessage, SendDatagram
 from gossipchat.wire.frames import (
     AdmissionFrame,
     HopMessage,
+    InviteFrame,
     MembershipFrame,
     RoutingFrame,
     TeamFrame,
@@ -126,7 +127,9 @@ OUTGOING = frozenset(get_args(routing.Outgoing))
 INCOMING = frozenset(get_args(routing.Incoming))
 INTERCEPTED = frozenset(get_args(admission.Intercepted))
 
-NON_REPLICATION_FRAMES = MembershipFrame | RoutingFrame | TeamFrame | AdmissionFrame
+NON_REPLICATION_FRAMES = (
+    MembershipFrame | RoutingFrame | TeamFrame | AdmissionFrame | InviteFrame
+)
 
 REACHABLE = (Status.ALIVE, Status.SUSPECT)
 """The statuses in which a member may be reachable, most promising first."""
@@ -339,6 +342,9 @@ class Peer:
         if isinstance(event.frame, RoutingFrame):
             routed = routing.RoutingFrameReceived(peer=peer, frame=event.frame)
             return self._deliver(routed, moment, ROUTING)
+        if isinstance(event.frame, InviteFrame):
+            invite = effects.InviteFrameReceived(peer=peer, frame=event.frame)
+            return [Notify(invite)] if self.team else []
         if isinstance(event.frame, TeamFrame):
             for_team = team_events.TeamFrameReceived(peer=peer, frame=event.frame)
             return self._deliver(for_team, moment, TEAM)

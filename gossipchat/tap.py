@@ -31,7 +31,7 @@ from gossipchat.net.config import ProxyConfig
 from gossipchat.node import pid_file
 from gossipchat.node.data_dir import read_json
 from gossipchat.node.settings import (
-    NETWORK_FILE,
+    SAVED_OPTIONS_FILE,
     TABLES,
     EventHandler,
     HostPort,
@@ -57,7 +57,7 @@ FLAGS = ("open", "no-chat", "replay", "irc-guests")
 ALL_TABLES = ("tag", *TABLES)
 """The names in the configuration file whose values must be tables."""
 
-INVITE_OPTIONS = ("listen", "seed", "label", "name")
+INVITE_OPTIONS = ("name",)
 """The options that ``gossipchat invite`` and ``accept`` save in the data directory."""
 
 HELP_SECTIONS = {
@@ -143,10 +143,13 @@ def build_service(
         UsageError: The node needs a key, or the IRC settings are invalid.
     """
     from gossipchat.frontends.irc.config import parse_irc_settings
+    from gossipchat.node.data_switch import is_switch_pending
     from gossipchat.node.service import NodeService
 
     settings = options.settings
-    settings.require_key()
+    # Otherwise the service checks this, once it knows whether the node is in a team.
+    if not (process.awaits_team or is_switch_pending(settings.data)):
+        settings.require_key()
     irc_settings = parse_irc_settings(settings.irc_config)
     return NodeService(
         settings=settings,
@@ -503,14 +506,11 @@ def _read_invite_options(
     data_dir: Path, overridden: Mapping[str, Any]
 ) -> dict[str, Any]:
     """Read and validate the options saved by an invite, skipping overridden ones."""
-    path = data_dir / NETWORK_FILE
+    path = data_dir / SAVED_OPTIONS_FILE
     saved = read_json(path, dict)
     if saved is None:
         if os.access(path, os.R_OK):
-            raise ConfigFileError(
-                f"{path} is corrupt; delete it and run `gossipchat invite` or"
-                " `gossipchat accept` again"
-            )
+            raise ConfigFileError(f"{path} is corrupt; delete it")
         return {}
     options = {
         name: saved[name]

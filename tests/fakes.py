@@ -16,7 +16,7 @@ import shutil
 import weakref
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
-from functools import lru_cache, partial
+from functools import lru_cache
 from hashlib import sha256
 from itertools import count
 from pathlib import Path
@@ -55,13 +55,13 @@ from gossipchat.node.api import (
     UserEvent,
 )
 from gossipchat.node.driver import Driver
+from gossipchat.node.enrollment import Enrollment
 from gossipchat.node.invites import InviteManager
 from gossipchat.node.log_events import LogOutput
-from gossipchat.node.settings import NO_DATA_DIR, NodeSettings
+from gossipchat.node.settings import NodeSettings
 from gossipchat.node.status import ClockWarnings
 from gossipchat.routing.events import Route, RouteKind
 from gossipchat.store.config import StoreConfig
-from gossipchat.tap import build_settings
 from gossipchat.types import Address, AuthorKey, EntryId, NodeName, room_name
 from gossipchat.wire.datagrams import DatagramMessage, SendDatagram
 from gossipchat.wire.keyring import KeyRing, format_key
@@ -178,7 +178,6 @@ class FakeNode(ChatNode):
         self.replies: list[QueryReply] = []
         """The replies that every query receives."""
         self.member_listings = 0
-        self.invites = self.make_invitations(NodeSettings(NO_DATA_DIR))
 
         # Attributes that tests inspect.
         self.stored_messages: deque[ChatMessage] = deque(maxlen=MAX_STORED)
@@ -194,6 +193,8 @@ class FakeNode(ChatNode):
         self.has_left = False
 
         self._start_chat(nick, config)
+        self.invites = InviteManager(self, self.people.all)
+        self.enrollment = Enrollment(self, None, self.settings, self._count_restart)
 
     def _start_chat(self, nick: str, config: ChatConfig) -> None:
         if next(_node_numbers) % NODES_PER_COLLECTION == 0:
@@ -209,6 +210,7 @@ class FakeNode(ChatNode):
         peer = ChatOnlyPeer(chat, self._log, lambda: self.wall_ms, self._transmit)
         self.peer = cast(Any, peer)
         self.transport = cast(Any, InlineTransport(self.clock))
+        cast(Any, self.transport).identity = identity_of(self.name)
         self.driver = FakeDriver(
             peer=self.peer,
             transport=self.transport,
@@ -386,21 +388,8 @@ class FakeNode(ChatNode):
         if member.name in self._cluster and member.name != self.name:
             self._identify(member)
 
-    def make_invitations(
-        self, settings: NodeSettings, keyring: KeyRing | None = None
-    ) -> InviteManager:
-        """Build the invite manager that a node with the given settings would have."""
-
-        def restart() -> None:
-            self.restarts += 1
-
-        return InviteManager(
-            settings=settings,
-            reload_settings=partial(build_settings, {"data": str(settings.data)}, {}),
-            keyring=keyring,
-            members=self.members,
-            restart=restart,
-        )
+    def _count_restart(self, *, is_alone: bool) -> None:
+        self.restarts += 1
 
     # --- Members ----------------------------------------------------------------------
 

@@ -6,7 +6,14 @@ import msgspec
 
 from gossipchat.api import schema
 from gossipchat.api.caller import Caller, Handlers
-from gossipchat.api.handlers import cluster, conversations, messages, people, team
+from gossipchat.api.handlers import (
+    cluster,
+    conversations,
+    invites,
+    messages,
+    people,
+    team,
+)
 from gossipchat.api.protocol import JsonObject
 from gossipchat.api.slash import typed_input
 from gossipchat.errors import RefusedError, UnsupportedError, UsageError, short_repr
@@ -14,6 +21,7 @@ from gossipchat.errors import RefusedError, UnsupportedError, UsageError, short_
 HANDLERS: Handlers = {
     **cluster.HANDLERS,
     **conversations.HANDLERS,
+    **invites.HANDLERS,
     **messages.HANDLERS,
     **people.HANDLERS,
     **team.HANDLERS,

@@ -1,76 +1,163 @@
-"""Create and accept invite codes, restarting the node where necessary."""
+"""Create and accept invite codes, and leave a team. Each may restart the node."""
 
 from __future__ import annotations
 
 import sys
-from collections.abc import Sequence
-from contextlib import suppress
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 import click
+from msgspec.structs import replace
 
 from gossipchat.api import schema
 from gossipchat.client.connection import Client, connect
-from gossipchat.client.formatting import escape_controls
+from gossipchat.client.formatting import escape_controls, format_time
 from gossipchat.errors import (
+    ConfirmationNeededError,
     NodeNotRunningError,
     NodeStoppedError,
-    NoReachableMemberError,
+    NoTeamError,
     RefusedError,
 )
-from gossipchat.tui.background_node import BackgroundNode
-from gossipchat.tui.main import run_chat
+from gossipchat.tui.background_node import BackgroundNode, require_started_with
+
+CREATE_TEAM = (
+    "This node is not in a team yet. To invite someone, it must create one, with you as"
+    " the owner, and restart to listen on the network."
+)
+
+RECOVERY_KEY_ADVICE = """\
+Created {name}. Its recovery key is in
+    {path}
+Move that file to a safe place off this computer, such as a password manager. You need
+it if this computer is lost or stolen, and anyone who has it can take over the team.
+"""
+
+LOCAL_CODE = (
+    "The code works only on this network, because no member with a public address is"
+    " online."
+)
+
+LEAVE_TEAM = (
+    "This device will leave the team, and you'll need a new invite to rejoin. Its"
+    " messages are moved aside, not deleted."
+)
 
 
-def create_invite(client: Client, *, assume_yes: bool) -> schema.InviteCode:
+def create_invite(
+    data_dir: Path,
+    node_options: Sequence[str],
+    request: schema.InviteRequest,
+    *,
+    team_name: str,
+    assume_yes: bool,
+) -> schema.InviteCode:
     """
-    Request an invite code, after making the node listen on the network if necessary.
+    Create an invite, after starting a node and creating a team if there is none.
 
-    Args:
-        client: A connection to the node.
-        assume_yes: Reconfigure and restart the node without asking the user.
+    The node keeps running, because it has to let the joiner in.
 
     Raises:
-        RefusedError: The node must be reconfigured, but there is no terminal on which
-            to ask, or the node cannot be reconfigured.
+        RefusedError: The user has not agreed to a new team, or the node cannot invite.
     """
-    try:
-        return client.request(schema.InviteRequest())
-    except NoReachableMemberError:
-        raise  # A restart would not help.
-    except RefusedError as exc:
+    with _connect_or_start(data_dir, node_options, stop_when_idle=False) as client:
+        with suppress(NoTeamError):
+            return client.request(request)
         if not assume_yes:
-            _confirm_restart(str(exc))
-    client.request(schema.InviteRequest(open=True))
-    _wait_for_restart(client)
-    return client.request(schema.InviteRequest())
+            _confirm(CREATE_TEAM, "gossipchat invite --yes")
+        team = client.request(schema.CreateTeamRequest(name=team_name))
+        _wait_for_restart(client)
+        _tell(RECOVERY_KEY_ADVICE.format(name=team.name, path=team.recovery_key_path))
+        return client.request(request)
+
+
+def explain_invite(invite: schema.InviteCode, *, is_for_device: bool) -> None:
+    """Tell the user what to do with a code."""
+    where = "your other device" if is_for_device else "the new person's computer"
+    power = "act as you" if is_for_device else "join the team"
+    _tell(f"On {where}, run `gossipchat accept` and paste the code below.")
+    _tell(
+        f"It works once, until {format_time(invite.expires)}, while this node is"
+        f" running. Send it privately: whoever uses it first can {power}."
+    )
+    _tell(f"It points to {', '.join(invite.addresses)} (TCP and UDP).")
+    if invite.is_local:
+        _tell(LOCAL_CODE)
 
 
 def accept_invite(
-    data_dir: Path, node_options: Sequence[str], code: str, *, plain: bool
+    data_dir: Path,
+    node_options: Sequence[str],
+    request: schema.AcceptRequest,
+    *,
+    stop_when_idle: bool,
 ) -> None:
-    """
-    Join the cluster that an invite code describes, then open the terminal UI.
+    """Join a team, after starting a node if there is none, and wait for the restart."""
+    with _connect_or_start(
+        data_dir, node_options, stop_when_idle=stop_when_idle
+    ) as client:
+        try:
+            _join(client, request)
+        except ConfirmationNeededError as exc:
+            reason = str(exc)
+            _confirm(f"{reason[:1].upper()}{reason[1:]}.", "gossipchat accept --yes")
+            _join(client, replace(request, leave_team=True))
+        _wait_for_restart(client)
 
-    If no node is running in ``data_dir``, one is started with ``node_options``.
-    """
+
+def leave_team(client: Client, *, assume_yes: bool) -> schema.TeamLeft:
+    """Leave the team, and wait for the restart. Only a terminal's user is asked."""
+    if not assume_yes and sys.stdin.isatty():
+        _confirm(LEAVE_TEAM, "gossipchat leave-team --yes")
+    result = client.request(schema.LeaveTeamRequest())
+    _wait_for_restart(client)
+    return result
+
+
+def _join(client: Client, request: schema.AcceptRequest) -> None:
+    for progress in client.stream(request):
+        if progress.stage is schema.JoinStage.WAITING:
+            _tell(f"{progress.text} Press Ctrl-C to cancel.")
+        elif progress.stage is schema.JoinStage.JOINED:
+            _tell(progress.text)
+            return
+    raise RefusedError("the node stopped before it had joined; use the same code again")
+
+
+@contextmanager
+def _connect_or_start(
+    data_dir: Path, node_options: Sequence[str], *, stop_when_idle: bool
+) -> Iterator[Client]:
+    """Connect to the node. If it has to be started, it is stopped again on failure."""
+    node = None
     try:
         client = connect(data_dir)
     except NodeNotRunningError:
-        client = BackgroundNode(data_dir, node_options).wait_until_ready()
+        node = BackgroundNode(
+            data_dir, node_options, stop_when_idle=stop_when_idle, awaits_team=True
+        )
+        client = node.wait_until_ready()
     with client:
-        client.request(schema.AcceptRequest(code=code))
-        _wait_for_restart(client)
-    run_chat(data_dir, (), plain=plain)
+        if node is None:
+            require_started_with(client, data_dir, node_options)
+        try:
+            yield client
+        except BaseException:
+            if node is not None:
+                node.stop()
+            raise
 
 
-def _confirm_restart(explanation: str) -> None:
+def _confirm(explanation: str, command: str) -> None:
     if not sys.stdin.isatty():
-        raise RefusedError(
-            f"{explanation} Run `gossipchat invite --yes` to do this."
-        ) from None
-    click.echo(escape_controls(explanation), err=True)
+        raise RefusedError(f"{explanation} Run `{command}` to do this.") from None
+    _tell(explanation)
     click.confirm("Do this now?", default=True, abort=True, err=True)
+
+
+def _tell(text: str) -> None:
+    click.echo("\n".join(map(escape_controls, text.split("\n"))), err=True)
 
 
 def _wait_for_restart(client: Client) -> None:

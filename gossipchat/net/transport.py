@@ -1,8 +1,8 @@
 """
 The network transport, which serves packets, streams and links on one port number.
 
-Packets use UDP. The TCP port serves both memberlist's streams and gossipchat's TLS
-links, and tells them apart by the first byte that the client sends.
+Packets use UDP. The TCP port serves memberlist's streams, TLS links and join
+connections. It tells them apart by the first byte that the client sends.
 """
 
 import errno
@@ -22,6 +22,7 @@ from gossipchat.errors import DecodeError, PeerError, UnreachableError, UsageErr
 from gossipchat.membership.events import OpenStream, PacketReceived
 from gossipchat.net.addresses import canonical_address, not_local_error, udp_socket
 from gossipchat.net.connections import NODE_STOPPED, NetContext, TcpConnection
+from gossipchat.net.joins import JOIN_MARKER, IncomingJoin, QueryHandler
 from gossipchat.net.links import LinkManager
 from gossipchat.net.streams import MessageStream
 from gossipchat.types import Address
@@ -67,6 +68,8 @@ class Transport(NetContext, ServerFactory):
         super().__post_init__()
         self.packets = PacketCodec(self.keyring, self.label)
         self.links = LinkManager(self)
+        self.on_invite_query: QueryHandler | None = None
+        """Handles join connections. Without it, they are invalid streams."""
         self._ports = ExitStack()
 
     def start(self, address: Address) -> Address:
@@ -255,7 +258,7 @@ class UdpPort(abstract.FileDescriptor):
 
 
 class ProtocolDetector(TcpConnection):
-    """Choose the link or stream protocol based on a client's first byte."""
+    """Choose the link, join or stream protocol based on a client's first byte."""
 
     net: Transport
 
@@ -274,6 +277,9 @@ class ProtocolDetector(TcpConnection):
         self.unregister()
         if data[0] == TLS_HANDSHAKE:
             protocol = self.net.links.accept(self.address)
+        elif data.startswith(JOIN_MARKER) and self.net.on_invite_query is not None:
+            protocol = IncomingJoin(self.net, self.address, self.net.on_invite_query)
+            data = data.removeprefix(JOIN_MARKER)
         else:
             protocol = MessageStream(self.net, self.address, dialed=False).accept()
         self.transport.protocol = protocol

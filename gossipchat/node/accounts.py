@@ -344,6 +344,21 @@ class Accounts:
         self._end(session.id)
         await self._save()
 
+    def export(self, person: PersonId, data_dir: Path, *, new_id: PersonId) -> None:
+        """Write one person's credentials to another directory, under another ID."""
+        password = self._passwords.get(person)
+        sessions = [
+            _StoredSession(
+                session=replace(self._sessions[session_id], person=new_id),
+                token_hash=key,
+            )
+            for key, session_id in self._tokens.items()
+            if self._sessions[session_id].person == person
+        ]
+        passwords = {} if password is None else {new_id: password}
+        credentials = _Credentials(version=1, passwords=passwords, sessions=sessions)
+        write_json(data_dir / CREDENTIALS_FILE, credentials, sync=True)
+
     def flush(self) -> Deferred[None]:
         """Wait for the writes that are in progress."""
         return self._write_lock.run(lambda: None)

@@ -6,6 +6,7 @@ another host shows that the user wants more, so the node then listens on all int
 
 Once the node has met another member, its address is saved in the data directory. The
 members expect it there after a restart, and the node rejoins them even without a seed.
+Creating or joining a team saves an address too.
 """
 
 import time
@@ -100,7 +101,13 @@ def save_listen_address(data_dir: Path, address: Address) -> None:
     """Save the bound address, so that the node uses it again after a restart."""
     # A failing disk is reported elsewhere, and the node works without this file.
     with suppress(StoreError):
-        write_json(data_dir / LISTEN_FILE, {"host": address.host, "port": address.port})
+        write_listen_address(data_dir, address)
+
+
+def write_listen_address(data_dir: Path, address: Address, sync: bool = False) -> None:
+    """Save the address for later starts, or raise ``StoreError``."""
+    content = {"host": address.host, "port": address.port}
+    write_json(data_dir / LISTEN_FILE, content, sync=sync)
 
 
 def _may_be_remote(host: str) -> bool:

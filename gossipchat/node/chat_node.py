@@ -20,6 +20,7 @@ from gossipchat.node.access import Access
 from gossipchat.node.accounts import Accounts
 from gossipchat.node.async_utils import Unsubscribe, Watchers
 from gossipchat.node.conversations import ConversationList, RefreshScheduler
+from gossipchat.node.enrollment import Enrollment
 from gossipchat.node.invites import InviteManager
 from gossipchat.node.log_events import LogOutput
 from gossipchat.node.member import RunningMember
@@ -53,11 +54,13 @@ class ChatNode(RunningMember):
         frontends: The address of each frontend by name, or ``none`` if it is off.
         web_url: The address for sign-in links, or None if the web UI is off.
         web_access: Opens the web UI to other devices, or None if it is off.
-        invites: Creates and accepts invite codes. The service sets this.
+        invites: This device's invites. The service sets this.
+        enrollment: Creates, joins and leaves a team. The service sets this.
         log: The process's log. The service sets this.
     """
 
     invites: InviteManager
+    enrollment: Enrollment
     log: LogOutput
 
     def __init__(

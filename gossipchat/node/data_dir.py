@@ -74,8 +74,7 @@ def read_identity(data_dir: Path) -> Ed25519PrivateKey:
     path = data_dir / "identity.json"
     try:
         if not path.exists():
-            content = msgspec.json.encode({"ed25519": os.urandom(32)})
-            replace_file(path, content + b"\n", sync=True)
+            write_identity(data_dir, Ed25519PrivateKey.generate())
         _restrict_to_owner(path)
         saved = json.loads(path.read_bytes())
         return Ed25519PrivateKey.from_private_bytes(convert(saved["ed25519"], bytes))
@@ -86,6 +85,12 @@ def read_identity(data_dir: Path) -> Ed25519PrivateKey:
             f"{path} is not a valid identity file; restore it from a backup, or move"
             " it aside to start this node with a new identity"
         ) from None
+
+
+def write_identity(data_dir: Path, key: Ed25519PrivateKey) -> None:
+    """Durably save a node's identity key, or raise ``OSError``."""
+    content = msgspec.json.encode({"ed25519": key.private_bytes_raw()})
+    replace_file(data_dir / "identity.json", content + b"\n", sync=True)
 
 
 def read_keyring(path: Path, is_ours: bool) -> keyring.KeyRing:

@@ -1,246 +1,326 @@
 """
-Create and accept invite codes, which let a node on another host join the cluster.
+Create, list and revoke this device's invites, and respond to those who use them.
 
-An invite code contains up to three seed addresses, the cluster's key and its label::
-
-    gossipchat:10.0.0.2:7946,10.0.0.3:7946/KEY/LABEL
-
-A node that was started without options listens on loopback and has no key. To invite or
-accept, it saves new settings to ``network.json`` and ``keyring.json`` in its data
-directory and restarts. The command line and the configuration file take precedence over
-those settings.
+The invites are stored in ``team/invites.json``, so they survive a restart. Those that
+can no longer be used stay there for a while, so that a latecomer is told why.
 """
 
-from base64 import b64decode, urlsafe_b64encode
+import os
 from collections.abc import Callable
-from contextlib import suppress
-from os import urandom
-from typing import Any
-from urllib.parse import quote, unquote
+from pathlib import Path
+from typing import Literal
 
-from msgspec import Struct
+from msgspec import Struct, json
+from msgspec.structs import replace
+from twisted.internet.defer import DeferredLock
+from twisted.logger import Logger
 
 from gossipchat.errors import (
+    DecodeError,
     GossipChatError,
     NoReachableMemberError,
+    NoTeamError,
     RefusedError,
-    UsageError,
+    StoreError,
 )
-from gossipchat.membership.events import Member, Status
-from gossipchat.net.addresses import (
-    canonical_ip,
-    resolve_local_addresses,
-    source_address_for,
+from gossipchat.identity.person import Person
+from gossipchat.identity.roster.statements import RosterStatement
+from gossipchat.membership.events import Status
+from gossipchat.net.connections import wall_ms
+from gossipchat.node.async_utils import deferred
+from gossipchat.node.data_dir import write_json
+from gossipchat.node.member import RunningMember
+from gossipchat.node.settings import TEAM_DIRECTORY, is_loopback
+from gossipchat.team.admission_mode import AdmissionMode
+from gossipchat.team.events import AddStatementsRequest
+from gossipchat.team.inviter import Inviter, IssuedInvite
+from gossipchat.team.join_code import (
+    MAX_CODE_ADDRESSES,
+    SECRET_BYTES,
+    JoinCode,
+    fingerprint_of,
 )
-from gossipchat.node.data_dir import read_json, replace_file, write_json
-from gossipchat.node.settings import (
-    ALL_INTERFACES,
-    NETWORK_FILE,
-    NodeSettings,
-    is_loopback,
+from gossipchat.team.join_messages import (
+    DenialReason,
+    EncryptedJoinRequest,
+    InviterMessage,
+    JoinApplication,
+    JoinDenial,
+    JoinInquiry,
+    JoinOffer,
+    JoinWelcome,
 )
-from gossipchat.types import DEFAULT_PORT, split_host_port
-from gossipchat.wire.keyring import KeyRing, format_keyring_file
+from gossipchat.types import Address, AuthorKey
+from gossipchat.wire.frames import MAX_INVITE_REPLY_BYTES
 
-SCHEME = "gossipchat:"
+log = Logger()
 
-MAX_ADDRESSES = 3
-"""Maximum number of seeds in an invite code. There are several because the inviter's
-host may be offline by the time the code is used."""
+INVITES_FILE = "invites.json"
 
-NO_REACHABLE_MEMBER = (
-    "cannot invite anyone right now, because no member that accepts connections is"
-    " online. Start one on a host with a public address, or forward a port to this node"
-    " and restart it with --advertise HOST:PORT"
+MAX_OPEN_INVITES = 256
+
+MAX_CLOSED_INVITES = 256
+"""Number of used, revoked and expired invites that are remembered."""
+
+MAX_QUEUED_APPLICATIONS = 16
+"""Maximum number of applications that wait for their turn to be signed."""
+
+SHARED_KEY_CLUSTER = (
+    "this node is in a shared-key cluster, which has no invites; to add a host, copy"
+    " keyring.json from this node's data directory to it (`gossipchat keygen --write`"
+    " creates one), and start its node with --seed {address}. To start a team instead,"
+    " run `gossipchat invite --data DIR` with a new directory"
+)
+
+NO_ADDRESS = (
+    "cannot invite anyone right now, because this computer has no network address;"
+    " connect it to a network and try again"
 )
 
 
-class InviteManager(Struct):
+class _InviteFile(Struct):
+    version: Literal[1]
+    invites: list[IssuedInvite]
+
+
+class InviteManager:
     """
-    Create and accept invite codes on behalf of a running node.
+    This device's invites.
 
-    A method that raises ``GossipChatError`` leaves the node's settings unchanged.
+    Args:
+        member: The running member, which need not be in a team.
+        known_people: Returns the people whose handles a newcomer cannot have.
+
+    Raises:
+        StoreError: The file of invites exists, but cannot be read.
     """
 
-    settings: NodeSettings
-    reload_settings: Callable[[], NodeSettings]
-    """Returns the settings that the node would have if it restarted now."""
-    keyring: KeyRing | None
-    members: Callable[[], list[Member]]
-    restart: Callable[[], None]
+    def __init__(
+        self, member: RunningMember, known_people: Callable[[], list[Person]]
+    ) -> None:
+        self._member = member
+        self._known_people = known_people
+        self._path = member.settings.data / TEAM_DIRECTORY / INVITES_FILE
+        self._invites = {invite.id: invite for invite in _read_invites(self._path)}
+        # Held from the check of an invite until the change to it is on disk.
+        self._lock = DeferredLock()
 
-    @property
-    def is_open(self) -> bool:
-        """
-        Whether the node can create invites, which requires a key and network access.
-        """
-        return self.keyring is not None and not is_loopback(self.settings.listen[0])
+    # --- The inviter's requests -------------------------------------------------------
 
-    def create(self, local_name: str) -> str:
+    @deferred
+    async def create(
+        self, *, seconds: int, is_for_device: bool
+    ) -> tuple[IssuedInvite, JoinCode]:
         """
-        Return an invite code whose seeds are reachable members, this node first.
-
-        Args:
-            local_name: This node's name in the member list.
+        Create an invite that is valid for the given time.
 
         Raises:
-            RefusedError: The node is not open to other hosts. See ``open``.
-            NoReachableMemberError: The node is relayed, and no reachable member is
-                alive.
+            NoTeamError: The node is alone.
+            NoReachableMemberError: Nobody could connect to any member.
+            RefusedError: This device cannot invite.
+            StoreError: The invite cannot be saved.
         """
-        if self.keyring is None or not self.is_open:
-            raise RefusedError(
-                "This node is not set up for invites yet. To invite someone, it must"
-                " restart with an encryption key and listen on the network."
+        mode = self._member.admission_mode
+        if mode is AdmissionMode.ALONE:
+            raise NoTeamError("this node is not in a team yet; create one first")
+        if mode is AdmissionMode.SHARED_KEY:
+            raise RefusedError(SHARED_KEY_CLUSTER.format(address=self._member.address))
+        self._inviter().require_authority(is_for_device=is_for_device)
+        addresses = self._addresses()
+        if not addresses:
+            raise NoReachableMemberError(NO_ADDRESS)
+
+        async with self._lock:
+            if len(self.open_invites()) >= MAX_OPEN_INVITES:
+                raise RefusedError(
+                    f"there are already {MAX_OPEN_INVITES} open invites; revoke some"
+                    " with `gossipchat invites --revoke ID`"
+                )
+            now_ms = wall_ms()
+            invite = IssuedInvite(
+                secret=os.urandom(SECRET_BYTES),
+                is_for_device=is_for_device,
+                created_ms=now_ms,
+                expires_ms=now_ms + seconds * 1000,
             )
-        # Members without an identity key are Serf agents, which are not used as seeds.
-        nodes = [
-            member
-            for member in self.members()
-            if member.status is Status.ALIVE
-            and member.key
-            and not is_loopback(member.address.host)
-            and not member.address.is_relayed
-        ]
-        if not nodes and any(member.address.is_relayed for member in self.members()):
-            raise NoReachableMemberError(NO_REACHABLE_MEMBER)
-        nodes.sort(key=lambda member: member.name != local_name)
-        addresses = list(dict.fromkeys(str(member.address) for member in nodes))
-
-        seeds = ",".join(addresses[:MAX_ADDRESSES])
-        key = urlsafe_b64encode(self.keyring.primary).decode().rstrip("=")
-        label = quote(self.settings.label, safe="")
-        return f"{SCHEME}{seeds}/{key}/{label}".removesuffix("/")
-
-    def open(self) -> None:
-        """Restart the node so that it listens on the network and has a key."""
-        self._restart_with({"label": self.settings.label}, key=urandom(32))
-
-    def accept(self, code: str) -> None:
-        """
-        Restart the node so that it joins the cluster described by an invite code.
-
-        Raises:
-            UsageError: The code is malformed.
-            RefusedError: The node belongs to another cluster, or was started with
-                options that would override the invite, or the code points to this node.
-        """
-        invite = _parse_invite(code)
-        if self.keyring is not None and invite.key not in self.keyring.keys:
-            raise RefusedError(
-                "this node has the key of another cluster; choose another directory"
-                " with --data DIR, or move keyring.json aside and restart the node"
-            )
-        if self.keyring is None and all(map(self._is_our_address, invite.seeds)):
-            # Many homes use the same private addresses. The node would join itself,
-            # and report a healthy cluster of one.
-            raise RefusedError(
-                f"this code points to {invite.seeds[0]}, which is this node's own"
-                " address, so it was created on another private network; ask for a code"
-                " from a member that has a public address or a forwarded port"
-            )
-        network = {"seed": invite.seeds, "label": invite.label}
-        self._restart_with(network, key=invite.key)
-
-    def _is_our_address(self, seed: str) -> bool:
-        host, port = split_host_port(seed)
-        if port != self.settings.listen[1] or canonical_ip(host) is None:
-            return False
-        return source_address_for(host) == host
-
-    def _restart_with(self, network: dict[str, Any], key: bytes) -> None:
-        """Save network settings, and the key if the node has none, then restart."""
-        members = [
-            member for member in self.members() if member.status is not Status.LEFT
-        ]
-        if self.keyring is None and len(members) > 1:
-            raise RefusedError(
-                "this node's cluster has other members and no key; to use invites, give"
-                " every node the same keyring (`gossipchat keygen --write`) and"
-                " restart them all"
-            )
-        network = network | self._current_options()
-
-        path = self.settings.data / NETWORK_FILE
-        previous = read_json(path, dict)
-        write_json(path, (previous or {}) | network, sync=True)
-        try:
-            self._check_not_overridden(network)
-            if self.keyring is None:
-                self._save_key(key)
-        except GossipChatError:
-            with suppress(OSError):
-                if previous is None:
-                    path.unlink()
-                else:
-                    write_json(path, previous)
-            raise
-        self.restart()
-
-    def _current_options(self) -> dict[str, str]:
-        """
-        Return the options to save, so that the node can restart without arguments.
-        """
-        options = {}
-        host, port = self.settings.listen
-        if is_loopback(host):
-            port = port or DEFAULT_PORT
-            # Raises if this host has no address that other hosts could reach.
-            resolve_local_addresses((ALL_INTERFACES, port), None)
-            options["listen"] = f"{ALL_INTERFACES}:{port}"
-        if self.settings.name:
-            options["name"] = self.settings.name
-        return options
-
-    def _check_not_overridden(self, network: dict[str, Any]) -> None:
-        """Check that the saved settings would take effect after a restart."""
-        effective = self.reload_settings()
-        seeds = {split_host_port(seed) for seed in network.get("seed", ())}
-        if "listen" in network and is_loopback(effective.listen[0]):
-            option = "--listen"
-        elif not seeds.issubset(effective.seeds):
-            option = "--seed"
-        elif effective.label != network["label"]:
-            option = "--label"
-        else:
-            return
-        raise RefusedError(
-            f"this node was started with {option}, which would override the invite;"
-            " restart it without that option and try again"
+            await self._save(invite)
+        inviter = fingerprint_of(self._member.key)
+        return invite, JoinCode(
+            inviter=inviter, secret=invite.secret, addresses=addresses
         )
 
-    def _save_key(self, key: bytes) -> None:
-        content = format_keyring_file((key,)).encode()
+    def open_invites(self) -> list[IssuedInvite]:
+        """Return the invites that can still be used, oldest first."""
+        now_ms = wall_ms()
+        return [invite for invite in self._invites.values() if invite.is_open(now_ms)]
+
+    @deferred
+    async def revoke(self, invite_id: str) -> None:
+        """Revoke an open invite, or raise ``RefusedError`` if there is no such one."""
+        async with self._lock:
+            for invite in self.open_invites():
+                if invite.id.hex() == invite_id:
+                    await self._save(replace(invite, is_revoked=True))
+                    return
+        # The ID is not quoted, because the user may have passed a code instead.
+        raise RefusedError(
+            "this device has no open invite with that ID; `gossipchat invites` lists"
+            " them. If the invite has been used, remove the person or device instead"
+        )
+
+    # --- The joiner's requests --------------------------------------------------------
+
+    async def respond(self, payload: bytes) -> bytes:
+        """
+        Return the encrypted response to a joiner's request.
+
+        Raises:
+            DecodeError: The request is so malformed that no response can be encrypted.
+        """
+        request = EncryptedJoinRequest.parse(payload)
+        message = await self._decide(request)
+        if isinstance(message, JoinDenial):
+            self._member.transport.counters["joins.denied"] += 1
+        key = self._member.transport.identity
+        response = request.respond(message, key, os.urandom)
+        if len(response) > MAX_INVITE_REPLY_BYTES:
+            raise DecodeError("join response", len(response), "one that fits a frame")
+        return response
+
+    async def _decide(self, request: EncryptedJoinRequest) -> InviterMessage:
+        invite = self._invites.get(request.invite_id)
+        if invite is None:
+            return JoinDenial(reason=DenialReason.UNKNOWN)
         try:
-            replace_file(self.settings.data / "keyring.json", content, sync=True)
-        except OSError as exc:
-            raise RefusedError(f"cannot save the key: {exc.strerror}") from None
+            message = request.decrypt(invite.secret, self._member.key)
+        except DecodeError:
+            return JoinDenial(reason=DenialReason.UNKNOWN)
+
+        inviter = self._inviter()
+        reason = inviter.check(invite, message.device, wall_ms())
+        if reason is not None:
+            return JoinDenial(reason=reason)
+        if isinstance(message, JoinInquiry):
+            return JoinOffer(
+                recovery_public_key=next(iter(inviter.roster.team.root_keys)),
+                team_name=inviter.roster.name,
+                person=inviter.person if invite.is_for_device else None,
+            )
+        if not inviter.is_authentic(message, request.header):
+            return JoinDenial(reason=DenialReason.INVALID)
+        return await self._handle_application(invite, message)
+
+    async def _handle_application(
+        self, invite: IssuedInvite, application: JoinApplication
+    ) -> InviterMessage:
+        if len(self._lock.waiting) >= MAX_QUEUED_APPLICATIONS:
+            return JoinDenial(reason=DenialReason.UNAVAILABLE)
+        try:
+            async with self._lock:
+                # The invite may have been used or revoked during the wait.
+                current = self._invites.get(invite.id)
+                if current is None:
+                    return JoinDenial(reason=DenialReason.UNKNOWN)
+                return await self._admit(current, application)
+        except GossipChatError as exc:
+            log.error("cannot admit an invited device: {error}", error=str(exc))
+            return JoinDenial(reason=DenialReason.UNAVAILABLE)
+
+    async def _admit(
+        self, invite: IssuedInvite, application: JoinApplication
+    ) -> InviterMessage:
+        inviter = self._inviter()
+        device = application.device
+        reason = inviter.check(invite, device, wall_ms())
+        if reason is not None:
+            return JoinDenial(reason=reason)
+
+        in_thread = self._member.transport.in_thread
+        if invite.used_by is None:
+            handles = [person.handle for person in self._known_people()]
+            statement = await in_thread(inviter.admit, invite, application, handles)
+            if isinstance(statement, DenialReason):
+                return JoinDenial(reason=statement)
+            used = replace(invite, used_by=device, statement=statement.encoded)
+            await self._save(used)
+            log.info("invite {id} has been used", id=invite.id.hex())
+        else:
+            team = inviter.roster.team
+            statement = await in_thread(RosterStatement.parse, team, invite.statement)
+
+        if device not in self._member.team.roster.devices:
+            await self._member.driver.request(
+                AddStatementsRequest(request_id=object(), statements=(statement,))
+            )
+        return self._welcome(device)
+
+    def _welcome(self, device: AuthorKey) -> InviterMessage:
+        team = self._member.team
+        person = team.roster.devices.get(device)
+        if person is None:
+            # The device has been removed since it used the invite.
+            return JoinDenial(reason=DenialReason.USED)
+        handles = {known.id: known.handle for known in self._known_people()}
+        return JoinWelcome(
+            statements=team.evidence_for(device),
+            handle=handles.get(person, team.roster.people[person].handle),
+            addresses=tuple(map(str, self._addresses())),
+        )
+
+    # --- Helpers ----------------------------------------------------------------------
+
+    def _inviter(self) -> Inviter:
+        team = self._member.team
+        key = self._member.transport.identity
+        return Inviter(roster=team.roster, key=key, person=team.person)
+
+    def _addresses(self) -> tuple[Address, ...]:
+        """Return this node's own address, and those of the most useful members."""
+        member = self._member
+        # An address on loopback is useful only if that is all that the user wants.
+        allows_loopback = is_loopback(member.bound.host)
+        others = [
+            other.address
+            for other in member.members()
+            if other.status is Status.ALIVE
+            and other.key not in (None, member.key)
+            and not other.address.is_relayed
+        ]
+        others.sort(key=lambda address: address.is_private or address.is_loopback)
+        # The address of a relayed node still works on its own LAN.
+        usable = [
+            address
+            for address in dict.fromkeys([member.address, *others])
+            if allows_loopback or not address.is_loopback
+        ]
+        return tuple(usable[:MAX_CODE_ADDRESSES])
+
+    async def _save(self, invite: IssuedInvite) -> None:
+        """Add or replace an invite, once the change is on disk."""
+        invites = self._invites | {invite.id: invite}
+        now_ms = wall_ms()
+        closed = [
+            key
+            for key, other in invites.items()
+            if key != invite.id and not other.is_open(now_ms)
+        ]
+        for key in closed[:-MAX_CLOSED_INVITES]:
+            del invites[key]
+        content = _InviteFile(version=1, invites=list(invites.values()))
+        in_thread = self._member.transport.in_thread
+        await in_thread(write_json, self._path, content, sync=True)
+        self._invites = invites
 
 
-class _Invite(Struct, frozen=True):
-    seeds: list[str]
-    key: bytes
-    label: str
-
-
-def _parse_invite(code: str) -> _Invite:
-    # A pasted code may have been wrapped across lines.
-    text = "".join(code.split())
-    seed_list, _, rest = text.removeprefix(SCHEME).partition("/")
-    encoded_key, _, encoded_label = rest.partition("/")
-    seeds = seed_list.split(",")
-    padding = "=" * (-len(encoded_key) % 4)
+def _read_invites(path: Path) -> list[IssuedInvite]:
     try:
-        if not text.startswith(SCHEME):
-            raise ValueError("missing scheme")
-        for seed in seeds:
-            split_host_port(seed)
-        key = b64decode(encoded_key + padding, altchars=b"-_", validate=True)
-        KeyRing([key])  # Validates the key's length.
-        label = unquote(encoded_label, errors="strict")
-    except (ValueError, UsageError):
-        raise UsageError(
-            "invalid invite code; paste the whole code printed by `gossipchat invite`,"
-            " starting with 'gossipchat:'"
+        return json.decode(path.read_bytes(), type=_InviteFile).invites
+    except FileNotFoundError:
+        return []
+    except OSError as exc:
+        raise StoreError(f"cannot read {path}: {exc.strerror}") from None
+    except ValueError:
+        raise StoreError(
+            f"{path} is corrupt or from another version of gossipchat; move it aside,"
+            " which cancels this device's open invites"
         ) from None
-    return _Invite(seeds=seeds, key=key, label=label)

@@ -66,6 +66,7 @@ from gossipchat.node.driver import Driver
 from gossipchat.node.log_events import EventLog
 from gossipchat.node.seeds import AdvertisedAddress, Seeds, watch_bound_address
 from gossipchat.node.settings import NO_DATA_DIR, NodeSettings, check_tags, is_loopback
+from gossipchat.node.starting_point import read_first_contacts
 from gossipchat.node.status import (
     REMOVED_WARNING,
     ActiveWarnings,
@@ -85,6 +86,8 @@ from gossipchat.replication.events import FloorRaised, LinkOpened
 from gossipchat.routing.events import Route
 from gossipchat.store.reader import Reader
 from gossipchat.store.startup import StoredState
+from gossipchat.team.admission_mode import AdmissionMode
+from gossipchat.team.machine import TeamMachine
 from gossipchat.types import Address, AuthorKey, NodeName, split_host_port
 from gossipchat.wire.keyring import KeyRing
 from gossipchat.wire.memberlist import PushPull
@@ -429,6 +432,29 @@ class RunningMember:
     def name(self) -> NodeName:
         """This member's name, or its fallback name during a name conflict."""
         return self.peer.membership.name
+
+    @property
+    def team(self) -> TeamMachine:
+        """The team state machine. Outside a team, this raises ``RefusedError``."""
+        if self.peer.team is None:
+            raise RefusedError("this node is not in a team")
+        return self.peer.team
+
+    @property
+    def admission_mode(self) -> AdmissionMode:
+        """Whether this member is alone, in a team or in a shared-key cluster."""
+        if self.peer.team is not None:
+            return AdmissionMode.TEAM
+        has_peers = any(
+            member.name != self.name
+            and member.key != self.key
+            and member.status is not Status.LEFT
+            for member in self.members()
+        )
+        settings = self.settings
+        if self.keyring is not None or settings.open or settings.seeds or has_peers:
+            return AdmissionMode.SHARED_KEY
+        return AdmissionMode.ALONE
 
     @property
     def is_leaving(self) -> bool:
@@ -897,6 +923,7 @@ class RunningMember:
             for member in stored.members
             if member.name != self.name and not member.address.is_relayed
         ]
+        remembered += read_first_contacts(self.settings.data)
         self._add_job(self._seeds.try_remembered, remembered)
 
     def _has_live_member_at(self, address: Address) -> bool:

@@ -44,6 +44,10 @@ IDLE_TIMEOUT_VARIABLE = "GOSSIPCHAT_IDLE_TIMEOUT"
 """Environment variable that makes a node exit after this many seconds without a user.
 ``gossipchat chat`` sets it for a node that it starts."""
 
+AWAIT_TEAM_VARIABLE = "GOSSIPCHAT_AWAIT_TEAM"
+"""Environment variable that makes a node without a team or a key keep to itself. Its
+network options are then meant for the team that it is about to create or join."""
+
 CRASH_MESSAGE = (
     "the node is shutting down because of a bug in gossipchat; all acknowledged"
     " messages are safe on disk"
@@ -66,6 +70,7 @@ class ProcessControl:
         prints_to_terminal: Whether the startup message goes to a terminal. Anything
             else may be a log, which must not receive secrets.
         idle_timeout: Seconds without a user after which the node should exit, or None.
+        awaits_team: See ``AWAIT_TEAM_VARIABLE``.
     """
 
     def __init__(self, reactor: Any, pid_path: Path | None = None) -> None:
@@ -75,6 +80,7 @@ class ProcessControl:
         self.idle_timeout: int | None = None
         if idle_timeout is not None and idle_timeout.isdecimal():
             self.idle_timeout = int(idle_timeout)
+        self.awaits_team = AWAIT_TEAM_VARIABLE in os.environ
         self._reactor = reactor
         self._signals = catch_signals()
         self._pid_path = pid_path
@@ -162,8 +168,10 @@ class ProcessControl:
         """Stop the reactor, which first stops the service."""
         self._reactor.callLater(0, self._reactor.stop)
 
-    def restart_on_exit(self) -> None:
+    def restart_on_exit(self, *, awaits_team: bool = False) -> None:
         """Re-execute the process when it exits, keeping its PID for supervisors."""
+        if awaits_team:
+            os.environ[AWAIT_TEAM_VARIABLE] = "1"
         # Exit handlers run in reverse order of registration.
         atexit.register(os.execv, sys.executable, [sys.executable, *sys.orig_argv[1:]])
         atexit.register(self._prepare_restart)

@@ -5,7 +5,6 @@ twistd may fork between creating the service and starting it, so the node opens 
 database and sockets only in ``startService``.
 """
 
-import os
 import time
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import fields, replace
@@ -16,21 +15,26 @@ from twisted.internet.defer import maybeDeferred
 from twisted.internet.task import deferLater
 from twisted.logger import ILogObserver, Logger
 
+from gossipchat.effects import InviteFrameReceived
 from gossipchat.errors import AddressUnavailableError, GossipChatError, UsageError
 from gossipchat.net.addresses import resolve_local_addresses
-from gossipchat.node.async_utils import deferred
+from gossipchat.node.async_utils import CoalescedCall, deferred
 from gossipchat.node.auto_listen import (
     ListenPlan,
     plan_listen_address,
     save_listen_address,
 )
 from gossipchat.node.chat_node import ChatNode
+from gossipchat.node.data_switch import finish_switch
+from gossipchat.node.enrollment import Enrollment, OwnerServices
 from gossipchat.node.event_handlers import EventHandlers
 from gossipchat.node.invites import InviteManager
+from gossipchat.node.join_relay import JoinRelay
 from gossipchat.node.log_events import LogOutput, log_details
 from gossipchat.node.member import Change, ChangeKind
 from gossipchat.node.process import ProcessControl, notify_systemd
-from gossipchat.node.settings import ALL_INTERFACES, NETWORK_FILE, NodeSettings
+from gossipchat.node.settings import ALL_INTERFACES, NodeSettings, is_loopback
+from gossipchat.node.team_files import is_in_team
 from gossipchat.types import Address
 
 log = Logger()
@@ -87,6 +91,8 @@ class NodeService(Service):
         self._frontends: list[IService] = []
         self._startup_warnings: list[str] = []
         self._should_save_address = False
+        self._join_relay: JoinRelay | None = None
+        self._delayed_exit = CoalescedCall(reactor, self._exit)
         self._has_started = False
         self._is_stopping = False
 
@@ -120,31 +126,46 @@ class NodeService(Service):
 
     def _open_node(self) -> None:
         node = self.node
-        settings = node.settings
-        settings.require_key()
+        configured = node.settings
         # The lock tells clients that the node is starting, so take it before waiting.
         node.lock_data_dir()
+        finish_switch(configured.data)
+        is_team = is_in_team(configured.data)
+        has_cluster = is_team or configured.open or configured.keyring_file is not None
+        is_waiting = self._process.awaits_team and not has_cluster
+        if is_waiting:
+            node.settings = _without_network(configured)
+        settings = node.settings
+        settings.require_key()
+
         host, port = settings.listen
-        has_used_invite = os.path.exists(settings.data / NETWORK_FILE)
         plan = plan_listen_address(settings)
+        if plan is None and is_waiting and settings.auto_listen:
+            plan = ListenPlan(address=Address(host, port), allow_other_port=True)
         if plan is not None:
             self._open_with_plan(plan)
-        elif has_used_invite and host == ALL_INTERFACES and settings.advertise is None:
+        elif is_team and host == ALL_INTERFACES and settings.advertise is None:
             # This is often a laptop, whose user expects to read and write offline.
             node.open(Address(host, port), advertise=None, allow_offline=True)
         else:
             listen, advertise = self._wait_for_addresses()
             node.open(listen, advertise)
         self._warn_if_open_to_local_users()
-
-        node.invites = InviteManager(
-            settings=node.settings,
-            reload_settings=self._reload_settings,
-            keyring=node.keyring,
-            members=node.members,
-            restart=self._restart,
-        )
+        self._open_invites(configured)
         node.left.wait().addCallback(self._exit_soon)
+
+    def _open_invites(self, configured: NodeSettings) -> None:
+        node = self.node
+        node.invites = InviteManager(node, node.people.all if node.has_chat else list)
+        chat = None
+        if node.has_chat:
+            chat = OwnerServices(
+                people=node.people, accounts=node.accounts, team_admin=node.team_admin
+            )
+        node.enrollment = Enrollment(node, chat, configured, self._restart)
+        if node.peer.team is not None:
+            self._join_relay = JoinRelay(node, node.invites.respond)
+            node.transport.on_invite_query = self._join_relay.handle_query
 
     def _open_with_plan(self, plan: ListenPlan) -> None:
         """
@@ -165,6 +186,9 @@ class NodeService(Service):
         )
         node.settings = replace(node.settings, listen=node.bound)
         self._should_save_address = True
+        if node.peer.team is not None:
+            # Invite codes contain the port, even before there is another member.
+            save_listen_address(node.settings.data, node.bound)
 
         if node.bound.port != plan.address.port:
             self._warn_at_startup(
@@ -236,6 +260,7 @@ class NodeService(Service):
             idle = wait_until_idle(self._reactor, self._is_in_use, idle_timeout)
             idle.addCallback(lambda _: self._exit())
         node.start()
+        node.enrollment.restore_owner_name()
         endpoints = (
             f"api={node.settings.socket} irc={node.frontends['irc']}"
             f" web={node.frontends['web']}"
@@ -306,6 +331,9 @@ class NodeService(Service):
             )
 
     def _handle_event(self, event: object) -> None:
+        if self._join_relay is not None and isinstance(event, InviteFrameReceived):
+            self._join_relay.handle_frame(event)
+            return
         log_details(event, self.node.peer.name_of)
         if self._should_save_address and self._is_other_member_joining(event):
             self._should_save_address = False
@@ -327,6 +355,7 @@ class NodeService(Service):
         """Leave the cluster, then stop the frontends and close the node."""
         super().stopService()  # type: ignore[no-untyped-call]
         self._is_stopping = True
+        self._delayed_exit.cancel()
         if self._has_started:
             self._process.release_parent(self._startup_warnings)
             await self.node.driver.settled()
@@ -340,7 +369,10 @@ class NodeService(Service):
         await self.node.close()
 
     def _is_in_use(self) -> bool:
-        return self.node.has_chat and self.node.people.has_sessions()
+        node = self.node
+        if node.enrollment.is_busy or node.invites.open_invites():
+            return True
+        return node.has_chat and node.people.has_sessions()
 
     def _exit(self) -> None:
         if not self._is_stopping:
@@ -349,15 +381,21 @@ class NodeService(Service):
 
     def _exit_soon(self, _: None) -> None:
         if not self._is_stopping:
-            self._reactor.callLater(EXIT_DELAY, self._exit)
+            self._delayed_exit.schedule(EXIT_DELAY)
 
-    def _restart(self) -> None:
-        self._process.restart_on_exit()
+    def _restart(self, *, is_alone: bool) -> None:
+        self._process.restart_on_exit(awaits_team=is_alone)
         self.node.leave()
 
     def _handle_crash(self) -> None:
         self._process.fail_on_exit()
         self._exit()
+
+
+def _without_network(settings: NodeSettings) -> NodeSettings:
+    """Return settings with which a node neither seeks nor accepts other hosts."""
+    listen = settings.listen if is_loopback(settings.listen[0]) else ("127.0.0.1", 0)
+    return replace(settings, listen=listen, advertise=None, seeds=(), discover=None)
 
 
 @deferred

@@ -28,8 +28,8 @@ MAX_LABEL_BYTES = 255
 NO_DATA_DIR = Path("/nonexistent")
 """Placeholder data directory for a member that stores nothing on disk."""
 
-NETWORK_FILE = "network.json"
-"""The file in the data directory where ``invite`` and ``accept`` save settings."""
+SAVED_OPTIONS_FILE = "options.json"
+"""The file in the data directory where creating or joining a team saves options."""
 
 TEAM_DIRECTORY = "team"
 """The directory in the data directory whose presence makes a node part of a team."""

@@ -137,6 +137,21 @@ class Routing:
             if member.is_live
         )
 
+    def link_to(self, peer: AuthorKey) -> replication.Link | None:
+        """Return the open link to a peer, if there is one."""
+        link = self.state.links.get(peer)
+        return None if link is None else link.number
+
+    def addresses_toward(self, key: AuthorKey) -> list[Address]:
+        """Return a live member's address, or if it is relayed, those of its relays."""
+        member = self.state.members.get(key)
+        if member is None or not member.is_live:
+            return []
+        if not member.address.is_relayed:
+            return [member.address]
+        relays_of_member = self.state.members.relays_in(member.route)
+        return [relay.address for relay in relays_of_member if relay.is_live]
+
     def route_to(self, member: Member, now: float) -> Route:
         """Describe how this node reaches a member, or how members reach this node."""
         if member.key == self.state.key and self.is_relayed:

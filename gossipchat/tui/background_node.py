@@ -31,6 +31,11 @@ USAGE_ERROR_STATUS = 2
 IDLE_TIMEOUT_VARIABLE = "GOSSIPCHAT_IDLE_TIMEOUT"
 """The environment variable that makes a node stop when idle (see ``node.process``)."""
 
+AWAIT_TEAM_VARIABLE = "GOSSIPCHAT_AWAIT_TEAM"
+"""The environment variable that keeps a node to itself (see ``node.process``)."""
+
+STOP_TIMEOUT = 10.0
+
 IDLE_TIMEOUT = 30
 """Seconds for which a background node keeps running after its last user logs out."""
 
@@ -47,17 +52,24 @@ class BackgroundNode:
         options: Command-line options for ``gossipchat node``.
         stop_when_idle: Whether the node stops once it has had no users for
             ``IDLE_TIMEOUT`` seconds.
+        awaits_team: Whether the network options apply only once the node has a team.
 
     Raises:
         RefusedError: The data directory or the log file cannot be created.
     """
 
     def __init__(
-        self, data_dir: Path, options: Sequence[str], *, stop_when_idle: bool = True
+        self,
+        data_dir: Path,
+        options: Sequence[str],
+        *,
+        stop_when_idle: bool = True,
+        awaits_team: bool = False,
     ) -> None:
         self._data_dir = data_dir
         self._options = options
         self._stop_when_idle = stop_when_idle
+        self._awaits_team = awaits_team
         self._log_path = data_dir / "node.log"
         self._start()
 
@@ -80,10 +92,18 @@ class BackgroundNode:
         if self._process.poll() not in (None, 0):
             self._start()
 
+    def stop(self) -> None:
+        """Stop the node, and wait until it has released its data directory."""
+        self._process.terminate()
+        with contextlib.suppress(subprocess.TimeoutExpired):
+            self._process.wait(STOP_TIMEOUT)
+
     def _start(self) -> None:
         environment = dict(os.environ)
         if self._stop_when_idle:
             environment.setdefault(IDLE_TIMEOUT_VARIABLE, str(IDLE_TIMEOUT))
+        if self._awaits_team:
+            environment[AWAIT_TEAM_VARIABLE] = "1"
 
         log_fd = self._open_log()
         try:
@@ -140,6 +160,19 @@ class BackgroundNode:
             output = ""
         last_line = output.rpartition("\n")[2].removeprefix("gossipchat: ")
         return last_line or f"the node exited during startup; see {self._log_path}"
+
+
+def require_started_with(
+    client: Client, data_dir: Path, options: Sequence[str]
+) -> None:
+    """Raise ``RefusedError`` if a running node lacks the options that the user gave."""
+    if options and not was_started_with(client.node_pid, data_dir, options):
+        client.close()
+        raise RefusedError(
+            f"cannot apply {' '.join(options)} because a node is already running"
+            f" in {data_dir}; omit these options, or choose another directory with"
+            " --data"
+        )
 
 
 def was_started_with(pid: int, data_dir: Path, options: Sequence[str]) -> bool:

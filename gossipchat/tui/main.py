@@ -10,8 +10,8 @@ from types import FrameType
 
 from gossipchat.client.connection import Client, connect
 from gossipchat.client.terminal import is_dumb_terminal
-from gossipchat.errors import NodeNotRunningError, RefusedError
-from gossipchat.tui.background_node import BackgroundNode, was_started_with
+from gossipchat.errors import NodeNotRunningError
+from gossipchat.tui.background_node import BackgroundNode, require_started_with
 from gossipchat.tui.unsent import UnsentText
 
 
@@ -67,13 +67,7 @@ def _connect_or_start_node(
     except NodeNotRunningError:
         node = BackgroundNode(data_dir, node_options)
         return node.wait_until_ready(), node.restart_if_crashed
-    if node_options and not was_started_with(client.node_pid, data_dir, node_options):
-        client.close()
-        raise RefusedError(
-            f"cannot apply {' '.join(node_options)} because a node is already running"
-            f" in {data_dir}; omit these options, or choose another directory with"
-            " --data"
-        )
+    require_started_with(client, data_dir, node_options)
     return client, lambda: None
 
 

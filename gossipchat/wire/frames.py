@@ -12,9 +12,11 @@ limits declared here.
 
 To add a frame, define a class with an unused tag and add it to ``Frame``. Membership
 handles the frames in ``MembershipFrame``, routing handles those in ``RoutingFrame``,
-the team handles those in ``TeamFrame``, and replication receives the rest.
+the team handles those in ``TeamFrame``, the node those in ``InviteFrame``, and
+replication receives the rest.
 """
 
+from enum import IntEnum
 from itertools import chain, count
 from typing import Annotated, Any, Self, get_args
 
@@ -73,6 +75,12 @@ MAX_STATEMENT_FRAME_BYTES = 262_144
 """Maximum total size of the statements in a frame, which is that of the largest one."""
 
 SIGNED_KEY_BYTES = 160
+
+FINGERPRINT_BYTES = 16
+"""Length of the key prefix by which an invite code names the inviter's device."""
+
+MAX_INVITE_QUERY_BYTES = 1024
+MAX_INVITE_REPLY_BYTES = 1_000_000
 
 MAX_ITEMS = 4_096
 """Maximum length of an array, and maximum number of arrays and maps in a frame. One
@@ -422,6 +430,40 @@ class SignedKey(ArrayMessage, frozen=True, tag=51):
         return "SignedKey()"
 
 
+# --- Invites --------------------------------------------------------------------------
+
+
+class InviteQuery(ArrayMessage, frozen=True, tag=60):
+    """A joining device's encrypted request, on a join connection or on a link."""
+
+    inviter: Annotated[
+        bytes, Meta(min_length=FINGERPRINT_BYTES, max_length=FINGERPRINT_BYTES)
+    ]
+    payload: Annotated[bytes, Meta(max_length=MAX_INVITE_QUERY_BYTES)]
+    ticket: _U32 = 0
+    """On a link, a number chosen by the sender, which the reply repeats."""
+    is_forwarded: bool = False
+    """Whether a member sent the request, so that it may continue only over a link."""
+
+
+class InviteDelivery(IntEnum):
+    """What became of an ``InviteQuery``. A forwarding member can lie about this."""
+
+    DELIVERED = 0
+    OFFLINE = 1
+    UNKNOWN_INVITER = 2
+    BUSY = 3
+
+
+class InviteReply(ArrayMessage, frozen=True, tag=61):
+    """The response to an ``InviteQuery``."""
+
+    delivery: InviteDelivery
+    payload: Annotated[bytes, Meta(max_length=MAX_INVITE_REPLY_BYTES)] = b""
+    """The inviter's encrypted response, if the request was delivered."""
+    ticket: _U32 = 0
+
+
 class UnknownFrame(Struct, frozen=True):
     """A placeholder for a frame or datagram whose type this version does not know."""
 
@@ -436,12 +478,14 @@ RoutingFrame = HopMessage | Keepalive | StartPushPull | AddressQuery
 TeamFrame = RosterDigest | RosterQuery | RosterStatements | SignedKey
 AdmissionFrame = Verdict | Evidence
 _LinkFrame = Hello | Close | Clock | AdmissionFrame
+InviteFrame = InviteQuery | InviteReply
 Frame = (
     _LinkFrame
     | _ReplicationFrame
     | MembershipFrame
     | RoutingFrame
     | TeamFrame
+    | InviteFrame
     | UnknownFrame
 )
 _CLASSES_BY_TAG = {cls.__struct_config__.tag: cls for cls in get_args(Frame)}

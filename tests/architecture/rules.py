@@ -56,6 +56,7 @@ SCHEMA_VALUES = (
     "gossipchat.chat.replies",
     "gossipchat.chat.spans",
     "gossipchat.identity.person",
+    "gossipchat.team.admission_mode",
 )
 """The plain values of the chat model. Apart from ``SHARED``, they are all that the
 schema may import, so that clients can load it without Twisted or the node."""

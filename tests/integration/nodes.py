@@ -31,10 +31,12 @@ class FakeProcess:
     is_daemon = False
     is_stop_requested = False
     idle_timeout = None
+    awaits_team = False
 
     def __init__(self) -> None:
         self.up_line = ""
         self.has_exited = False
+        self.is_restarting = False
 
     def startup_failed(self, error: str) -> SystemExit:
         return SystemExit(error)
@@ -49,6 +51,9 @@ class FakeProcess:
 
     def release_parent(self, warnings: Sequence[str]) -> None:
         pass
+
+    def restart_on_exit(self, *, awaits_team: bool = False) -> None:
+        self.is_restarting = True
 
     def exit(self) -> None:
         self.has_exited = True

@@ -108,11 +108,11 @@ def test_socket_path_of_maximum_length_is_accepted() -> None:
     assert len(str(parse("--data /" + "x" * 97).socket)) == 107
 
 
-@pytest.mark.parametrize("content", ['{"listen": 5}', ""])
-def test_error_names_the_network_file_if_it_is_invalid(content: str) -> None:
-    Path("network.json").write_text(content)
+@pytest.mark.parametrize("content", ['{"name": 5}', ""])
+def test_error_names_the_saved_options_file_if_it_is_invalid(content: str) -> None:
+    Path("options.json").write_text(content)
 
-    with pytest.raises(RefusedError, match=r"network\.json(: listen = 5| is corrupt)"):
+    with pytest.raises(RefusedError, match=r"options\.json(: name = 5| is corrupt)"):
         parse("--data .")
 
 

@@ -137,6 +137,16 @@ _ROWS = [
         needs_chat=False,
     ),
     *_rows(
+        Access.OWNER,
+        team.CreateTeamRequest,
+        team.InviteRequest,
+        team.InvitesRequest,
+        team.RevokeInviteRequest,
+        team.AcceptRequest,
+        team.LeaveTeamRequest,
+        needs_chat=False,
+    ),
+    *_rows(
         Access.LOCAL,
         cluster.InfoRequest,
         cluster.MonitorRequest,

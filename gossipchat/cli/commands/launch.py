@@ -1,5 +1,5 @@
 """
-Commands that start a node or a user interface, or add a host to the cluster.
+Commands that start a node or a user interface.
 
 Each command imports its implementation when it runs, so that the other commands do not
 pay for loading it.
@@ -7,7 +7,6 @@ pay for loading it.
 
 from __future__ import annotations
 
-import sys
 from pathlib import Path
 
 import click
@@ -15,13 +14,6 @@ import click
 from gossipchat.cli.completion import NodeOptionsCommand
 from gossipchat.cli.interrupts import defer_interrupts
 from gossipchat.cli.parameters import data_option
-from gossipchat.cli.session import NodeSession, pass_session
-
-INVITE_INSTRUCTIONS = """\
-On the other host, run `gossipchat accept` and paste the invite code below.
-Keep it secret: anyone who has it can join the cluster and read all public rooms.
-Firewalls must allow port 7946 for both UDP and TCP.
-"""
 
 node_options_argument = click.argument(
     "node_options", nargs=-1, type=click.UNPROCESSED, metavar="[NODE OPTIONS]..."
@@ -132,43 +124,3 @@ def node(node_options: tuple[str, ...]) -> None:
     from gossipchat.cli.node import run_node
 
     run_node(node_options)
-
-
-@click.command()
-@click.option(
-    "--yes",
-    is_flag=True,
-    help="If necessary, restart the node to listen on the network without asking.",
-)
-@pass_session
-def invite(session: NodeSession, yes: bool) -> None:
-    """
-    Print an invite code that lets another host join.
-
-    The code contains the cluster key, so keep it secret.
-    """
-    from gossipchat.cli.invites import create_invite
-
-    result = create_invite(session.client, assume_yes=yes)
-    if not session.as_json and sys.stderr.isatty():
-        click.echo(INVITE_INSTRUCTIONS, err=True)
-    session.print_result(result, result.code)
-
-
-@click.command(context_settings={"ignore_unknown_options": True})
-@data_option
-@plain_option
-@node_options_argument
-def accept(data_dir: Path, plain: bool, node_options: tuple[str, ...]) -> None:
-    """
-    Join a cluster with an invite code and start chatting.
-
-    The code is read from standard input. Create one by running `gossipchat invite` on a
-    member of the cluster. The settings are saved, so next time you only need to run
-    `gossipchat chat`.
-    """
-    from gossipchat.cli.invites import accept_invite
-
-    if sys.stdin.isatty():
-        click.echo("Invite code: ", nl=False, err=True)
-    accept_invite(data_dir, node_options, sys.stdin.readline(), plain=plain)

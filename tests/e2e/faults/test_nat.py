@@ -96,9 +96,6 @@ def test_offline_home_keeps_chatting_across_a_restart(internet: NatLab) -> None:
     internet.wait_for(
         lambda: "no relay is connected" in team.ben.run_in_process("status").stdout
     )
-    refusal = team.anna.run_in_process("invite", "--yes")
-    assert refusal.returncode == 1
-    assert "cannot invite anyone right now" in refusal.stderr
 
     team.shared_home.go_online()
     internet.wait_for_all_alive(team.nodes)

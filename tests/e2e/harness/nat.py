@@ -2,7 +2,7 @@
 A lab that models the internet: public hosts, and homes behind masquerading routers.
 
 The nodes get no options that describe their network. Each listens on all interfaces and
-has the cluster key, as it would after accepting an invite.
+has the cluster key.
 """
 
 import shutil

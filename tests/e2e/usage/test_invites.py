@@ -1,45 +1,152 @@
-"""Tests for connecting two hosts with an invite code instead of keys and ports."""
+"""Tests for creating, joining and leaving teams with real nodes and commands."""
+
+import stat
+from collections.abc import Iterator
 
 import pytest
 
-from tests.e2e.harness.namespaces import NamespaceLab
+from tests.e2e.harness import NO_FRONTENDS, Lab
+from tests.e2e.harness.invites import found_team, invite, start_alone
+from tests.e2e.harness.namespaces import INTERFACE, NamespaceLab, ip
+from tests.e2e.harness.nat import PROXY_PASSWORD, PROXY_PORT, PROXY_USER, NatLab
+from tests.e2e.harness.output import CommandResult
 from tests.e2e.harness.processes import find_program
 
 pytestmark = pytest.mark.processes
 
 
-def test_second_host_joins_with_an_invite_code(wired: NamespaceLab) -> None:
-    """
-    Neither host is given network options. Bert's node remembers the cluster when it is
-    restarted.
-    """
+class Laptop:
+    """A host on which someone runs commands that may start a node in the background."""
 
-    def run_on(name: str, *args: str, stdin: str = "") -> str:
-        """Run a gossipchat command on the named host and return its output."""
-        command = (find_program("gossipchat"), *args, "--data", str(wired.home / name))
-        result = wired.run(*wired.command_prefix(name), *command, stdin=stdin)
+    def __init__(self, lab: NamespaceLab, name: str) -> None:
+        self.lab = lab
+        self.name = name
+        self.data_dir = lab.home / name
+        lab.host_of(name)
+
+    def run(self, *args: str, stdin: str = "") -> CommandResult:
+        command = (find_program("gossipchat"), *args, "--data", str(self.data_dir))
+        return self.lab.run(*self.lab.command_prefix(self.name), *command, stdin=stdin)
+
+    def output(self, *args: str, stdin: str = "") -> str:
+        result = self.run(*args, stdin=stdin)
         assert result.returncode == 0, result
         return result.stdout
 
-    for name in ("anna", "bert"):
-        wired.host_of(name)  # Create the host on a network with no router.
-    try:
-        # A node started by `web` keeps running, however long Bert takes to join.
-        run_on("anna", "web", "--name", "anna")
-        run_on("anna", "say", "lobby", "anybody there?")
-        invite_code = run_on("anna", "invite", "--yes")
-        assert invite_code == run_on("anna", "invite")
-        run_on(
-            "bert", "accept", "--name", "bert", "--nick", "bertie", stdin=invite_code
-        )
-        run_on("bert", "leave")
-        run_on("bert", "chat", stdin="yes!\n")
-        wired.wait_for(
-            lambda: "anybody" in run_on("bert", "tail"), "bert has the message"
-        )
-        wired.wait_for(lambda: "yes!" in run_on("anna", "tail"), "anna has the reply")
-        assert "<bertie> yes!" in run_on("anna", "tail")
-        assert run_on("bert", "status").startswith("bert has been up")
-    finally:
-        for name in ("anna", "bert"):
-            wired.run("gossipchat", "leave", "--data", str(wired.home / name))
+    def error(self, *args: str, stdin: str = "") -> str:
+        result = self.run(*args, stdin=stdin)
+        assert result.returncode == 1, result
+        return result.stderr
+
+
+@pytest.fixture
+def laptops(wired: NamespaceLab) -> Iterator[list[Laptop]]:
+    """Two hosts on a network without a router."""
+    hosts = [Laptop(wired, "anna"), Laptop(wired, "bert")]
+    yield hosts
+    for host in hosts:
+        host.run("leave")
+
+
+def test_two_people_who_both_created_a_team_end_up_in_one(
+    wired: NamespaceLab, laptops: list[Laptop]
+) -> None:
+    """
+    Neither host has a running node or network options, and nobody touches a file.
+
+    Bert's earlier message stays out of Anna's team, and his node finds the team again
+    when it is next started without any options.
+    """
+    anna, bert = laptops
+    created = anna.run("invite", "--yes", "--name", "anna", *NO_FRONTENDS)
+    recovery_key = anna.data_dir / "recovery-key.txt"
+    assert str(recovery_key) in created.stderr
+    assert stat.S_IMODE(recovery_key.stat().st_mode) == 0o600
+    code = created.stdout.splitlines()[-1]
+    anna.output("say", "lobby", "anybody there?")
+    bert.output("invite", "--yes", "--name", "bert", *NO_FRONTENDS)
+    bert.output("say", "lobby", "just for me")
+
+    assert "gossipchat accept --yes" in bert.error("accept", "--no-open", stdin=code)
+    bert.output("accept", "--no-open", "--yes", "--nick", "bertie", stdin=code)
+    bert.output("leave")
+    bert.output("chat", stdin="yes!\n")
+
+    wired.wait_for(lambda: "anybody" in bert.output("tail"), "bert has the message")
+    wired.wait_for(lambda: "<bertie> yes!" in anna.output("tail"), "anna has the reply")
+    assert "just for me" not in anna.output("tail") + bert.output("tail")
+    assert (bert.data_dir / "former/1/recovery-key.txt").exists()
+    assert bert.output("status").startswith("bert has been up")
+
+
+def test_host_without_an_address_cannot_invite_until_it_has_one(
+    wired: NamespaceLab,
+) -> None:
+    anna = found_team(wired, "anna")
+    anna.stop()
+    address = (f"{wired.host_of('anna')}/16", "dev", INTERFACE)
+    in_namespace = (*wired.command_prefix("anna"), "ip", "address")
+    ip(*in_namespace[1:], "delete", *address)
+    anna.start()
+
+    refusal = anna.run_in_process("invite")
+    assert (refusal.returncode, refusal.stdout) == (1, "")
+    assert "has no network address" in refusal.stderr
+
+    ip(*in_namespace[1:], "add", *address)
+    wired.wait_for(lambda: anna.run_in_process("invite").returncode == 0)
+    assert anna.request("invite")["addresses"] == [f"{wired.host_of('anna')}:7946"]
+
+
+def test_member_leaves_and_is_invited_again_under_the_same_nick(lab: Lab) -> None:
+    anna = found_team(lab, "anna")
+    bert = invite(anna, "bert")
+    first_key = bert.status()["id"]
+    anna.say("hello")
+    lab.wait_for_texts([anna, bert], "hello")
+    assert "hand it over first" in anna.run_in_process("leave-team").stderr
+
+    with bert.restarting():
+        assert not bert.request("leave_team")["needs_removal"]
+    assert bert.stream("team")[0]["mode"] == "alone"
+    assert bert.texts() == []
+    lab.wait_for(lambda: all(row["nick"] != "bert" for row in anna.stream("people")))
+
+    bert.accept(anna.request("invite")["code"])
+    lab.wait_for_texts([anna, bert], "hello")
+    assert bert.status()["id"] != first_key
+    lab.wait_for(lambda: "bert" in [row["nick"] for row in anna.stream("people")])
+
+
+def test_device_behind_a_proxy_waits_for_an_inviter_behind_nat(
+    internet: NatLab,
+) -> None:
+    """Only the hub accepts connections, and the inviter is offline at first."""
+    hub = start_alone(internet, "hub")
+    hub.stop()
+    hub.options += ("--listen", "0.0.0.0:443")
+    internet.command_prefixes["hub"] = ("env", "GOSSIPCHAT_AWAIT_TEAM=1")
+    hub.start()
+    hub.create_team()
+    internet.place("anna", internet.add_router("home"))
+    anna = invite(hub, "anna")
+    internet.wait_for(lambda: anna.status()["relays"])
+    code = anna.request("invite", device=True)["code"]
+    anna.stop()
+
+    office = internet.add_router("office")
+    proxy = internet.start_proxy("proxy")
+    office.allow_only_tcp(PROXY_PORT)
+    internet.place("desktop", office)
+    internet.set_https_proxy("desktop", f"http://{PROXY_USER}:{PROXY_PASSWORD}@{proxy}")
+    desktop = start_alone(internet, "desktop")
+    with desktop.restarting(), desktop.connect() as client:
+        progress = client.stream("accept", code=code)
+        next(row for row in progress if "inviter is offline." in row["text"])
+        anna.start()
+        assert list(progress)[-1]["text"] == "Joined Lab as anna."
+
+    internet.wait_for_all_alive([hub, anna, desktop])
+    desktop.say("from the office")
+    internet.wait_for_texts([hub, anna, desktop], "from the office")
+    assert hub.history()[0]["nick"] == "anna"

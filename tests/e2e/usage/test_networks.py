@@ -8,6 +8,7 @@ import pytest
 from gossipchat.client.connection import connect
 from gossipchat.errors import NodeStartingError
 from tests.e2e.harness import NO_FRONTENDS, NodeProcess
+from tests.e2e.harness.invites import found_team, invite
 from tests.e2e.harness.namespaces import INTERFACE, OPEN, NamespaceLab
 
 pytestmark = pytest.mark.processes
@@ -48,12 +49,10 @@ def test_node_that_is_waiting_for_the_network_says_so_and_stops_on_sigterm(
 def test_invited_laptop_starts_offline_and_syncs_when_the_network_returns(
     wired: NamespaceLab,
 ) -> None:
-    anna = wired.start_with_key("anna")
-    ben = wired.start_with_key("ben")
-    wired.wait_for_all_alive([anna, ben])
+    anna = found_team(wired, "anna")
+    ben = invite(anna, "ben")
     original_addresses = live_addresses(anna)
     ben.kill()
-    (ben.data_dir / "network.json").write_text('{"listen": "0.0.0.0:7946"}')
     address = (f"{wired.host_of('ben')}/16", "dev", INTERFACE)
     ip(wired, "ben", "address", "delete", *address)
     ben.launch()

@@ -80,7 +80,7 @@ async def test_chat_with_closed_stdin_and_stdout_exits_cleanly(
 async def test_declining_a_confirmation_prompt_exits_with_status_1(
     served: ServedNode,
 ) -> None:
-    """The fake node listens on loopback, so ``invite`` offers to restart it."""
+    """The fake node is alone, so ``invite`` offers to create a team."""
     keyboard_fd, terminal_fd = os.openpty()
     os.write(keyboard_fd, b"n\n")
     argv = (*GOSSIPCHAT, "invite", "--data", str(served.data_dir))

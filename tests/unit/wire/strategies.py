@@ -160,6 +160,16 @@ link_frames = (
     | st.builds(frames.Keepalive, st.booleans())
     | st.builds(frames.StartPushPull)
     | st.builds(frames.AddressQuery, keys, u32, st.none() | st.booleans())
+    | st.builds(
+        frames.InviteQuery,
+        st.binary(min_size=16, max_size=16),
+        st.binary(max_size=64),
+        u32,
+        st.booleans(),
+    )
+    | st.builds(
+        frames.InviteReply, st.sampled_from(frames.InviteDelivery), st.binary(), u32
+    )
     | st.builds(frames.Graft, tuples_of(keys))
     | st.builds(frames.Prune, tuples_of(keys))
     | st.builds(frames.Digest, hashes, st.booleans())

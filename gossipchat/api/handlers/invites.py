@@ -1,0 +1,123 @@
+"""Handle the requests that create, join and leave a team, and those about invites."""
+
+from collections import deque
+from functools import partial
+
+from twisted.internet.defer import CancelledError, Deferred
+from twisted.python.failure import Failure
+
+from gossipchat.api import schema
+from gossipchat.api.caller import Caller, Handlers
+from gossipchat.api.qr import qr_rows
+from gossipchat.api.streams import ItemStream, Listing
+from gossipchat.api.times import iso_time
+from gossipchat.node.api import Enrollment, IssuedInvite, recovery_key_path
+
+MAX_QUEUED_UPDATES = 16
+
+
+def _create_team(
+    caller: Caller, request: schema.CreateTeamRequest
+) -> schema.TeamCreated:
+    name = caller.node.enrollment.create_team(request.name)
+    path = recovery_key_path(caller.node.settings.data)
+    return schema.TeamCreated(name=name, recovery_key_path=str(path))
+
+
+async def _invite(caller: Caller, request: schema.InviteRequest) -> schema.InviteCode:
+    invite, code = await caller.node.invites.create(
+        seconds=request.expires, is_for_device=request.device
+    )
+    text = code.format()
+    return schema.InviteCode(
+        id=invite.id.hex(),
+        code=text,
+        expires=iso_time(invite.expires_ms),
+        qr=tuple(qr_rows(text)),
+        addresses=tuple(map(str, code.addresses)),
+        is_local=all(item.is_private or item.is_loopback for item in code.addresses),
+    )
+
+
+def _invites(caller: Caller, request: schema.InvitesRequest) -> ItemStream:
+    return Listing(caller.node.invites.open_invites, _invite_info)
+
+
+async def _revoke_invite(
+    caller: Caller, request: schema.RevokeInviteRequest
+) -> schema.Done:
+    await caller.node.invites.revoke(request.invite)
+    return schema.Done()
+
+
+def _accept(caller: Caller, request: schema.AcceptRequest) -> ItemStream:
+    return _JoinStream(caller.node.enrollment, request)
+
+
+async def _leave_team(
+    caller: Caller, request: schema.LeaveTeamRequest
+) -> schema.TeamLeft:
+    departure = await caller.node.enrollment.leave_team()
+    return schema.TeamLeft(
+        needs_removal=departure.needs_removal, former_data=str(departure.former_data)
+    )
+
+
+HANDLERS: Handlers = {
+    schema.CreateTeamRequest: _create_team,
+    schema.InviteRequest: _invite,
+    schema.InvitesRequest: _invites,
+    schema.RevokeInviteRequest: _revoke_invite,
+    schema.AcceptRequest: _accept,
+    schema.LeaveTeamRequest: _leave_team,
+}
+
+
+class _JoinStream(ItemStream):
+    """Report the progress of a join. Stopping the stream cancels the join."""
+
+    follows = True
+
+    def __init__(self, enrollment: Enrollment, request: schema.AcceptRequest) -> None:
+        self._enrollment = enrollment
+        self._request = request
+        self._updates: deque[schema.JoinProgress] = deque(maxlen=MAX_QUEUED_UPDATES)
+        self._last_text = ""
+
+    def take(self) -> schema.Result | None:
+        return self._updates.popleft() if self._updates else None
+
+    def _start(self) -> None:
+        joining: Deferred[str] = self._enrollment.join(
+            self._request.code,
+            handle=self._request.nick,
+            may_leave=self._request.leave_team,
+            on_waiting=partial(self._report, schema.JoinStage.WAITING),
+        )
+        self._unsubscribe = joining.cancel
+        joining.addCallbacks(self._handle_joined, self._handle_failure)
+        if not self.finished and not self._last_text:
+            self._report(schema.JoinStage.CONNECTING, "Contacting the inviter.")
+
+    def _report(self, stage: schema.JoinStage, text: str) -> None:
+        if text != self._last_text:
+            self._last_text = text
+            self._updates.append(schema.JoinProgress(stage=stage, text=text))
+            self._wake()
+
+    def _handle_joined(self, text: str) -> None:
+        self.finished = True
+        self._report(schema.JoinStage.JOINED, text)
+
+    def _handle_failure(self, failure: Failure) -> None:
+        if not failure.check(CancelledError):
+            self._fail(failure)
+
+
+def _invite_info(invite: IssuedInvite) -> schema.InviteInfo:
+    return schema.InviteInfo(
+        id=invite.id.hex(),
+        is_for_device=invite.is_for_device,
+        created=iso_time(invite.created_ms),
+        expires=iso_time(invite.expires_ms),
+    )

@@ -1,0 +1,189 @@
+"""
+Commands that invite people and devices, and that join or leave a team.
+
+Each command imports its implementation when it runs, so that the other commands do not
+pay for loading it.
+"""
+
+from __future__ import annotations
+
+import re
+import sys
+from pathlib import Path
+
+import click
+
+from gossipchat.api import schema
+from gossipchat.cli.commands.launch import node_options_argument, plain_option
+from gossipchat.cli.completion import NodeOptionsCommand
+from gossipchat.cli.output import print_json, print_line
+from gossipchat.cli.parameters import clean_text, data_option, json_option
+from gossipchat.cli.session import NodeSession, pass_session
+from gossipchat.client.formatting import escape_controls, format_table, format_time
+
+SECONDS_PER_UNIT = {"s": 1, "m": 60, "h": 3600, "d": 86_400}
+
+MAX_CODE_INPUT = 4096
+"""Maximum number of characters that ``accept`` reads."""
+
+
+def _parse_lifetime(context: object, parameter: object, text: str) -> int:
+    match = re.fullmatch(r"([0-9]{1,9})([smhd]?)", text)
+    seconds = int(match[1]) * SECONDS_PER_UNIT[match[2] or "s"] if match else 0
+    if not 1 <= seconds <= schema.MAX_INVITE_SECONDS:
+        raise click.BadParameter("expected a time from 1s to 30d, such as 10m or 1h")
+    return seconds
+
+
+@click.command(
+    cls=NodeOptionsCommand, context_settings={"ignore_unknown_options": True}
+)
+@data_option
+@json_option
+@click.option(
+    "--expires",
+    metavar="TIME",
+    default="1d",
+    show_default=True,
+    callback=_parse_lifetime,
+    help="How long the code is valid, such as 10m, 1h or 7d.",
+)
+@click.option(
+    "--device", is_flag=True, help="Link another device of yours, not a new person."
+)
+@click.option(
+    "--team",
+    metavar="NAME",
+    default="",
+    callback=clean_text,
+    help="The name of the team, if one has to be created.",
+)
+@click.option("--yes", is_flag=True, help="Create a team without asking, if necessary.")
+@node_options_argument
+def invite(
+    data_dir: Path,
+    as_json: bool,
+    expires: int,
+    device: bool,
+    team: str,
+    yes: bool,
+    node_options: tuple[str, ...],
+) -> None:
+    """
+    Print a single-use code that lets someone join your team.
+
+    If you have no team, one is created. If no node is running, one is started with the
+    NODE OPTIONS (see `gossipchat help node`), and runs until `gossipchat leave`.
+    """
+    from gossipchat.cli.invites import create_invite, explain_invite
+
+    request = schema.InviteRequest(expires=expires, device=device)
+    result = create_invite(
+        data_dir, node_options, request, team_name=team, assume_yes=yes
+    )
+    if as_json:
+        print_json(result)
+    else:
+        explain_invite(result, is_for_device=device)
+        print_line(result.code)
+
+
+@click.command()
+@click.option("--revoke", metavar="ID", callback=clean_text, help="Revoke an invite.")
+@pass_session
+def invites(session: NodeSession, revoke: str | None) -> None:
+    """List or revoke the open invites that this device has created."""
+    if revoke is None:
+        session.print_table(schema.InvitesRequest(), _invites_table)
+    else:
+        result = session.client.request(schema.RevokeInviteRequest(invite=revoke))
+        session.print_result(result, "Revoked.")
+
+
+@click.command(
+    cls=NodeOptionsCommand, context_settings={"ignore_unknown_options": True}
+)
+@data_option
+@plain_option
+@click.option(
+    "--nick",
+    metavar="NICK",
+    callback=clean_text,
+    help="Your nick in the team. The default is your current one.",
+)
+@click.option(
+    "--no-open",
+    is_flag=True,
+    help="Leave the node running instead of opening the chat.",
+)
+@click.option(
+    "--yes",
+    is_flag=True,
+    help="Leave a team that you are alone in, or were removed from, without asking.",
+)
+@node_options_argument
+def accept(
+    data_dir: Path,
+    plain: bool,
+    nick: str | None,
+    no_open: bool,
+    yes: bool,
+    node_options: tuple[str, ...],
+) -> None:
+    """
+    Join a team with an invite code and start chatting.
+
+    The code is read from standard input. If the inviter is offline, this waits for
+    them. Next time, you only need to run `gossipchat chat`.
+    """
+    from gossipchat.cli.invites import accept_invite
+    from gossipchat.tui.main import run_chat
+
+    request = schema.AcceptRequest(code=_read_code(), nick=nick, leave_team=yes)
+    accept_invite(data_dir, node_options, request, stop_when_idle=not no_open)
+    if not no_open:
+        run_chat(data_dir, (), plain=plain)
+
+
+@click.command("leave-team")
+@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
+@pass_session
+def leave_team(session: NodeSession, yes: bool) -> None:
+    """
+    Leave your team for good.
+
+    The team is asked to remove you. Its messages are moved aside, and the node starts
+    over with a new identity. To only stop the node, use `gossipchat leave`.
+    """
+    from gossipchat.cli import invites
+
+    result = invites.leave_team(session.client, assume_yes=yes)
+    text = f"Left the team. Its data is now in {escape_controls(result.former_data)}."
+    if result.needs_removal:
+        text += (
+            "\nThe team could not be told. Ask an admin to remove you, or remove this"
+            " device from your primary device, with `gossipchat remove`."
+        )
+    session.print_result(result, text)
+
+
+def _read_code() -> str:
+    if sys.stdin.isatty():
+        click.echo("Invite code: ", nl=False, err=True)
+    line = sys.stdin.buffer.readline(MAX_CODE_INPUT)
+    return line.decode(errors="replace")
+
+
+def _invites_table(open_invites: list[schema.InviteInfo]) -> list[str]:
+    if not open_invites:
+        return ["This device has no open invites."]
+    rows = [
+        (
+            item.id,
+            "device" if item.is_for_device else "person",
+            format_time(item.created),
+            format_time(item.expires),
+        )
+        for item in open_invites
+    ]
+    return format_table(("ID", "FOR", "CREATED", "EXPIRES"), rows)

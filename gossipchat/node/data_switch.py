@@ -1,0 +1,125 @@
+"""
+Switch a data directory to or from a team, so that a crash leaves it old or new.
+
+A running node has its files open, so the switch has two halves:
+
+1. The node writes the new files to ``switch.new/``, and renames that directory to
+   ``switch/``. The rename is the commit. Until then, nothing has changed.
+2. At its next start, before it opens anything, the node moves the old files aside and
+   the new ones into place. Each step is a rename, and a crash only repeats this half.
+
+Old files are never deleted. They end up in a numbered directory under ``former/``.
+"""
+
+import os
+import shutil
+from collections.abc import Iterator
+from contextlib import contextmanager
+from itertools import count
+from pathlib import Path
+
+from gossipchat.errors import StoreError
+from gossipchat.node.data_dir import sync_directory
+
+FORMER_DIRECTORY = "former"
+
+IDENTITY_FILES = (
+    "identity.json",
+    "owner.json",
+    "team",
+    "recovery-key.txt",
+    "gossipchat.db*",
+    "members.json",
+    "listen.json",
+    "credentials.json",
+    "conversations",
+    "irc.json",
+    "unsent.txt",
+)
+"""The files that belong to one identity, as glob patterns. The others, such as the log
+and the web UI's port and certificate, belong to the host and stay."""
+
+_STAGING = "switch.new"
+_COMMITTED = "switch"
+
+_OUTGOING = "outgoing"
+"""Collects the old files inside the committed directory. While it exists, no new file
+has been moved into place."""
+
+
+@contextmanager
+def stage_switch(data_dir: Path, *, replaces_identity: bool) -> Iterator[Path]:
+    """
+    Yield a directory for the new files, and commit it unless the block raises.
+
+    Args:
+        data_dir: The node's data directory.
+        replaces_identity: Whether ``IDENTITY_FILES`` are to be moved aside.
+
+    Raises:
+        StoreError: The files cannot be written.
+    """
+    staging = data_dir / _STAGING
+    try:
+        shutil.rmtree(staging, ignore_errors=True)
+        staging.mkdir(mode=0o700)
+        if replaces_identity:
+            (staging / _OUTGOING).mkdir(mode=0o700)
+        yield staging
+        sync_directory(staging)
+        staging.rename(data_dir / _COMMITTED)
+        sync_directory(data_dir)
+    except OSError as exc:
+        raise StoreError(f"cannot write to {data_dir}: {exc.strerror}") from None
+    finally:
+        shutil.rmtree(staging, ignore_errors=True)
+
+
+def is_switch_pending(data_dir: Path) -> bool:
+    """Return whether a switch has been committed, but not finished."""
+    return os.path.isdir(data_dir / _COMMITTED)
+
+
+def next_former_directory(data_dir: Path) -> Path:
+    """Return the directory to which the next switch moves the old files."""
+    candidates = (data_dir / FORMER_DIRECTORY / str(number) for number in count(1))
+    return next(path for path in candidates if not path.exists())
+
+
+def finish_switch(data_dir: Path) -> None:
+    """
+    Carry out a committed switch, if there is one. The directory must be locked.
+
+    Raises:
+        StoreError: A file cannot be moved. The next start tries again.
+    """
+    try:
+        for source, destination in pending_moves(data_dir):
+            destination.parent.mkdir(mode=0o700, exist_ok=True)
+            source.replace(destination)
+            sync_directory(destination.parent)
+            sync_directory(source.parent)
+        if is_switch_pending(data_dir):
+            (data_dir / _COMMITTED).rmdir()
+            sync_directory(data_dir)
+    except OSError as exc:
+        raise StoreError(
+            f"cannot finish joining or leaving a team in {data_dir}: {exc.strerror};"
+            " fix that and start the node again"
+        ) from None
+
+
+def pending_moves(data_dir: Path) -> list[tuple[Path, Path]]:
+    """Return the renames that a committed switch still needs, in order."""
+    if not is_switch_pending(data_dir):
+        return []
+    committed = data_dir / _COMMITTED
+    outgoing = committed / _OUTGOING
+    moves = []
+    if outgoing.exists():
+        for pattern in IDENTITY_FILES:
+            old_files = sorted(data_dir.glob(pattern))
+            moves += [(path, outgoing / path.name) for path in old_files]
+        moves.append((outgoing, next_former_directory(data_dir)))
+    new_files = sorted(path for path in committed.iterdir() if path != outgoing)
+    return moves + [(path, data_dir / path.name) for path in new_files]

@@ -1,0 +1,364 @@
+"""
+Create, join and leave a team.
+
+Each of these writes new files (see ``data_switch``) and restarts the node. Joining and
+leaving start over with a new key and an empty database, so that no message crosses from
+one team to another. Only the owner's name and sessions are carried over.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from functools import partial
+from pathlib import Path
+from typing import NamedTuple, Protocol
+
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+from msgspec.structs import replace
+
+from gossipchat.errors import (
+    ConfirmationNeededError,
+    DecodeError,
+    RefusedError,
+    UsageError,
+)
+from gossipchat.identity.handles import (
+    suggest_handle,
+    validate_display_name,
+    validate_handle,
+)
+from gossipchat.identity.person import OWNER, PersonId, person_id
+from gossipchat.identity.roster.statements import (
+    MAX_NAME_CHARACTERS,
+    TeamRank,
+    public_key_of,
+)
+from gossipchat.net.addresses import canonical_ip
+from gossipchat.node.accounts import Accounts
+from gossipchat.node.async_utils import deferred
+from gossipchat.node.auto_listen import write_listen_address
+from gossipchat.node.data_dir import replace_file, write_identity, write_json
+from gossipchat.node.data_switch import next_former_directory, stage_switch
+from gossipchat.node.join_client import JoinClient
+from gossipchat.node.member import RunningMember
+from gossipchat.node.people import PeopleService
+from gossipchat.node.recovery_key import format_recovery_key, recovery_key_path
+from gossipchat.node.settings import (
+    ALL_INTERFACES,
+    SAVED_OPTIONS_FILE,
+    NodeSettings,
+    is_loopback,
+)
+from gossipchat.node.starting_point import (
+    OwnerName,
+    take_owner_name,
+    write_first_contacts,
+    write_owner_name,
+)
+from gossipchat.node.team_admin import TeamAdmin
+from gossipchat.node.team_files import write_team
+from gossipchat.team.admission_mode import AdmissionMode
+from gossipchat.team.join_code import JoinCode, fingerprint_of
+from gossipchat.team.join_messages import (
+    JoinInquiry,
+    JoinOffer,
+    JoinWelcome,
+    derive_device_key,
+)
+from gossipchat.team.joiner import apply_to_join, found_team, verify_welcome
+from gossipchat.types import DEFAULT_PORT, Address, escape_invisible, split_host_port
+
+SHARED_KEY_CLUSTER = (
+    "this node is in a shared-key cluster, which cannot become part of a team; use a"
+    " separate data directory for the team (--data DIR)"
+)
+
+
+class Restart(Protocol):
+    """Restarts the node's process."""
+
+    def __call__(self, *, is_alone: bool) -> None:
+        """Restart, given whether the node will have no team afterward."""
+
+
+class OwnerServices(NamedTuple):
+    """The parts of a node with chat that know about its owner."""
+
+    people: PeopleService
+    accounts: Accounts
+    team_admin: TeamAdmin | None
+
+
+class Departure(NamedTuple):
+    """The result of leaving a team."""
+
+    needs_removal: bool
+    """Whether the device is still on the roster, and nobody knows that it left."""
+    former_data: Path
+
+
+class Enrollment:
+    """
+    Move a node into a team, or out of one.
+
+    A method that raises ``GossipChatError`` or is canceled leaves the node unchanged.
+
+    Args:
+        node: The running node.
+        chat: Its services, or None if it runs without chat.
+        configured: The settings that the user gave, before any address was chosen.
+        restart: Restarts the node.
+    """
+
+    def __init__(
+        self,
+        node: RunningMember,
+        chat: OwnerServices | None,
+        configured: NodeSettings,
+        restart: Restart,
+    ) -> None:
+        self._node = node
+        self._chat = chat
+        self._data_dir = configured.data
+        self._configured = configured
+        self._restart = restart
+        self.is_busy = False
+        """Whether one of the methods is in progress."""
+
+    def restore_owner_name(self) -> None:
+        """Give the owner the name that they had before the restart, if any."""
+        name = take_owner_name(self._data_dir)
+        if name is not None and self._chat is not None:
+            people = self._chat.people
+            with suppress(UsageError):
+                people.rename(people.owner, name.handle, name.display_name)
+
+    def create_team(self, name: str) -> str:
+        """
+        Create a team that this node's person owns, and restart.
+
+        Args:
+            name: The team's name, or an empty string for a default.
+
+        Returns:
+            The team's name.
+        """
+        node = self._node
+        if node.admission_mode is AdmissionMode.SHARED_KEY:
+            raise RefusedError(SHARED_KEY_CLUSTER)
+        if node.admission_mode is AdmissionMode.TEAM:
+            raise RefusedError(f"this node is already in the team {self._team_name}")
+        handle = self._owner_name().handle
+        name = validate_display_name(name) or f"{handle}'s team"
+        if len(name) > MAX_NAME_CHARACTERS:
+            raise UsageError(
+                f"a team's name can have at most {MAX_NAME_CHARACTERS} characters"
+            )
+
+        recovery_key = Ed25519PrivateKey.generate()
+        identity = node.transport.identity
+        stored = found_team(recovery_key, identity, name=name, handle=handle)
+        with self._exclusively():
+            with stage_switch(self._data_dir, replaces_identity=False) as staging:
+                content = format_recovery_key(recovery_key).encode()
+                replace_file(recovery_key_path(staging), content, sync=True)
+                write_team(staging, stored)
+                self._write_network_settings(staging, needs_ipv6=False)
+            self._restart(is_alone=False)
+        return name
+
+    @deferred
+    async def join(
+        self,
+        text: str,
+        *,
+        handle: str | None,
+        may_leave: bool,
+        on_waiting: Callable[[str], None],
+    ) -> str:
+        """
+        Join a team with an invite code, and restart. This waits for the inviter.
+
+        Args:
+            text: The invite code.
+            handle: The handle to ask for, or None for the owner's current one.
+            may_leave: Whether to leave a team in which nobody will miss this device.
+            on_waiting: Called with an explanation while the inviter does not respond.
+
+        Returns:
+            A sentence that describes the result.
+
+        Raises:
+            ConfirmationNeededError: The node can join only if ``may_leave`` is set.
+            RefusedError: The code is not valid, or the node cannot join a team.
+        """
+        code = JoinCode.parse(text)
+        handle = validate_handle(handle or self._owner_name().handle)
+        self._require_free_to_join(code, may_leave=may_leave)
+        transport = self._node.transport
+        key = derive_device_key(transport.identity, code)
+        client = JoinClient(net=transport, code=code, on_waiting=on_waiting)
+
+        with self._exclusively():
+            inquiry = JoinInquiry(device=public_key_of(key))
+            offer = await client.request(lambda _: inquiry, JoinOffer)
+            # Someone may have joined this node's own team during the wait.
+            self._require_free_to_join(code, may_leave=may_leave)
+            application = partial(apply_to_join, offer, key, handle)
+            welcome = await client.request(application, JoinWelcome)
+            try:
+                stored = await transport.in_thread(verify_welcome, offer, welcome, key)
+            except DecodeError as exc:
+                raise RefusedError(
+                    f"the inviter's node sent an invalid {exc}"
+                ) from None
+
+            contacts = _contacts(client, welcome)
+            handle = suggest_handle(welcome.handle)
+            # A linked device gets its person's name from the other devices.
+            name = None if offer.person else replace(self._owner_name(), handle=handle)
+            with stage_switch(self._data_dir, replaces_identity=True) as staging:
+                self._write_owner(staging, key, stored.person, name)
+                write_team(staging, stored)
+                write_first_contacts(staging, contacts)
+                self._write_network_settings(
+                    staging, needs_ipv6=":" in contacts[0].host
+                )
+            self._restart(is_alone=False)
+        return f"Joined {escape_invisible(offer.team_name)} as {handle}."
+
+    @deferred
+    async def leave_team(self) -> Departure:
+        """
+        Ask to be removed from the team, and restart alone.
+
+        Raises:
+            RefusedError: The node is not in a team, or the team would have no owner.
+        """
+        node = self._node
+        if node.admission_mode is not AdmissionMode.TEAM:
+            raise RefusedError("this node is not in a team")
+        self._require_not_needed_as_owner()
+        with self._exclusively():
+            needs_removal = not self._is_dispensable()
+            if needs_removal and self._chat and self._chat.team_admin:
+                needs_removal = not await self._chat.team_admin.ask_for_removal()
+            former_data = next_former_directory(self._data_dir)
+            key = Ed25519PrivateKey.generate()
+            with stage_switch(self._data_dir, replaces_identity=True) as staging:
+                owner = person_id(public_key_of(key), OWNER)
+                self._write_owner(staging, key, owner, self._owner_name())
+            self._restart(is_alone=True)
+        return Departure(needs_removal=needs_removal, former_data=former_data)
+
+    # --- Checks -----------------------------------------------------------------------
+
+    @contextmanager
+    def _exclusively(self) -> Iterator[None]:
+        if self._node.is_leaving:
+            raise RefusedError("this node is restarting; try again in a moment")
+        if self.is_busy:
+            raise RefusedError(
+                "this node is already joining or leaving a team; cancel that first"
+            )
+        self.is_busy = True
+        try:
+            yield
+        finally:
+            self.is_busy = False
+
+    @property
+    def _team_name(self) -> str:
+        return f'"{escape_invisible(self._node.team.roster.name)}"'
+
+    def _is_removed(self) -> bool:
+        return self._node.key not in self._node.team.roster.devices
+
+    def _is_dispensable(self) -> bool:
+        """Return whether this device has been removed, or is its team's only one."""
+        return self._is_removed() or len(self._node.team.roster.devices) == 1
+
+    def _require_free_to_join(self, code: JoinCode, *, may_leave: bool) -> None:
+        mode = self._node.admission_mode
+        if mode is AdmissionMode.ALONE:
+            return
+        if mode is AdmissionMode.SHARED_KEY:
+            raise RefusedError(SHARED_KEY_CLUSTER)
+        if code.inviter == fingerprint_of(self._node.key):
+            raise RefusedError(
+                "this code was created on this device; enter it on the new one"
+            )
+        teammates = map(fingerprint_of, self._node.team.roster.devices)
+        if code.inviter in teammates and not self._is_removed():
+            raise RefusedError(f"this device is already in the team {self._team_name}")
+        if not self._is_dispensable():
+            raise RefusedError(
+                f"this device is in the team {self._team_name}, and teams cannot merge;"
+                " run `gossipchat leave-team` and accept the code again, or use both"
+                " teams by giving the new one its own directory (--data DIR)"
+            )
+        if not may_leave:
+            state = "has been removed from" if self._is_removed() else "is alone in"
+            raise ConfirmationNeededError(
+                f"this device {state} the team {self._team_name}, which it has to leave"
+                " first; that team's messages are moved aside, not deleted"
+            )
+
+    def _require_not_needed_as_owner(self) -> None:
+        team = self._node.team
+        if self._is_removed() or len(team.roster.people) == 1:
+            return
+        person = team.roster.people[team.person]
+        if person.role is TeamRank.OWNER and person.primary == self._node.key:
+            raise RefusedError(
+                "you own this team, and it has other people; hand it over first with"
+                " `gossipchat owner NICK --recovery-key FILE`"
+            )
+
+    # --- The new files ----------------------------------------------------------------
+
+    def _owner_name(self) -> OwnerName:
+        node = self._node
+        if self._chat is None:
+            return OwnerName(handle=node.settings.nick or suggest_handle(node.name))
+        owner = self._chat.people.get(self._chat.people.owner)
+        return OwnerName(handle=owner.handle, display_name=owner.name)
+
+    def _write_owner(
+        self,
+        staging: Path,
+        key: Ed25519PrivateKey,
+        person: PersonId,
+        name: OwnerName | None,
+    ) -> None:
+        write_identity(staging, key)
+        if name is not None:
+            write_owner_name(staging, name)
+        if self._chat is not None:
+            self._chat.accounts.export(self._chat.people.owner, staging, new_id=person)
+
+    def _write_network_settings(self, staging: Path, *, needs_ipv6: bool) -> None:
+        """Let the node listen on the network from now on, even without any options."""
+        configured = self._configured
+        if configured.name is not None:
+            options = {"name": configured.name}
+            write_json(staging / SAVED_OPTIONS_FILE, options, sync=True)
+        host, port = configured.listen
+        if configured.auto_listen or not is_loopback(host):
+            wildcard = "::" if needs_ipv6 or ":" in host else ALL_INTERFACES
+            write_listen_address(
+                staging, Address(wildcard, port or DEFAULT_PORT), sync=True
+            )
+
+
+def _contacts(client: JoinClient, welcome: JoinWelcome) -> list[Address]:
+    """Return the members to try first, starting with the one that is known to work."""
+    contacts = [client.working_address] if client.working_address else []
+    for text in welcome.addresses:
+        with suppress(UsageError):
+            host, port = split_host_port(text)
+            ip = canonical_ip(host)
+            if ip is not None:
+                contacts.append(Address(ip, port))
+    return list(dict.fromkeys([*contacts, *client.code.addresses]))

@@ -1,0 +1,50 @@
+"""What a node needs to start over after it has joined or left a team."""
+
+from collections.abc import Sequence
+from contextlib import suppress
+from pathlib import Path
+
+from msgspec import Struct
+
+from gossipchat.node.data_dir import read_json, write_json
+from gossipchat.node.settings import TEAM_DIRECTORY
+from gossipchat.types import Address
+
+OWNER_FILE = "owner.json"
+CONTACTS_FILE = "contacts.json"
+
+
+class OwnerName(Struct, frozen=True, kw_only=True):
+    """The name that the node's person takes along to a new database."""
+
+    handle: str
+    display_name: str = ""
+
+
+def write_owner_name(data_dir: Path, name: OwnerName) -> None:
+    """Save the owner's name for the next start, or raise ``StoreError``."""
+    write_json(data_dir / OWNER_FILE, name, sync=True)
+
+
+def take_owner_name(data_dir: Path) -> OwnerName | None:
+    """Return and delete the saved name, if there is one."""
+    path = data_dir / OWNER_FILE
+    name: OwnerName | None = read_json(path, OwnerName)
+    with suppress(OSError):
+        path.unlink()
+    return name
+
+
+def write_first_contacts(data_dir: Path, addresses: Sequence[Address]) -> None:
+    """
+    Save the addresses of members, for a node that does not remember any yet.
+
+    They are not seeds, because a laptop's address soon goes out of date, and the node
+    would then warn about it forever.
+    """
+    write_json(data_dir / TEAM_DIRECTORY / CONTACTS_FILE, addresses, sync=True)
+
+
+def read_first_contacts(data_dir: Path) -> list[Address]:
+    """Return the saved addresses, if any."""
+    return read_json(data_dir / TEAM_DIRECTORY / CONTACTS_FILE, list[Address]) or []

@@ -1,0 +1,186 @@
+"""
+Decide whether an invite lets a device in. See ``join_messages`` for the protocol.
+
+Only the node that created an invite knows its secret. That one node enforces its expiry
+and single use, so neither depends on other members' clocks or on a partition.
+"""
+
+from collections.abc import Collection
+
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+from msgspec import Struct
+
+from gossipchat.errors import RefusedError, UsageError
+from gossipchat.identity.handles import skeletons, validate_handle
+from gossipchat.identity.person import OWNER, PersonId, person_id
+from gossipchat.identity.roster.changes import sign_device_list, sign_grant
+from gossipchat.identity.roster.evaluation import TeamRoster
+from gossipchat.identity.roster.statements import (
+    MAX_DEVICES,
+    DeviceProof,
+    RosterStatement,
+    TeamRank,
+    endorse_device,
+    public_key_of,
+)
+from gossipchat.log.batch import is_valid_signature
+from gossipchat.team.join_messages import (
+    DenialReason,
+    JoinApplication,
+    application_claim,
+    invite_id,
+)
+from gossipchat.types import AuthorKey
+
+
+class IssuedInvite(Struct, frozen=True, kw_only=True):
+    """An invite that this device has created. Times are in Unix milliseconds."""
+
+    secret: bytes
+    is_for_device: bool
+    created_ms: int
+    expires_ms: int
+    is_revoked: bool = False
+    used_by: AuthorKey | None = None
+    statement: bytes = b""
+    """The statement that admits ``used_by``. It is stored before it is published, so a
+    crash in between neither frees the invite nor locks that device out."""
+
+    def __repr__(self) -> str:
+        """Describe the invite without its secret."""
+        return f"IssuedInvite({self.id.hex()})"
+
+    @property
+    def id(self) -> bytes:
+        """The invite's public ID."""
+        return invite_id(self.secret)
+
+    def is_open(self, now_ms: int) -> bool:
+        """Return whether a new device could still use the invite."""
+        return self.used_by is None and not self.is_revoked and now_ms < self.expires_ms
+
+
+class Inviter(Struct, frozen=True, kw_only=True):
+    """A device's power to admit others, as of one roster. It is safe in any thread."""
+
+    roster: TeamRoster
+    key: Ed25519PrivateKey
+    person: PersonId
+
+    def require_authority(self, *, is_for_device: bool) -> None:
+        """Raise ``RefusedError`` unless this device can sign for such an invite."""
+        device = public_key_of(self.key)
+        if self.roster.devices.get(device) != self.person:
+            raise RefusedError(
+                "this device has been removed from the team, so it cannot invite anyone"
+            )
+        person = self.roster.people[self.person]
+        if not is_for_device and person.role < TeamRank.ADMIN:
+            raise RefusedError(
+                "only the team's owner and admins can invite people; to add a device of"
+                " your own, run `gossipchat invite --device`"
+            )
+        if person.primary != device:
+            raise RefusedError(
+                "only your primary device can create invites; `gossipchat people` shows"
+                " which one that is"
+            )
+        if is_for_device and len(person.devices) >= MAX_DEVICES:
+            raise RefusedError(
+                f"you already have {MAX_DEVICES} devices, which is the limit; remove"
+                " one with `gossipchat remove NICK --device NAME`"
+            )
+
+    def check(
+        self, invite: IssuedInvite, device: AuthorKey, now_ms: int
+    ) -> DenialReason | None:
+        """Return why a device cannot use an invite, or None if it can or has."""
+        if invite.used_by is not None:
+            return None if invite.used_by == device else DenialReason.USED
+        if invite.is_revoked:
+            return DenialReason.REVOKED
+        if now_ms >= invite.expires_ms:
+            return DenialReason.EXPIRED
+        try:
+            self.require_authority(is_for_device=invite.is_for_device)
+        except RefusedError:
+            return DenialReason.NO_AUTHORITY
+        return None
+
+    def is_authentic(self, application: JoinApplication, header: bytes) -> bool:
+        """Return whether the device itself sent the request with the given header."""
+        claim = application_claim(self.roster.team, header, application.handle)
+        return is_valid_signature(application.device, application.signature, claim)
+
+    def admit(
+        self,
+        invite: IssuedInvite,
+        application: JoinApplication,
+        handles_in_use: Collection[str],
+    ) -> RosterStatement | DenialReason:
+        """
+        Sign the statement for an authentic application that has passed ``check``.
+
+        Args:
+            invite: The invite, which must not have been used.
+            application: The joiner's request.
+            handles_in_use: The handles that people have chosen since their admission.
+        """
+        if self._is_known(application.device):
+            # A grant for a known key would replace that of the person who has the key.
+            return DenialReason.INVALID
+        try:
+            if invite.is_for_device:
+                return self._link(application)
+            handle = validate_handle(application.handle)
+            if self._is_taken(handle, handles_in_use):
+                return DenialReason.HANDLE_TAKEN
+            return self._grant(application, handle)
+        except UsageError:
+            return DenialReason.INVALID
+
+    def _is_known(self, device: AuthorKey) -> bool:
+        roster = self.roster
+        return (
+            device in roster.devices
+            or person_id(device, OWNER) in roster.in_force
+            or any(device == former for _, former in roster.former_devices)
+        )
+
+    def _is_taken(self, handle: str, handles_in_use: Collection[str]) -> bool:
+        admitted = [person.handle for person in self.roster.people.values()]
+        wanted = set(skeletons(handle))
+        return any(
+            not wanted.isdisjoint(skeletons(other))
+            for other in {*admitted, *handles_in_use}
+        )
+
+    def _grant(self, application: JoinApplication, handle: str) -> RosterStatement:
+        proof = DeviceProof(
+            first=application.device, endorsements=(), consent=application.consent
+        )
+        return sign_grant(
+            self.roster,
+            self.key,
+            signer=self.person,
+            person=proof.person,
+            role=TeamRank.MEMBER,
+            keep=(),
+            devices=[proof],
+            handle=handle,
+        )
+
+    def _link(self, application: JoinApplication) -> RosterStatement:
+        devices = self.roster.people[self.person].devices
+        own_key = public_key_of(self.key)
+        own_proof = next(proof for proof in devices if proof.device == own_key)
+        proof = endorse_device(
+            self.roster.team,
+            self.key,
+            own_proof,
+            application.device,
+            application.consent,
+        )
+        return sign_device_list(
+            self.roster, self.key, person=self.person, devices=[*devices, proof]
+        )

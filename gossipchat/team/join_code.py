@@ -1,0 +1,107 @@
+"""
+The invite code, which tells a new device where to find its inviter and how to trust it.
+
+A code holds no cluster key. Its secret means something only to the inviter's node.
+"""
+
+import ipaddress
+from typing import Self
+
+from msgspec import Struct
+
+from gossipchat.errors import RefusedError
+from gossipchat.team.typed_text import decode_typed, encode_typed, has_prefix
+from gossipchat.types import Address, AuthorKey
+from gossipchat.wire.frames import FINGERPRINT_BYTES
+
+CODE_PREFIX = "gossipchat:"
+CODE_VERSION = 1
+
+SECRET_BYTES = 16
+
+MAX_CODE_ADDRESSES = 3
+"""There are several, because a member may be offline by the time the code is used."""
+
+MAX_CODE_CHARACTERS = 1000
+"""Maximum length of a pasted code. The longest code has 162 characters."""
+
+_PORT_BYTES = 2
+_IP_SIZES = (4, 16)
+
+
+class JoinCode(Struct, frozen=True, kw_only=True):
+    """The contents of an invite code."""
+
+    inviter: bytes
+    """The fingerprint of the inviter's device."""
+    secret: bytes
+    addresses: tuple[Address, ...]
+    """Members that accept connections. Each of them forwards to the inviter."""
+
+    def __repr__(self) -> str:
+        """Describe the code without its secret."""
+        return f"JoinCode(inviter={self.inviter.hex()}, addresses={self.addresses})"
+
+    def format(self) -> str:
+        """Return the text that the inviter passes on."""
+        content = bytes([CODE_VERSION]) + self.inviter + self.secret
+        for address in self.addresses:
+            content += bytes([len(address.packed)]) + address.packed
+            content += address.port.to_bytes(_PORT_BYTES)
+        return encode_typed(CODE_PREFIX, content)
+
+    @classmethod
+    def parse(cls, text: str) -> Self:
+        """
+        Parse a code that a user has pasted or typed.
+
+        Raises:
+            RefusedError: The code is invalid. The message does not quote it.
+        """
+        if len(text) > MAX_CODE_CHARACTERS or not has_prefix(CODE_PREFIX, text):
+            raise RefusedError(
+                "invalid invite code; paste the whole code that `gossipchat invite`"
+                f" printed, starting with '{CODE_PREFIX}'"
+            )
+        try:
+            return cls._unpack(decode_typed(CODE_PREFIX, text))
+        except ValueError:
+            raise RefusedError(
+                "this invite code is mistyped or incomplete; copy it again and retry"
+            ) from None
+
+    @classmethod
+    def _unpack(cls, content: bytes) -> Self:
+        if content[:1] != bytes([CODE_VERSION]):
+            raise RefusedError(
+                "this invite code is from another version of gossipchat; run the same"
+                " release on both computers"
+            )
+        secret_start = 1 + FINGERPRINT_BYTES
+        addresses_start = secret_start + SECRET_BYTES
+        return cls(
+            inviter=content[1:secret_start],
+            secret=content[secret_start:addresses_start],
+            addresses=_unpack_addresses(content[addresses_start:]),
+        )
+
+
+def fingerprint_of(key: AuthorKey) -> bytes:
+    """Return the prefix of a device's key by which a code names it."""
+    return key[:FINGERPRINT_BYTES]
+
+
+def _unpack_addresses(packed: bytes) -> tuple[Address, ...]:
+    addresses = []
+    while packed:
+        ip_size = packed[0]
+        end = 1 + ip_size + _PORT_BYTES
+        if ip_size not in _IP_SIZES or len(packed) < end:
+            raise ValueError("truncated address")
+        host = ipaddress.ip_address(packed[1 : 1 + ip_size])
+        port = int.from_bytes(packed[1 + ip_size : end])
+        addresses.append(Address(str(host), port))
+        packed = packed[end:]
+    if not 1 <= len(addresses) <= MAX_CODE_ADDRESSES:
+        raise ValueError("wrong number of addresses")
+    return tuple(addresses)

@@ -1,0 +1,286 @@
+"""
+The messages between a joining device and its inviter, and their end-to-end encryption.
+
+A join takes two round trips. Each is independent, and can be repeated:
+
+1. ``JoinInquiry`` and ``JoinOffer``. The joiner learns whether the code is valid, and
+   which team and person its device has to consent to. Nothing changes.
+2. ``JoinApplication`` and ``JoinWelcome``. The inviter uses up the invite and signs the
+   device's key.
+
+A request is encrypted under the code's secret, which proves to the inviter that the
+joiner has the code. A response is encrypted to a one-time key from the request, and is
+signed by the device that the code names. Members that forward these messages therefore
+cannot read or alter them, and even someone who has seen the code cannot pose as the
+inviter.
+"""
+
+from collections.abc import Callable
+from enum import StrEnum
+from hashlib import sha256
+from typing import Annotated, Any, Self
+
+import msgspec
+from cryptography.exceptions import InvalidTag
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+from cryptography.hazmat.primitives.asymmetric.x25519 import (
+    X25519PrivateKey,
+    X25519PublicKey,
+)
+from cryptography.hazmat.primitives.ciphers.aead import ChaCha20Poly1305
+from cryptography.hazmat.primitives.hashes import SHA256
+from cryptography.hazmat.primitives.kdf.hkdf import HKDF
+from msgspec import Meta, Struct, msgpack
+
+from gossipchat.errors import DecodeError
+from gossipchat.identity.person import CheckedPersonId
+from gossipchat.identity.roster.statements import (
+    MAX_NAME_CHARACTERS,
+    Team,
+    public_key_of,
+)
+from gossipchat.log.batch import SIGNATURE_BYTES, is_valid_signature
+from gossipchat.team.join_code import MAX_CODE_ADDRESSES, JoinCode, fingerprint_of
+from gossipchat.types import AuthorKey
+from gossipchat.wire.frames import Key
+
+RandomBytes = Callable[[int], bytes]
+
+INVITE_ID_BYTES = 8
+KEY_BYTES = 32
+
+MAX_WELCOME_STATEMENTS = 64
+
+_ID_DOMAIN = b"gossipchat join id 1\0"
+_DEVICE_DOMAIN = b"gossipchat join device 1\0"
+_REQUEST_DOMAIN = b"gossipchat join request 1\0"
+_RESPONSE_DOMAIN = b"gossipchat join response 1\0"
+_APPLICATION_DOMAIN = b"gossipchat join application 1\0"
+_INVITER_DOMAIN = b"gossipchat join inviter 1\0"
+
+_NONCE = bytes(12)
+"""A constant nonce is safe, because each key is derived from a one-time public key."""
+
+_Name = Annotated[str, Meta(max_length=MAX_NAME_CHARACTERS)]
+_Signature = Annotated[bytes, Meta(min_length=64, max_length=64)]
+
+
+class DenialReason(StrEnum):
+    """Why an inviter turns a device away."""
+
+    UNKNOWN = "unknown"
+    USED = "used"
+    EXPIRED = "expired"
+    REVOKED = "revoked"
+    HANDLE_TAKEN = "handle_taken"
+    NO_AUTHORITY = "no_authority"
+    """The inviter has been removed or demoted, or has another primary device now."""
+    INVALID = "invalid"
+    """The roster's rules or limits do not allow this device."""
+    UNAVAILABLE = "unavailable"
+    """The inviter cannot write to its disk, or is shutting down."""
+
+
+class _Message(Struct, frozen=True, array_like=True, kw_only=True):
+    pass
+
+
+class JoinInquiry(_Message, frozen=True, kw_only=True, tag=1):
+    """Ask what an invite offers."""
+
+    device: Key
+
+
+class JoinApplication(_Message, frozen=True, kw_only=True, tag=2):
+    """Use an invite."""
+
+    device: Key
+    consent: _Signature
+    handle: _Name
+    signature: _Signature
+    """The device's signature on ``application_claim``. Every member knows the consent,
+    so that alone does not prove who is asking."""
+
+
+class JoinOffer(_Message, frozen=True, kw_only=True, tag=3):
+    """The response to an inquiry about a valid invite."""
+
+    recovery_public_key: Key
+    team_name: _Name
+    person: CheckedPersonId | None
+    """The person whom the device would be linked to, or None for a new person."""
+
+
+class JoinWelcome(_Message, frozen=True, kw_only=True, tag=4):
+    """The response to a successful application."""
+
+    statements: Annotated[tuple[bytes, ...], Meta(max_length=MAX_WELCOME_STATEMENTS)]
+    """The roster statements that admit the device."""
+    handle: _Name
+    """The current handle of the device's person."""
+    addresses: Annotated[tuple[_Name, ...], Meta(max_length=MAX_CODE_ADDRESSES)]
+    """Members that accept connections now, which those in the code may no longer do."""
+
+
+class JoinDenial(_Message, frozen=True, kw_only=True, tag=5):
+    """The response to a request that is turned down. It has changed nothing."""
+
+    reason: DenialReason
+
+
+JoinerMessage = JoinInquiry | JoinApplication
+InviterMessage = JoinOffer | JoinWelcome | JoinDenial
+
+_REQUEST_DECODER: msgpack.Decoder[JoinerMessage] = msgpack.Decoder(JoinerMessage)
+_RESPONSE_DECODER: msgpack.Decoder[InviterMessage] = msgpack.Decoder(InviterMessage)
+
+
+def invite_id(secret: bytes) -> bytes:
+    """Return the public ID by which the inviter finds an invite."""
+    return _derive(secret, _ID_DOMAIN)[:INVITE_ID_BYTES]
+
+
+def derive_device_key(identity: Ed25519PrivateKey, code: JoinCode) -> Ed25519PrivateKey:
+    """
+    Return the new key with which a node joins, given its current key.
+
+    The key is derived instead of stored. A join that is interrupted after the inviter
+    has used up the invite can thus be repeated, although the joiner has saved nothing.
+    """
+    material = identity.private_bytes_raw() + code.secret
+    seed = _derive(material, _DEVICE_DOMAIN + code.inviter)
+    return Ed25519PrivateKey.from_private_bytes(seed)
+
+
+def application_claim(team: Team, header: bytes, handle: str) -> bytes:
+    """Return what a device signs in the request that starts with the given header."""
+    return _APPLICATION_DOMAIN + team.id + header + handle.encode()
+
+
+class JoinExchange:
+    """
+    The joiner's side of one round trip. Use a new instance for each message.
+
+    Attributes:
+        header: The part of the request that is not encrypted.
+    """
+
+    def __init__(self, code: JoinCode, random_bytes: RandomBytes) -> None:
+        self._code = code
+        self._reply_key = X25519PrivateKey.from_private_bytes(random_bytes(KEY_BYTES))
+        reply_public_key = self._reply_key.public_key().public_bytes_raw()
+        self.header = invite_id(code.secret) + reply_public_key
+        self._request = b""
+
+    def encrypt(self, message: JoinerMessage) -> bytes:
+        """Return the request to send."""
+        if self._request:
+            raise RuntimeError("an exchange can encrypt only one message")
+        cipher = _request_cipher(self._code.secret, self._code.inviter, self.header)
+        ciphertext = cipher.encrypt(_NONCE, msgpack.encode(message), None)
+        self._request = self.header + ciphertext
+        return self._request
+
+    def decrypt(self, response: bytes) -> InviterMessage:
+        """
+        Return the message in a response.
+
+        Raises:
+            DecodeError: This is not the inviter's response to this request.
+        """
+        cipher = _response_cipher(self._reply_key, response[:KEY_BYTES], self._request)
+        plaintext = _decrypt(cipher, response[KEY_BYTES:])
+        inviter = AuthorKey(plaintext[:KEY_BYTES])
+        signature = plaintext[KEY_BYTES : KEY_BYTES + SIGNATURE_BYTES]
+        body = plaintext[KEY_BYTES + SIGNATURE_BYTES :]
+        claim = _response_claim(self._request, body)
+        is_inviter = fingerprint_of(inviter) == self._code.inviter
+        if not (is_inviter and is_valid_signature(inviter, signature, claim)):
+            raise DecodeError("join response", inviter, "the inviter's signature")
+        message: InviterMessage = _decode(_RESPONSE_DECODER, body)
+        return message
+
+
+class EncryptedJoinRequest(Struct, frozen=True):
+    """The inviter's side of one round trip."""
+
+    encoded: bytes
+
+    @classmethod
+    def parse(cls, encoded: bytes) -> Self:
+        """Return the request, or raise ``DecodeError`` if it is too short."""
+        if len(encoded) <= INVITE_ID_BYTES + KEY_BYTES:
+            raise DecodeError("join request", len(encoded), "a header and a message")
+        return cls(encoded)
+
+    @property
+    def header(self) -> bytes:
+        """The invite's ID, followed by the key to which the response is encrypted."""
+        return self.encoded[: INVITE_ID_BYTES + KEY_BYTES]
+
+    @property
+    def invite_id(self) -> bytes:
+        """The ID of the invite that the sender claims to have."""
+        return self.encoded[:INVITE_ID_BYTES]
+
+    def decrypt(self, secret: bytes, inviter: AuthorKey) -> JoinerMessage:
+        """Return the message, or raise ``DecodeError`` if it is not authentic."""
+        cipher = _request_cipher(secret, fingerprint_of(inviter), self.header)
+        plaintext = _decrypt(cipher, self.encoded[len(self.header) :])
+        message: JoinerMessage = _decode(_REQUEST_DECODER, plaintext)
+        return message
+
+    def respond(
+        self, message: InviterMessage, key: Ed25519PrivateKey, random_bytes: RandomBytes
+    ) -> bytes:
+        """
+        Sign and encrypt a response.
+
+        Raises:
+            DecodeError: The request's one-time key is invalid.
+        """
+        one_time_key = X25519PrivateKey.from_private_bytes(random_bytes(KEY_BYTES))
+        reply_key = self.header[INVITE_ID_BYTES:]
+        cipher = _response_cipher(one_time_key, reply_key, self.encoded)
+        body = msgpack.encode(message)
+        signature = key.sign(_response_claim(self.encoded, body))
+        ciphertext = cipher.encrypt(_NONCE, public_key_of(key) + signature + body, None)
+        return one_time_key.public_key().public_bytes_raw() + ciphertext
+
+
+def _derive(material: bytes, purpose: bytes) -> bytes:
+    return HKDF(SHA256(), length=KEY_BYTES, salt=None, info=purpose).derive(material)
+
+
+def _request_cipher(secret: bytes, inviter: bytes, header: bytes) -> ChaCha20Poly1305:
+    # The joiner does not know the team yet. The inviter's device is in only one.
+    return ChaCha20Poly1305(_derive(secret, _REQUEST_DOMAIN + inviter + header))
+
+
+def _response_cipher(
+    private_key: X25519PrivateKey, public_key: bytes, request: bytes
+) -> ChaCha20Poly1305:
+    try:
+        shared = private_key.exchange(X25519PublicKey.from_public_bytes(public_key))
+    except ValueError:
+        raise DecodeError("join message", public_key, "an X25519 key") from None
+    purpose = _RESPONSE_DOMAIN + sha256(request).digest()
+    return ChaCha20Poly1305(_derive(shared, purpose))
+
+
+def _response_claim(request: bytes, body: bytes) -> bytes:
+    return _INVITER_DOMAIN + sha256(request).digest() + body
+
+
+def _decrypt(cipher: ChaCha20Poly1305, ciphertext: bytes) -> bytes:
+    try:
+        return cipher.decrypt(_NONCE, ciphertext, None)
+    except InvalidTag:
+        raise DecodeError("join message", len(ciphertext), "a valid tag") from None
+
+
+def _decode(decoder: msgpack.Decoder[Any], plaintext: bytes) -> Any:
+    try:
+        return decoder.decode(plaintext)
+    except (msgspec.DecodeError, ValueError, RecursionError) as exc:
+        raise DecodeError("join message", str(exc), "valid fields") from None

@@ -1,0 +1,86 @@
+"""Build the statements with which a device starts or joins a team."""
+
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+
+from gossipchat.errors import DecodeError
+from gossipchat.identity.person import OWNER, PersonId, person_id
+from gossipchat.identity.roster.changes import sign_grant
+from gossipchat.identity.roster.evaluation import evaluate
+from gossipchat.identity.roster.statements import (
+    RosterStatement,
+    Team,
+    TeamRank,
+    prove_first_device,
+    public_key_of,
+    sign_consent,
+)
+from gossipchat.team.join_messages import (
+    JoinApplication,
+    JoinOffer,
+    JoinWelcome,
+    application_claim,
+)
+from gossipchat.team.stored import StoredTeam
+
+
+def found_team(
+    recovery_key: Ed25519PrivateKey, key: Ed25519PrivateKey, *, name: str, handle: str
+) -> StoredTeam:
+    """Return a new team whose owner has the device with the given key."""
+    recovery_public_key = public_key_of(recovery_key)
+    team = Team.from_recovery_key(recovery_public_key)
+    proof = prove_first_device(team, key)
+    grant = sign_grant(
+        evaluate(team, []),
+        recovery_key,
+        signer=None,
+        person=proof.person,
+        role=TeamRank.OWNER,
+        keep=(),
+        devices=[proof],
+        handle=handle,
+        team_name=name,
+    )
+    return StoredTeam(
+        recovery_public_key=recovery_public_key,
+        person=proof.person,
+        statements=(grant.encoded,),
+    )
+
+
+def apply_to_join(
+    offer: JoinOffer, key: Ed25519PrivateKey, handle: str, header: bytes
+) -> JoinApplication:
+    """Take up an offer, in the request that starts with the given header."""
+    team = Team.from_recovery_key(offer.recovery_public_key)
+    return JoinApplication(
+        device=public_key_of(key),
+        consent=sign_consent(team, key, _person_for(offer, key)),
+        handle=handle,
+        signature=key.sign(application_claim(team, header, handle)),
+    )
+
+
+def verify_welcome(
+    offer: JoinOffer, welcome: JoinWelcome, key: Ed25519PrivateKey
+) -> StoredTeam:
+    """
+    Return the team that a device has joined.
+
+    Raises:
+        DecodeError: The statements are invalid, or do not admit the device as offered.
+    """
+    team = Team.from_recovery_key(offer.recovery_public_key)
+    statements = [RosterStatement.parse(team, item) for item in welcome.statements]
+    person = _person_for(offer, key)
+    if evaluate(team, statements).devices.get(public_key_of(key)) != person:
+        raise DecodeError("welcome", len(statements), "statements that admit us")
+    return StoredTeam(
+        recovery_public_key=offer.recovery_public_key,
+        person=person,
+        statements=welcome.statements,
+    )
+
+
+def _person_for(offer: JoinOffer, key: Ed25519PrivateKey) -> PersonId:
+    return offer.person or person_id(public_key_of(key), OWNER)

@@ -1,0 +1,226 @@
+"""Tests for invites between nodes that run in this process, on real sockets."""
+
+import shutil
+from pathlib import Path
+from typing import Any
+
+from msgspec.structs import replace
+from twisted.internet.defer import CancelledError, Deferred, DeferredList
+
+from gossipchat.errors import RefusedError
+from gossipchat.net.joins import send_invite_query
+from gossipchat.node.accounts import SessionKind
+from gossipchat.node.chat_node import ChatNode
+from gossipchat.node.data_switch import is_switch_pending
+from gossipchat.node.join_relay import RequestLimiter
+from gossipchat.node.service import NodeService
+from gossipchat.team.admission_mode import AdmissionMode
+from gossipchat.team.join_code import JoinCode
+from gossipchat.team.join_messages import invite_id
+from gossipchat.wire.frames import InviteDelivery, InviteQuery
+from tests.integration.nodes import (
+    NodeTestCase,
+    say,
+    wait_for_history,
+    wait_until_all_alive,
+)
+from tests.integration.support import wait_until
+from tests.teams import TeamBuilder
+
+
+def join(node: ChatNode, code: JoinCode, handle: str | None = None) -> Deferred[str]:
+    return node.enrollment.join(
+        code.format(), handle=handle, may_leave=False, on_waiting=lambda _: None
+    )
+
+
+async def new_code(node: ChatNode, seconds: int = 600) -> JoinCode:
+    _, code = await node.invites.create(seconds=seconds, is_for_device=False)
+    return code
+
+
+class InviteTests(NodeTestCase):
+    async def start_member(
+        self, team: TeamBuilder, name: str, *args: str
+    ) -> NodeService:
+        data_dir = self.make_directory()
+        team.install(name, data_dir)
+        return await self.start_service(name, *args, data_dir=data_dir)
+
+    async def restart(self, service: NodeService, *args: str) -> NodeService:
+        node = service.node
+        await service.stopService()
+        return await self.start_service(
+            node.name, f"--listen={node.bound}", *args, data_dir=node.settings.data
+        )
+
+    async def assert_refused(self, request: Deferred[Any], text: str) -> None:
+        with self.assertRaises(RefusedError) as caught:
+            await request
+        self.assertIn(text, str(caught.exception))
+
+    async def test_bad_codes_are_refused_and_the_right_one_works_afterward(
+        self,
+    ) -> None:
+        """The inviter restarts in between, and remembers the state of each invite."""
+        anna = await self.start_member(TeamBuilder(), "anna")
+        bert = await self.start_service("bert")
+        cleo = await self.start_service("cleo")
+        expired = await new_code(anna.node, seconds=0)
+        revoked, used, valid = [await new_code(anna.node) for _ in range(3)]
+        await anna.node.invites.revoke(invite_id(revoked.secret).hex())
+        await join(cleo.node, used)
+        anna = await self.restart(anna)
+
+        await self.assert_refused(join(bert.node, expired), "has expired")
+        await self.assert_refused(join(bert.node, revoked), "has been revoked")
+        await self.assert_refused(join(bert.node, used), "has already been used")
+        guessed = replace(valid, secret=bytes(16))
+        await self.assert_refused(join(bert.node, guessed), "does not know this invite")
+        await self.assert_refused(
+            join(bert.node, valid, "Anna"), "already has this nick"
+        )
+        self.assertFalse(is_switch_pending(bert.node.settings.data))
+        self.assertEqual(len(anna.node.invites.open_invites()), 1)
+
+        await join(bert.node, valid)
+        bert = await self.restart(bert)
+        await wait_until_all_alive(anna.node, bert.node)
+        self.assertEqual(anna.node.invites.open_invites(), [])
+
+    async def test_only_one_of_several_simultaneous_joiners_gets_in(self) -> None:
+        anna = await self.start_member(TeamBuilder(), "anna")
+        rivals = [await self.start_service(name, "--no-chat") for name in "xyz"]
+        code = await new_code(anna.node)
+
+        joins = [join(rival.node, code) for rival in rivals]
+        results = await DeferredList(joins, consumeErrors=True)
+
+        self.assertEqual(sum(is_success for is_success, _ in results), 1)
+        self.assertEqual(len(anna.node.team.roster.people), 2)
+
+    async def test_join_can_be_repeated_after_both_sides_lost_its_result(self) -> None:
+        """
+        The joiner crashes before its commit, and the inviter after it has marked the
+        invite as used, but before the grant is on disk.
+        """
+        team = TeamBuilder()
+        anna = await self.start_member(team, "anna")
+        bert = await self.start_service("bert")
+        code = await new_code(anna.node)
+        await join(bert.node, code)
+        admitted = set(anna.node.team.roster.devices)
+        await anna.stopService()
+        team.install("anna", anna.node.settings.data)
+        shutil.rmtree(bert.node.settings.data / "switch")
+        anna = await self.restart(anna)
+        bert = await self.restart(bert)
+        self.assertEqual(len(anna.node.team.roster.devices), 1)
+        self.assertIs(bert.node.admission_mode, AdmissionMode.ALONE)
+
+        await join(bert.node, code)
+
+        self.assertEqual(set(anna.node.team.roster.devices), admitted)
+
+    async def test_join_keeps_the_owners_name_and_sessions_but_no_messages(
+        self,
+    ) -> None:
+        anna = await self.start_member(TeamBuilder(), "anna")
+        bert = await self.start_service("bert")
+        people = bert.node.people
+        people.rename(people.owner, "bertie", "Bert Berg")
+        token = await bert.node.accounts.create_browser_token(people.owner, "Firefox")
+        await say(bert.node, "private note")
+
+        await join(bert.node, await new_code(anna.node))
+        bert = await self.restart(bert)
+        await say(bert.node, "hello")
+
+        owner = bert.node.people.owner
+        login = bert.node.accounts.check_token(token, SessionKind.BROWSER)
+        self.assertEqual(login and login.person, owner)
+        for node in (anna.node, bert.node):
+            self.assertEqual(await wait_for_history(node, 1), ["hello"])
+        await wait_until(lambda: anna.node.people.get(owner).name == "Bert Berg")
+        self.assertEqual(anna.node.people.get(owner).nick, "bertie")
+
+    async def test_joiner_waits_for_an_offline_inviter_and_can_cancel(self) -> None:
+        team = TeamBuilder.of("anna", "hub")
+        hub = await self.start_member(team, "hub")
+        anna = await self.start_member(team, "anna", f"--seed={hub.node.address}")
+        bert = await self.start_service("bert")
+        await wait_until_all_alive(anna.node, hub.node)
+        code = replace(await new_code(anna.node), addresses=(hub.node.address,))
+        await anna.stopService()
+        reports: list[str] = []
+
+        waiting = bert.node.enrollment.join(
+            code.format(), handle=None, may_leave=False, on_waiting=reports.append
+        )
+        await wait_until(lambda: reports)
+        self.assertIn("The inviter is offline.", reports[0])
+        waiting.cancel()
+        await self.assertFailure(waiting, CancelledError)
+
+        joining = join(bert.node, code)
+        await self.restart(anna)
+        self.assertEqual(await joining, "Joined Lab as bert.")
+
+    async def test_flood_with_a_real_invites_id_is_limited_and_does_not_use_it(
+        self,
+    ) -> None:
+        anna = await self.start_member(TeamBuilder(), "anna")
+        bert = await self.start_service("bert")
+        code = await new_code(anna.node)
+        forged = InviteQuery(
+            inviter=code.inviter, payload=invite_id(code.secret) + bytes(range(99))
+        )
+
+        deliveries: set[InviteDelivery] = set()
+        for _ in range(20):
+            flood = [
+                send_invite_query(bert.node.transport, anna.node.address, forged, 30)
+                for _ in range(20)
+            ]
+            deliveries |= {reply.delivery for _, reply in await DeferredList(flood)}
+            if InviteDelivery.BUSY in deliveries:
+                break
+
+        self.assertEqual(deliveries, {InviteDelivery.DELIVERED, InviteDelivery.BUSY})
+        self.assertEqual(await join(bert.node, code), "Joined Lab as bert.")
+
+    def test_one_source_cannot_use_up_the_total_rate(self) -> None:
+        limiter = RequestLimiter(rate_per_source=2, total_rate=20)
+
+        self.assertEqual(sum(limiter.allows("flood", 0) for _ in range(1000)), 10)
+        self.assertEqual(sum(limiter.allows(site, 0) for site in range(5000)), 90)
+
+    async def test_shared_key_cluster_explains_how_to_add_a_host(self) -> None:
+        data_dir: Path = self.make_directory()
+        (data_dir / "keyring.json").write_text('["cg8StVXbQJ0gPvMd9o7yrg=="]')
+        node = (await self.start_service("anna", data_dir=data_dir)).node
+
+        request = node.invites.create(seconds=60, is_for_device=False)
+
+        await self.assert_refused(request, f"--seed {node.address}")
+        with self.assertRaises(RefusedError):
+            node.enrollment.create_team("")
+
+    async def test_member_of_another_team_is_told_to_leave_it_and_a_removed_one_can(
+        self,
+    ) -> None:
+        anna = await self.start_member(TeamBuilder(seed=1), "anna")
+        code = await new_code(anna.node)
+        other_team = TeamBuilder.of("cleo", "bert", "dan")
+        other_team.remove("dan")
+        bert = await self.start_member(other_team, "bert")
+        dan = await self.start_member(other_team, "dan", "--no-chat")
+
+        await self.assert_refused(join(bert.node, code), "`gossipchat leave-team`")
+        await self.assert_refused(join(dan.node, code), "has been removed from")
+        departure = await dan.node.enrollment.leave_team()
+        dan = await self.restart(dan, "--no-chat")
+
+        self.assertFalse(departure.needs_removal)
+        self.assertTrue((departure.former_data / "team").is_dir())
+        self.assertEqual(await join(dan.node, code), "Joined Lab as dan.")
