@@ -26,7 +26,6 @@ from gossipchat.chat.deletions import (
 from gossipchat.chat.events import (
     RECENT_MESSAGES_PER_ROOM,
     ApplyKept,
-    HiddenMessage,
     KeptApplied,
     OrderKey,
     Persist,
@@ -210,7 +209,7 @@ class SimulatedDisk:
                 table[entry_id] = message
         rules = [each for each in self.rules if each.conversation.id in request.rooms]
         return KeptApplied(
-            hidden=tuple(map(HiddenMessage.of, hidden)),
+            hidden=tuple(message.as_void() for message in hidden),
             next_due_ms=self.next_due_ms,
             rules=tuple(rules),
             names=tuple(

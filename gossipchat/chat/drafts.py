@@ -35,7 +35,7 @@ from gossipchat.chat.spans import Spans
 from gossipchat.chat.state import ChatState
 from gossipchat.chat.validation import validate_body, validate_token_and_tags
 from gossipchat.errors import RefusedError, UsageError
-from gossipchat.identity.person import Person, PersonId
+from gossipchat.identity.person import Person, PersonId, PersonKind
 from gossipchat.types import room_name
 
 
@@ -170,6 +170,8 @@ class Drafter:
 
     def _require_available(self, recipient: Person) -> None:
         if recipient.is_removed:
+            if recipient.kind is PersonKind.OWNER:
+                raise RefusedError(f"{recipient.nick} has been removed from the team")
             raise RefusedError(f"the account of {recipient.nick} has been removed")
         if not recipient.devices:
             raise RefusedError(

@@ -13,7 +13,7 @@ from typing import NamedTuple
 from msgspec import Struct, field
 
 from gossipchat import effects
-from gossipchat.chat.bodies import Invitation, MessageKind, SendableBody
+from gossipchat.chat.bodies import Invitation, SendableBody
 from gossipchat.chat.conversation import Conversation, ConversationId, PrivateRoom
 from gossipchat.chat.encryption import Envelope
 from gossipchat.chat.message import ChatMessage
@@ -56,31 +56,11 @@ class PreferencesChanged(Struct, frozen=True):
     """A notification that the owner's shared preferences or devices have changed."""
 
 
-class HiddenMessage(Struct, frozen=True, kw_only=True):
-    """A message that was shown, but has turned out not to count."""
-
-    id: EntryId
-    conversation: Conversation
-    sender: PersonId
-    kind: MessageKind
-    hlc: int
-
-    @classmethod
-    def of(cls, message: ChatMessage) -> HiddenMessage:
-        """Describe a message without its content."""
-        return cls(
-            id=message.id,
-            conversation=message.conversation,
-            sender=message.sender,
-            kind=message.kind,
-            hlc=message.hlc,
-        )
-
-
 class MessagesHidden(Struct, frozen=True):
     """A notification that the removal of a device has hidden some of its messages."""
 
-    messages: tuple[HiddenMessage, ...]
+    messages: tuple[ChatMessage, ...]
+    """The messages, each with a ``Void`` body in place of its content."""
 
 
 class Receipt(Struct, frozen=True):
@@ -335,7 +315,8 @@ class RereadDone(Struct, frozen=True):
 class KeptApplied(Struct, frozen=True, kw_only=True):
     """The response to ``ApplyKept``."""
 
-    hidden: tuple[HiddenMessage, ...] = ()
+    hidden: tuple[ChatMessage, ...] = ()
+    """The messages that this step has hidden, without their content."""
     resume_from: int | None = None
     """The position for the next step, or None if this step was the last."""
     next_due_ms: int | None = None

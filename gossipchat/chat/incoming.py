@@ -162,25 +162,31 @@ class BatchDecoder:
 
         if entry.is_erased:
             return
-        # Replication accepts no hidden entries, but some may have been on their way.
-        is_hidden = self._state.hidden.hides(id)
+        if self._state.hidden.hides(id):
+            # Replication accepts no hidden entries, but this one was on its way.
+            # A message is stored without being shown, in case the removal becomes void.
+            if message := self._decode_message(current.incoming.batch, id, entry):
+                self._microseconds_left -= _markup_microseconds(message)
+                current.messages.append(postponed(message))
+        else:
+            self._decode_counting_entry(current, id, entry, ahead_ms)
+
+    def _decode_counting_entry(
+        self, current: _PartialBatch, id: EntryId, entry: Entry, ahead_ms: int
+    ) -> None:
         if entry.kind == EntryKind.BROADCAST:
-            broadcast = _decode_broadcast(id, entry)
-            if broadcast is not None and not is_hidden:
+            if broadcast := _decode_broadcast(id, entry):
                 current.broadcasts.append(broadcast)
         elif entry.kind == EntryKind.HANDOVER:
             current.shared += self._decode_handover(id, entry)
         elif entry.kind == EntryKind.PERSON:
             self._microseconds_left -= STATEMENT_MICROSECONDS
-            statement = NameStatement.decode(entry.body)
-            if statement is not None and not is_hidden:
+            if statement := NameStatement.decode(entry.body):
                 self._state.people.apply(statement, id)
-        elif entry.kind == EntryKind.INTRODUCTION and not is_hidden:
+        elif entry.kind == EntryKind.INTRODUCTION:
             self._name_device(id.author, entry)
         elif message := self._decode_message(current.incoming.batch, id, entry):
             self._microseconds_left -= _markup_microseconds(message)
-            if is_hidden:
-                message = postponed(message)
             current.messages.append(self._mark(message, current.incoming, ahead_ms))
 
     def _name_device(self, device: AuthorKey, entry: Entry) -> None:

@@ -135,6 +135,10 @@ class ChatMessage(Struct, frozen=True, kw_only=True):
             is_emote=isinstance(self.body, Emote),
         )
 
+    def as_void(self) -> ChatMessage:
+        """Return the message without its content, because it does not count."""
+        return replace(self, body=Void(), formatting=None, tags="", token=None)
+
     def with_arrival(self, n: int, wall_ms: int) -> ChatMessage:
         """Return the message as it is shown after being persisted as number ``n``."""
         return replace(self, n=n, arrived_ms=wall_ms, token=None, due_ms=None)

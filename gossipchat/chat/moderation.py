@@ -66,11 +66,17 @@ class Moderation:
             return self._room_actions.access.rules(room)
         return self._state.rules.for_room(room.name)
 
+    def is_operator(self, person: PersonId, room: Room) -> bool:
+        """Return whether a person is an operator, or moderates as a team's admin."""
+        return self._is_admin_in(person, room) or self.rules(room).is_operator(person)
+
     def check_join(self, person: PersonId, room: Room, key: str | None) -> None:
         """Raise NotAdmittedError if a local person may not join a room."""
         self._room_actions.access.require_account(person)
         if isinstance(room, PrivateRoom):
             self._room_actions.access.require_member(room, person)
+            return
+        if self._is_admin_in(person, room):
             return
         others = sum(
             present.person != person for present in self._presence.in_room(room.name)
@@ -118,7 +124,9 @@ class Moderation:
                 self._check_operator(sender, room)
             case Invitation():
                 self._check_invitation(sender, room)
-            case Archive() if self._has_operator(room):
+            case Archive() if self._has_operator(room) or self._is_admin_in(
+                sender, room
+            ):
                 self._check_operator(sender, room)
             case _:
                 # This includes archiving a room without an operator, such as one that
@@ -148,6 +156,8 @@ class Moderation:
     def _check_message(
         self, sender: PersonId, room: Room, body: SendableBody, *, is_in_room: bool
     ) -> None:
+        if self._is_admin_in(sender, room):
+            return
         rules = self.rules(room)
         mode = rules.mode_blocking_send(self._subject(sender), is_in_room=is_in_room)
         if mode:
@@ -156,21 +166,24 @@ class Moderation:
         if isinstance(body, Hide) or (isinstance(body, Topic) and rules.has("t")):
             self._check_operator(sender, room)
         if isinstance(body, Hide) and isinstance(room, PublicRoom):
-            self._check_guest_may_hide(sender, room, body)
+            self._check_may_hide(sender, room, body)
 
-    def _check_guest_may_hide(
-        self, operator: PersonId, room: PublicRoom, body: Hide
-    ) -> None:
-        """Keep a stranger who claims an unattended room from wiping out its history."""
-        if self._state.people.get(operator).kind is not PersonKind.GUEST:
-            return
+    def _check_may_hide(self, operator: PersonId, room: PublicRoom, body: Hide) -> None:
+        """Keep someone who claims an unattended room from wiping out its history."""
+        people = self._state.people
         rank = self.rules(room).registers[RuleKey(name="o", person=operator)]
         promoted_hlc, _ = rank.position
-        if (body.target.hlc or 0) < promoted_hlc:
-            raise RefusedError(
-                "as a guest, you cannot hide messages that were sent before you became"
-                f" an operator of {room.name}"
-            )
+        if (body.target.hlc or 0) >= promoted_hlc:
+            return
+        problem = (
+            "you cannot hide messages that were sent before you became an operator of"
+            f" {room.name}"
+        )
+        if people.get(operator).kind is PersonKind.GUEST:
+            raise RefusedError(f"as a guest, {problem}")
+        is_appointed = rank.sender is not None and people.is_team_admin(rank.sender)
+        if people.roster is not None and not is_appointed:
+            raise RefusedError(f"{problem}; ask one of the team's admins")
 
     def _check_invitation(self, sender: PersonId, room: PublicRoom) -> None:
         rules = self.rules(room)
@@ -199,9 +212,9 @@ class Moderation:
         """
         Raise RefusedError unless the person is an operator or is claiming that rank.
 
-        Anyone can claim the rank in a public room that has no reachable operator.
+        Anyone can claim the rank in a public room that has no operator.
         """
-        if self.rules(room).is_operator(person):
+        if self.is_operator(person, room):
             return
         if isinstance(room, PrivateRoom) or self._has_operator(room):
             raise RefusedError(f"you are not an operator of {room.name}")
@@ -211,12 +224,24 @@ class Moderation:
             )
 
     def _has_operator(self, room: PublicRoom) -> bool:
-        """Return whether one of a room's operators is in it and reachable."""
+        """
+        Return whether a room has an operator, so that nobody else can claim it.
+
+        Outside a team, only an operator who is in the room and reachable counts, since
+        there is no other way to replace one who has gone. A team has its admins.
+        """
         rules = self.rules(room)
+        people = self._state.people
+        if people.roster is not None:
+            return any(people.get(person).role for person in rules.operators)
         return any(
             present.reachable and rules.is_operator(present.person)
             for present in self._presence.in_room(room.name)
         )
+
+    def _is_admin_in(self, person: PersonId, room: Room) -> bool:
+        """Return whether a room is public, and the person is an admin of the team."""
+        return isinstance(room, PublicRoom) and self._state.people.is_team_admin(person)
 
     def _is_in_room_or_enters(self, sender: PersonId, room: PublicRoom) -> bool:
         """

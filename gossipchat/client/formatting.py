@@ -288,17 +288,20 @@ def format_voided_changes(
 
 def people_table(people: list[schema.PersonInfo]) -> list[str]:
     """Format a list of people as a table."""
+    is_team = any(person.role is not None for person in people)
     rows = [
         (
             escape_invisible(person.nick),
             person.name,
             format_availability(person) or "online",
-            ", ".join(device.name or device.id[:8] for device in person.devices),
+            *([person.role or ""] if is_team else []),
+            escape_invisible(person.describe_devices()),
             format_person_notes(person),
         )
         for person in people
     ]
-    return format_table(("NICK", "NAME", "STATUS", "NODE", ""), rows)
+    columns = ("ROLE", "DEVICES") if is_team else ("NODE",)
+    return format_table(("NICK", "NAME", "STATUS", *columns, ""), rows)
 
 
 def users_table(users: list[schema.PersonInfo]) -> list[str]:

@@ -13,6 +13,7 @@ from typing import Any
 from twisted.internet.error import CannotListenError
 from twisted.python.failure import Failure
 
+from gossipchat.chat.events import MessagesHidden as MessagesHidden
 from gossipchat.chat.events import PrivateRoomChanged as PrivateRoomChanged
 from gossipchat.chat.events import Receipt as Receipt
 from gossipchat.chat.events import ReceiptChanged as ReceiptChanged

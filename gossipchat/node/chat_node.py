@@ -36,7 +36,12 @@ from gossipchat.store.startup import StoredState
 
 T = TypeVar("T")
 
-WATCHABLE_TYPES = (ChatMessage, events.PrivateRoomChanged, events.ReceiptChanged)
+WATCHABLE_TYPES = (
+    ChatMessage,
+    events.MessagesHidden,
+    events.PrivateRoomChanged,
+    events.ReceiptChanged,
+)
 
 
 class ChatNode(RunningMember):
@@ -146,7 +151,7 @@ class ChatNode(RunningMember):
     def _open_chat(self, stored: StoredState) -> None:
         super()._open_chat(stored)
         self.people = PeopleService(
-            self.peer.chat, self.driver.feed, self._reactor.seconds
+            self.peer.chat, self.driver.feed, self._reactor.seconds, self.peer.name_of
         )
         self.people.watch(PersonChanged, self._person_changed)
         self.accounts = Accounts(
@@ -180,6 +185,12 @@ class ChatNode(RunningMember):
             self.team_admin.roster_changed()
         elif isinstance(event, events.PrivateRoomChanged):
             self._refreshes.mark_changed(PrivateRoom(event.room))
+        elif isinstance(event, events.MessagesHidden):
+            for conversation in dict.fromkeys(
+                each.conversation for each in event.messages
+            ):
+                self.message_service.revise(conversation)
+                self._refreshes.mark_changed(conversation)
 
         watchers = self._watching.get(type(event))
         if watchers is not None:

@@ -11,11 +11,10 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Mapping
 from functools import partial
-from typing import Any
 
 from msgspec import Struct
 from msgspec.structs import replace
-from twisted.internet.defer import Deferred, DeferredLock
+from twisted.internet.defer import DeferredLock
 from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger
 
@@ -30,6 +29,7 @@ from gossipchat.errors import GossipChatError
 from gossipchat.identity.person import PersonId
 from gossipchat.node.access import Access
 from gossipchat.node.async_utils import CoalescedCall, Unsubscribe, Watchers, deferred
+from gossipchat.node.messages import MessageService
 from gossipchat.node.rooms import RoomService
 from gossipchat.node.user_files import Bookmark, Preferences
 from gossipchat.store.reader import ConversationSummary, PartialRoom, Readable, Reader
@@ -89,6 +89,8 @@ class ConversationState(Struct, frozen=True, kw_only=True):
     """The arrival number of the last message, or 0 if there is none."""
     last_ms: int | None = None
     """The time of the last message, or None if there is none."""
+    revision: int = 0
+    """Changes whenever the removal of a device hides some of the messages."""
 
     @property
     def sort_key(self) -> str:
@@ -123,7 +125,7 @@ class ConversationList:
         access: The person's access rights.
         preferences: The person's bookmarks and mutes.
         rooms: The source of rules and private rooms.
-        read: Runs a query on the store's reader thread.
+        messages: The source of stored messages.
     """
 
     def __init__(
@@ -131,12 +133,12 @@ class ConversationList:
         access: Access,
         preferences: Preferences,
         rooms: RoomService,
-        read: Callable[[Callable[[Reader], Any]], Deferred[Any]],
+        messages: MessageService,
     ) -> None:
         self._access = access
         self._preferences = preferences
         self._rooms = rooms
-        self._read = read
+        self._messages = messages
         self._watchers: Watchers[ConversationState] = Watchers(on_empty=self._forget)
         self._states: dict[Conversation, ConversationState] = {}
         self._counts: dict[Conversation, Unread] = {}
@@ -198,7 +200,9 @@ class ConversationList:
             muted_people=self._preferences.muted_people,
             previous=dict(self._counts),
         )
-        counts: list[_Counted] = await self._read(partial(_count, inputs, changed))
+        counts: list[_Counted] = await self._messages.read(
+            partial(_count, inputs, changed)
+        )
         states = {}
         for counted in counts:
             conversation = counted.summary.conversation
@@ -241,6 +245,7 @@ class ConversationList:
             read_until_ms=bookmark.read_until_ms,
             newest=counted.summary.newest,
             last_ms=counted.summary.last_ms,
+            revision=self._messages.revision_of(conversation),
         )
 
     def _is_joined(self, bookmark: Bookmark, unread: Unread) -> bool:
@@ -276,7 +281,10 @@ class ConversationList:
             if last is not None:
                 updates.append(
                     ConversationState(
-                        conversation=conversation, name=last.name, is_gone=True
+                        conversation=conversation,
+                        name=last.name,
+                        is_gone=True,
+                        revision=self._messages.revision_of(conversation),
                     )
                 )
         for state in updates:

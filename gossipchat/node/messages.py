@@ -15,15 +15,16 @@ from twisted.internet.defer import Deferred
 from twisted.internet.task import deferLater
 
 from gossipchat.chat.bodies import MessageKind
-from gossipchat.chat.conversation import PrivateRoom
+from gossipchat.chat.conversation import Conversation, PrivateRoom
 from gossipchat.chat.events import InviteRequest, Receipt, ReceiptRequest, SendRequest
 from gossipchat.chat.message import ChatMessage
 from gossipchat.effects import BackfillRequest, Gap
 from gossipchat.identity.person import PersonId
+from gossipchat.net.connections import wall_ms
 from gossipchat.node.async_utils import Signal, deferred
 from gossipchat.node.member import RunningMember
 from gossipchat.store.reader import ConversationScope, Reader
-from gossipchat.types import EntryId, FeedId, PageBound
+from gossipchat.types import BoundedDict, EntryId, FeedId, PageBound
 
 BACKFILL_TIMEOUT = 2.0
 """Maximum seconds that ``history`` waits for messages that are missing from a page."""
@@ -33,6 +34,10 @@ BACKFILL_STALL_TIMEOUT = 0.7
 
 POLL_INTERVAL = 0.05
 """Seconds between progress checks while waiting for missing entries."""
+
+MAX_REVISIONS = 4096
+"""Number of conversations whose revision is remembered. Forgetting one only makes
+clients load its messages once more."""
 
 
 class MessageService:
@@ -56,6 +61,17 @@ class MessageService:
         self.read = read
         # Tokens are chosen by clients, so they are unique only for one sender.
         self._sends_in_progress: dict[tuple[PersonId, str], Signal[EntryId]] = {}
+        self._revisions = BoundedDict[Conversation, int](MAX_REVISIONS)
+
+    def revision_of(self, conversation: Conversation) -> int:
+        """Return a number that changes whenever a removal hides messages."""
+        return self._revisions.get(conversation, 0)
+
+    def revise(self, conversation: Conversation) -> None:
+        """Record that some of a conversation's messages have been hidden."""
+        # A time, unlike a counter, is not repeated after a restart.
+        revision = max(wall_ms(), self.revision_of(conversation) + 1)
+        self._revisions.put(conversation, revision)
 
     def send_once(self, request: SendRequest | InviteRequest) -> Deferred[EntryId]:
         """Send a message, unless one with its token is already stored or pending."""

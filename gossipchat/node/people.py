@@ -52,6 +52,7 @@ class PeopleService:
         chat: The chat state machine.
         feed: Passes an event to that state machine.
         now: Returns the reactor's time in seconds.
+        member_name: Returns the name of the member with a key, even if it has no chat.
 
     Attributes:
         owner: The ID of this node's own person.
@@ -62,11 +63,13 @@ class PeopleService:
         chat: Chat,
         feed: Callable[[PeopleEdited | SessionsChanged], None],
         now: Callable[[], float],
+        member_name: Callable[[AuthorKey], NodeName | None],
     ) -> None:
         self._chat = chat
         self._people = chat.people
         self._feed = feed
         self._now = now
+        self._member_name = member_name
         self._rename_limiters: dict[PersonId, TokenBucket] = {}
         self.owner = chat.people.owner
         self._sessions: dict[PersonId, list[OnlineSession]] = {}
@@ -122,9 +125,9 @@ class PeopleService:
 
     def node_name(self, device: AuthorKey) -> NodeName:
         """Return a device's last known member name, or else the start of its key."""
-        remembered = self._people.device_name(device)
-        if remembered is not None:
-            return NodeName(remembered)
+        name = self._member_name(device) or self._people.device_name(device)
+        if name is not None:
+            return NodeName(name)
         return self._chat.presence.node_name(device)
 
     def presence(self, id: PersonId) -> Presence | None:
@@ -158,7 +161,7 @@ class PeopleService:
         Raises:
             UsageError: The handle or display name is invalid.
             HandleTakenError: Someone else has the handle.
-            RefusedError: This node has too many people.
+            RefusedError: This node has too many people, or may not host this kind.
         """
         account = AccountId(secrets.token_hex(ACCOUNT_ID_BYTES))
         person = self._people.create(account, kind, handle, name)

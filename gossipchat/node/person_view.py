@@ -107,7 +107,7 @@ class PersonView:
         self._messages = node.message_service
         self._mute_watchers: Watchers[PersonId] = Watchers()
         self.conversation_list = ConversationList(
-            access, preferences, self._rooms, self._messages.read
+            access, preferences, self._rooms, self._messages
         )
 
     # --- Names and access -------------------------------------------------------------

@@ -91,8 +91,8 @@ class RoomService:
         return self._member.peer.chat.moderation.rules(room)
 
     def is_operator(self, person: PersonId, room: Room) -> bool:
-        """Return whether a person is an operator of a room."""
-        return self.rules(room).is_operator(person)
+        """Return whether a person has the powers of an operator in a room."""
+        return self._member.peer.chat.moderation.is_operator(person, room)
 
     def invitations(self, person: PersonId) -> list[PublicRoom]:
         """Return the public rooms to which a person has been invited."""

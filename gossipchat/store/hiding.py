@@ -18,8 +18,9 @@ from msgspec import msgpack
 
 from gossipchat.chat.decoding import postponed
 from gossipchat.chat.entries import EntryKind
-from gossipchat.chat.events import ApplyKept, HiddenMessage, StoredName
+from gossipchat.chat.events import ApplyKept, StoredName
 from gossipchat.chat.hidden import digest_of, kept_names
+from gossipchat.chat.message import ChatMessage
 from gossipchat.chat.private_rooms import records_in
 from gossipchat.errors import DecodeError
 from gossipchat.identity.person import OWNER
@@ -61,7 +62,7 @@ class HidingStep:
         self._database = database
         self._request = request
         self._rows_left = MAX_ROWS_PER_STEP
-        self.hidden: list[HiddenMessage] = []
+        self.hidden: list[ChatMessage] = []
         self.written_bytes = 0
 
     def run(self) -> int | None:
@@ -121,7 +122,7 @@ class HidingStep:
                 encoded = msgpack.encode(message)
                 self.written_bytes += len(encoded)
                 rows.append((feed_row, message.id.seq, message.due_ms, encoded))
-                self.hidden.append(HiddenMessage.of(message))
+                self.hidden.append(message.as_void())
         cursor.close()
         if not numbers:
             return

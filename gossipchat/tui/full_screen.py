@@ -323,6 +323,18 @@ class FullScreenSession(ChatSession):
             if result.reply_to == parent.id:
                 self._search_results[id] = (replace(result, quote=parent.as_quote), row)
 
+    def _handle_conversation(self, conversation: schema.ConversationInfo) -> None:
+        previous = self.conversations.get(conversation.id)
+        super()._handle_conversation(conversation)
+        if previous is None or previous.revision == conversation.revision:
+            return
+        # The removal of a device has hidden messages, or the room with them.
+        if self.alert is not None and self.alert.conversation == conversation.id:
+            self.alert = None
+        if conversation.id in self._timelines:
+            self._timelines[conversation.id].is_loaded = False
+            self._load_current()
+
     def _handle_person(self, person: schema.PersonInfo) -> None:
         previous = self.people.by_id.get(person.id)
         was_muted = previous is not None and previous.is_muted

@@ -157,6 +157,7 @@ def _conversation_info(
         read=state.read_marker,
         newest=state.newest,
         last=None if state.last_ms is None else iso_time(state.last_ms),
+        revision=state.revision,
         sort_key=state.sort_key,
     )
 

@@ -53,6 +53,9 @@ class ConversationInfo(Result, frozen=True, kw_only=True):
     """The arrival number of the newest message."""
     last: IsoTime | None = None
     """The time of the newest message."""
+    revision: int = 0
+    """Changes whenever the removal of a device hides messages, edits or reactions. A
+    client then discards the conversation's messages and loads them again."""
     sort_key: str = ""
     """Comparing these strings gives the order of the list."""
 

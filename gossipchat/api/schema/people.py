@@ -17,7 +17,7 @@ class DeviceInfo(Result, frozen=True, kw_only=True):
 
     id: str
     name: str | None
-    """The node's member name, or None if it is not in the member list."""
+    """The node's last known member name, or else the start of its ID."""
     is_primary: bool = False
     """Whether the device signs its person's changes to the team's roster."""
 
@@ -53,6 +53,15 @@ class PersonInfo(Result, frozen=True, kw_only=True):
     since: IsoTime | None = None
     reason: str | None = None
     """In a change, the reason that the person gave for leaving."""
+
+    def describe_devices(self) -> str:
+        """List the devices by name, and mark the primary one if there are several."""
+        has_several = len(self.devices) > 1
+        return ", ".join(
+            (device.name or device.id[:8])
+            + (" (primary)" if device.is_primary and has_several else "")
+            for device in self.devices
+        )
 
 
 class Verification(Result, frozen=True, kw_only=True):

@@ -83,7 +83,9 @@ def _list_nicks(nicks: Sequence[str]) -> str:
 def describe_person(person: schema.PersonInfo) -> list[str]:
     """Describe a person and their presence."""
     label = f"{person.nick} ({person.name})" if person.name else person.nick
-    if not person.online:
+    if person.is_removed:
+        lines = [f"{label} has been removed."]
+    elif not person.online:
         lines = [f"{label} is offline."]
     elif not person.reachable:
         lines = [f"{label} is on {person.node}, which is unreachable."]
@@ -91,6 +93,9 @@ def describe_person(person: schema.PersonInfo) -> list[str]:
         lines = [f"{label} is online on {person.node}."]
     if person.kind in (schema.PersonKind.BOT, schema.PersonKind.GUEST):
         lines.append(f"  This is a {person.kind}.")
+    if person.role is not None:
+        lines.append(f"  Role: {person.role}")
+        lines.append(f"  Devices: {person.describe_devices() or 'none'}")
     if person.away is not None:
         lines.append(f"  Away: {person.away}")
     if person.rooms:

@@ -174,6 +174,12 @@ class UserDirectory:
             self._topic_positions[room] = position
         return True
 
+    def forget_topic(self, message: ChatMessage) -> None:
+        """Accept any topic again, if a hidden message had set the current one."""
+        room = message.conversation
+        if self._topic_positions.get(room) == (message.hlc, message.id):
+            del self._topic_positions[room]
+
     # --- Local clients and their subscriptions ----------------------------------------
 
     def register(self, client: IrcClient, user: LocalUser) -> None:

@@ -6,7 +6,7 @@ and each may go to hundreds of clients. Waiting events take a bounded amount of 
 messages are read back from the store, and only the latest update of each user is kept.
 """
 
-from collections import OrderedDict
+from collections import OrderedDict, deque
 from collections.abc import Callable
 
 from twisted.internet.defer import Deferred
@@ -21,7 +21,13 @@ from gossipchat.frontends.irc.directory import UserDirectory
 from gossipchat.frontends.irc.relay import MAX_EXPECTED_MESSAGES, MessageRelay
 from gossipchat.frontends.irc.users import User
 from gossipchat.identity.person import PersonChanged, PersonId
-from gossipchat.node.api import ChatMessage, ChatNode, Presence, Unsubscribe
+from gossipchat.node.api import (
+    ChatMessage,
+    ChatNode,
+    MessagesHidden,
+    Presence,
+    Unsubscribe,
+)
 from gossipchat.types import BoundedDict
 
 log = Logger()
@@ -29,6 +35,9 @@ log = Logger()
 MAX_MESSAGES_AHEAD = 32
 """Number of waiting messages above which the messages of local IRC clients go first.
 Their senders cannot run another command until they have been delivered."""
+
+MAX_WAITING_REDACTIONS = 2048
+"""Number of hidden messages that wait to be redacted. Earlier ones are skipped."""
 
 
 class _Arrivals:
@@ -77,6 +86,8 @@ class EventPump:
         self._awaited: dict[int, ChatMessage] = {}
         """The undelivered messages of local IRC clients, by arrival number."""
         self._delivered_early = BoundedDict[int, None](MAX_EXPECTED_MESSAGES)
+        self._hidden: deque[ChatMessage] = deque(maxlen=MAX_WAITING_REDACTIONS)
+        """The messages that the removal of a device has hidden."""
         self._subscriptions: list[Unsubscribe] = []
         self._is_running = False
         self._is_pumping = False
@@ -89,6 +100,7 @@ class EventPump:
             self._node.people.watch(Presence, self._queue_presence),
             self._node.people.watch(PersonChanged, self._queue_rename),
             self._node.watch(ChatMessage, self._check_urgency),
+            self._node.watch(MessagesHidden, self._queue_hidden),
         ]
         self._tail.start(self._wake)
         for presence in self._node.people.online():
@@ -125,6 +137,10 @@ class EventPump:
         else:
             self._users.setdefault(id, None)
             self._wake()
+
+    def _queue_hidden(self, hidden: MessagesHidden) -> None:
+        self._hidden.extend(hidden.messages)
+        self._wake()
 
     def _is_local(self, id: PersonId) -> bool:
         """Local changes never wait, as NICK and JOIN rely on their immediate effect."""
@@ -175,6 +191,10 @@ class EventPump:
             is_awaited = self._awaited.pop(message.n, None) is not None
             if is_awaited or message.n not in self._delivered_early:
                 self._relay.handle_message(message)
+        elif self._hidden:
+            # These come last, so that a redaction never overtakes its message.
+            self._has_more = True
+            self._relay.handle_hidden(self._hidden.popleft())
 
     def _next_message(self) -> ChatMessage | None:
         is_backed_up = (

@@ -132,6 +132,11 @@ class MessageRelay:
                 origin.client.finish_write()
                 origin.release()
 
+    def handle_hidden(self, message: ChatMessage) -> None:
+        """Redact a message that the removal of its device has hidden."""
+        self._directory.forget_topic(message)
+        self._route(message, origin=None)
+
     def _route(self, message: ChatMessage, origin: Response | None) -> None:
         match message.conversation, message.body:
             case DirectConversation() as conversation, _:
