@@ -48,6 +48,11 @@ CHROMIUM_ARGUMENTS = (
     "--force-prefers-reduced-motion",  # Contrast cannot be measured during a fade.
 )
 
+SKIP_WELCOME = """
+    document.querySelector(".skip-welcome")?.click();
+    return document.querySelector(".app") !== null;
+"""
+
 RUN_AXE = """
     const done = arguments[0];
     const describe = ({ id, nodes }) =>
@@ -110,7 +115,8 @@ class Browser:
         self.wait_until_loaded()
 
     def wait_until_loaded(self) -> None:
-        self.wait_for(lambda: self.texts(".app, .welcome"), "the web UI has loaded")
+        """Wait for the chat. On a node that is alone, skip the welcome page."""
+        self.wait_for(lambda: self.driver.execute_script(SKIP_WELCOME), "the chat")
 
     @property
     def url(self) -> str:

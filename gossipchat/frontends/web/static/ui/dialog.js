@@ -30,7 +30,7 @@ export function closeAllDialogs() {
 /**
  * Ask the user to confirm a destructive action.
  *
- * @param {{title: string, body: unknown, action: string}} question
+ * @param {{title: unknown, body: unknown, action: string}} question
  * @returns {Promise<boolean>}
  */
 export function confirmAction(question) {
@@ -90,7 +90,7 @@ export function Dialog({ title, subtitle, class: className = "", onClose, childr
   </dialog>`;
 }
 
-/** @param {{title: string, body: unknown, action: string, resolve: (answer: boolean) => void, onClose: () => void}} props */
+/** @param {{title: unknown, body: unknown, action: string, resolve: (answer: boolean) => void, onClose: () => void}} props */
 function Confirmation({ title, body, action, resolve, onClose }) {
   /** @param {boolean} isConfirmed */
   function answer(isConfirmed) {

@@ -1,0 +1,145 @@
+/** The network's state at a glance: the status pill, the partition banner and delivery statuses. */
+
+import { connectionState } from "../api/client.js";
+import {
+  closeNetworkPanel,
+  inspectedMessage,
+  isNetworkPanelOpen,
+  openNetworkPanel,
+} from "../state/navigation.js";
+import { IconButton } from "../ui/button.js";
+import { formatCount, formatNames, formatTime, safeName } from "../ui/format.js";
+import { Icon } from "../ui/icons.js";
+import { html, signal } from "../vendor/preact.js";
+import { arcPath, pointAt } from "./geometry.js";
+import { hasOwnReceipt, isComplete, receiptOf, useReceiptPolling } from "./receipts.js";
+import { connectedCount, devices, partition, presenceOf } from "./state.js";
+
+/** @import { Message } from "../api/schema.js" */
+/** @import { Device } from "./devices.js" */
+
+/** Above this number of devices, the segments of a `Gauge` would be too small to see. */
+const MAX_SEGMENTS = 12;
+
+const GAUGE_RADIUS = 7.6;
+
+/** The start time of the partition whose banner the user has dismissed. */
+const dismissedPartition = signal(0);
+
+export function StatusPill() {
+  const { label, detail, isWarning } = summarize();
+  const isOpen = isNetworkPanelOpen.value;
+  const connected = connectionState.value === "open" ? connectedCount.value : 0;
+  return html`<button
+    type="button"
+    class="status-pill ${isWarning ? "warning" : ""}"
+    title="Show network"
+    aria-expanded=${isOpen}
+    onClick=${() => (isOpen ? closeNetworkPanel() : openNetworkPanel())}
+  >
+    <${Gauge} count=${connected} total=${devices.value.length} hasCenter />
+    <span>${label}${detail && html`<span class="detail desktop-only"> ${detail}</span>`}</span>
+  </button>`;
+}
+
+export function PartitionBanner() {
+  const current = partition.value;
+  if (!current || current.since === dismissedPartition.value) return null;
+  if (connectionState.value !== "open") return null;
+  const names = formatNames([...new Set(current.devices.map(describeLost))]);
+  const time = formatTime(current.since);
+  const dismiss = () => {
+    dismissedPartition.value = current.since;
+  };
+  return html`<div class="banner partition-banner" role="status">
+    <${Icon} name="unlink" class="warn" />
+    <span class="grow">
+      <b>Lost contact with <bdi>${names}</bdi> ${/^\d/.test(time) ? "at" : "since"} ${time}.</b>
+      ${" "}They’ll catch up when they’re back.
+    </span>
+    <${IconButton} icon="close" label="Dismiss" onClick=${dismiss} />
+  </div>`;
+}
+
+/**
+ * How far one of the user's messages got. Earlier messages show this only until they have been
+ * delivered, so that a conversation is not cluttered with check marks.
+ *
+ * @param {{message: Message, isLatest: boolean}} props
+ */
+export function DeliveryStatus({ message, isLatest }) {
+  useReceiptPolling(isLatest ? message : null);
+  const isInspected = inspectedMessage.value?.id === message.id;
+  if (!isLatest && !isInspected && !hasOwnReceipt(message)) return null;
+  const receipt = receiptOf(message);
+  if (!receipt) return null;
+  const isUnderway = receipt.members > 1 && !isComplete(receipt);
+  if (!isLatest && !isInspected && !isUnderway) return null;
+
+  const count = receipt.have.length;
+  let title = `Delivered to ${count} of ${formatCount(receipt.of, "device")}`;
+  let content = html`<${Icon} name="delivered" class="ok" />Delivered`;
+  if (receipt.members <= 1) {
+    title = "Saved on this device only";
+    content = html`<${Icon} name="check" />Saved`;
+  } else if (isUnderway) {
+    content = html`<${Gauge} count=${count} total=${receipt.of} />${count} of ${receipt.of}`;
+  }
+  return html`<button
+    type="button"
+    class="delivery"
+    title=${title}
+    tabindex=${isLatest ? 0 : -1}
+    aria-expanded=${isInspected}
+    onClick=${() => (isInspected ? closeNetworkPanel() : openNetworkPanel(message))}
+  >${content}</button>`;
+}
+
+/**
+ * A small ring with a segment for each device that was reached, and a dot for each other one.
+ *
+ * @param {{count: number, total: number, hasCenter?: boolean}} props
+ */
+function Gauge({ count, total, hasCenter }) {
+  const slots = Math.max(1, Math.min(total, MAX_SEGMENTS));
+  const filled = Math.floor((slots * count) / Math.max(1, total));
+  const step = 360 / slots;
+  const gap = hasCenter && slots > 1 ? 4 : 0;
+  const shapes = Array.from({ length: slots }, (_, slot) => {
+    const from = (slot - filled / 2) * step;
+    if (slot < filled) {
+      return html`<path d=${arcPath(GAUGE_RADIUS, from + gap, from + step - gap + 1)} />`;
+    }
+    const { x, y } = pointAt(GAUGE_RADIUS, from + step / 2);
+    return html`<circle cx=${x} cy=${y} r="1.4" />`;
+  });
+  return html`<svg class="gauge" viewBox="-10 -10 20 20" aria-hidden="true">
+    ${shapes}${hasCenter && count > 0 && html`<circle class="center" r="2.8" />`}
+  </svg>`;
+}
+
+/** @returns {{label: string, detail?: string, isWarning?: boolean}} */
+function summarize() {
+  if (connectionState.value === "unresponsive") return { label: "Not responding", isWarning: true };
+  if (connectionState.value !== "open") return { label: "Reconnecting…", isWarning: true };
+  if (partition.value) {
+    return { label: `${partition.value.devices.length} unreachable`, isWarning: true };
+  }
+  if (connectedCount.value <= 1) return { label: "No one else online" };
+  return {
+    label: "Connected",
+    detail: `${connectedCount.value} of ${devices.value.length} devices`,
+  };
+}
+
+/**
+ * Name the person, unless they can still be reached on another device. This uses nicks, because
+ * anyone can choose any display name.
+ *
+ * @param {Device} device
+ */
+function describeLost({ person, name }) {
+  if (!person) return safeName(name);
+  const nick = safeName(person.nick);
+  return presenceOf(person) === "unreachable" ? nick : `${nick}’s ${safeName(name)}`;
+}

@@ -1,0 +1,255 @@
+/** The network panel: every device, how it is reached, and whether it has a given message. */
+
+import { conversations, privateRooms } from "../state/conversations.js";
+import { closeNetworkPanel, inspectedMessage } from "../state/navigation.js";
+import { people } from "../state/people.js";
+import { IconButton } from "../ui/button.js";
+import { formatCount, formatTime, safeName, safeText } from "../ui/format.js";
+import { Icon } from "../ui/icons.js";
+import { isComposing, TextField } from "../ui/text-field.js";
+import { html, useEffect, useLayoutEffect, useRef, useState } from "../vendor/preact.js";
+import { DEVICE_STATE_LABELS, isConnected } from "./devices.js";
+import { receiptOf, useReceiptPolling } from "./receipts.js";
+import { DeviceCircle, DeviceLabel, Ring, routeLabel } from "./ring.js";
+import { connectedCount, devices, nodeStatus, partition, refreshMembers } from "./state.js";
+
+/** @import { MemberInfo, Message, ReceiptInfo } from "../api/schema.js" */
+/** @import { Device } from "./devices.js" */
+
+const REFRESH_INTERVAL_MS = 5000;
+
+/** A longer table is truncated, and gets a filter. */
+const MAX_ROWS = 20;
+
+/** Maximum number of devices in the box below the ring. */
+const MAX_ABSENT = 6;
+
+const MAX_PREVIEW_LENGTH = 200;
+
+/** Tags that gossipchat sets for its own use. */
+const INTERNAL_TAGS = ["gc", "gc-route"];
+
+export function NetworkPanel() {
+  const heading = useRef(/** @type {HTMLElement | null} */ (null));
+  const message = inspectedMessage.value;
+  useReceiptPolling(message);
+
+  useEffect(() => {
+    refreshMembers();
+    const timer = setInterval(refreshMembers, REFRESH_INTERVAL_MS);
+    return () => clearInterval(timer);
+  }, []);
+
+  useLayoutEffect(() => {
+    const opener = document.activeElement;
+    heading.current?.focus();
+    return () => {
+      const hasFocus = heading.current?.closest("aside")?.contains(document.activeElement);
+      if (hasFocus && opener instanceof HTMLElement) opener.focus();
+    };
+  }, []);
+
+  /** @param {KeyboardEvent} event */
+  function closeOnEscape(event) {
+    if (event.key !== "Escape" || isComposing(event)) return;
+    event.stopPropagation();
+    closeNetworkPanel();
+  }
+
+  const total = formatCount(devices.value.length, "device");
+  return html`<aside class="sheet side-panel network" aria-label="Network" onKeyDown=${closeOnEscape}>
+    <div class="sheet-header">
+      <h2 ref=${heading} tabindex="-1">Network</h2>
+      <span class="grow dim truncate">${connectedCount.value} of ${total} connected</span>
+      <${IconButton} icon="close" label="Close" onClick=${closeNetworkPanel} />
+    </div>
+    <div class="network-body">
+      ${message && html`<${MessagePreview} message=${message} />`}
+      ${devices.value.length > 0 && html`<${Overview} message=${message} />`}
+      <${Warnings} />
+    </div>
+  </aside>`;
+}
+
+/** @param {{message: Message}} props */
+function MessagePreview({ message }) {
+  const sender = message.is_own ? "Your" : `${safeName(message.nick)}’s`;
+  const room = safeName(conversations.get(message.conversation)?.name ?? message.room);
+  return html`<div class="message-preview">
+    <div class="small dim truncate">
+      <bdi>${sender}</bdi> message in <bdi>${room}</bdi> · ${formatTime(message.time)}
+    </div>
+    <div class="truncate">${safeText(message.text.slice(0, MAX_PREVIEW_LENGTH))}</div>
+  </div>`;
+}
+
+/** @param {{message: Message | null}} props */
+function Overview({ message }) {
+  const receipt = message ? receiptOf(message) : undefined;
+  const holders = receipt ? new Set(receipt.have) : null;
+  const shown = message ? recipientsOf(message) : devices.value;
+  const lost = shown.filter(({ state }) => state === "unreachable");
+  const offline = shown.filter(({ state }) => state === "offline");
+  const since = partition.value && formatTime(partition.value.since);
+  return html`
+    <${Ring}
+      devices=${shown}
+      linked=${nodeStatus.value?.linked ?? []}
+      holders=${holders}
+      ...${centerText(shown, receipt)}
+    />
+    <${AbsentDevices} title="Unreachable since ${since}" devices=${lost} holders=${holders} />
+    <${AbsentDevices} title="Offline" devices=${offline} holders=${holders} />
+    <${DeviceTable} devices=${shown} receipt=${receipt} />
+  `;
+}
+
+/**
+ * Return the devices that a message's receipt counts.
+ *
+ * @param {Message} message
+ */
+function recipientsOf(message) {
+  const room = privateRooms.get(message.conversation);
+  if (!room) return devices.value;
+  const readers = room.members.flatMap(({ id }) => people.get(id)?.devices ?? []);
+  const ids = new Set(readers.map(({ id }) => id));
+  return devices.value.filter(({ key, isLocal }) => isLocal || ids.has(key));
+}
+
+/**
+ * @param {Device[]} shown
+ * @param {ReceiptInfo | undefined} receipt
+ */
+function centerText(shown, receipt) {
+  if (!receipt) {
+    const count = shown.filter(isConnected).length;
+    return { figure: `${count} of ${shown.length}`, caption: "connected" };
+  }
+  const caption = receipt.members > receipt.of ? "sampled have it" : "devices have it";
+  return { figure: `${receipt.have.length} of ${receipt.of}`, caption };
+}
+
+/** @param {{title: string, devices: Device[], holders: Set<string> | null}} props */
+function AbsentDevices({ title, devices, holders }) {
+  if (devices.length === 0) return null;
+  const hiddenCount = devices.length - MAX_ABSENT;
+  const items = devices.slice(0, MAX_ABSENT).map(
+    (device) => html`<li key=${device.key}>
+      <${DeviceCircle} device=${device} holders=${holders} />
+      <span class="device-label"><${DeviceLabel} device=${device} /></span>
+    </li>`,
+  );
+  return html`<div class="absent-devices ${devices[0].state}">
+    <h3>${title}</h3>
+    <ul class="plain-list">${items}</ul>
+    ${hiddenCount > 0 && html`<p class="small dim">and ${hiddenCount} more</p>`}
+  </div>`;
+}
+
+/** @param {{devices: Device[], receipt: ReceiptInfo | undefined}} props */
+function DeviceTable({ devices, receipt }) {
+  const [filter, setFilter] = useState("");
+  const matches = devices.filter((device) => searchText(device).includes(filter.toLowerCase()));
+  const connected = matches.filter(isConnected);
+  const absent = matches.filter((device) => !isConnected(device));
+  // In a long table, the devices with a problem must not be the ones that are cut off.
+  const isLong = devices.length > MAX_ROWS;
+  const rows = isLong ? [...absent, ...connected] : [...connected, ...absent];
+  const filterField = html`<${TextField}
+    label="Filter devices"
+    isLabelHidden
+    placeholder="Filter by name, address or tag"
+    value=${filter}
+    onValue=${setFilter}
+  />`;
+  const row = (/** @type {Device} */ device) =>
+    html`<${DeviceRow} key=${device.key} device=${device} receipt=${receipt} />`;
+  return html`
+    ${(isLong || filter) && filterField}
+    <table class="device-table">
+      <thead>
+        <tr><th>Device</th><th>Latency</th>${receipt && html`<th>Message</th>`}</tr>
+      </thead>
+      <tbody>${rows.slice(0, MAX_ROWS).map(row)}</tbody>
+    </table>
+    ${rows.length > MAX_ROWS && html`<p class="small dim">and ${rows.length - MAX_ROWS} more</p>`}
+    ${rows.length === 0 && html`<p class="small dim">No matching devices.</p>`}
+  `;
+}
+
+/** @param {{device: Device, receipt: ReceiptInfo | undefined}} props */
+function DeviceRow({ device, receipt }) {
+  const [isExpanded, setExpanded] = useState(false);
+  const route = routeLabel(device);
+  const tone = device.state === "unreachable" || device.state === "slow" ? "warn" : "dim";
+  return html`<tr>
+      <td>
+        <button type="button" aria-expanded=${isExpanded} onClick=${() => setExpanded(!isExpanded)}>
+          <${DeviceLabel} device=${device} />${route && html` <span class="tag">${route}</span>`}
+        </button>
+      </td>
+      <td class=${tone}>${latencyText(device)}</td>
+      ${receipt && html`<td class=${tone}><${Delivery} device=${device} receipt=${receipt} /></td>`}
+    </tr>
+    ${
+      isExpanded &&
+      html`<tr class="device-details">
+      <td colspan=${receipt ? 3 : 2}>${detailsOf(device).map((line) => html`<p>${line}</p>`)}</td>
+    </tr>`
+    }`;
+}
+
+/** @param {{device: Device, receipt: ReceiptInfo}} props */
+function Delivery({ device, receipt }) {
+  if (receipt.have.includes(device.name)) {
+    return html`<span class="row dim"><${Icon} name="check" class="ok" />Delivered</span>`;
+  }
+  const mayNotBeAsked = receipt.members > receipt.of;
+  if (mayNotBeAsked) return "Unknown";
+  return html`<span class="row"><${Icon} name="clock" />Waiting</span>`;
+}
+
+function Warnings() {
+  const { warnings = [], behind = {} } = nodeStatus.value ?? {};
+  const missing = Object.values(behind).reduce((sum, count) => sum + count, 0);
+  return html`
+    ${missing > 0 && html`<p class="small dim">Syncing ${formatCount(missing, "message")}…</p>`}
+    ${warnings.map(
+      ({ member, text }) => html`<p class="note warning">
+        <${Icon} name="warning" /><span>${safeName(member ? `${member}: ${text}` : text)}</span>
+      </p>`,
+    )}
+  `;
+}
+
+/** @param {Device} device */
+function latencyText({ state, isLocal, member }) {
+  if (isLocal) return "–";
+  if (state !== "online" || !member?.rtt_ms) return DEVICE_STATE_LABELS[state];
+  return member.rtt_ms < 1 ? "<1 ms" : `${Math.round(member.rtt_ms)} ms`;
+}
+
+/** @param {Device} device */
+function detailsOf(device) {
+  const { member, name } = device;
+  if (!member) return [safeName(name), "Not seen since this node started."];
+  const lines = [`${name} · ${member.relayed ? "accepts no connections" : member.address}`];
+  if (!isConnected(device)) lines.push(`Last seen: ${formatTime(member.since)}`);
+  if (member.via.length > 0) lines.push(`Relayed by ${member.via.join(", ")}`);
+  if (nodeStatus.value?.linked.includes(name)) lines.push("Linked directly to this device");
+  return [...lines, ...tagsOf(member)].map(safeName);
+}
+
+/** @param {MemberInfo} member */
+function tagsOf({ tags }) {
+  return Object.entries(tags)
+    .filter(([tag]) => !INTERNAL_TAGS.includes(tag))
+    .map(([tag, value]) => `Tag: ${tag} = ${value}`);
+}
+
+/** @param {Device} device */
+function searchText({ name, person, member }) {
+  const tags = Object.values(member?.tags ?? {});
+  return [name, person?.nick, person?.name, member?.address, ...tags].join(" ").toLowerCase();
+}

@@ -1,0 +1,91 @@
+/** Track which devices have stored a message. */
+
+import { follow, onConnect, request } from "../api/client.js";
+import { conversations } from "../state/conversations.js";
+import { LiveMap } from "../state/live-map.js";
+import { useEffect } from "../vendor/preact.js";
+import { connectedCount, devices } from "./state.js";
+
+/** @import { Message, ReceiptInfo } from "../api/schema.js" */
+
+const MAX_RECEIPTS = 200;
+
+/**
+ * Delays between requests for an incomplete receipt. The last delay repeats. The first one lets
+ * the `receipts` stream report a new message, and the second lets a device catch up.
+ */
+const POLL_DELAYS_MS = [250, 1500, 4000, 10_000];
+
+/** @type {LiveMap<ReceiptInfo>} */
+const receipts = new LiveMap();
+
+/** @param {ReceiptInfo} receipt */
+export function isComplete({ have, of, members }) {
+  return members > 1 && have.length >= of;
+}
+
+/** @param {Message} message */
+export function hasOwnReceipt(message) {
+  return receipts.get(message.id) !== undefined;
+}
+
+/**
+ * Return the best known receipt for a message. A device that has a message also has the earlier
+ * ones in the same feed, so the receipts of later messages count too.
+ *
+ * @param {Message} message
+ */
+export function receiptOf({ id, conversation }) {
+  const isPrivate = conversations.get(conversation)?.kind === "private";
+  const feed = id.slice(0, id.lastIndexOf("/") + 1);
+  const sequence = Number(id.slice(feed.length));
+  let best = receipts.get(id);
+  for (const receipt of receipts.values()) {
+    const isLater = receipt.id.startsWith(feed) && Number(receipt.id.slice(feed.length)) > sequence;
+    const countsSameDevices = receipt.room === (isPrivate ? conversation : null);
+    if (!isLater || !countsSameDevices) continue;
+    if (!best || receipt.have.length > best.have.length || isComplete(receipt)) best = receipt;
+  }
+  return best;
+}
+
+/**
+ * Keep a message's receipt current for as long as the calling component is shown.
+ *
+ * @param {Message | null} message
+ */
+export function useReceiptPolling(message) {
+  const deviceCounts = message && `${connectedCount.value}/${devices.value.length}`;
+
+  useEffect(() => {
+    if (!message) return undefined;
+    let timer = 0;
+
+    /** @param {number} attempt */
+    const schedule = (attempt) => {
+      const delay = POLL_DELAYS_MS[attempt] ?? POLL_DELAYS_MS.at(-1);
+      timer = setTimeout(() => {
+        const receipt = receiptOf(message);
+        if (receipt && isComplete(receipt)) return;
+        schedule(attempt + 1);
+        if (document.hidden && receipt) return;
+        request("receipt", { target: message.id }).then(addReceipt, () => {});
+      }, delay);
+    };
+
+    schedule(0);
+    return () => clearTimeout(timer);
+  }, [message?.id, deviceCounts]);
+}
+
+/** @param {ReceiptInfo} receipt */
+function addReceipt(receipt) {
+  // A device that has gone offline cannot answer a new query, but it still has the message.
+  const previous = receipts.get(receipt.id);
+  const isOutdated = previous?.of === receipt.of && previous.have.length > receipt.have.length;
+  if (isOutdated) return;
+  receipts.set(receipt.id, receipt);
+  if (receipts.size > MAX_RECEIPTS) receipts.delete(receipts.values()[0].id);
+}
+
+onConnect(() => follow("receipts", {}, addReceipt));

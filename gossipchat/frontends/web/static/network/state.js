@@ -1,0 +1,82 @@
+/** The node's view of the network, and what follows from it for devices and people. */
+
+import { follow, greeting, onConnect } from "../api/client.js";
+import { LiveMap } from "../state/live-map.js";
+import { people } from "../state/people.js";
+import { isTeam } from "../team/state.js";
+import { computed, signal } from "../vendor/preact.js";
+import { isConnected, listDevices } from "./devices.js";
+
+/** @import { MemberInfo, PersonInfo, StatusInfo } from "../api/schema.js" */
+/** @import { Presence } from "../state/people.js" */
+
+/** @type {LiveMap<MemberInfo>} */
+const members = new LiveMap();
+
+export const nodeStatus = signal(/** @type {StatusInfo | null} */ (null));
+
+export const devices = computed(() =>
+  listDevices({
+    members: members.values(),
+    people: people.values(),
+    localId: greeting.value?.id,
+    isTeam: isTeam.value,
+  }),
+);
+
+export const devicesById = computed(
+  () => new Map(devices.value.map((device) => [device.key, device])),
+);
+
+export const connectedCount = computed(() => devices.value.filter(isConnected).length);
+
+/** The devices behind a partition and the time at which it began, or null. */
+export const partition = computed(() => {
+  const lost = devices.value.filter(({ state }) => state === "unreachable");
+  if (lost.length === 0) return null;
+  const times = lost.map(({ member }) => Date.parse(member?.since ?? ""));
+  return { devices: lost, since: Math.min(...times) };
+});
+
+/**
+ * @param {PersonInfo} person
+ * @returns {Presence}
+ */
+export function presenceOf(person) {
+  if (person.online && person.reachable) return person.away ? "away" : "online";
+  if (!partition.value) return "offline";
+  const states = person.devices.map(({ id }) => devicesById.value.get(id)?.state);
+  return states.includes("unreachable") && !states.includes("online") ? "unreachable" : "offline";
+}
+
+/**
+ * Return the person who runs the node that an account, a bot or a guest uses.
+ *
+ * @param {PersonInfo} person
+ */
+export function hostOf(person) {
+  return devicesById.value.get(person.devices[0]?.id)?.person;
+}
+
+/** Reload the members. The stream reports neither new latencies nor forgotten members. */
+export function refreshMembers() {
+  const unconfirmed = new Set(members.values().map(({ name }) => name));
+  const listing = follow("members", {}, (member) => {
+    unconfirmed.delete(member.name);
+    members.set(member.name, member);
+  });
+  listing.done.then(
+    () => {
+      for (const name of unconfirmed) members.delete(name);
+    },
+    () => {}, // The next connection starts over.
+  );
+}
+
+onConnect(() => {
+  if (members.size > 0) refreshMembers();
+  follow("members", { follow: true }, (member) => members.set(member.name, member));
+  follow("watch_status", {}, (status) => {
+    nodeStatus.value = status;
+  });
+});

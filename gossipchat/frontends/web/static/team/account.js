@@ -1,0 +1,198 @@
+/** The dialogs for the user's profile, sessions and IRC client, and for other people's accounts. */
+
+import { list, request } from "../api/client.js";
+import { self } from "../state/people.js";
+import { Avatar, PersonName } from "../ui/avatar.js";
+import { Button } from "../ui/button.js";
+import { confirmAction, Dialog, openDialog } from "../ui/dialog.js";
+import { formatTime, safeName, safeText } from "../ui/format.js";
+import { Icon } from "../ui/icons.js";
+import { TextField } from "../ui/text-field.js";
+import { showError } from "../ui/toast.js";
+import { html, useState } from "../vendor/preact.js";
+import { CopyButton, ErrorMessage, Note, useAction, useLoaded } from "./controls.js";
+import { suggestNick } from "./names.js";
+import { PhoneDialog } from "./phone.js";
+import { canAddAccounts, runsNode } from "./state.js";
+
+/** @import { AccountInfo, IrcSettingsInfo, SessionInfo } from "../api/schema.js" */
+
+const SESSION_POLL_INTERVAL_MS = 3000;
+
+/** @param {{onClose: () => void}} props */
+export function ProfileDialog({ onClose }) {
+  const [name, setName] = useState(self.value?.name ?? "");
+  const [nick, setNick] = useState(self.value?.handle ?? "");
+  const { onSubmit, error } = useAction();
+
+  async function save() {
+    const isRenamed = nick.trim() !== self.value?.handle;
+    await request("nick", { nick: isRenamed ? nick.trim() : null, name: name.trim() });
+    onClose();
+  }
+
+  return html`<${Dialog} title="Edit profile" onClose=${onClose}>
+    <form class="dialog-body stack" onSubmit=${onSubmit(save)}>
+      <${TextField} label="Name" autofocus value=${name} onValue=${setName} />
+      <${TextField}
+        label="Nick"
+        required
+        autocapitalize="off"
+        prefix=${html`<span class="dim">@</span>`}
+        hint="People mention you with this. It can’t contain spaces."
+        value=${nick}
+        onValue=${setNick}
+      />
+      <${ErrorMessage} text=${error} />
+      <div class="dialog-actions">
+        <${Button} onClick=${onClose}>Cancel<//>
+        <${Button} type="submit" variant="primary">Save<//>
+      </div>
+    </form>
+  <//>`;
+}
+
+/** @param {{onClose: () => void}} props */
+export function SessionsDialog({ onClose }) {
+  const sessions = useLoaded(listSessions, SESSION_POLL_INTERVAL_MS);
+  const { run, error } = useAction();
+
+  /** @param {SessionInfo} session */
+  function row(session) {
+    const signOut = () =>
+      run(async () => {
+        await request("revoke_session", { session: session.id });
+        await sessions.reload();
+      });
+    const owner = session.person === self.value?.id ? "" : `${safeName(session.nick)}: `;
+    return html`<li key=${session.id}>
+      <span class="tile"><${Icon} name=${session.kind === "irc" ? "hash" : "laptop"} /></span>
+      <span class="grow">
+        <bdi>${owner}${safeName(session.label)}</bdi><small>${describeUse(session)}</small>
+      </span>
+      <${Button} onClick=${signOut}>Sign out<//>
+    </li>`;
+  }
+
+  return html`<${Dialog} title="Sessions" onClose=${onClose}>
+    <div class="dialog-body stack">
+      <p class="dim">These browsers and IRC clients are signed in through this computer.</p>
+      <ul class="item-list sessions">${sessions.value?.map(row)}</ul>
+      <${ErrorMessage} text=${error ?? sessions.error} />
+      ${runsNode.value && html`<${PhoneAccess} />`}
+    </div>
+  <//>`;
+}
+
+/** @param {{onClose: () => void}} props */
+export function IrcDialog({ onClose }) {
+  const settings = useLoaded(() => request("irc_settings"));
+  const { run, error } = useAction();
+  const generatePassword = () =>
+    run(async () => settings.setValue(await request("irc_settings", { new_password: true })));
+  return html`<${Dialog} title="IRC settings" onClose=${onClose}>
+    <div class="dialog-body stack">
+      ${settings.value && html`<${IrcSettings} settings=${settings.value} onGenerate=${generatePassword} />`}
+      <${ErrorMessage} text=${error ?? settings.error} />
+    </div>
+  <//>`;
+}
+
+/** @param {{onClose: () => void}} props */
+export function AccountsDialog({ onClose }) {
+  const accounts = useLoaded(() => list("accounts"));
+  const [name, setName] = useState("");
+  const { onSubmit, error } = useAction();
+
+  async function add() {
+    const account = await request("add_account", { account: suggestNick(name), name: name.trim() });
+    setName("");
+    await accounts.reload();
+    openDialog(PhoneDialog, { account });
+  }
+
+  const row = (/** @type {AccountInfo} */ account) => html`<li key=${account.id}>
+    <${Avatar} person=${account} size=${30} />
+    <span class="grow"><${PersonName} person=${account} /></span>
+    <${Button} onClick=${() => openDialog(PhoneDialog, { account })}>Sign-in link<//>
+    <${Button} onClick=${() => removeAccount(account).then(accounts.reload)}>Remove<//>
+  </li>`;
+  const form = html`<form class="inline-form" onSubmit=${onSubmit(add)}>
+    <${TextField} class="grow" label="Colleague’s name" required autofocus value=${name} onValue=${setName} />
+    <${Button} type="submit" variant="primary">Add account<//>
+  </form>`;
+  return html`<${Dialog} title="Accounts on this computer" onClose=${onClose}>
+    <div class="dialog-body stack">
+      <p>A colleague who has only a phone can chat through this computer while it is on.</p>
+      <${Note} icon="warning" isWarning>
+        Their messages are stored here, so you can read them, including direct messages and private
+        rooms. gossipchat tells them so.
+      <//>
+      ${canAddAccounts.value ? form : html`<p class="dim">Only admins can add accounts.</p>`}
+      <${ErrorMessage} text=${error ?? accounts.error} />
+      <ul class="item-list accounts">${accounts.value?.map(row)}</ul>
+    </div>
+  <//>`;
+}
+
+/** @param {{id: string, nick: string}} account */
+export async function removeAccount({ id, nick }) {
+  const isConfirmed = await confirmAction({
+    title: html`Remove <bdi>${safeName(nick)}</bdi>?`,
+    body: "They will be signed out everywhere. This can’t be undone.",
+    action: "Remove account",
+  });
+  if (isConfirmed) await request("remove_account", { account: id }).catch(showError);
+}
+
+function PhoneAccess() {
+  const access = useLoaded(() => request("web_access"));
+  const { run, error } = useAction();
+  if (!access.value) return null;
+  const { is_open, is_fixed, url } = access.value;
+  const toggle = () =>
+    run(async () => access.setValue(await request("web_access", { open: !is_open })));
+  return html`<label class="check">
+      <input type="checkbox" checked=${is_open} disabled=${is_fixed} onChange=${toggle} />
+      <span>Allow phones to connect${is_open && html`<small>${url}</small>`}</span>
+    </label>
+    <${ErrorMessage} text=${error} />`;
+}
+
+/** @param {{settings: IrcSettingsInfo, onGenerate: () => void}} props */
+function IrcSettings({ settings, onGenerate }) {
+  const { host, port, tls, fingerprint, nick, username, password, is_local_only } = settings;
+  const rows = [
+    ["Server", html`${host}${is_local_only && html`<small>Only from the node’s computer</small>`}`],
+    ["Port", port],
+    ["TLS", tls ? "On" : "Off"],
+    ["Fingerprint", fingerprint],
+    ["Login method", "SASL PLAIN"],
+    ["Nick", safeName(nick)],
+    ["User name", safeName(username)],
+    ["Password", password && html`<code>${password}</code><small>Shown only once</small>`],
+  ];
+  return html`<dl class="irc-settings">
+      ${rows.map(([label, value]) => value && html`<dt>${label}</dt><dd>${value}</dd>`)}
+    </dl>
+    <div class="dialog-actions">
+      <${CopyButton} text=${safeText(settings.text)} label="Copy with commands" />
+      <${Button} variant="primary" onClick=${onGenerate}>Generate a password<//>
+    </div>`;
+}
+
+/** List the user's sessions, and those of the accounts on their node. */
+async function listSessions() {
+  const sessions = await list("sessions");
+  const accounts = runsNode.value ? await list("accounts") : [];
+  for (const { id } of accounts) {
+    if (id !== self.value?.id) sessions.push(...(await list("sessions", { account: id })));
+  }
+  return sessions;
+}
+
+/** @param {SessionInfo} session */
+function describeUse({ is_current, is_connected, last_used }) {
+  if (is_current) return "This browser";
+  return is_connected ? "Connected now" : `Last used: ${formatTime(last_used)}`;
+}

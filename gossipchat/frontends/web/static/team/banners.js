@@ -1,0 +1,204 @@
+/** The banners about the team, the user's account and the open conversation. */
+
+import { request } from "../api/client.js";
+import { PartitionBanner } from "../network/indicators.js";
+import { devices } from "../network/state.js";
+import { privateRooms } from "../state/conversations.js";
+import { people, self } from "../state/people.js";
+import { Button, IconButton } from "../ui/button.js";
+import { Dialog, openDialog } from "../ui/dialog.js";
+import { formatCount, safeName } from "../ui/format.js";
+import { Icon } from "../ui/icons.js";
+import { showError } from "../ui/toast.js";
+import { html, signal } from "../vendor/preact.js";
+import { ProfileDialog } from "./account.js";
+import { CopyButton, ErrorMessage, useAction } from "./controls.js";
+import { inviteSomeone } from "./people-dialog.js";
+import { hostName, openVerification } from "./person.js";
+import { openRoomSettings } from "./room-settings.js";
+import { removePerson, repeatChange } from "./roster-changes.js";
+import { canInvite, canManage, canSign, refreshTeam, runsNode, team } from "./state.js";
+
+/** @import { ConversationInfo, PersonInfo, PrivateRoomInfo } from "../api/schema.js" */
+/** @import { IconName } from "../ui/icons.js" */
+
+/** The reminder returns in every new tab, for as long as the key is on the device. */
+const SNOOZED_KEY = "recovery key reminder snoozed";
+
+const isReminderSnoozed = signal(sessionStorage.getItem(SNOOZED_KEY) !== null);
+
+export function TeamBanners() {
+  if (team.value?.is_removed) {
+    return html`<${Banner} icon="warning" class="removed-banner">
+      <b>This device was removed from the team.</b> It can’t send or receive messages.
+    <//>`;
+  }
+  return html`<${PartitionBanner} /><${RosterReport} /><${AccountBanners} /><${SetupBanners} />`;
+}
+
+/** @param {{conversation: ConversationInfo}} props */
+export function ConversationBanners({ conversation }) {
+  const person = people.get(conversation.person);
+  const privateRoom = privateRooms.get(conversation.id);
+  const restore = () =>
+    request("archive", { room: conversation.id, archived: false }).catch(showError);
+  const archived = html`<${Banner} icon="info" isInfo actions=${action("Restore", restore)}>
+    This room is archived.
+  <//>`;
+  return html`
+    ${person && !person.is_self && html`<${DirectBanner} person=${person} />`}
+    ${privateRoom && html`<${PrivateRoomBanner} conversation=${conversation} info=${privateRoom} />`}
+    ${conversation.is_archived && archived}
+  `;
+}
+
+/** @param {{onClose: () => void}} props */
+export function RecoveryKeyDialog({ onClose }) {
+  const { run, error } = useAction();
+  const path = team.value?.recovery_key_path ?? "";
+  const check = () =>
+    run(async () => {
+      await refreshTeam();
+      if (team.value?.recovery_key_path) throw new Error("The file is still on this computer.");
+      onClose();
+    });
+  return html`<${Dialog} title="Put your recovery key away" onClose=${onClose}>
+    <div class="dialog-body stack">
+      <p>
+        You need the recovery key to replace this computer or to hand over the team. Anyone who has
+        it controls the team, including a thief who finds it here.
+      </p>
+      <p>Move this file to a safe place, such as a password manager or a USB stick:</p>
+      <p class="secret file-path">${path}</p>
+      <${ErrorMessage} text=${error} />
+      <div class="dialog-actions">
+        <${CopyButton} text=${path} label="Copy path" />
+        <${Button} variant="primary" onClick=${check}>I’ve moved it<//>
+      </div>
+    </div>
+  <//>`;
+}
+
+/** Report one undone change or request to leave at a time, so that they cannot bury the chat. */
+function RosterReport() {
+  const { void_changes: changes = [], leaving = [] } = team.value ?? {};
+  if (changes.length > 0) {
+    const [change] = changes;
+    const dismiss = () => request("dismiss_change", { change: change.id }).catch(showError);
+    const actions = html`${canSign.value && action("Repeat", () => repeatChange(change))}
+      ${action("Dismiss", dismiss)}`;
+    return html`<${Banner} icon="warning" class="void-change" actions=${actions}>
+      ${safeName(change.text)}${changes.length > 1 && ` (1 of ${changes.length})`}
+    <//>`;
+  }
+  const leaver = leaving.map((id) => people.get(id)).find((person) => person && canManage(person));
+  if (!leaver) return null;
+  const review = action("Review and remove", () => removePerson(leaver));
+  return html`<${Banner} icon="leave" class="leave-request" actions=${review}>
+    <b><bdi>${safeName(leaver.nick)}</bdi> has asked to leave the team.</b>
+  <//>`;
+}
+
+function AccountBanners() {
+  const person = self.value;
+  if (!person) return null;
+  const rename = action("Choose another", () => openDialog(ProfileDialog));
+  return html`
+    ${
+      !runsNode.value &&
+      html`<${Banner} icon="info" isInfo>
+      <bdi>${hostName(person)}</bdi> runs the computer that you’re connected to, and can read your
+      messages, including direct messages and private rooms.
+    <//>`
+    }
+    ${
+      person.nick !== person.handle &&
+      html`<${Banner} icon="warning" actions=${rename}>
+      Someone else also uses the nick <bdi>${safeName(person.handle)}</bdi>.
+    <//>`
+    }
+  `;
+}
+
+function SetupBanners() {
+  const snooze = () => {
+    sessionStorage.setItem(SNOOZED_KEY, "");
+    isReminderSnoozed.value = true;
+  };
+  const keyActions = html`${action("Show me", () => openDialog(RecoveryKeyDialog))}
+    <${IconButton} icon="close" label="Remind me later" onClick=${snooze} />`;
+  return html`
+    ${
+      canInvite.value &&
+      devices.value.length === 1 &&
+      html`<${Banner} icon="people" isInfo actions=${action("Invite someone", inviteSomeone)}>
+      <b>Your team is ready.</b> You’re the only one here so far.
+    <//>`
+    }
+    ${
+      team.value?.recovery_key_path &&
+      !isReminderSnoozed.value &&
+      html`<${Banner} icon="key" class="recovery-banner" actions=${keyActions}>
+      <b>The team’s recovery key is still on this computer.</b> Move it somewhere safe.
+    <//>`
+    }
+  `;
+}
+
+/** @param {{person: PersonInfo}} props */
+function DirectBanner({ person }) {
+  const nick = html`<bdi>${safeName(person.nick)}</bdi>`;
+  if (person.is_removed) {
+    return html`<${Banner} icon="info" isInfo>${nick} is no longer here.<//>`;
+  }
+  if (person.has_changed_key) {
+    return html`<${Banner} icon="warning" actions=${action("Verify", () => openVerification(person))}>
+      <b>${nick} has a new key.</b> Compare safety numbers before you send anything.
+    <//>`;
+  }
+  if (person.kind === "owner") return null;
+  return html`<${Banner} icon="info" isInfo>
+    <bdi>${hostName(person)}</bdi> runs the computer that ${nick} uses, and can read this conversation.
+  <//>`;
+}
+
+/** @param {{conversation: ConversationInfo, info: PrivateRoomInfo}} props */
+function PrivateRoomBanner({ conversation, info }) {
+  const { room, state, invited_by: inviter } = info;
+  if (state === "invited") {
+    const actions = html`
+      <${Button} variant="primary" onClick=${() => request("join", { room }).catch(showError)}>Join<//>
+      ${action("Decline", () => request("leave_room", { room }).catch(showError))}
+    `;
+    return html`<${Banner} icon="lock" isInfo class="invitation" actions=${actions}>
+      <b><bdi>${safeName(inviter?.nick ?? "Someone")}</bdi> invited you to this private room.</b>
+    <//>`;
+  }
+  if (state !== "joined") {
+    return html`<${Banner} icon="lock" isInfo>
+      You ${state === "left" ? "left" : "were removed from"} this room and won’t get new messages.
+    <//>`;
+  }
+  const undoneCount = info.voided_invites.length + info.voided_removals.length;
+  if (undoneCount === 0) return null;
+  return html`<${Banner} icon="warning" actions=${action("Review", () => openRoomSettings(conversation))}>
+    ${formatCount(undoneCount, "change")} to this room’s members had to be undone.
+  <//>`;
+}
+
+/** @param {{icon: IconName, isInfo?: boolean, class?: string, actions?: unknown, children?: unknown}} props */
+function Banner({ icon, isInfo, class: className = "", actions, children }) {
+  return html`<div class="banner ${isInfo ? "info" : ""} ${className}" role="status">
+    <${Icon} name=${icon} class=${isInfo ? "ok" : "warn"} />
+    <span class="grow banner-text">${children}</span>
+    ${actions}
+  </div>`;
+}
+
+/**
+ * @param {string} label
+ * @param {() => unknown} onClick
+ */
+function action(label, onClick) {
+  return html`<${Button} onClick=${onClick}>${label}<//>`;
+}

@@ -1,0 +1,127 @@
+/** Create, list and cancel invites, for a new person or for another device of the user's. */
+
+import { list, request } from "../api/client.js";
+import { Button } from "../ui/button.js";
+import { Dialog } from "../ui/dialog.js";
+import { formatCount, formatTime } from "../ui/format.js";
+import { Icon } from "../ui/icons.js";
+import { html, useEffect, useState } from "../vendor/preact.js";
+import {
+  CopyButton,
+  ErrorMessage,
+  Note,
+  QrCode,
+  useAction,
+  useInitialFocus,
+  useLoaded,
+} from "./controls.js";
+
+/** @import { InviteCode, InviteInfo } from "../api/schema.js" */
+
+/** The node does not stream its invites, so they are polled while they are on the screen. */
+const POLL_INTERVAL_MS = 1500;
+
+/**
+ * The newest invite's code, and a list of the other open invites.
+ *
+ * @param {{isForDevice?: boolean, createsAtOnce?: boolean}} props
+ */
+export function Invites({ isForDevice = false, createsAtOnce = false }) {
+  const [invite, setInvite] = useState(/** @type {InviteCode | null} */ (null));
+  const open = useLoaded(() => list("invites"), POLL_INTERVAL_MS);
+  const { run, error, isBusy } = useAction();
+
+  const create = () =>
+    run(async () => {
+      const created = await request("invite", { device: isForDevice });
+      await open.reload();
+      setInvite(created);
+    });
+
+  /** @param {string} id */
+  const cancel = (id) =>
+    run(async () => {
+      await request("revoke_invite", { invite: id });
+      if (id === invite?.id) setInvite(null);
+      await open.reload();
+    });
+
+  useEffect(() => {
+    if (createsAtOnce) create();
+  }, []);
+
+  const all = open.value ?? [];
+  const isOpen = all.some(({ id }) => id === invite?.id);
+  const others = all.filter(
+    ({ id, is_for_device }) => id !== invite?.id && is_for_device === isForDevice,
+  );
+  const outcome = invite && !isOpen && describeOutcome(invite);
+  const offer = html`<div class="ticket empty">
+    <span class="tile"><${Icon} name=${outcome ? "check" : "ticket"} /></span>
+    <p class="dim" role="status">${outcome || "A code works once, and expires after a while."}</p>
+    <${Button} variant="primary" onClick=${create}>Create ${outcome ? "another" : "invite"} code<//>
+  </div>`;
+  return html`
+    ${invite && isOpen ? html`<${Ticket} invite=${invite} onCancel=${() => cancel(invite.id)} />` : offer}
+    <${ErrorMessage} text=${error} />
+    ${others.length > 0 && !isBusy && html`<${OpenInvites} invites=${others} onCancel=${cancel} />`}
+  `;
+}
+
+/** @param {{onClose: () => void}} props */
+export function LinkDeviceDialog({ onClose }) {
+  return html`<${Dialog} title="Link another device" onClose=${onClose}>
+    <div class="dialog-body stack">
+      <p>
+        Start gossipchat on your other computer, choose <b>Link this device</b> and paste this code.
+        Keep it to yourself: whoever uses it can read your messages and write as you.
+      </p>
+      <${Invites} isForDevice createsAtOnce />
+    </div>
+  <//>`;
+}
+
+/** @param {{invite: InviteCode, onCancel: () => void}} props */
+function Ticket({ invite, onCancel }) {
+  const ref = useInitialFocus();
+  return html`<div ref=${ref} class="ticket">
+      <${QrCode} rows=${invite.qr} label="QR code of the invite" />
+      <p class="secret invite-code">${invite.code}</p>
+      <p class="row small dim"><${Icon} name="clock" />Single use · ${describeExpiry(invite)}</p>
+      <div class="row">
+        <${CopyButton} variant="primary" class="grow" text=${invite.code} label="Copy code" />
+        <${Button} onClick=${onCancel}>Cancel invite<//>
+      </div>
+    </div>
+    <${Note}>
+      ${invite.is_local && "Works only on this network. "}Keep this computer on until it is used.
+    <//>`;
+}
+
+/** @param {{invites: InviteInfo[], onCancel: (id: string) => void}} props */
+function OpenInvites({ invites, onCancel }) {
+  const row = (/** @type {InviteInfo} */ invite) => html`<li key=${invite.id}>
+    <span class="grow">
+      Created ${formatTime(invite.created)}<small>${describeExpiry(invite)}</small>
+    </span>
+    <${Button} onClick=${() => onCancel(invite.id)}>Cancel<//>
+  </li>`;
+  return html`<div class="open-invites">
+    <h4 class="small dim">Open invites</h4>
+    <ul class="item-list">${invites.map(row)}</ul>
+  </div>`;
+}
+
+/** @param {{expires: string}} invite */
+function describeExpiry({ expires }) {
+  const minutes = Math.max(1, Math.round((Date.parse(expires) - Date.now()) / 60_000));
+  if (minutes < 120) return `expires in ${formatCount(minutes, "minute")}`;
+  const hours = Math.round(minutes / 60);
+  return `expires in ${hours < 48 ? `${hours} hours` : `${Math.round(hours / 24)} days`}`;
+}
+
+/** @param {InviteCode} invite */
+function describeOutcome({ expires }) {
+  if (Date.parse(expires) <= Date.now()) return "The code has expired.";
+  return "The code has been used, and no longer works.";
+}

@@ -1,0 +1,199 @@
+/** The People screen: the roster, invites, and the ways to add the user's own devices. */
+
+import { isConnected } from "../network/devices.js";
+import { routeLabel } from "../network/ring.js";
+import { devicesById, presenceOf } from "../network/state.js";
+import { displayName, people } from "../state/people.js";
+import { Avatar, PersonName } from "../ui/avatar.js";
+import { Button } from "../ui/button.js";
+import { closeAllDialogs, Dialog, openDialog } from "../ui/dialog.js";
+import { formatCount, safeName } from "../ui/format.js";
+import { Icon } from "../ui/icons.js";
+import { TextField } from "../ui/text-field.js";
+import { html, useState } from "../vendor/preact.js";
+import { AccountsDialog } from "./account.js";
+import { Choice, Note } from "./controls.js";
+import { isAlone, showWelcome } from "./first-run.js";
+import { Invites, LinkDeviceDialog } from "./invites.js";
+import { describePresence, describeRole, hostName, openPerson, PersonMenu } from "./person.js";
+import { PhoneDialog } from "./phone.js";
+import {
+  canAddAccounts,
+  canInvite,
+  canSign,
+  isAdmin,
+  isTeam,
+  runsNode,
+  teamName,
+} from "./state.js";
+
+/** @import { DeviceInfo, PersonInfo } from "../api/schema.js" */
+
+/** A longer roster is truncated until the user searches it. */
+const MAX_ROWS = 100;
+
+const MAX_CHIPS = 3;
+
+export function openPeople() {
+  openDialog(PeopleDialog);
+}
+
+/** Open the People screen with a new invite code. */
+export function inviteSomeone() {
+  openDialog(PeopleDialog, { createsInvite: true });
+}
+
+/** @param {{createsInvite?: boolean, onClose: () => void}} props */
+function PeopleDialog({ createsInvite, onClose }) {
+  const [query, setQuery] = useState("");
+  const everyone = people.values().filter(isListed);
+  const matches = everyone
+    .filter(({ nick, name }) => `${nick} ${name}`.toLowerCase().includes(query.toLowerCase()))
+    .sort((a, b) => (sortKey(a) < sortKey(b) ? -1 : 1));
+  const size = isTeam.value
+    ? html`${everyone.length} in <bdi>${teamName.value}</bdi>`
+    : formatCount(everyone.length, "person", "people");
+  const subtitle = html`${size} · ${everyone.filter(isOnline).length} online`;
+  const row = (/** @type {PersonInfo} */ person) =>
+    html`<${PersonRow} key=${person.id} person=${person} />`;
+
+  return html`<${Dialog} title="People" subtitle=${subtitle} class="large people" onClose=${onClose}>
+    <div class="people-columns">
+      <div class="roster">
+        <${TextField}
+          label="Search people"
+          isLabelHidden
+          placeholder="Search people"
+          prefix=${html`<${Icon} name="search" class="dim" />`}
+          value=${query}
+          onValue=${setQuery}
+        />
+        <div class="roster-heading small dim desktop-only" aria-hidden="true">
+          <span>Name</span><span>${isTeam.value && "Role"}</span><span>Devices</span>
+        </div>
+        <ul class="plain-list">${matches.slice(0, MAX_ROWS).map(row)}</ul>
+        ${matches.length === 0 && html`<p class="dim">No one matches your search.</p>`}
+        ${matches.length > MAX_ROWS && html`<p class="dim">Search to find the other ${matches.length - MAX_ROWS}.</p>`}
+        <${Note}>Phones connect through one of the team’s computers.<//>
+      </div>
+      <div class="people-actions">
+        <h3>Invite someone</h3>
+        <${InviteSection} createsInvite=${createsInvite} />
+        <h3>Your devices</h3>
+        <${DeviceChoices} />
+      </div>
+    </div>
+  <//>`;
+}
+
+/** @param {{person: PersonInfo}} props */
+function PersonRow({ person }) {
+  const isPrivileged = person.role === "owner" || person.role === "admin";
+  return html`<li class="person-row">
+    <button type="button" class="row person-summary" onClick=${() => openPerson(person)}>
+      <${Avatar} person=${person} presence=${presenceOf(person)} />
+      <span class="grow">
+        <span class="row">
+          <b><${PersonName} person=${person} /></b>${person.is_self && html`<span class="dim">(you)</span>`}
+        </span>
+        <span class="small dim truncate">${describePresence(person)}</span>
+      </span>
+    </button>
+    <span class="role"><span class=${isPrivileged ? "tag" : "small dim"}>${describeRole(person)}</span></span>
+    <span class="chips"><${DeviceChips} person=${person} /></span>
+    <${PersonMenu} person=${person} />
+  </li>`;
+}
+
+/** @param {{person: PersonInfo}} props */
+function DeviceChips({ person }) {
+  if (person.kind !== "owner") {
+    const icon = person.kind === "account" ? "phone" : "server";
+    return html`<span class="chip ${isOnline(person) ? "" : "off"}">
+      <${Icon} name=${icon} /><bdi class="truncate">via ${hostName(person)}</bdi>
+    </span>`;
+  }
+  const hiddenCount = person.devices.length - MAX_CHIPS;
+  return html`${person.devices.slice(0, MAX_CHIPS).map(deviceChip)}
+    ${hiddenCount > 0 && html`<span class="small dim">+${hiddenCount}</span>`}`;
+}
+
+/** @param {DeviceInfo} info */
+function deviceChip(info) {
+  const device = devicesById.value.get(info.id);
+  const isOn = device !== undefined && isConnected(device);
+  const name = safeName(info.name ?? info.id.slice(0, 8));
+  const route = device && routeLabel(device);
+  return html`<span class="chip ${isOn ? "" : "off"}" title=${name}>
+    <${Icon} name="laptop" /><bdi class="truncate">${name}</bdi>${route && `· ${route}`}
+    ${!isOn && html`<span class="visually-hidden">offline</span>`}
+  </span>`;
+}
+
+/** @param {{createsInvite?: boolean}} props */
+function InviteSection({ createsInvite }) {
+  if (canInvite.value) {
+    return html`<p class="dim">Share a code privately with one person.</p>
+      <${Invites} createsAtOnce=${createsInvite} />`;
+  }
+  if (isAlone.value && runsNode.value) {
+    const setUp = () => {
+      closeAllDialogs();
+      showWelcome();
+    };
+    return html`<p class="dim">You need a team to invite people.</p>
+      <${Button} variant="primary" onClick=${setUp}>Create or join a team<//>`;
+  }
+  if (!isTeam.value) {
+    return html`<p class="dim">
+      This cluster has no invites. Anyone who has its key can join
+      with <code>--seed</code> and <code>--keyring</code>.
+    </p>`;
+  }
+  const reason = isAdmin.value
+    ? "Use your primary device to invite people."
+    : "Only admins can invite people. Ask one of them for a code.";
+  return html`<p class="dim">${reason}</p>`;
+}
+
+function DeviceChoices() {
+  return html`
+    ${
+      canSign.value &&
+      html`<${Choice}
+      icon="laptop"
+      title="Link another device"
+      description="Same name, same messages"
+      onClick=${() => openDialog(LinkDeviceDialog)}
+    />`
+    }
+    <${Choice}
+      icon="phone"
+      title="Sign in on a phone"
+      description="Scan a code. No app to install."
+      onClick=${() => openDialog(PhoneDialog)}
+    />
+    ${
+      canAddAccounts.value &&
+      html`<button type="button" class="link small" onClick=${() => openDialog(AccountsDialog)}>
+      Add a colleague who has only a phone
+    </button>`
+    }
+  `;
+}
+
+/** @param {PersonInfo} person */
+function isListed(person) {
+  return !person.is_removed && (person.kind !== "guest" || person.online);
+}
+
+/** @param {PersonInfo} person */
+function isOnline(person) {
+  return person.online && person.reachable;
+}
+
+/** @param {PersonInfo} person */
+function sortKey(person) {
+  const flags = [person.is_self, isOnline(person)].map((flag) => (flag ? 0 : 1)).join("");
+  return `${flags}${displayName(person).toLowerCase()} ${person.id}`;
+}

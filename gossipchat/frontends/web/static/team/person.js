@@ -1,0 +1,230 @@
+/** One person: their devices, their safety number, and what the user can do about them. */
+
+import { greeting, request } from "../api/client.js";
+import { DEVICE_STATE_LABELS } from "../network/devices.js";
+import { devicesById, hostOf, presenceOf } from "../network/state.js";
+import { openConversation } from "../state/navigation.js";
+import { PRESENCE_LABELS, people } from "../state/people.js";
+import { Avatar, PersonName } from "../ui/avatar.js";
+import { Button } from "../ui/button.js";
+import { closeAllDialogs, Dialog, openDialog } from "../ui/dialog.js";
+import { formatTime, safeName } from "../ui/format.js";
+import { Icon } from "../ui/icons.js";
+import { Menu, MenuItem } from "../ui/menu.js";
+import { showError } from "../ui/toast.js";
+import { html } from "../vendor/preact.js";
+import { ProfileDialog, removeAccount } from "./account.js";
+import { ErrorMessage, Note, useAction, useLoaded } from "./controls.js";
+import { PhoneDialog } from "./phone.js";
+import * as changes from "./roster-changes.js";
+import { canManage, canSign, ROLE_LABELS, runsNode, team } from "./state.js";
+
+/** @import { DeviceInfo, PersonInfo } from "../api/schema.js" */
+
+const KIND_LABELS = { owner: "", account: "Account", bot: "Bot", guest: "Guest" };
+
+/** A safety number changes when a device is linked or removed, so it must not go stale. */
+const SAFETY_NUMBER_POLL_INTERVAL_MS = 3000;
+
+/** @param {{id: string}} person */
+export function openPerson({ id }) {
+  openDialog(PersonDialog, { id });
+}
+
+/** @param {{id: string}} person */
+export function openVerification({ id }) {
+  openDialog(VerificationDialog, { id });
+}
+
+/** @param {PersonInfo} person */
+export function describeRole({ role, kind }) {
+  return role ? ROLE_LABELS[role] : KIND_LABELS[kind];
+}
+
+/** @param {PersonInfo} person */
+export function describePresence(person) {
+  if (person.is_removed) return "Removed";
+  const presence = presenceOf(person);
+  const label = PRESENCE_LABELS[presence];
+  if (presence === "away") return `${label} · ${safeName(person.away ?? "")}`;
+  if (presence === "online" || person.kind !== "owner") return label;
+  const devices = person.devices.map(({ id }) => devicesById.value.get(id));
+  if (devices.some((device) => device?.state === "online")) return label;
+  const times = devices.flatMap((device) => device?.member?.since ?? []).sort();
+  const lastSeen = times.at(-1);
+  return lastSeen ? `${label} · last seen ${formatTime(lastSeen)}` : label;
+}
+
+/** @param {PersonInfo} person */
+export function hostName(person) {
+  const host = hostOf(person);
+  return host ? safeName(host.nick) : "Someone else";
+}
+
+/** @param {{person: PersonInfo}} props */
+export function PersonMenu({ person }) {
+  return html`<${Menu} label="Options for ${safeName(person.nick)}">
+    ${
+      person.is_self
+        ? html`<${MenuItem} icon="edit" onSelect=${() => openDialog(ProfileDialog)}>Edit profile<//>`
+        : html`<${MenuItem} icon="chat" onSelect=${() => sendMessage(person)}>Send a message<//>
+          <${MenuItem} icon="lock" onSelect=${() => openVerification(person)}>Verify safety number<//>`
+    }
+    <${MenuItem} icon="laptop" onSelect=${() => openPerson(person)}>Profile and devices<//>
+    <${RoleItems} person=${person} />
+    <${RemovalItems} person=${person} />
+  <//>`;
+}
+
+/** @param {{person: PersonInfo}} props */
+function RoleItems({ person }) {
+  const ownsTeam = runsNode.value && team.value?.role === "owner";
+  // Whoever has the recovery key can take over, for example after the owner lost their laptop.
+  const canBecomeOwner = person.role && person.role !== "owner" && (ownsTeam || person.is_self);
+  const newRole = person.role === "admin" ? "member" : "admin";
+  return html`
+    ${
+      ownsTeam &&
+      canManage(person) &&
+      html`<${MenuItem} icon="shield" onSelect=${() => changes.changeRole(person, newRole)}>
+      Make ${newRole}
+    <//>`
+    }
+    ${
+      canBecomeOwner &&
+      html`<${MenuItem} icon="key" onSelect=${() => changes.makeOwner(person)}>
+      ${person.is_self ? "Take over with the recovery key" : "Make owner"}
+    <//>`
+    }
+  `;
+}
+
+/** @param {{person: PersonInfo}} props */
+function RemovalItems({ person }) {
+  const isHostedHere = person.devices[0]?.id === greeting.value?.id;
+  if (person.kind === "account" && isHostedHere && runsNode.value) {
+    return html`<${MenuItem} icon="phone" onSelect=${() => openDialog(PhoneDialog, { account: person })}>
+        Create a sign-in link
+      <//>
+      <hr />
+      <${MenuItem} icon="remove" isDanger onSelect=${() => removeAccount(person)}>Remove account<//>`;
+  }
+  if (!canManage(person)) return null;
+  return html`<hr />
+    <${MenuItem}
+      icon="remove"
+      isDanger
+      description="Their devices will stop getting new messages."
+      onSelect=${() => changes.removePerson(person)}
+    >Remove from team<//>`;
+}
+
+/** @param {{id: string, onClose: () => void}} props */
+function PersonDialog({ id, onClose }) {
+  const person = people.get(id);
+  if (!person) return null;
+  const role = describeRole(person);
+  const deviceList = html`<h3>Devices</h3>
+    <ul class="item-list person-devices">
+      ${person.devices.map((device) => html`<${DeviceItem} key=${device.id} person=${person} device=${device} />`)}
+    </ul>`;
+  const hostNote = html`<${Note} icon="phone">
+    Connects through <bdi>${hostName(person)}</bdi>’s computer, whose owner can read their messages.
+  <//>`;
+  const actions = html`<div class="dialog-actions">
+    <${Button} icon="lock" onClick=${() => openVerification(person)}>Verify safety number<//>
+    <${Button} variant="primary" icon="chat" onClick=${() => sendMessage(person)}>Message<//>
+  </div>`;
+  return html`<${Dialog} title="Profile" onClose=${onClose}>
+    <div class="dialog-body stack">
+      <div class="row person-card">
+        <${Avatar} person=${person} presence=${presenceOf(person)} size=${52} />
+        <div class="grow">
+          <b><${PersonName} person=${person} /></b>
+          <p class="dim">${describePresence(person)}</p>
+        </div>
+        ${role && html`<span class="tag">${role}</span>`}
+      </div>
+      ${!person.is_removed && (person.kind === "owner" ? deviceList : hostNote)}
+      ${!person.is_self && !person.is_removed && actions}
+    </div>
+  <//>`;
+}
+
+/** @param {{person: PersonInfo, device: DeviceInfo}} props */
+function DeviceItem({ person, device }) {
+  const { state = "offline", isLocal } = devicesById.value.get(device.id) ?? {};
+  const name = safeName(device.name ?? device.id.slice(0, 8));
+  // Replacing the owner's primary device takes the recovery key, and works on any of their devices.
+  const canReplacePrimary = canManage(person) || (person.is_self && person.role === "owner");
+  const canUnlink = canManage(person) || (person.is_self && canSign.value);
+  const canRemove = !isLocal && (device.is_primary ? canReplacePrimary : canUnlink);
+  const canPromote = !device.is_primary && canReplacePrimary;
+  const menu = html`<${Menu} label="Options for ${name}">
+    ${
+      canPromote &&
+      html`<${MenuItem} icon="shield" onSelect=${() => changes.makePrimary(person, device)}>Make primary<//>`
+    }
+    ${
+      canRemove &&
+      html`<${MenuItem} icon="trash" isDanger onSelect=${() => changes.removeDevice(person, device)}>
+      Remove device
+    <//>`
+    }
+  <//>`;
+  return html`<li>
+    <span class="tile"><${Icon} name="laptop" /></span>
+    <span class="grow">
+      <bdi>${name}</bdi><small>${isLocal ? "This device" : DEVICE_STATE_LABELS[state]}</small>
+    </span>
+    ${device.is_primary && html`<span class="tag">Primary</span>`}
+    ${person.devices.length > 1 && (canPromote || canRemove) && menu}
+  </li>`;
+}
+
+/** @param {{id: string, onClose: () => void}} props */
+function VerificationDialog({ id, onClose }) {
+  const load = () => request("verify", { user: id });
+  const verification = useLoaded(load, SAFETY_NUMBER_POLL_INTERVAL_MS);
+  const { run, error } = useAction();
+  const person = people.get(id);
+  const nick = html`<bdi>${safeName(person?.nick ?? "")}</bdi>`;
+  const accept = () =>
+    run(async () => {
+      await request("verify", { user: id, accept: true });
+      onClose();
+    });
+  const changedKey = html`<${Note} icon="warning" isWarning>
+      This nick used to belong to a different key. They may have reinstalled gossipchat, or someone
+      may be posing as them.
+    <//>
+    ${
+      runsNode.value &&
+      html`<div class="dialog-actions">
+      <${Button} variant="primary" onClick=${accept}>The numbers match<//>
+    </div>`
+    }`;
+  return html`<${Dialog} title="Safety numbers" onClose=${onClose}>
+    <div class="dialog-body stack">
+      <p>
+        Compare these numbers with the ones that ${nick} sees, in person or on a call. If they
+        match, nobody is posing as either of you. A number changes with its person’s devices.
+      </p>
+      <${SafetyNumber} label=${nick} digits=${verification.value?.safety_number} />
+      <${SafetyNumber} label="You" digits=${verification.value?.own_safety_number} />
+      ${person?.has_changed_key && changedKey}
+      <${ErrorMessage} text=${error ?? verification.error} />
+    </div>
+  <//>`;
+}
+
+/** @param {{label: unknown, digits?: string}} props */
+function SafetyNumber({ label, digits }) {
+  return html`<div class="safety-number"><h3 class="small dim">${label}</h3><p>${digits}</p></div>`;
+}
+
+/** @param {PersonInfo} person */
+function sendMessage(person) {
+  closeAllDialogs();
+  openConversation(person.conversation).catch(showError);
+}
