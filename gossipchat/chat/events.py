@@ -55,6 +55,9 @@ class PrivateRoomChanged(Struct, frozen=True):
 class PreferencesChanged(Struct, frozen=True):
     """A notification that the owner's shared preferences or devices have changed."""
 
+    names: tuple[bytes, ...] | None = None
+    """The preferences that have new values on disk, or None if the devices changed."""
+
 
 class MessagesHidden(Struct, frozen=True):
     """A notification that the removal of a device has hidden some of its messages."""

@@ -112,6 +112,7 @@ class Handovers:
         self._people = state.people
         self._cipher = cipher
         self._append = append
+        self.local_key = state.local_key
         self.siblings = self._find_siblings()
         """The owner's other current devices. A removed device has none."""
         self._held: dict[ItemKind, dict[bytes, HeldItem]] = {
@@ -145,35 +146,32 @@ class Handovers:
     def is_complete(self) -> bool:
         """Whether this device has been sent the keys from before it was linked."""
         is_first_device = self._people.linked_to is None
-        return (
-            is_first_device or self._state.local_key in self._held[ItemKind.COMPLETION]
-        )
+        return is_first_device or self.local_key in self._held[ItemKind.COMPLETION]
 
-    def unsaved_preferences(self) -> dict[bytes, bytes]:
-        """Return the latest local changes that are not on disk yet, by name."""
-        names = [name for kind, name in self._unsent if kind is ItemKind.PREFERENCE]
-        stored = self._held[ItemKind.PREFERENCE]
-        changes = {}
-        for name in chain(names, self._changed_preferences):
-            latest = self._latest_preference(name)
-            if latest is not None and (
-                name not in stored or latest != stored[name].item
-            ):
-                changes[name] = latest.value
-        return changes
+    def preference_names(self) -> list[bytes]:
+        """Return the names of the preferences that are on disk."""
+        return list(self._held[ItemKind.PREFERENCE])
+
+    def stored_preference(self, name: bytes) -> bytes | None:
+        """Return the value of a preference on disk, or None if it has none."""
+        held = self._held[ItemKind.PREFERENCE].get(name)
+        return None if held is None else held.item.value
+
+    def unsaved_preference(self, name: bytes) -> bytes | None:
+        """Return a newer local value that is waiting to be written, if there is one."""
+        latest = self._latest_preference(name)
+        held = self._held[ItemKind.PREFERENCE].get(name)
+        if latest is None or (held is not None and held.item == latest):
+            return None
+        return latest.value
 
     def room_keys(self) -> dict[bytes, set[bytes]]:
         """Return the hashes of all keys that have been handed over, by room."""
         return _by_room(held.item for held in self._held[ItemKind.ROOM_KEY].values())
 
-    def stored_preferences(self) -> dict[bytes, bytes]:
-        """Return the values of the preferences that are on disk, by name."""
-        stored = self._held[ItemKind.PREFERENCE]
-        return {name: held.item.value for name, held in stored.items()}
-
     def deletion_secrets(self, sender: PersonId, device: AuthorKey) -> Iterator[bytes]:
         """Yield the secrets that a device may have used for a local person."""
-        if device != self._state.local_key:
+        if device != self.local_key:
             if sender == self._people.owner:
                 for name, held in self._held[ItemKind.DELETION_SECRET].items():
                     if name.startswith(device):
@@ -185,7 +183,7 @@ class Handovers:
 
     def current_deletion_secret(self, sender: PersonId) -> bytes:
         """Return the secret for a local person's next message."""
-        account = self._people.account_on(sender, self._state.local_key) or OWNER
+        account = self._people.account_on(sender, self.local_key) or OWNER
         generation = self._generation() if account == OWNER else 0
         return self._state.author.deletion_secret(account, generation)
 
@@ -204,7 +202,7 @@ class Handovers:
         self._shared_generation = self._generation()
         if self.siblings:
             for secret in self._own_secrets(self._shared_generation):
-                self._queue(deletion_secret_item(self._state.local_key, secret))
+                self._queue(deletion_secret_item(self.local_key, secret))
             for table in self._held.values():
                 for held in table.values():
                     if not self.siblings <= held.holders:
@@ -261,7 +259,7 @@ class Handovers:
 
     def _find_siblings(self) -> frozenset[AuthorKey]:
         devices = frozenset(self._people.devices_of(self._people.owner))
-        local_key = self._state.local_key
+        local_key = self.local_key
         return devices - {local_key} if local_key in devices else frozenset()
 
     def _latest_preference(self, name: bytes) -> SharedItem | None:
@@ -361,8 +359,9 @@ class Handovers:
             for item in new:
                 self._queue(item)
 
-        if any(item.kind is ItemKind.PREFERENCE for item in new):
-            result.append(Notify(events.PreferencesChanged()))
+        names = tuple(item.name for item in new if item.kind is ItemKind.PREFERENCE)
+        if names:
+            result.append(Notify(events.PreferencesChanged(names)))
         if any(item.kind is ItemKind.COMPLETION for item in new):
             self._needs_scan = True
         self._needs_opening |= done.has_new_keys

@@ -264,10 +264,14 @@ class Moderation:
     def _subject(self, id: PersonId) -> RuleSubject:
         state = self._state
         presence = self._presence.get(id)
+        person = state.people.get(id)
+        # A person has the same mask on all devices, so a ban applies to all of them.
+        device = person.devices[0] if person.devices else state.local_key
+        is_local = device == state.local_key
         mask = mask_of(
-            state.people.get(id),
-            node=state.name,
-            device=state.local_key,
+            person,
+            node=state.name if is_local else self._presence.node_name(device),
+            device=device,
             username=presence.username if presence else "",
         )
         return RuleSubject(id=id, mask=mask)

@@ -7,9 +7,11 @@ Each node publishes the profiles of its people in registers (``presence_register
 and the ``PresenceTable`` is the combined view of all nodes. A local change appears in
 it immediately, and is published at most once a second.
 
-A person can have several sessions, such as a terminal and an IRC client. A *speaker* is
-a person who sent a message without a session. Speakers are listed for a while, but give
-up their slots to people who open a session.
+A person can have several sessions, such as a terminal and an IRC client, and in a team
+several devices. They are listed once, for as long as any of these is online.
+
+A *speaker* is a person who sent a message without a session. Speakers are listed for a
+while, but give up their slots to people who open a session.
 """
 
 from collections import Counter
@@ -30,6 +32,7 @@ from gossipchat.chat.presence_types import (
     SessionState,
 )
 from gossipchat.chat.profiles import (
+    combine_devices,
     combine_sessions,
     profiles_in,
     truncate_note,
@@ -54,6 +57,8 @@ class _Node(Struct):
     """The profiles that a remote node last published, by epoch."""
     profiles: dict[AccountId, Profile] = field(default_factory=dict)
     """The profiles of its people who are online."""
+    people: dict[AccountId, PersonId] = field(default_factory=dict)
+    """The person under whom each account is listed. A roster can reassign a device."""
 
 
 class PresenceTable:
@@ -67,6 +72,8 @@ class PresenceTable:
         self._keys_by_name: dict[NodeName, AuthorKey] = {}
         """The key of each remote node."""
         self._listed: dict[PersonId, Presence] = {}
+        self._by_device: dict[PersonId, dict[AuthorKey, Presence]] = {}
+        """The presence of each listed person on each of their devices."""
         self._registers = LocalRegisters(state)
         self._speakers: dict[AccountId, float] = {}
         """The time at which each speaker expires unless they send another message."""
@@ -325,10 +332,33 @@ class PresenceTable:
     def _report(
         self, key: AuthorKey, profile: Profile, reason: str | None
     ) -> list[Effect]:
-        """Update one person's presence, and report it if it has changed."""
+        """Update a person's presence on one device, and report any visible change."""
+        node = self._nodes[key]
         person = self._people.person_on(key, profile.account)
+        effects: list[Effect] = []
+        listed_as = node.people.pop(profile.account, person)
+        if listed_as != person:
+            effects += self._set_presence(listed_as, key, None, reason=None)
+        on_device = self._describe(person, node, profile)
+        if on_device is not None:
+            node.people[profile.account] = person
+        return effects + self._set_presence(person, key, on_device, reason)
+
+    def _set_presence(
+        self,
+        person: PersonId,
+        key: AuthorKey,
+        on_device: Presence | None,
+        reason: str | None,
+    ) -> list[Effect]:
+        devices = self._by_device.pop(person, {})
+        devices.pop(key, None)
+        if on_device is not None:
+            devices[key] = on_device
+        if devices:
+            self._by_device[person] = devices
         previous = self._listed.get(person)
-        current = self._describe(person, self._nodes[key], profile)
+        current = combine_devices(devices.values())
         if current == previous:
             return []
         self._people.set_online(person, is_online=current is not None)

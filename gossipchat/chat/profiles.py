@@ -1,13 +1,18 @@
 """Validate, combine and decode the profiles that nodes publish for their people."""
 
 import re
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from contextlib import suppress
 
 from msgspec.structs import replace
 
 from gossipchat.chat.entries import EntryKind, try_decode
-from gossipchat.chat.presence_types import MAX_JOINED_ROOMS, Profile, SessionState
+from gossipchat.chat.presence_types import (
+    MAX_JOINED_ROOMS,
+    Presence,
+    Profile,
+    SessionState,
+)
 from gossipchat.errors import UsageError
 from gossipchat.identity.person import AccountId
 from gossipchat.log.batch import Batch
@@ -66,6 +71,27 @@ def combine_sessions(sessions: Sequence[SessionState]) -> SessionState:
         away=sessions[0].away if is_away else None,
         modes=_known_modes("".join(session.modes for session in sessions)),
         username=sessions[0].username,
+    )
+
+
+def combine_devices(devices: Collection[Presence]) -> Presence | None:
+    """
+    Combine a person's presence on their devices, or return None if there are none.
+
+    A device that has become unreachable keeps the person in its rooms until its grace
+    period ends, but has no other say while another device is reachable.
+    """
+    if len(devices) <= 1:
+        return next(iter(devices), None)
+    ordered = sorted(devices, key=lambda device: (device.since_ms, device.node))
+    active = [device for device in ordered if device.reachable] or ordered
+    state = combine_sessions(active)
+    return replace(
+        active[0],
+        rooms=combine_sessions(ordered).rooms,
+        away=state.away,
+        modes=state.modes,
+        since_ms=ordered[0].since_ms,
     )
 
 

@@ -19,6 +19,9 @@ from gossipchat.node.rooms import RoomService
 from gossipchat.store.reader import ConversationScope, PartialRoom, Readable
 from gossipchat.types import AuthorKey
 
+MAX_FORMER_DEVICES = 32
+"""Number of a person's former devices for whose messages replies count as mentions."""
+
 
 class Access:
     """
@@ -38,8 +41,9 @@ class Access:
 
     @property
     def devices(self) -> tuple[AuthorKey, ...]:
-        """The person's devices."""
-        return tuple(self._people.devices_of(self.person))
+        """The devices that the person has written from, including replaced ones."""
+        former = self._people.former_devices_of(self.person)
+        return (*self._people.devices_of(self.person), *former[:MAX_FORMER_DEVICES])
 
     @property
     def is_active(self) -> bool:

@@ -11,7 +11,7 @@ from twisted.internet.defer import Deferred
 
 from gossipchat import __version__
 from gossipchat.chat import events
-from gossipchat.chat.conversation import DirectConversation, PrivateRoom
+from gossipchat.chat.conversation import Conversation, DirectConversation, PrivateRoom
 from gossipchat.chat.message import ChatMessage
 from gossipchat.identity.person import PersonChanged, PersonId, PersonKind
 from gossipchat.identity.roster.events import RosterChanged
@@ -29,8 +29,9 @@ from gossipchat.node.people import PeopleService
 from gossipchat.node.person_view import MAX_PAGE_SIZE, PersonView
 from gossipchat.node.rooms import RoomService
 from gossipchat.node.settings import NodeSettings
+from gossipchat.node.shared_preferences import SharedPreferences
 from gossipchat.node.team_admin import TeamAdmin
-from gossipchat.node.user_files import PreferenceFiles
+from gossipchat.node.user_files import MuteTarget, PreferenceFiles
 from gossipchat.node.web_access import WebAccess
 from gossipchat.store.startup import StoredState
 
@@ -83,6 +84,7 @@ class ChatNode(RunningMember):
         self._watching: dict[type, Watchers[Any]] = {
             event_type: Watchers() for event_type in WATCHABLE_TYPES
         }
+        self._shared_preferences: SharedPreferences | None = None
         self._views: dict[PersonId, PersonView] = {}
         self._refreshes = RefreshScheduler(reactor, self._conversation_lists)
 
@@ -165,6 +167,8 @@ class ChatNode(RunningMember):
         )
         self._closers.append(self._preferences.flush)
         self._closers.append(self._refreshes.stop)
+        if self.peer.chat.people.roster is not None:
+            self._share_preferences()
         if self.peer.team is not None:
             self.team_admin = TeamAdmin(
                 self, self.peer.team, self.people, self._reactor
@@ -185,6 +189,12 @@ class ChatNode(RunningMember):
             self.team_admin.roster_changed()
         elif isinstance(event, events.PrivateRoomChanged):
             self._refreshes.mark_changed(PrivateRoom(event.room))
+            if self._shared_preferences is not None:
+                self._shared_preferences.mark_changed(PrivateRoom(event.room))
+        elif isinstance(event, events.PreferencesChanged):
+            if self._shared_preferences is not None:
+                self._shared_preferences.handle_changed(event)
+            return
         elif isinstance(event, events.MessagesHidden):
             for conversation in dict.fromkeys(
                 each.conversation for each in event.messages
@@ -197,6 +207,25 @@ class ChatNode(RunningMember):
             watchers.notify(event)
         elif not (self.has_chat and self.people.handle_event(event)):
             super()._handle_event(event)
+
+    def _share_preferences(self) -> None:
+        shared = SharedPreferences(
+            self.peer.chat,
+            self._preferences.of(self.people.owner, is_guest=False),
+            self._reactor,
+            feed=self.driver.feed,
+            read=self._read,
+            on_applied=self._preference_applied,
+        )
+        self._shared_preferences = shared
+        self.warning_sources.append(shared.warnings)
+        self._closers.append(shared.stop)
+
+    def _preference_applied(self, target: MuteTarget) -> None:
+        if isinstance(target, Conversation):
+            self._refreshes.mark_changed(target)
+        else:
+            self._refreshes.mark_all_changed()
 
     def _history_trimmed(self) -> None:
         self._refreshes.mark_all_changed()

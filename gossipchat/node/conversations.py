@@ -32,6 +32,12 @@ from gossipchat.node.async_utils import CoalescedCall, Unsubscribe, Watchers, de
 from gossipchat.node.messages import MessageService
 from gossipchat.node.rooms import RoomService
 from gossipchat.node.user_files import Bookmark, Preferences
+from gossipchat.store.read_positions import (
+    ReadPosition,
+    first_arrival_after,
+    positions_parameter,
+    skip_read_elsewhere,
+)
 from gossipchat.store.reader import ConversationSummary, PartialRoom, Readable, Reader
 from gossipchat.store.unread import Unread, UnreadQuery, count_unread
 from gossipchat.types import AuthorKey
@@ -104,6 +110,8 @@ class _Counted(Struct, frozen=True, kw_only=True):
 
     summary: ConversationSummary
     unread: Unread
+    closed_at: int | None
+    """The arrival number of the last message before the conversation was closed."""
 
 
 class _Inputs(Struct, frozen=True, kw_only=True):
@@ -112,6 +120,7 @@ class _Inputs(Struct, frozen=True, kw_only=True):
     readable: Readable
     devices: tuple[AuthorKey, ...]
     bookmarks: Mapping[Conversation, Bookmark]
+    read_elsewhere: Mapping[Conversation, tuple[ReadPosition, ...]]
     muted_conversations: frozenset[Conversation]
     muted_people: frozenset[PersonId]
     previous: Mapping[Conversation, Unread]
@@ -196,6 +205,7 @@ class ConversationList:
             readable=self._access.readable(),
             devices=self._access.devices,
             bookmarks=dict(self._preferences.bookmarks),
+            read_elsewhere=dict(self._preferences.read_elsewhere),
             muted_conversations=self._preferences.muted_conversations,
             muted_people=self._preferences.muted_people,
             previous=dict(self._counts),
@@ -212,6 +222,7 @@ class ConversationList:
                 topic = await self._rooms.topic(conversation)
             states[conversation] = self._state_of(counted, topic)
             self._counts[conversation] = counted.unread
+            self._remember_skipped(conversation, counted.unread.query.read_marker)
         # Access is checked last, because it may have ended during the reads.
         self._access.require_active()
         return {
@@ -219,6 +230,14 @@ class ConversationList:
             for conversation, state in states.items()
             if self._access.can_read(conversation)
         }
+
+    def _remember_skipped(self, conversation: Conversation, marker: int) -> None:
+        """Spare the next count the messages that were read on other devices."""
+        bookmark = self._preferences.bookmark(conversation)
+        # Adding a bookmark could evict one that the person has chosen.
+        if conversation in self._preferences.bookmarks and marker > bookmark.last_read:
+            skipped = replace(bookmark, skipped_to=marker)
+            self._preferences.set_bookmark(conversation, skipped)
 
     def _state_of(self, counted: _Counted, topic: str) -> ConversationState:
         conversation = counted.summary.conversation
@@ -235,26 +254,28 @@ class ConversationList:
             conversation=conversation,
             name=self._access.name_of(conversation),
             topic=topic,
-            is_joined=not is_archived and self._is_joined(bookmark, unread),
+            is_joined=not is_archived
+            and self._is_joined(bookmark, unread, counted.closed_at),
             is_open=bookmark.is_open,
             is_muted=is_muted,
             is_archived=is_archived,
             unread=len(unread.messages),
             mentions=len(unread.mentions),
             read_marker=unread.query.read_marker,
-            read_until_ms=bookmark.read_until_ms,
+            read_until_ms=self._preferences.read_until_ms(conversation),
             newest=counted.summary.newest,
             last_ms=counted.summary.last_ms,
             revision=self._messages.revision_of(conversation),
         )
 
-    def _is_joined(self, bookmark: Bookmark, unread: Unread) -> bool:
+    def _is_joined(
+        self, bookmark: Bookmark, unread: Unread, closed_at: int | None
+    ) -> bool:
         conversation = unread.query.conversation
         if isinstance(conversation, PrivateRoom):
             room = self._rooms.view(self._access.person, conversation)
             if room is None or room.state not in (RoomState.INVITED, RoomState.JOINED):
                 return False
-        closed_at = bookmark.closed_at
         if bookmark.is_open or max(unread.mentions, default=0) > (closed_at or 0):
             return True
         if isinstance(conversation, DirectConversation):
@@ -380,18 +401,38 @@ def _count(
     }
     for summary in _summarize(inputs, changed, reader):
         conversation = summary.conversation
+        person = inputs.readable.person
+        bookmark = inputs.bookmarks.get(conversation, Bookmark())
+        marker = bookmark.last_read
+        positions = positions_parameter(inputs.read_elsewhere.get(conversation, ()))
+        if positions is not None:
+            marker = skip_read_elsewhere(
+                reader, person, conversation, marker, positions
+            )
         query = UnreadQuery(
-            person=inputs.readable.person,
+            person=person,
             conversation=conversation,
-            read_marker=inputs.bookmarks.get(conversation, Bookmark()).read_marker,
+            read_marker=marker,
+            read_positions=positions,
             muted_people=inputs.muted_people,
             devices=inputs.devices,
             part=parts.get(conversation),
         )
         previous = inputs.previous.get(conversation)
         unread = count_unread(reader, query, summary.newest, previous)
-        counts.append(_Counted(summary=summary, unread=unread))
+        closed_at = _closed_at(reader, summary, bookmark)
+        counts.append(_Counted(summary=summary, unread=unread, closed_at=closed_at))
     return counts
+
+
+def _closed_at(
+    reader: Reader, summary: ConversationSummary, bookmark: Bookmark
+) -> int | None:
+    """Return where a conversation was closed, even if that was on another device."""
+    if bookmark.closed_at is not None or bookmark.closed_hlc is None:
+        return bookmark.closed_at
+    later = first_arrival_after(reader, summary.conversation, bookmark.closed_hlc)
+    return summary.newest if later is None else later - 1
 
 
 def _summarize(

@@ -115,6 +115,10 @@ class PeopleService:
         """Return a person's devices. An unknown person has none."""
         return self._people.devices_of(id)
 
+    def former_devices_of(self, id: PersonId) -> tuple[AuthorKey, ...]:
+        """Return the devices that a person had before they left the team's roster."""
+        return self._people.former_devices_of(id)
+
     def local_account(self, id: PersonId) -> AccountId | None:
         """Return a person's account on this node, or None if remote or removed."""
         return self._people.local_account(id)

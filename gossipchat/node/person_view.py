@@ -43,12 +43,13 @@ from gossipchat.chat.search_query import parse_query
 from gossipchat.errors import RefusedError, UsageError
 from gossipchat.identity.person import Person, PersonId
 from gossipchat.node.access import Access
-from gossipchat.node.async_utils import Unsubscribe, Watchers, deferred
+from gossipchat.node.async_utils import Unsubscribe, deferred
 from gossipchat.node.conversations import ConversationList, ConversationState
 from gossipchat.node.messages import MessageService
 from gossipchat.node.people import PeopleService
 from gossipchat.node.rooms import RoomService
 from gossipchat.node.user_files import Bookmark, MuteTarget, Preferences
+from gossipchat.store.read_positions import newest_hlc
 from gossipchat.store.reader import Deletable, Reader
 from gossipchat.store.search import search
 from gossipchat.store.unread import is_mention
@@ -105,7 +106,6 @@ class PersonView:
         self._preferences = preferences
         self._rooms = node.room_service
         self._messages = node.message_service
-        self._mute_watchers: Watchers[PersonId] = Watchers()
         self.conversation_list = ConversationList(
             access, preferences, self._rooms, self._messages
         )
@@ -675,15 +675,16 @@ class PersonView:
         """Add a conversation to the ones that the person has joined."""
         self._access.require(conversation)
         bookmark = self._preferences.bookmark(conversation)
-        opened = replace(bookmark, is_open=True, closed_at=None)
+        opened = replace(bookmark, is_open=True, closed_at=None, closed_hlc=None)
         await self._set_bookmark(conversation, opened)
 
     @deferred
     async def close(self, conversation: Conversation) -> None:
         """Hide a conversation until its next mention or direct message."""
         newest, _ = await self._last_message(conversation)
+        hlc = await self._read(lambda reader: newest_hlc(reader, conversation))
         bookmark = self._preferences.bookmark(conversation)
-        closed = replace(bookmark, is_open=False, closed_at=newest)
+        closed = replace(bookmark, is_open=False, closed_at=newest, closed_hlc=hlc)
         await self._set_bookmark(conversation, closed)
 
     @deferred
@@ -706,7 +707,7 @@ class PersonView:
     def read_until_ms(self, conversation: Conversation) -> int | None:
         """Return the read marker as a time, or None if nothing has been read."""
         self._access.require(conversation)
-        return self._preferences.bookmark(conversation).read_until_ms
+        return self._preferences.read_until_ms(conversation)
 
     async def _last_message(
         self,
@@ -730,7 +731,7 @@ class PersonView:
             read_until_ms=max(times, default=None),
         )
         await self._set_bookmark(conversation, advanced)
-        return advanced.read_marker
+        return advanced.last_read
 
     async def _set_bookmark(
         self, conversation: Conversation, bookmark: Bookmark
@@ -768,14 +769,12 @@ class PersonView:
 
     async def _set_muted(self, target: MuteTarget, *, is_muted: bool) -> None:
         self._preferences.set_muted(target, is_muted=is_muted)
-        if not isinstance(target, Conversation):
-            self._mute_watchers.notify(target)
         await self._notify_watchers(None)
 
     def watch_muted_people(self, watcher: Callable[[PersonId], None]) -> Unsubscribe:
         """Call a watcher with each person who is muted or unmuted."""
         self._access.require_active()
-        return self._mute_watchers.add(watcher)
+        return self._preferences.mute_watchers.add(watcher)
 
     def muted(self) -> list[MuteTarget]:
         """Return the muted conversations, followed by the muted people."""

@@ -1,8 +1,9 @@
 """
 The choices that each local person has made: open conversations, read markers and mutes.
 
-They are stored in one small JSON file per person, and are not replicated. They are not
-in the database because it can be rebuilt from other nodes, and these choices cannot.
+They are stored in one small JSON file per person. They are not in the database because
+it can be rebuilt from other nodes, and these choices cannot. Only the owner's linked
+devices get a copy (see ``shared_preferences``).
 """
 
 from __future__ import annotations
@@ -17,7 +18,9 @@ from twisted.internet.interfaces import IReactorTime
 from gossipchat.chat.conversation import Conversation
 from gossipchat.errors import RefusedError, StoreError
 from gossipchat.identity.person import PersonId
+from gossipchat.node.async_utils import Watchers
 from gossipchat.node.data_dir import DelayedFile, read_json, write_json
+from gossipchat.store.read_positions import ReadPosition
 
 MAX_MUTED = 1000
 
@@ -26,6 +29,9 @@ MAX_BOOKMARKS = 1000
 
 MAX_GUEST_BOOKMARKS = 128
 """The same limit for a guest. It is lower because anyone can connect as many guests."""
+
+MAX_AGREED = 4096
+"""Maximum number of values that are remembered on behalf of linked devices."""
 
 SAVE_DELAY = 2.0
 """Seconds for which changes to bookmarks are collected before being written. Markers
@@ -41,10 +47,20 @@ class Bookmark(Struct, frozen=True, kw_only=True, omit_defaults=True):
     is_open: bool = False
     closed_at: int | None = None
     """The arrival number of the last message when the conversation was closed."""
+    closed_hlc: int | None = None
+    """The timestamp of that message. If the conversation was closed on another device,
+    this is set and ``closed_at`` is not."""
     read_marker: int = 0
-    """The arrival number of the last message that the person has read."""
+    """The arrival number of the last message that the person has read on this node."""
+    skipped_to: int = 0
+    """The arrival number up to which other devices are known to have read on."""
     read_until_ms: int | None = None
     """The read marker as a time, which is the form that IRC clients use."""
+
+    @property
+    def last_read(self) -> int:
+        """The read marker, taking the person's other devices into account."""
+        return max(self.read_marker, self.skipped_to)
 
 
 class _Saved(Struct, frozen=True, kw_only=True):
@@ -53,6 +69,8 @@ class _Saved(Struct, frozen=True, kw_only=True):
     bookmarks: tuple[tuple[Conversation, Bookmark], ...] = ()
     muted_conversations: tuple[Conversation, ...] = ()
     muted_people: tuple[PersonId, ...] = ()
+    agreed: dict[str, bytes] = {}
+    removal_times: dict[str, int] = {}
 
 
 class Preferences:
@@ -67,6 +85,10 @@ class Preferences:
 
     Attributes:
         bookmarks: The bookmarks, starting with the one that changed longest ago.
+        agreed: The values that this device last had in common with linked devices.
+        read_elsewhere: What linked devices have read in each conversation.
+        watchers: Notified of each conversation or person whose preferences change.
+        mute_watchers: Notified of each person who is muted or unmuted.
     """
 
     def __init__(self, reactor: IReactorTime, path: Path | None, last_n: int) -> None:
@@ -76,6 +98,11 @@ class Preferences:
         self._max_bookmarks = MAX_BOOKMARKS if path else MAX_GUEST_BOOKMARKS
         self.muted_conversations = frozenset(saved.muted_conversations)
         self.muted_people = frozenset(saved.muted_people)
+        self.agreed = saved.agreed
+        self.read_elsewhere: dict[Conversation, tuple[ReadPosition, ...]] = {}
+        self.watchers: Watchers[MuteTarget] = Watchers()
+        self.mute_watchers: Watchers[PersonId] = Watchers()
+        self._removal_times = saved.removal_times
         self.bookmarks = {
             conversation: _limited_to(bookmark, last_n)
             for conversation, bookmark in saved.bookmarks
@@ -96,12 +123,26 @@ class Preferences:
             oldest = min(self.bookmarks, key=lambda each: self.bookmarks[each].is_open)
             del self.bookmarks[oldest]
         self.bookmarks[conversation] = bookmark
-        if self._file:
-            self._file.schedule(SAVE_DELAY)
+        self._save_later()
+        self.watchers.notify(conversation)
 
-    def set_muted(self, target: MuteTarget, *, is_muted: bool) -> None:
+    def read_until_ms(self, conversation: Conversation) -> int | None:
+        """Return the latest read marker of any device as a time, if there is one."""
+        times = [each.until_ms for each in self.read_elsewhere.get(conversation, ())]
+        times.append(self.bookmark(conversation).read_until_ms)
+        return max((time for time in times if time is not None), default=None)
+
+    def is_muted(self, target: MuteTarget) -> bool:
+        """Return whether a conversation or a person is itself muted."""
+        return target in self.muted_conversations or target in self.muted_people
+
+    def set_muted(
+        self, target: MuteTarget, *, is_muted: bool, must_save: bool = True
+    ) -> None:
         """
         Mute or unmute a conversation or a person. If this raises, nothing has changed.
+
+        Without ``must_save``, the change is written after ``SAVE_DELAY``.
 
         Raises:
             RefusedError: Too many conversations and people are muted.
@@ -119,7 +160,7 @@ class Preferences:
             raise RefusedError(
                 f"cannot mute more than {MAX_MUTED} rooms and people; unmute some first"
             )
-        if self._path:
+        if self._path and must_save:
             saved = replace(
                 self._snapshot(),
                 muted_conversations=tuple(conversations),
@@ -128,6 +169,47 @@ class Preferences:
             write_json(self._path, saved)
         self.muted_conversations = conversations
         self.muted_people = people
+        if not must_save:
+            self._save_later()
+        self.watchers.notify(target)
+        if not isinstance(target, Conversation):
+            self.mute_watchers.notify(target)
+
+    # --- Linked devices ---------------------------------------------------------------
+
+    def targets(self) -> list[MuteTarget]:
+        """Return every conversation and person that has a preference."""
+        return [*self.bookmarks, *self.muted_conversations, *self.muted_people]
+
+    def set_agreed(self, name: str, value: bytes) -> None:
+        """Record a value that all devices have. The default is the empty value."""
+        if value != self.agreed.get(name, b""):
+            self.agreed.pop(name, None)
+            if value:
+                self.agreed[name] = value
+            if len(self.agreed) > MAX_AGREED:
+                del self.agreed[next(iter(self.agreed))]
+            self._save_later()
+
+    def set_read_elsewhere(
+        self, conversation: Conversation, positions: tuple[ReadPosition, ...]
+    ) -> bool:
+        """Record what other devices have read, and return whether that is news."""
+        previous = self.read_elsewhere.pop(conversation, ())
+        if positions:
+            self.read_elsewhere[conversation] = positions
+        if len(self.read_elsewhere) > MAX_AGREED:
+            del self.read_elsewhere[next(iter(self.read_elsewhere))]
+        return positions != previous
+
+    def removal_time(self, device: str, now_ms: int) -> int:
+        """Return when this was first called for one of the person's former devices."""
+        if device not in self._removal_times:
+            self._removal_times[device] = now_ms
+            self._save_later()
+        return self._removal_times[device]
+
+    # --- Saving -----------------------------------------------------------------------
 
     def flush(self) -> None:
         """Write any changes that are waiting for ``SAVE_DELAY``."""
@@ -139,11 +221,17 @@ class Preferences:
         if self._file:
             self._file.cancel()
 
+    def _save_later(self) -> None:
+        if self._file:
+            self._file.schedule(SAVE_DELAY)
+
     def _snapshot(self) -> _Saved:
         return _Saved(
             bookmarks=tuple(self.bookmarks.items()),
             muted_conversations=tuple(self.muted_conversations),
             muted_people=tuple(self.muted_people),
+            agreed=self.agreed,
+            removal_times=self._removal_times,
         )
 
 
@@ -199,6 +287,8 @@ class PreferenceFiles:
 def _limited_to(bookmark: Bookmark, last_n: int) -> Bookmark:
     if bookmark.read_marker > last_n:
         bookmark = replace(bookmark, read_marker=0)
+    if bookmark.skipped_to > last_n:
+        bookmark = replace(bookmark, skipped_to=0)
     if bookmark.closed_at is not None and bookmark.closed_at > last_n:
         bookmark = replace(bookmark, closed_at=0)
     return bookmark

@@ -22,6 +22,7 @@ from gossipchat.chat.message import ChatMessage
 from gossipchat.chat.spans import mentioned_people, mentions_here
 from gossipchat.identity.person import PersonId
 from gossipchat.store.database import kind_in
+from gossipchat.store.read_positions import IS_UNREAD_ELSEWHERE
 from gossipchat.store.reader import PartialRoom, Reader, scope_filter
 from gossipchat.store.rows import EVERYONE, reply_marker
 from gossipchat.types import AuthorKey
@@ -50,6 +51,8 @@ class UnreadQuery(Struct, frozen=True, kw_only=True):
     conversation: Conversation
     read_marker: int
     """The arrival number of the last message that the person has read."""
+    read_positions: str | None = None
+    """What the person's other devices have read, from ``positions_parameter``."""
     muted_people: frozenset[PersonId] = frozenset()
     devices: tuple[AuthorKey, ...] = ()
     """The person's devices, by which the replies to the person are found."""
@@ -116,7 +119,10 @@ def is_mention(message: ChatMessage, person: PersonId) -> bool:
 
 
 def _can_resume(previous: UnreadQuery, query: UnreadQuery) -> bool:
-    has_only_read_more = replace(previous, read_marker=query.read_marker) == query
+    advanced = replace(
+        previous, read_marker=query.read_marker, read_positions=query.read_positions
+    )
+    has_only_read_more = advanced == query
     return has_only_read_more and previous.read_marker <= query.read_marker
 
 
@@ -126,17 +132,18 @@ def _find_unread(
     in_conversation, parameters = scope_filter(query.part or query.conversation)
     arrivals = reader.select(
         f"{in_conversation} AND n > :after AND n <= :newest AND {_UNREAD_KINDS}"
-        f" AND {_FROM_OTHERS} ORDER BY n DESC",
+        f" AND {_FROM_OTHERS} AND {IS_UNREAD_ELSEWHERE} ORDER BY n DESC",
         MAX_CANDIDATES,
         after=max(query.read_marker, previous.newest if previous else 0),
         newest=newest,
         ignored=_ignored_senders(query),
+        read_positions=query.read_positions,
         **parameters,
     )
     found = list(islice(_still_visible(reader, arrivals), MAX_COUNT))
     if previous is not None:
         still_unread = tuple(n for n in previous.messages if n > query.read_marker)
-        known = _select_by_arrival(reader, still_unread)
+        known = _select_by_arrival(reader, query, still_unread)
         found += islice(_still_visible(reader, known), MAX_COUNT - len(found))
     return tuple(message.n for message in found)
 
@@ -161,7 +168,7 @@ def _find_mentions(reader: Reader, query: UnreadQuery) -> tuple[int, ...]:
             **parameters,
         },
     )
-    candidates = _select_by_arrival(reader, tuple(n for (n,) in rows))
+    candidates = _select_by_arrival(reader, query, tuple(n for (n,) in rows))
     found: set[int] = set()
     targets = _edits_as_targets(reader, query, candidates)
     for message in _still_visible(reader, targets):
@@ -169,6 +176,9 @@ def _find_mentions(reader: Reader, query: UnreadQuery) -> tuple[int, ...]:
             found.add(message.n)
         if len(found) == MAX_COUNT:
             break
+    if found and query.read_positions is not None:
+        # The message behind an unread edit may have been read on another device.
+        found = {each.n for each in _select_by_arrival(reader, query, tuple(found))}
     return tuple(sorted(found, reverse=True))
 
 
@@ -190,10 +200,16 @@ def _edits_as_targets(
 
 
 def _select_by_arrival(
-    reader: Reader, numbers: tuple[int, ...]
+    reader: Reader, query: UnreadQuery, numbers: tuple[int, ...]
 ) -> Iterator[ChatMessage]:
-    where = "n IN (SELECT value FROM json_each(:numbers)) ORDER BY n DESC"
-    return reader.select(where, len(numbers), numbers=json.dumps(numbers))
+    """Yield the given messages, except those that another device has read."""
+    return reader.select(
+        "n IN (SELECT value FROM json_each(:numbers))"
+        f" AND {IS_UNREAD_ELSEWHERE} ORDER BY n DESC",
+        len(numbers),
+        numbers=json.dumps(numbers),
+        read_positions=query.read_positions,
+    )
 
 
 def _still_visible(

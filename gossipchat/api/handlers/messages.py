@@ -33,7 +33,7 @@ from gossipchat.node.api import (
     mark_matches,
     parse_query,
 )
-from gossipchat.types import BoundedDict, EntryId, PageBound, SortPosition
+from gossipchat.types import AuthorKey, BoundedDict, EntryId, PageBound, SortPosition
 
 DEFAULT_TAIL_LENGTH = 20
 
@@ -191,7 +191,7 @@ def _receipts(caller: Caller, request: schema.ReceiptsRequest) -> ItemStream:
     return Listing(
         no_items,
         lambda change: _receipt_info(change.id, change.receipt),
-        watch=_OwnReceipts(caller.view).watch,
+        watch=_OwnReceipts(caller.view, caller.node.key).watch,
         key=lambda change: change.id,
         max_queued=MAX_TRACKED_RECEIPTS,
     )
@@ -224,8 +224,9 @@ class _OwnReceipts:
     the person's last message in the batch, and dropped if there is none.
     """
 
-    def __init__(self, view: PersonView) -> None:
+    def __init__(self, view: PersonView, device: AuthorKey) -> None:
         self._view = view
+        self._device = device
         self._unreported: deque[EntryId] = deque(maxlen=MAX_TRACKED_RECEIPTS)
         self._own_by_batch = BoundedDict[EntryId, EntryId](MAX_TRACKED_RECEIPTS)
 
@@ -241,7 +242,8 @@ class _OwnReceipts:
         )
 
     def _handle_message(self, message: ChatMessage) -> None:
-        if message.sender == self._view.id:
+        # The receipts for a message from a linked device go to that device.
+        if message.sender == self._view.id and message.id.author == self._device:
             self._unreported.append(message.id)
 
     def _own_message(self, batch_end: EntryId) -> EntryId | None:

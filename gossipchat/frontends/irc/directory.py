@@ -74,6 +74,8 @@ class UserDirectory:
         self.clients: set[IrcClient] = set()
         """All connected clients, including those that have not registered yet."""
 
+        self._charged: dict[PersonId, AuthorKey] = {}
+        """The device whose part of ``budget`` each remote user counts toward."""
         self._subscribers: dict[Room, dict[LocalUser, None]] = {}
         self._monitors: dict[str, dict[IrcClient, None]] = {}
         self._topic_positions: dict[Conversation, tuple[int, EntryId]] = {}
@@ -113,12 +115,18 @@ class UserDirectory:
 
     def charge(self, user: User) -> list[User]:
         """Account for a user's update, and return the users who no longer fit."""
-        if not user.is_online:
-            self.budget.release(user.device, user.id)
-        elif user.device != self.node.key:
+        # A person's first device changes when they replace it.
+        charged = self._charged.pop(user.id, None)
+        if charged is not None and (charged != user.device or not user.is_online):
+            self.budget.release(charged, user.id)
+        if user.is_online and self.people.local_account(user.id) is None:
+            self._charged[user.id] = user.device
             size = USER_BYTES + MEMBERSHIP_BYTES * len(user.rooms)
             self.budget.charge(user.device, user.id, size)
-        return [self.users[evicted] for _, evicted in self.budget.evict()]
+        evicted = [id for _, id in self.budget.evict()]
+        for id in evicted:
+            del self._charged[id]
+        return [self.users[id] for id in evicted]
 
     # --- Room members -----------------------------------------------------------------
 

@@ -90,12 +90,14 @@ def describe_user(
     if presence is None:
         node = people.node_name(device)
         presence = Presence(person=id, node=node, online=False, reachable=False)
+    # The host must not change when the person moves to another of their devices.
+    home = people.node_name(device) if len(person.devices) > 1 else presence.node
     return User(
         person=person,
         device=device,
         node=presence.node,
         username=login_of(person, presence.username),
-        host=host_of(presence.node, device),
+        host=host_of(home, device),
         real_name=person.name or default_real_name,
         account="" if person.kind is PersonKind.GUEST else person.nick,
         is_online=presence.online,
