@@ -148,6 +148,11 @@ class Handovers:
         is_first_device = self._people.linked_to is None
         return is_first_device or self.local_key in self._held[ItemKind.COMPLETION]
 
+    @property
+    def wall_ms(self) -> int:
+        """The wall time of the latest event."""
+        return self._state.wall_ms
+
     def preference_names(self) -> list[bytes]:
         """Return the names of the preferences that are on disk."""
         return list(self._held[ItemKind.PREFERENCE])

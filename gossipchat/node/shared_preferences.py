@@ -1,9 +1,9 @@
 """
 Keep the owner's ``Preferences`` the same on all of the owner's devices.
 
-``chat.handovers`` carries named values between the devices, and the latest value of each
-name wins. This module translates between those values and the local preferences. It
-compares both with the value that they last agreed on, which shows which side has
+``chat.handovers`` carries named values between the devices, and the latest value of
+each name wins. This module translates between those values and the local preferences.
+It compares both with the value that they last agreed on, which shows which side has
 changed. A change that a crash interrupted is therefore picked up at the next start.
 
 Each device publishes its read markers under names of its own. A message counts as read
@@ -37,7 +37,6 @@ from gossipchat.identity.handles import ID_PATTERN
 from gossipchat.identity.person import PersonId
 from gossipchat.log.clock import COUNTER_BITS
 from gossipchat.log.entry import MAX_WALL_MS
-from gossipchat.net.connections import wall_ms
 from gossipchat.node.async_utils import CoalescedCall, deferred
 from gossipchat.node.user_files import MuteTarget, Preferences
 from gossipchat.store.read_positions import ReadPosition, advance_position
@@ -231,7 +230,9 @@ class SharedPreferences:
                 positions.append(position)
         for device in people.former_devices_of(people.owner):
             # A thief could have marked all future messages as read.
-            removed_ms = self._preferences.removal_time(device.hex(), wall_ms())
+            removed_ms = self._preferences.removal_time(
+                device.hex(), self._handovers.wall_ms
+            )
             if position := self._position_of(device, subject):
                 positions.append(position.capped(removed_ms << COUNTER_BITS))
         if self._preferences.set_read_elsewhere(conversation, tuple(positions)):

@@ -1,0 +1,208 @@
+"""
+A team of nodes with the real chat and store, between which tests pass batches by hand.
+
+Nothing is transmitted unless a test asks for it, so partitions need no setup.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterable
+from itertools import count
+from typing import Any, TypeVar, cast
+
+from twisted.internet.defer import Deferred
+from twisted.trial.unittest import SynchronousTestCase
+
+from gossipchat.chat.bodies import HISTORY_KINDS, Say
+from gossipchat.chat.config import ChatConfig
+from gossipchat.chat.conversation import Conversation, DirectConversation
+from gossipchat.chat.entries import AuthorIntroduction, EntryKind
+from gossipchat.chat.machine import Chat
+from gossipchat.effects import MemberIdentified, Publish, Started
+from gossipchat.identity.roster.events import RosterChanged
+from gossipchat.log.batch import Batch
+from gossipchat.log.entry import MAX_SEQ, Entry
+from gossipchat.log.feed import REGISTERS, Author
+from gossipchat.node.conversations import ConversationState, RefreshScheduler
+from gossipchat.types import Address, EntryId
+from gossipchat.wire.datagrams import SendDatagram
+from tests.fakes import FakeDriver, FakeNode
+from tests.inline_chat import ChatOnlyPeer, CompleteLog, InlineStore, InlineTransport
+from tests.teams import TeamBuilder
+
+T = TypeVar("T")
+
+_EPOCHS = count(1)
+_MILLISECONDS = count(1_700_000_000_000)
+
+
+def result_of(deferred: Deferred[T]) -> T:
+    result: T = SynchronousTestCase().successResultOf(deferred)
+    return result
+
+
+class Device(FakeNode):
+    """A device of a team. It starts with the team's current roster."""
+
+    def __init__(self, team: TeamBuilder, name: str) -> None:
+        self._builder = team
+        self._roster = team.roster
+        self._log = CompleteLog()
+        self._registers: dict[int, Batch] = {}
+        super().__init__(name, name)
+
+    def _start_chat(self, nick: str, config: ChatConfig) -> None:
+        self._config = config
+        self.key = self._builder.device(self.name)
+        identity = self._builder.identities[self.name]
+        self.store = InlineStore(self.settings.data / "messages.db")
+        stored = self.store.open(next(_MILLISECONDS), self.key)
+        chat = Chat(
+            Author(identity, next(_EPOCHS)),
+            AuthorIntroduction(self.name),
+            config,
+            stored,
+            os.urandom,
+            log=self._log,
+            roster=self._roster,
+            person=self._builder.person(self.name),
+        )
+        peer = ChatOnlyPeer(chat, self._log, _MILLISECONDS.__next__, self._transmit)
+        self.peer = cast(Any, peer)
+        self.transport = cast(Any, InlineTransport(self.clock))
+        cast(Any, self.transport).identity = identity
+        self.driver = FakeDriver(
+            peer=self.peer,
+            transport=self.transport,
+            store=self.store,
+            keys=cast(Any, None),
+            on_event=self._handle_event,
+            on_crash=_crash,
+        )
+        self._open_chat(stored)
+        self.driver.feed(Started())
+
+    def _transmit(self, effect: Publish | SendDatagram) -> None:
+        if isinstance(effect, Publish) and effect.batch.feed.epoch in REGISTERS:
+            self._registers[effect.batch.feed.epoch] = effect.batch
+
+    def stop(self) -> None:
+        """Stop as in a crash. Nothing that waits for a timer is saved."""
+        for call in self.clock.getDelayedCalls():
+            call.cancel()
+        self.store.close()
+
+    def restart(self) -> None:
+        """Crash, and start again from the data directory."""
+        self.stop()
+        self._views.clear()
+        self.warning_sources.clear()
+        self._refreshes = RefreshScheduler(self.clock, self._conversation_lists)
+        self._start_chat(self.name, self._config)
+
+    def settle(self, seconds: float = 3.0) -> None:
+        """Let time pass in small steps."""
+        self.clock.pump([0.1] * round(seconds * 10))
+
+    # --- Input from other nodes -------------------------------------------------------
+
+    def learn_roster(self) -> None:
+        """Receive all of the team's statements."""
+        previous = self._roster
+        self._roster = self._builder.roster
+        self.driver.feed(RosterChanged(roster=self._roster, previous=previous))
+
+    def batches(self) -> list[Batch]:
+        """Return the stored batches in order of arrival."""
+        rows = self.store.reader.database.execute("SELECT encoded FROM runs ORDER BY n")
+        return [Batch.parse(encoded) for (encoded,) in rows]
+
+    def receive(self, batches: Iterable[Batch]) -> None:
+        """Receive those of some batches that are new to this node."""
+        for batch in batches:
+            if not self._log.holds(batch.feed.entry(batch.first)):
+                self.receive_batch(batch)
+
+    def pull(self, *sources: Device) -> None:
+        """Receive everything that some nodes have, once they have finished writing."""
+        for source in sources:
+            source.settle()
+            self.receive(source.batches())
+        self.settle()
+
+    def see(self, other: Device, *, is_reachable: bool = True) -> None:
+        """Receive another node's health and its latest presence."""
+        other.settle()
+        member = MemberIdentified(
+            name=other.name,
+            key=other.key,
+            address=Address("127.0.0.1", 7946),
+            reachable=is_reachable,
+        )
+        self.driver.feed(member)
+        for register in other._registers.values():
+            self.receive_batch(register)
+
+    # --- The owner --------------------------------------------------------------------
+
+    def direct(self, other: Device) -> DirectConversation:
+        return self.owner.direct(other.people.owner)
+
+    def say(self, conversation: Conversation, text: str) -> EntryId:
+        return result_of(self.owner.send(conversation, Say(text=text)))
+
+    def texts(self, conversation: Conversation) -> list[str]:
+        """Return the stored texts of a conversation, whoever may read it."""
+        page = self.store.reader.history(
+            conversation, None, None, 10_000, from_oldest=True, kinds=HISTORY_KINDS
+        )
+        return [message.text for message in page]
+
+    def state(self, conversation: Conversation) -> ConversationState:
+        states = result_of(self.owner.conversations())
+        return next(state for state in states if state.conversation == conversation)
+
+    def entry(self, id: EntryId) -> Entry:
+        (batch,) = self.store.reader.batches(id.feed, id.seq, id.seq, MAX_SEQ)
+        return batch.entries()[id.seq - batch.first]
+
+    def handovers_written(self) -> int:
+        """Count the ``handover`` entries that this device has signed."""
+        return sum(
+            entry.kind == EntryKind.HANDOVER
+            for batch in self.batches()
+            if batch.feed.author == self.key
+            for entry in batch.entries()
+        )
+
+
+class Devices:
+    """Anna's laptop and Bert's only device, and any devices that are linked later."""
+
+    def __init__(self) -> None:
+        self.team = TeamBuilder.of("anna", "bert")
+        self.laptop = Device(self.team, "anna")
+        self.bert = Device(self.team, "bert")
+        self.all = [self.laptop, self.bert]
+
+    def link(self, name: str, *, unaware: Iterable[Device] = ()) -> Device:
+        """Link a device to Anna. Some nodes may not hear of it yet."""
+        self.team.link(name, to="anna")
+        self.spread_roster(unaware)
+        self.all.append(Device(self.team, name))
+        return self.all[-1]
+
+    def unlink(self, device: Device) -> None:
+        """Remove one of Anna's devices, which does not hear of that."""
+        self.team.unlink(device.name, by="anna")
+        self.spread_roster(unaware=[device])
+
+    def spread_roster(self, unaware: Iterable[Device] = ()) -> None:
+        for device in self.all:
+            if device not in unaware:
+                device.learn_roster()
+
+
+def _crash() -> None:
+    raise AssertionError("the node has crashed")

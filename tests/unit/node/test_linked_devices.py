@@ -1,0 +1,428 @@
+"""Tests that a person's linked devices behave as one, with the real chat and store."""
+
+from collections.abc import Iterator
+
+import pytest
+from msgspec import msgpack
+from twisted.trial.unittest import SynchronousTestCase
+
+from gossipchat.chat.bodies import Redaction, Say
+from gossipchat.chat.conversation import PublicRoom
+from gossipchat.chat.encryption import Envelope
+from gossipchat.chat.entries import EntryKind, MessagePayload
+from gossipchat.chat.events import SharePreferences
+from gossipchat.chat.handovers import PREFERENCE_BURST, PREFERENCE_INTERVAL
+from gossipchat.chat.presence_types import Presence
+from gossipchat.chat.shared_items import MAX_ITEMS_PER_ENTRY
+from gossipchat.errors import RefusedError
+from gossipchat.identity.person import PersonKind
+from gossipchat.log.batch import Batch
+from gossipchat.log.entry import Entry, lock_of
+from gossipchat.log.feed import Author, derive_deletion_key
+from gossipchat.store.read_positions import ReadPosition
+from gossipchat.types import EntryId, Reference, RoomName
+from tests.unit.node.devices import Device, Devices, result_of
+
+LOBBY = PublicRoom(RoomName("#lobby"))
+OPS = PublicRoom(RoomName("#ops"))
+
+
+@pytest.fixture
+def team() -> Iterator[Devices]:
+    devices = Devices()
+    yield devices
+    for device in devices.all:
+        device.stop()
+
+
+def is_handover(batch: Batch) -> bool:
+    return any(entry.kind == EntryKind.HANDOVER for entry in batch.entries())
+
+
+def warnings_of(device: Device) -> list[str]:
+    return [text for source in device.warning_sources for text in source()]
+
+
+def keys_known_to(device: Device, sender: Device, id: EntryId) -> list[bytes]:
+    """Derive every deletion key for a message that a modified program could."""
+    handovers = device.peer.chat.handovers
+    secrets = handovers.deletion_secrets(device.people.owner, sender.key)
+    hlc = sender.entry(id).hlc
+    return [derive_deletion_key(secret, id, hlc) for secret in secrets]
+
+
+# --- Direct messages ------------------------------------------------------------------
+
+
+def test_direct_message_is_encrypted_for_current_devices_only(team: Devices) -> None:
+    phone = team.link("phone")
+    tablet = team.link("tablet")
+    team.unlink(tablet)
+
+    received = team.bert.say(team.bert.direct(phone), "hello")
+    sent = phone.say(phone.direct(team.bert), "hi")
+
+    for sender, id in ((team.bert, received), (phone, sent)):
+        envelope = msgpack.decode(sender.entry(id).body, type=Envelope)
+        assert set(envelope.keys) == {team.laptop.key, phone.key, team.bert.key}
+    team.laptop.pull(team.bert, phone)
+    assert team.laptop.texts(phone.direct(team.bert)) == ["hello", "hi"]
+
+
+@pytest.mark.parametrize("keys_first", [False, True])
+def test_earlier_messages_reach_a_device_that_is_never_online_with_the_first(
+    team: Devices, *, keys_first: bool
+) -> None:
+    """Bert's node carries the keys. They may arrive before or after the messages."""
+    laptop, bert = team.laptop, team.bert
+    direct = laptop.direct(bert)
+    bert.say(direct, "received")
+    laptop.pull(bert)
+    laptop.say(direct, "sent")
+    phone = team.link("phone")
+    assert warnings_of(phone)
+    bert.pull(laptop)
+
+    order = sorted(bert.batches(), key=lambda batch: is_handover(batch) != keys_first)
+    phone.receive(order)
+    phone.settle()
+
+    assert phone.texts(direct) == ["received", "sent"]
+    assert not warnings_of(phone)
+    assert phone.state(direct).unread == 1
+
+
+def test_message_from_a_sender_who_missed_the_new_device_is_handed_over(
+    team: Devices,
+) -> None:
+    phone = team.link("phone", unaware=[team.bert])
+    direct = phone.direct(team.bert)
+    phone.pull(team.laptop)
+    team.bert.say(direct, "from the other side")
+    phone.pull(team.bert)
+    assert phone.texts(direct) == []
+
+    team.laptop.pull(team.bert)
+    phone.pull(team.laptop)
+
+    assert phone.texts(direct) == ["from the other side"]
+
+
+def test_handover_resumes_after_a_crash_and_never_repeats_a_key(team: Devices) -> None:
+    laptop = team.laptop
+    direct = laptop.direct(team.bert)
+    texts = [f"message {number}" for number in range(MAX_ITEMS_PER_ENTRY + 1)]
+    for text in texts:
+        laptop.say(direct, text)
+    phone = team.link("phone")
+    while laptop.handovers_written() < 2:
+        laptop.settle(0.1)
+
+    laptop.restart()
+    phone.receive(laptop.batches())
+    assert 0 < len(phone.texts(direct)) < len(texts)
+    phone.restart()
+    phone.pull(laptop)
+
+    assert phone.texts(direct) == texts
+    # The deletion secret, two entries of keys, and the note that all have been sent.
+    assert laptop.handovers_written() == 4
+    written = (4, phone.handovers_written())
+    for device, other in ((laptop, phone), (phone, laptop)):
+        device.restart()
+        device.pull(other)
+    assert (laptop.handovers_written(), phone.handovers_written()) == written
+
+
+def test_second_device_passes_keys_on_to_a_third(team: Devices) -> None:
+    laptop = team.laptop
+    direct = laptop.direct(team.bert)
+    first = laptop.say(direct, "before both")
+    result_of(laptop.owner.mute(OPS))
+    phone = team.link("phone")
+    phone.pull(laptop)
+
+    tablet = team.link("tablet", unaware=[laptop])
+    tablet.pull(phone)
+
+    assert tablet.texts(direct) == ["before both"]
+    assert tablet.owner.muted() == [OPS]
+    result_of(tablet.owner.delete(first))
+    assert tablet.entry(first).is_erased
+
+
+def test_messages_of_an_account_on_the_laptop_are_not_handed_over(
+    team: Devices,
+) -> None:
+    laptop = team.laptop
+    cara = laptop.view(laptop.people.create(PersonKind.ACCOUNT, "cara").id)
+    private = cara.direct(team.bert.people.owner)
+    result_of(cara.send(private, Say(text="not for anna")))
+    public = result_of(cara.send(LOBBY, Say(text="cara's")))
+
+    phone = team.link("phone")
+    phone.pull(laptop)
+
+    assert phone.texts(private) == []
+    assert not phone.store.reader.database.execute(
+        "SELECT * FROM message_keys"
+    ).fetchall()
+    locks = [lock_of(key) for key in keys_known_to(phone, laptop, public)]
+    assert locks
+    assert laptop.entry(public).lock not in locks
+
+
+# --- Editing and deleting -------------------------------------------------------------
+
+
+def test_other_device_edits_unreacts_and_erases_while_the_sender_is_offline(
+    team: Devices,
+) -> None:
+    laptop, bert = team.laptop, team.bert
+    direct = laptop.direct(bert)
+    public = laptop.say(LOBBY, "hunter2")
+    private = laptop.say(direct, "hunter3")
+    reaction = result_of(laptop.owner.react(public, "👍"))
+    phone = team.link("phone")
+    phone.pull(laptop)
+
+    edit = result_of(phone.owner.edit(public, "hunter4"))
+    result_of(phone.owner.unreact(public, "👍"))
+    bert.pull(phone)
+    edited = result_of(bert.owner.message(public))
+    assert edited is not None
+    assert (edited.text, edited.reactions) == ("hunter4", ())
+    result_of(phone.owner.delete(public))
+    result_of(phone.owner.delete(private))
+
+    for device in (phone, bert, laptop):
+        device.pull(phone)
+        assert all(
+            device.entry(id).is_erased for id in (public, private, edit, reaction)
+        )
+        assert device.texts(LOBBY) == device.texts(direct) == [""]
+
+
+def test_deletion_erases_an_edit_from_another_device_that_arrives_later(
+    team: Devices,
+) -> None:
+    phone = team.link("phone")
+    message = team.laptop.say(LOBBY, "first")
+    phone.pull(team.laptop)
+    edit = result_of(phone.owner.edit(message, "second"))
+    result_of(team.laptop.owner.delete(message))
+
+    team.bert.pull(team.laptop, phone)
+    phone.pull(team.laptop)
+
+    assert team.bert.entry(edit).is_erased
+    assert phone.entry(edit).is_erased
+
+
+def test_deletion_is_refused_until_the_senders_secret_has_arrived(
+    team: Devices,
+) -> None:
+    message = team.laptop.say(LOBBY, "hunter2")
+    phone = team.link("phone")
+    phone.receive(team.laptop.batches())
+
+    SynchronousTestCase().failureResultOf(phone.owner.delete(message), RefusedError)
+
+    phone.pull(team.laptop)
+    result_of(phone.owner.delete(message))
+    assert phone.entry(message).is_erased
+
+
+def test_removed_device_cannot_erase_later_messages_or_use_an_accomplice(
+    team: Devices,
+) -> None:
+    laptop, bert = team.laptop, team.bert
+    stolen = team.link("stolen")
+    phone = team.link("phone")
+    earlier = laptop.say(LOBBY, "earlier")
+    stolen.pull(laptop)
+    team.unlink(stolen)
+    later = laptop.say(LOBBY, "later")
+    stolen.pull(laptop)
+
+    locks = [lock_of(key) for key in keys_known_to(stolen, laptop, later)]
+    assert laptop.entry(later).lock not in locks
+
+    (key,) = keys_known_to(stolen, laptop, earlier)
+    original = laptop.entry(earlier)
+    assert lock_of(key) == original.lock
+    body = Redaction(target=Reference(earlier, original.hlc))
+    forged = Entry(
+        hlc=original.hlc + 1,
+        wall_ms=original.wall_ms,
+        after=(),
+        kind=EntryKind.MESSAGE,
+        body=msgpack.encode(MessagePayload(body=body, room=LOBBY.name)),
+        target=earlier,
+        deletes=key,
+    )
+    laptop.receive([Author(team.team.identities[bert.name], 0).compose([forged])])
+    assert laptop.texts(LOBBY) == ["earlier", "later"]
+
+    phone.pull(laptop)
+    for id in (earlier, later):
+        result_of(phone.owner.delete(id))
+        assert phone.entry(id).is_erased
+
+
+# --- Conversation state ---------------------------------------------------------------
+
+
+def test_reading_clears_exactly_the_messages_that_were_read(team: Devices) -> None:
+    """The phone also has an older message, which the laptop has not seen."""
+    laptop, bert = team.laptop, team.bert
+    team.team.invite("cara")
+    cara = Device(team.team, "cara")
+    team.all.append(cara)
+    phone = team.link("phone")
+    cara.say(LOBBY, "old and unread, @anna")
+    bert.say(LOBBY, "read, @anna")
+    laptop.pull(bert)
+    laptop.say(LOBBY, "own")
+    result_of(laptop.owner.mark_read(LOBBY))
+    bert.say(LOBBY, "new and unread")
+    phone.pull(cara, bert)
+    assert (phone.state(LOBBY).unread, phone.state(LOBBY).mentions) == (3, 2)
+
+    phone.pull(laptop)
+    assert (phone.state(LOBBY).unread, phone.state(LOBBY).mentions) == (2, 1)
+
+    result_of(phone.owner.mark_read(LOBBY))
+    laptop.pull(phone)
+    state = laptop.state(LOBBY)
+    assert (state.unread, state.read_marker) == (0, state.newest)
+    assert state.read_until_ms == phone.state(LOBBY).read_until_ms
+
+
+def test_new_device_gets_read_markers_mutes_and_open_and_closed_conversations(
+    team: Devices,
+) -> None:
+    laptop, bert = team.laptop, team.bert
+    direct = laptop.direct(bert)
+    bert.say(direct, "hello")
+    bert.say(OPS, "hello")
+    laptop.pull(bert)
+    result_of(laptop.owner.mark_read(direct))
+    result_of(laptop.owner.close(direct))
+    result_of(laptop.owner.open(LOBBY))
+    result_of(laptop.owner.mute(OPS))
+
+    phone = team.link("phone")
+    phone.pull(laptop)
+    phone.restart()
+    phone.settle()
+
+    assert (phone.state(direct).unread, phone.state(direct).is_joined) == (0, False)
+    assert phone.state(LOBBY).is_open
+    assert phone.state(OPS).is_muted
+    bert.say(direct, "again")
+    phone.pull(bert)
+    assert (phone.state(direct).unread, phone.state(direct).is_joined) == (1, True)
+
+
+def test_latest_change_wins_on_both_devices_and_survives_a_crash(team: Devices) -> None:
+    laptop = team.laptop
+    bert = team.bert.people.owner
+    phone = team.link("phone")
+    result_of(laptop.owner.close(LOBBY))
+    laptop.settle()
+    result_of(phone.owner.open(LOBBY))
+    phone.settle()
+    result_of(phone.owner.mute(bert))
+    phone.restart()
+
+    for _ in range(2):
+        laptop.pull(phone)
+        phone.pull(laptop)
+
+    for device in (laptop, phone):
+        assert device.state(LOBBY).is_open
+        assert device.owner.muted() == [bert]
+    result_of(laptop.owner.unmute(bert))
+    phone.pull(laptop)
+    assert phone.owner.muted() == []
+
+
+def test_reading_a_busy_room_writes_few_entries(team: Devices) -> None:
+    laptop = team.laptop
+    phone = team.link("phone")
+    laptop.settle()
+    before = laptop.handovers_written()
+
+    for number in range(60):
+        team.bert.say(LOBBY, str(number))
+        laptop.receive(team.bert.batches()[-2:])
+        result_of(laptop.owner.mark_read(LOBBY))
+        laptop.settle(0.5)
+    laptop.settle(PREFERENCE_INTERVAL)
+
+    assert laptop.handovers_written() - before <= PREFERENCE_BURST + 3
+    phone.pull(laptop)
+    assert len(phone.texts(LOBBY)) == 60
+    assert phone.state(LOBBY).unread == 0
+
+
+def test_person_with_one_device_writes_no_handovers(team: Devices) -> None:
+    laptop = team.laptop
+    laptop.say(laptop.direct(team.bert), "hello")
+    result_of(laptop.owner.mark_read(laptop.direct(team.bert)))
+    result_of(laptop.owner.mute(OPS))
+    laptop.settle()
+
+    assert laptop.handovers_written() == 0
+
+
+def test_removed_device_cannot_keep_future_messages_marked_as_read(
+    team: Devices,
+) -> None:
+    laptop = team.laptop
+    stolen = team.link("stolen")
+    name = f"read:{stolen.key[:8].hex()} {LOBBY.id}".encode()
+    everything = msgpack.encode(ReadPosition(floor=2**64 - 1))
+    stolen.driver.feed(SharePreferences({name: everything}))
+    team.bert.say(LOBBY, "before the removal")
+    laptop.pull(team.bert, stolen)
+    assert laptop.state(LOBBY).unread == 0
+
+    team.unlink(stolen)
+    laptop.settle()
+    team.bert.say(LOBBY, "after the removal")
+    laptop.pull(team.bert)
+
+    assert laptop.state(LOBBY).unread == 1
+
+
+# --- Presence -------------------------------------------------------------------------
+
+
+def test_person_is_online_once_for_as_long_as_any_device_is(team: Devices) -> None:
+    laptop, bert = team.laptop, team.bert
+    phone = team.link("phone")
+    changes: list[Presence] = []
+    bert.people.watch(Presence, changes.append)
+    on_laptop = laptop.people.go_online(laptop.people.owner)
+    on_laptop.join(LOBBY)
+    on_laptop.away("lunch")
+    on_phone = phone.people.go_online(phone.people.owner)
+    on_phone.join(LOBBY)
+    on_phone.join(OPS)
+
+    bert.see(laptop)
+    bert.see(phone)
+    (listed,) = bert.people.online()
+    assert (listed.rooms, listed.away) == ((LOBBY.name, OPS.name), None)
+
+    bert.see(laptop, is_reachable=False)
+    bert.settle(60)
+    assert all(change.online and change.reachable for change in changes)
+    assert all(LOBBY.name in change.rooms for change in changes)
+    assert changes[-1].node == "phone"
+
+    on_phone.end("bye")
+    bert.see(phone)
+    assert [change.reason for change in changes if not change.online] == ["bye"]
