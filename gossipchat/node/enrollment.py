@@ -226,7 +226,10 @@ class Enrollment:
                     staging, needs_ipv6=":" in contacts[0].host
                 )
             self._restart(is_alone=False)
-        return f"Joined {escape_invisible(offer.team_name)} as {handle}."
+        team_name = escape_invisible(offer.team_name)
+        if offer.person:
+            return f"Joined {team_name} as another device of {handle}."
+        return f"Joined {team_name} as {handle}."
 
     @deferred
     async def leave_team(self) -> Departure:

@@ -7,6 +7,7 @@ can no longer be used stay there for a while, so that a latecomer is told why.
 
 import os
 from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
 from typing import Literal
 
@@ -16,6 +17,7 @@ from twisted.internet.defer import DeferredLock
 from twisted.logger import Logger
 
 from gossipchat.errors import (
+    AddressUnavailableError,
     DecodeError,
     GossipChatError,
     NoReachableMemberError,
@@ -26,6 +28,7 @@ from gossipchat.errors import (
 from gossipchat.identity.person import Person
 from gossipchat.identity.roster.statements import RosterStatement
 from gossipchat.membership.events import Status
+from gossipchat.net.addresses import choose_advertise_address
 from gossipchat.net.connections import wall_ms
 from gossipchat.node.async_utils import deferred
 from gossipchat.node.data_dir import write_json
@@ -74,7 +77,8 @@ SHARED_KEY_CLUSTER = (
 
 NO_ADDRESS = (
     "cannot invite anyone right now, because this computer has no network address;"
-    " connect it to a network and try again"
+    " connect it to a network and try again. For a team on this computer only, restart"
+    " the node with --listen 127.0.0.1:PORT"
 )
 
 
@@ -288,9 +292,14 @@ class InviteManager:
         ]
         others.sort(key=lambda address: address.is_private or address.is_loopback)
         # The address of a relayed node still works on its own LAN.
+        candidates = [member.address, *others]
+        if member.settings.advertise is not None:
+            # Many routers do not forward their public port for hosts on their own LAN.
+            with suppress(AddressUnavailableError):
+                candidates.append(choose_advertise_address(member.bound))
         usable = [
             address
-            for address in dict.fromkeys([member.address, *others])
+            for address in dict.fromkeys(candidates)
             if allows_loopback or not address.is_loopback
         ]
         return tuple(usable[:MAX_CODE_ADDRESSES])

@@ -268,6 +268,9 @@ class NodeMetrics(Struct, frozen=True, kw_only=True):
         )
         if self.traffic["routed_frames.dropped"]:
             drops["routed_link_full"] = self.traffic["routed_frames.dropped"]
+        for outcome in ("dropped", "denied", "rate_limited", "failed"):
+            if self.traffic[f"joins.{outcome}"]:
+                drops[f"join_{outcome}"] = self.traffic[f"joins.{outcome}"]
         return drops
 
 

@@ -2,6 +2,7 @@
 
 import shutil
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 from msgspec.structs import replace
@@ -12,7 +13,7 @@ from gossipchat.net.joins import send_invite_query
 from gossipchat.node.accounts import SessionKind
 from gossipchat.node.chat_node import ChatNode
 from gossipchat.node.data_switch import is_switch_pending
-from gossipchat.node.join_relay import RequestLimiter
+from gossipchat.node.join_relay import JoinRelay, RequestLimiter
 from gossipchat.node.service import NodeService
 from gossipchat.team.admission_mode import AdmissionMode
 from gossipchat.team.join_code import JoinCode
@@ -40,7 +41,7 @@ async def new_code(node: ChatNode, seconds: int = 600) -> JoinCode:
 
 
 class InviteTests(NodeTestCase):
-    async def start_member(
+    async def start_device(
         self, team: TeamBuilder, name: str, *args: str
     ) -> NodeService:
         data_dir = self.make_directory()
@@ -63,7 +64,7 @@ class InviteTests(NodeTestCase):
         self,
     ) -> None:
         """The inviter restarts in between, and remembers the state of each invite."""
-        anna = await self.start_member(TeamBuilder(), "anna")
+        anna = await self.start_device(TeamBuilder(), "anna")
         bert = await self.start_service("bert")
         cleo = await self.start_service("cleo")
         expired = await new_code(anna.node, seconds=0)
@@ -89,7 +90,7 @@ class InviteTests(NodeTestCase):
         self.assertEqual(anna.node.invites.open_invites(), [])
 
     async def test_only_one_of_several_simultaneous_joiners_gets_in(self) -> None:
-        anna = await self.start_member(TeamBuilder(), "anna")
+        anna = await self.start_device(TeamBuilder(), "anna")
         rivals = [await self.start_service(name, "--no-chat") for name in "xyz"]
         code = await new_code(anna.node)
 
@@ -105,7 +106,7 @@ class InviteTests(NodeTestCase):
         invite as used, but before the grant is on disk.
         """
         team = TeamBuilder()
-        anna = await self.start_member(team, "anna")
+        anna = await self.start_device(team, "anna")
         bert = await self.start_service("bert")
         code = await new_code(anna.node)
         await join(bert.node, code)
@@ -125,7 +126,7 @@ class InviteTests(NodeTestCase):
     async def test_join_keeps_the_owners_name_and_sessions_but_no_messages(
         self,
     ) -> None:
-        anna = await self.start_member(TeamBuilder(), "anna")
+        anna = await self.start_device(TeamBuilder(), "anna")
         bert = await self.start_service("bert")
         people = bert.node.people
         people.rename(people.owner, "bertie", "Bert Berg")
@@ -146,8 +147,8 @@ class InviteTests(NodeTestCase):
 
     async def test_joiner_waits_for_an_offline_inviter_and_can_cancel(self) -> None:
         team = TeamBuilder.of("anna", "hub")
-        hub = await self.start_member(team, "hub")
-        anna = await self.start_member(team, "anna", f"--seed={hub.node.address}")
+        hub = await self.start_device(team, "hub")
+        anna = await self.start_device(team, "anna", f"--seed={hub.node.address}")
         bert = await self.start_service("bert")
         await wait_until_all_alive(anna.node, hub.node)
         code = replace(await new_code(anna.node), addresses=(hub.node.address,))
@@ -166,10 +167,36 @@ class InviteTests(NodeTestCase):
         await self.restart(anna)
         self.assertEqual(await joining, "Joined Lab as bert.")
 
+    async def test_member_without_a_link_to_the_inviter_forwards_to_its_relay(
+        self,
+    ) -> None:
+        """Links come and go, so the forwarding member gets a view without any."""
+        team = TeamBuilder.of("anna", "hub", "cleo")
+        hub = (await self.start_device(team, "hub", "--no-chat")).node
+        options = ("--no-chat", f"--seed={hub.address}")
+        anna = (await self.start_device(team, "anna", "--reachable=no", *options)).node
+        cleo = (await self.start_device(team, "cleo", *options)).node
+        bert = (await self.start_service("bert", "--no-chat")).node
+        await wait_until_all_alive(anna, hub, cleo)
+        routing = SimpleNamespace(
+            link_to=lambda _: None, addresses_toward=cleo.peer.routing.addresses_toward
+        )
+        without_links: Any = SimpleNamespace(
+            key=cleo.key,
+            team=cleo.team,
+            transport=cleo.transport,
+            peer=SimpleNamespace(routing=routing),
+        )
+        relay = JoinRelay(without_links, cleo.invites.respond)
+        cleo.transport.on_invite_query = relay.handle_query
+        code = replace(await new_code(anna), addresses=(cleo.address,))
+
+        self.assertEqual(await join(bert, code), "Joined Lab as bert.")
+
     async def test_flood_with_a_real_invites_id_is_limited_and_does_not_use_it(
         self,
     ) -> None:
-        anna = await self.start_member(TeamBuilder(), "anna")
+        anna = await self.start_device(TeamBuilder(), "anna")
         bert = await self.start_service("bert")
         code = await new_code(anna.node)
         forged = InviteQuery(
@@ -209,12 +236,12 @@ class InviteTests(NodeTestCase):
     async def test_member_of_another_team_is_told_to_leave_it_and_a_removed_one_can(
         self,
     ) -> None:
-        anna = await self.start_member(TeamBuilder(seed=1), "anna")
+        anna = await self.start_device(TeamBuilder(seed=1), "anna")
         code = await new_code(anna.node)
         other_team = TeamBuilder.of("cleo", "bert", "dan")
         other_team.remove("dan")
-        bert = await self.start_member(other_team, "bert")
-        dan = await self.start_member(other_team, "dan", "--no-chat")
+        bert = await self.start_device(other_team, "bert")
+        dan = await self.start_device(other_team, "dan", "--no-chat")
 
         await self.assert_refused(join(bert.node, code), "`gossipchat leave-team`")
         await self.assert_refused(join(dan.node, code), "has been removed from")

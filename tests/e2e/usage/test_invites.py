@@ -124,7 +124,8 @@ def test_device_behind_a_proxy_waits_for_an_inviter_behind_nat(
     """Only the hub accepts connections, and the inviter is offline at first."""
     hub = start_alone(internet, "hub")
     hub.stop()
-    hub.options += ("--listen", "0.0.0.0:443")
+    public_address = f"{internet.host_of('hub')}:443"
+    hub.options += ("--listen", "0.0.0.0:443", "--advertise", public_address)
     internet.command_prefixes["hub"] = ("env", "GOSSIPCHAT_AWAIT_TEAM=1")
     hub.start()
     hub.create_team()
@@ -144,7 +145,7 @@ def test_device_behind_a_proxy_waits_for_an_inviter_behind_nat(
         progress = client.stream("accept", code=code)
         next(row for row in progress if "inviter is offline." in row["text"])
         anna.start()
-        assert list(progress)[-1]["text"] == "Joined Lab as anna."
+        assert list(progress)[-1]["text"] == "Joined Lab as another device of anna."
 
     internet.wait_for_all_alive([hub, anna, desktop])
     desktop.say("from the office")
