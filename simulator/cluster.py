@@ -45,6 +45,7 @@ from gossipchat.effects import (
 )
 from gossipchat.errors import DecodeError, UsageError
 from gossipchat.identity.person import OWNER, PersonId, person_id
+from gossipchat.identity.roster.evaluation import TeamRoster
 from gossipchat.identity.statements import PersistPeople
 from gossipchat.log.feed import Author
 from gossipchat.membership import events as membership
@@ -66,6 +67,9 @@ from gossipchat.replication.config import ReplicationConfig
 from gossipchat.replication.machine import Replication
 from gossipchat.routing.events import Reachable, SendIfRoom
 from gossipchat.routing.machine import Routing
+from gossipchat.team import events as team_events
+from gossipchat.team.machine import TeamMachine
+from gossipchat.team.stored import StoredTeam
 from gossipchat.types import Address, AuthorKey, EntryId, NodeName, room_name
 from gossipchat.wire.keyring import KeyRing, format_key
 from gossipchat.wire.memberlist import Message
@@ -104,6 +108,9 @@ of the periodic check in ``gossipchat.node.seeds``."""
 KEY_FILE_LATENCY = 0.02
 """Seconds that an operation on the keyring file takes."""
 
+VERIFY_LATENCY = 0.005
+"""Seconds that the worker thread takes to verify and evaluate roster statements."""
+
 MIN_WRITE_INTERVAL = 1e-9
 """Minimum seconds between two disk writes, which keeps them in order."""
 
@@ -123,6 +130,7 @@ class Components:
     replication: type[Replication] = Replication
     chat: type[Chat] = Chat
     routing: type[Routing] = Routing
+    team: type[TeamMachine] = TeamMachine
     author: type[Author] = Author
     links: type[SimulatedLinks] = SimulatedLinks
 
@@ -258,7 +266,7 @@ class SimulatedCluster:
             site: The private network to put the host on. By default, a new host gets a
                 public address and an existing one stays where it is.
         """
-        self._record_action("start", name, *seeds)
+        self.record_action("start", name, *seeds)
         node = self.nodes.get(name) or self.add_node(name, hostname=name)
         node.tags |= tags or {}
         if site is not None:
@@ -340,7 +348,7 @@ class SimulatedCluster:
         The outcome is recorded in the node's ``sent_ids`` or ``refusals``, under the
         request ID. If no request ID is given, the text is used.
         """
-        self._record_action("say", name, text)
+        self.record_action("say", name, text)
         self.nodes[name].send(
             PublicRoom(room_name(room)),
             Say(text=text),
@@ -349,7 +357,7 @@ class SimulatedCluster:
 
     def leave(self, name: str) -> None:
         """Make a node leave gracefully, and kill it when it is done or after 5 s."""
-        self._record_action("leave", name)
+        self.record_action("leave", name)
         node = self.nodes[name]
         node.handle(LeaveRequest())
         self.run_until(lambda: node.has_left, timeout=5)
@@ -357,12 +365,12 @@ class SimulatedCluster:
 
     def crash(self, name: str) -> None:
         """Kill a node's process, as SIGKILL does. Writes in progress are lost."""
-        self._record_action("crash", name)
+        self.record_action("crash", name)
         self.nodes[name].host.kill()
 
     def lose_power(self, name: str) -> None:
         """Turn off a node's host. A ``WriteBackDisk`` may lose its unsynced writes."""
-        self._record_action("lose_power", name)
+        self.record_action("lose_power", name)
         node = self.nodes[name]
         node.host.power_off()
         if isinstance(node.disk, WriteBackDisk):
@@ -370,18 +378,18 @@ class SimulatedCluster:
 
     def pause(self, name: str) -> None:
         """Pause a node's process. Its kernel buffers up to 256 datagrams meanwhile."""
-        self._record_action("pause", name)
+        self.record_action("pause", name)
         self.nodes[name].host.pause()
 
     def resume(self, name: str) -> None:
         """Resume a node's process if it is paused, and wake its host if it sleeps."""
-        self._record_action("resume", name)
+        self.record_action("resume", name)
         self.network.set_asleep(name, is_asleep=False)
         self.nodes[name].host.resume()
 
     def sleep(self, name: str) -> None:
         """Suspend a whole host until ``resume``. Even its kernel stops responding."""
-        self._record_action("sleep", name)
+        self.record_action("sleep", name)
         self.network.set_asleep(name, is_asleep=True)
         self.nodes[name].host.pause()
 
@@ -392,43 +400,43 @@ class SimulatedCluster:
         Its connections go silent. The node is notified only if its address changes, and
         two sites may well give it the same one.
         """
-        self._record_action("move", name, site.name if site else "public")
+        self.record_action("move", name, site.name if site else "public")
         node = self.nodes[name]
         self._attach(node, site)
         node.call_later(ADDRESS_CHECK_DELAY, node.check_address)
 
     def set_uplink(self, site: Site, *, is_online: bool) -> None:
         """Disconnect a site from the rest of the network, or reconnect it."""
-        self._record_action("uplink", site.name, "up" if is_online else "down")
+        self.record_action("uplink", site.name, "up" if is_online else "down")
         site.is_online = is_online
 
     def forget_mappings(self, site: Site) -> None:
         """Make a site's router forget all connections, without notifying anyone."""
-        self._record_action("forget_mappings", site.name)
+        self.record_action("forget_mappings", site.name)
         site.forget_mappings(self.scheduler.now)
 
     def partition(self, side: Iterable[str], other: Iterable[str]) -> None:
         """Silently drop all traffic between two groups of nodes."""
         side = list(side)
         other = list(other)
-        self._record_action("partition", "+".join(side), "+".join(other))
+        self.record_action("partition", "+".join(side), "+".join(other))
         self.network.partition(side, other)
 
     def partition_one_way(self, source: str, target: str) -> None:
         """Silently drop all traffic from one node to another, but not the reverse."""
-        self._record_action("partition_one_way", source, target)
+        self.record_action("partition_one_way", source, target)
         self.network.partition_one_way(source, target)
 
     def reject(self, side: Iterable[str], other: Iterable[str]) -> None:
         """Partition two groups of nodes with a firewall that refuses connections."""
         side = list(side)
         other = list(other)
-        self._record_action("reject", "+".join(side), "+".join(other))
+        self.record_action("reject", "+".join(side), "+".join(other))
         self.network.reject(side, other)
 
     def heal(self) -> None:
         """Remove all partitions and firewalls."""
-        self._record_action("heal")
+        self.record_action("heal")
         self.network.heal()
 
     def _attach(self, node: SimulatedNode, site: Site | None) -> None:
@@ -437,7 +445,8 @@ class SimulatedCluster:
         node.address = site.lease(node.hostname) if site else node.public_address
         self._nodes_by_address[site, node.address] = node
 
-    def _record_action(self, *words: str) -> None:
+    def record_action(self, *words: str) -> None:
+        """Report an action to ``on_action``."""
         if self.on_action is not None:
             self.on_action(" ".join(words))
 
@@ -550,6 +559,7 @@ class SimulatedNode(Process):
         reachable: The node's ``--reachable`` setting.
         key: The public identity key.
         key_file: The contents of the keyring file, which is loaded at startup.
+        team_file: The stored state of the node's team, or None if it has no team.
         clock_offset_ms: How far the host's wall clock is ahead of the true time.
         peer: The state machines, or None if the node is not running.
         author: The writer of the current process's feed.
@@ -579,14 +589,14 @@ class SimulatedNode(Process):
         self.public_address = address
         self.reachable = Reachable.AUTO
         key_bytes = sha256(secret.encode()).digest()
-        self.signing_key = Ed25519PrivateKey.from_private_bytes(key_bytes)
-        self.key = AuthorKey(self.signing_key.public_key().public_bytes_raw())
+        self.set_identity(Ed25519PrivateKey.from_private_bytes(key_bytes))
         self.tags: dict[str, str] = {}
 
         self.host = Host(cluster.network, hostname)
         self.host.on_exit = self._process_exited
         self.disk = cluster.disk_class()
         self.key_file = cluster.keys
+        self.team_file: StoredTeam | None = None
         self.clock_offset_ms = 0
 
         self.keyring: KeyRing | None = None
@@ -630,7 +640,15 @@ class SimulatedNode(Process):
             chat.Reveal: self._reveal,
             chat.ApplyKept: self._apply_kept,
             chat.Deliver: self._deliver,
+            team_events.VerifyStatements: self._verify_statements,
+            team_events.PersistTeam: self._persist_team,
+            team_events.UseKeys: self._use_keys,
         }
+
+    def set_identity(self, signing_key: Ed25519PrivateKey) -> None:
+        """Give a node that is not running another identity key."""
+        self.signing_key = signing_key
+        self.key = AuthorKey(signing_key.public_key().public_bytes_raw())
 
     # --- Inspecting the node ----------------------------------------------------------
 
@@ -667,6 +685,13 @@ class SimulatedNode(Process):
         return self.peer
 
     @property
+    def team(self) -> TeamMachine:
+        """The team state machine of a node that is known to be running in a team."""
+        team = self.running_peer.team
+        assert team is not None, f"{self.hostname} is not in a team"
+        return team
+
+    @property
     def moment(self) -> Moment:
         """The current time on the host's monotonic clock and wall clock."""
         now = self.cluster.scheduler.now
@@ -700,7 +725,7 @@ class SimulatedNode(Process):
     @property
     def owner(self) -> PersonId:
         """The person who runs this node."""
-        return person_id(self.key, OWNER)
+        return self.team_file.person if self.team_file else person_id(self.key, OWNER)
 
     def send(
         self, conversation: Conversation, body: SendableBody, request_id: Hashable
@@ -722,10 +747,12 @@ class SimulatedNode(Process):
 
     def start(self, *, silent: bool = False) -> None:
         """Start a new process. ``SimulatedCluster.start`` also joins the cluster."""
-        if self.key_file:
-            self.keyring = KeyRing(self.key_file)
+        team = self._create_team()
+        keys = team.keys if team else self.key_file
+        if keys:
+            self.keyring = KeyRing(keys)
             self.packets = PacketCodec(self.keyring, self.cluster.label)
-        peer = self._create_peer(silent=silent)
+        peer = self._create_peer(team, silent=silent)
         self.host.run(self)
         self.cluster.network.set_asleep(self.hostname, is_asleep=False)
         self.cluster.links.power_restored(self)
@@ -735,7 +762,15 @@ class SimulatedNode(Process):
             self.cluster.observer.node_started(self)
         self.handle(Started())
 
-    def _create_peer(self, *, silent: bool) -> Peer:
+    def _create_team(self) -> TeamMachine | None:
+        if self.team_file is None:
+            return None
+        rng = Random(f"{self.cluster.seed}/{self.hostname}/{self.host.generation}/team")
+        return self.cluster.components.team(
+            self.signing_key, self.team_file, random_bytes=rng.randbytes
+        )
+
+    def _create_peer(self, team: TeamMachine | None, *, silent: bool) -> Peer:
         # The state machines share one generator, so the order in which they are created
         # affects what every seed does.
         cluster = self.cluster
@@ -744,6 +779,7 @@ class SimulatedNode(Process):
         rng = Random(cluster.scheduler.rng.getrandbits(64))
         if cluster.membership_only:
             return MembershipOnlyPeer(self._create_membership(rng, self.address))
+        roster = team.roster if team else None
         routing = components.routing(
             key=self.key,
             local_address=self.address,
@@ -751,15 +787,16 @@ class SimulatedNode(Process):
             rng=Random(f"{cluster.seed}/{self.hostname}/{self.host.generation}"),
             counters=self.disk.counters,
             has_log=self.has_log,
+            roster=roster,
         )
         create_membership = partial(
-            self._create_membership, rng, routing.address, routing.route_tag
+            self._create_membership, rng, routing.address, routing.route_tag, roster
         )
         if not self.has_log:
             replicator = components.replication(
-                self.key, config, rng, {}, has_log=False
+                self.key, config, rng, {}, has_log=False, roster=roster
             )
-            return Peer(create_membership(), replicator, None, routing)
+            return Peer(create_membership(), replicator, None, routing, team)
 
         author = self.cloned_author
         if author is None:
@@ -767,16 +804,23 @@ class SimulatedNode(Process):
         self.author = author
         self.cloned_author = None
         feeds = self.disk.feeds()
-        replicator = components.replication(self.key, config, rng, feeds, author)
+        replicator = components.replication(
+            self.key, config, rng, feeds, author, roster=roster
+        )
         return Peer(
             create_membership(),
             replicator,
-            self._create_chat(author, replicator, rng, silent=silent),
+            self._create_chat(author, replicator, rng, team, silent=silent),
             routing,
+            team,
         )
 
     def _create_membership(
-        self, rng: Random, address: Address, route: str = ""
+        self,
+        rng: Random,
+        address: Address,
+        route: str = "",
+        roster: TeamRoster | None = None,
     ) -> Membership:
         cluster = self.cluster
         identity = identity_tag(self.signing_key, self.name, cluster.label)
@@ -798,10 +842,17 @@ class SimulatedNode(Process):
             cluster.label,
             self.packets.budget,
             self.disk.stored_members(),
+            roster=roster,
         )
 
     def _create_chat(
-        self, author: Author, log: Replication, rng: Random, *, silent: bool
+        self,
+        author: Author,
+        log: Replication,
+        rng: Random,
+        team: TeamMachine | None,
+        *,
+        silent: bool,
     ) -> Chat:
         disk = self.disk
         introduction = AuthorIntroduction(
@@ -819,7 +870,14 @@ class SimulatedNode(Process):
         )
         config = self.cluster.chat_config
         machine = self.cluster.components.chat(
-            author, introduction, config, stored, rng.randbytes, log=log
+            author,
+            introduction,
+            config,
+            stored,
+            rng.randbytes,
+            log=log,
+            roster=team.roster if team else None,
+            person=team.person if team else None,
         )
         return cast(Chat, SilentChat(machine)) if silent else machine
 
@@ -1021,6 +1079,26 @@ class SimulatedNode(Process):
             task.task, ok=True, message="", keys=keys, primary=keys[0]
         )
 
+    # --- Effects of the team ----------------------------------------------------------
+
+    def _verify_statements(self, effect: team_events.VerifyStatements) -> None:
+        verified = team_events.StatementsVerified(effect.task.run())
+        self.call_later(VERIFY_LATENCY, partial(self.handle, verified))
+
+    def _persist_team(self, effect: team_events.PersistTeam) -> None:
+        def write() -> None:
+            error = self.disk.write_error or None
+            if error is None:
+                self.team_file = effect.stored
+            self.handle(team_events.TeamPersisted(error))
+
+        self.call_later(self.disk.latency, write)
+
+    def _use_keys(self, effect: team_events.UseKeys) -> None:
+        assert self.keyring is not None
+        self.keyring.retired = effect.retired
+        self.keyring.replace(effect.keys)
+
     # --- Effects on packets and streams -----------------------------------------------
 
     def _send_packet(self, effect: membership.SendPacket) -> None:
@@ -1174,6 +1252,7 @@ class MembershipOnlyPeer(Peer):
 
     def __init__(self, membership: Membership) -> None:
         self.membership = membership
+        self.team = None
 
     def handle(self, event: Event, moment: Moment) -> list[Effect]:
         """Pass an event to the membership state machine and return its effects."""

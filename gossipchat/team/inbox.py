@@ -2,6 +2,7 @@
 
 from collections import Counter
 
+from gossipchat.identity.person import PersonId
 from gossipchat.memory import KIB, MIB
 from gossipchat.team.verification import ReceivedStatements
 from gossipchat.types import AuthorKey
@@ -10,8 +11,9 @@ SMALL_BYTES = 8 * KIB
 """Size up to which new statements are flooded, and are verified ahead of larger input.
 A typical removal takes less than 1 KiB."""
 
-MAX_PEER_BYTES = 2 * MIB
-"""Maximum total size of the large responses from linked peers that are waiting."""
+MAX_LARGE_ITEMS = 16
+"""Maximum number of larger frames from linked peers that are waiting. Each person can
+have one, because a member can link new devices at will."""
 
 MAX_OFFER_BYTES = 1 * MIB
 MAX_OFFERS = 32
@@ -19,25 +21,43 @@ MAX_OFFERS = 32
 
 
 class StatementInbox:
-    """Unverified statements, within limits that no sender can use up for the others."""
+    """Unverified statements, within limits that no member can use up for the others."""
 
     def __init__(self) -> None:
-        self._waiting: list[ReceivedStatements] = []
-        self._bytes_from: Counter[AuthorKey | None] = Counter()
+        self._small: list[ReceivedStatements] = []
+        self._small_bytes: Counter[AuthorKey] = Counter()
+        # The key is the sender's person, or the offer itself. The oldest comes first.
+        self._large: dict[PersonId | ReceivedStatements, ReceivedStatements] = {}
 
     def __bool__(self) -> bool:
-        return bool(self._waiting)
+        return bool(self._small or self._large)
 
-    def has_input_from(self, peer: AuthorKey) -> bool:
-        """Return whether statements from a linked peer are waiting."""
-        return peer in self._bytes_from
+    def is_busy_with(self, peer: AuthorKey, person: PersonId) -> bool:
+        """Return whether to wait before requesting more statements from a peer."""
+        return peer in self._small_bytes or not self._has_large_slot(person)
 
-    def add(self, received: ReceivedStatements, *, is_response: bool = False) -> bool:
-        """Queue statements if there is room, and return whether there was."""
-        if not self._has_room_for(received, is_response=is_response):
+    def add_from_peer(self, received: ReceivedStatements, person: PersonId) -> bool:
+        """Queue a linked peer's statements, and return whether there was room."""
+        peer = received.peer
+        if peer is not None and self._small_bytes[peer] + received.size <= SMALL_BYTES:
+            self._small_bytes[peer] += received.size
+            self._small.append(received)
+            return True
+        if not self._has_large_slot(person):
             return False
-        self._waiting.append(received)
-        self._bytes_from[received.peer] += received.size
+        self._large[person] = received
+        return True
+
+    def add_offer(self, offer: ReceivedStatements) -> bool:
+        """Queue a stranger's statements, and return whether there was room."""
+        waiting = [*self._small, *self._large.values()]
+        sizes = [item.size for item in waiting if item.peer is None]
+        if len(sizes) >= MAX_OFFERS or sum(sizes) + offer.size > MAX_OFFER_BYTES:
+            return False
+        if offer.size <= SMALL_BYTES:
+            self._small.append(offer)
+        else:
+            self._large[offer] = offer
         return True
 
     def take(self) -> tuple[ReceivedStatements, ...]:
@@ -45,22 +65,15 @@ class StatementInbox:
         Remove and return the input for one task.
 
         That is everything small and the oldest large item, so a flood of large
-        statements delays a removal by at most two tasks.
+        statements delays a typical removal by at most two tasks.
         """
-        taken = [item for item in self._waiting if item.size <= SMALL_BYTES]
-        large = [item for item in self._waiting if item.size > SMALL_BYTES]
-        self._waiting = large[1:]
-        self._bytes_from.clear()
-        for item in self._waiting:
-            self._bytes_from[item.peer] += item.size
-        return (*taken, *large[:1])
+        taken = self._small
+        self._small = []
+        self._small_bytes.clear()
+        if self._large:
+            taken.append(self._large.pop(next(iter(self._large))))
+        return tuple(taken)
 
-    def _has_room_for(self, received: ReceivedStatements, *, is_response: bool) -> bool:
-        total = self._bytes_from[received.peer] + received.size
-        if received.peer is None:
-            offers = sum(item.peer is None for item in self._waiting)
-            return offers < MAX_OFFERS and total <= MAX_OFFER_BYTES
-        if total <= SMALL_BYTES:
-            return True
-        from_peers = self._bytes_from.total() - self._bytes_from[None]
-        return is_response and from_peers + received.size <= MAX_PEER_BYTES
+    def _has_large_slot(self, person: PersonId) -> bool:
+        from_peers = sum(item.peer is not None for item in self._large.values())
+        return person not in self._large and from_peers < MAX_LARGE_ITEMS

@@ -250,7 +250,7 @@ class TeamMachine:
         received = ReceivedStatements(statements=frame.statements, peer=peer)
         is_accepted = True
         if self._may_be_useful(received):
-            is_accepted = self._inbox.add(received, is_response=is_response)
+            is_accepted = self._inbox.add_from_peer(received, self.roster.devices[peer])
         if is_response:
             exchange.finish_query(frame.through if is_accepted else None)
         # Flooded statements that are dropped here are found again by the digests.
@@ -262,7 +262,7 @@ class TeamMachine:
         )
         if not self._may_be_useful(received):
             return [RequestCompleted(offer.request_id, None)]
-        if self._inbox.add(received):
+        if self._inbox.add_offer(received):
             return []
         reason = "too many roster statements are waiting to be verified"
         return [
@@ -367,8 +367,7 @@ class TeamMachine:
             if peer in self.roster.devices and not self.is_removed:
                 continue
             evidence = self.evidence_for(self.device if self.is_removed else peer)
-            # Only a response may be large, and the peer has not asked for one.
-            if evidence and sum(map(len, evidence)) <= SMALL_BYTES:
+            if evidence and sum(map(len, evidence)) <= frames.MAX_STATEMENT_FRAME_BYTES:
                 farewell = frames.RosterStatements(statements=evidence)
                 effects.append(SendOverLinks(farewell, to=(peer,)))
             effects += self._close(peer, REMOVED_REASON)
@@ -481,17 +480,17 @@ class TeamMachine:
             size += len(exchange.query.held) + sum(map(len, response.statements))
             exchange.query = None
             transfers.append(response)
-        if not self._is_verifying_input_from(peer):
+        if not self._is_busy_with(peer):
             query = exchange.next_query(self._snapshot)
             if query is not None:
                 size += len(query.held)
                 transfers.append(query)
         return transfers, size
 
-    def _is_verifying_input_from(self, peer: AuthorKey) -> bool:
+    def _is_busy_with(self, peer: AuthorKey) -> bool:
         in_progress = self._task.received if self._task else ()
         is_in_task = any(received.peer == peer for received in in_progress)
-        return is_in_task or self._inbox.has_input_from(peer)
+        return is_in_task or self._inbox.is_busy_with(peer, self.roster.devices[peer])
 
     def _pause(self, activity: _Pause, seconds: float) -> list[Effect]:
         if activity in self._paused:

@@ -2,8 +2,8 @@
 
 from collections import defaultdict
 from hashlib import sha256
+from itertools import chain
 
-from gossipchat.identity.person import PersonId
 from gossipchat.identity.roster.evaluation import TeamRoster
 from gossipchat.identity.roster.statements import (
     RosterGrant,
@@ -19,6 +19,9 @@ from gossipchat.wire.frames import MAX_EVIDENCE_BYTES
 
 MAX_EVIDENCE_STATEMENTS = 64
 """Maximum number of statements that ``evidence_for`` returns."""
+
+MAX_DEPARTURES = 8
+"""Maximum number of statements about a device's removal in its evidence."""
 
 _DIGEST_DOMAIN = b"gossipchat roster digest 1\0"
 
@@ -49,19 +52,8 @@ class RosterSnapshot:
             if isinstance(statement.body, RosterGrant) and statement.body.devices:
                 self._signers.add(statement.body.devices[0].device)
 
-        self._keepers: dict[StatementId, RosterStatement] = {}
-        for winners in roster.in_force.values():
-            for winner in winners:
-                body = winner.body
-                if isinstance(body, RosterGrant) and body.rank >= TeamRank.OWNER:
-                    kept = roster.counting.keys() & body.kept
-                    self._keepers.update(dict.fromkeys(kept, winner))
-
-        self._removals: dict[AuthorKey, list[RosterStatement]] = defaultdict(list)
-        for key in self.ids:
-            statement = roster.retained[key]
-            for former in statement.body.former:
-                self._removals[former.proof.device].append(statement)
+        self._keepers = _find_keepers(roster)
+        self._departures = _find_departures(roster)
 
     def wants(self, encoded: bytes) -> bool:
         """
@@ -87,9 +79,9 @@ class RosterSnapshot:
             pending += roster.in_force[roster.devices[device]]
         # A void removal is included for the sake of the statements that end its
         # signer's grant. Without those, the other node may think that it counts.
-        pending += self._removals.get(device, [])[:MAX_EVIDENCE_STATEMENTS]
+        pending += self._departures.get(device, [])[:MAX_DEPARTURES]
         if pending:
-            pending += self._owner_grants()
+            pending += _owner_grants(roster)
 
         found: dict[StatementId, bytes] = {}
         size = 0
@@ -103,11 +95,6 @@ class RosterSnapshot:
                 pending[:0] = self._support_for(statement)
         return tuple(found.values())
 
-    def _owner_grants(self) -> tuple[RosterStatement, ...]:
-        # The people are ordered by role.
-        owner: PersonId | None = next(iter(self.roster.people), None)
-        return () if owner is None else self.roster.in_force[owner]
-
     def _support_for(self, statement: RosterStatement) -> list[RosterStatement]:
         """Return the statements that decide whether a statement counts."""
         support = []
@@ -119,3 +106,41 @@ class RosterSnapshot:
             winners = self.roster.in_force.get(grant.body.person, ())
             support += [item for item in winners if isinstance(item.body, RosterGrant)]
         return support
+
+
+def _owner_grants(roster: TeamRoster) -> list[RosterStatement]:
+    """Return the owner's grant, unless the roster is empty."""
+    return [
+        roster.retained[person.grant]
+        for person in roster.people.values()
+        if person.role is TeamRank.OWNER
+    ]
+
+
+def _find_keepers(roster: TeamRoster) -> dict[StatementId, RosterStatement]:
+    """Map each kept statement to the grant that keeps it."""
+    owner_grants = {statement.id for statement in _owner_grants(roster)}
+    keepers: dict[StatementId, RosterStatement] = {}
+    for winner in chain.from_iterable(roster.in_force.values()):
+        body = winner.body
+        can_keep = winner.id in owner_grants or body.authority in owner_grants
+        if can_keep and isinstance(body, RosterGrant):
+            keepers.update(dict.fromkeys(body.kept, winner))
+    return keepers
+
+
+def _find_departures(roster: TeamRoster) -> dict[AuthorKey, list[RosterStatement]]:
+    """Map each device to the statements that remove it, or admit it in vain."""
+    departures = defaultdict(list)
+    # Those that count come first, so that a removed device cannot crowd them out.
+    for key in sorted(
+        roster.retained, key=lambda key: (key not in roster.counting, key)
+    ):
+        statement = roster.retained[key]
+        for former in statement.body.former:
+            departures[former.proof.device].append(statement)
+        if key not in roster.counting:
+            for proof in statement.body.devices:
+                if proof.device not in roster.devices:
+                    departures[proof.device].append(statement)
+    return departures

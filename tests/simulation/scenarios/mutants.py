@@ -23,6 +23,7 @@ from gossipchat.effects import (
     BatchesArrived,
     BatchesNotPersisted,
     BatchesPersisted,
+    CloseLink,
     Moment,
     Notify,
     RequestCompleted,
@@ -36,9 +37,20 @@ from gossipchat.replication import events as replication
 from gossipchat.replication.machine import Replication
 from gossipchat.routing import events as routing
 from gossipchat.routing.machine import Routing
+from gossipchat.team import events as team
+from gossipchat.team.machine import TeamMachine
+from gossipchat.team.stored import StoredTeam
 from gossipchat.types import AuthorKey, EntryId, FeedId
 from gossipchat.wire.datagrams import DigestDatagram, SendDatagram
-from gossipchat.wire.frames import Batches, Claims, Digest, Frame, Have, Routed
+from gossipchat.wire.frames import (
+    Batches,
+    Claims,
+    Digest,
+    Frame,
+    Have,
+    RosterDigest,
+    Routed,
+)
 from gossipchat.wire.memberlist import Ack, Dead, Ping, PushPull, Suspect, decode
 from simulator.cluster import Components
 from simulator.links import SimulatedLinks
@@ -56,6 +68,36 @@ class Mutant:
     """The script to use, if the default one rarely catches this mutant."""
     known_seed: int = 0
     """A seed that has caught this mutant before. It is tried first to save time."""
+
+
+# --- Team -----------------------------------------------------------------------------
+
+
+class KeepsLinksToRemoved(TeamMachine):
+    """Never close a link."""
+
+    def handle(self, event: team.Event, now: float) -> list[team.Effect]:
+        effects = super().handle(event, now)
+        return [effect for effect in effects if not isinstance(effect, CloseLink)]
+
+
+class ReusesItsSecret(TeamMachine):
+    """Sign the same secret for every label."""
+
+    def __init__(
+        self, identity: Ed25519PrivateKey, stored: StoredTeam, **kwargs: Any
+    ) -> None:
+        super().__init__(identity, stored, random_bytes=bytes)
+
+
+class NeverComparesRosters(TeamMachine):
+    """Rely on flooding alone."""
+
+    def handle(self, event: team.Event, now: float) -> list[team.Effect]:
+        match event:
+            case team.TeamFrameReceived(frame=RosterDigest()):
+                return []
+        return super().handle(event, now)
 
 
 # --- Membership -----------------------------------------------------------------------
@@ -398,6 +440,13 @@ ROUTING_MUTANTS = {
     ),
 }
 """Mutants that behave correctly unless some members are behind NAT."""
+
+TEAM_MUTANTS = {
+    "keeps-links-to-removed-devices": Mutant(Components(team=KeepsLinksToRemoved)),
+    "reuses-its-secret": Mutant(Components(team=ReusesItsSecret)),
+    "never-compares-rosters": Mutant(Components(team=NeverComparesRosters)),
+}
+"""Mutants that behave correctly unless the roster changes."""
 
 MUTANTS = {
     "never-refutes": Mutant(

@@ -8,11 +8,13 @@ from gossipchat.membership.config import MembershipConfig
 from simulator.invariants import DETECTION_DEADLINE, Guarantee, InvariantChecker
 from simulator.nat_scenarios import NAT_SCRIPT, NatScenario
 from simulator.scenarios import THIRD_SCRIPT, Action, FaultScenario
+from simulator.team_scenarios import TEAM_SCRIPT, TeamScenario
 from tests.simulation.builders import start_cluster
 from tests.simulation.scenarios.mutants import (
     MUTANTS,
     NO_FAILURE_DETECTION,
     ROUTING_MUTANTS,
+    TEAM_MUTANTS,
     Mutant,
 )
 
@@ -30,6 +32,11 @@ def test_mutant_violates_a_guarantee_in_some_scenario(name: str) -> None:
 @pytest.mark.parametrize("name", ROUTING_MUTANTS)
 def test_routing_mutant_violates_a_guarantee_in_some_scenario(name: str) -> None:
     assert_caught(ROUTING_MUTANTS[name], NatScenario, default_script=NAT_SCRIPT)
+
+
+@pytest.mark.parametrize("name", TEAM_MUTANTS)
+def test_team_mutant_violates_a_guarantee_in_some_scenario(name: str) -> None:
+    assert_caught(TEAM_MUTANTS[name], TeamScenario, default_script=TEAM_SCRIPT)
 
 
 def assert_caught(

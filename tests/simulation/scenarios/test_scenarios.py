@@ -17,6 +17,7 @@ from simulator.scenarios import (
     Action,
     FaultScenario,
 )
+from simulator.team_scenarios import TeamScenario
 from tests.simulation.builders import seeds
 
 # These seeds once exposed a bug. A seed only reproduces its scenario with the script
@@ -108,6 +109,11 @@ def test_random_fault_scenario_violates_no_guarantee(seed: int) -> None:
 @seeds(10)
 def test_random_fault_scenario_with_nat_violates_no_guarantee(seed: int) -> None:
     assert_no_violations(NatScenario(seed))
+
+
+@seeds(8)
+def test_random_roster_changes_and_faults_violate_no_guarantee(seed: int) -> None:
+    assert_no_violations(TeamScenario(seed))
 
 
 @seeds(3)

@@ -1,0 +1,74 @@
+"""Tests of the ``team`` directory, and of starting from it."""
+
+from pathlib import Path
+from typing import Any
+
+import pytest
+from msgspec import msgpack
+from msgspec.structs import replace
+
+from gossipchat.errors import RefusedError, StoreError
+from gossipchat.node.bootstrap import make_team
+from gossipchat.node.settings import NodeSettings
+from gossipchat.node.team_files import read_team, update_team, write_team
+from tests.teams import TeamBuilder
+
+
+def test_state_is_private_and_survives_the_leftovers_of_a_crash(tmp_path: Path) -> None:
+    team = TeamBuilder()
+    (tmp_path / "team.new").mkdir()
+    (tmp_path / "team.new" / "state.msgpack").write_bytes(b"half")
+    assert read_team(tmp_path) is None
+
+    write_team(tmp_path, team.stored("anna"))
+    (tmp_path / "team" / "state.msgpack.new").write_bytes(b"half")
+    assert read_team(tmp_path) == team.stored("anna")
+
+    team.invite("bert")
+    write_team(tmp_path, team.stored("anna"))
+    assert read_team(tmp_path) == team.stored("anna")
+    assert (tmp_path / "team" / "state.msgpack").stat().st_mode & 0o777 == 0o600
+
+
+def test_late_update_does_not_recreate_a_team_that_was_left(tmp_path: Path) -> None:
+    with pytest.raises(StoreError):
+        update_team(tmp_path, TeamBuilder().stored("anna"))
+
+    assert read_team(tmp_path) is None
+
+
+@pytest.mark.parametrize(
+    ("content", "error"),
+    [(b"", "is corrupt"), (msgpack.encode({"version": 2}), "has format 2")],
+)
+def test_unreadable_state_is_refused_and_left_alone(
+    tmp_path: Path, content: bytes, error: str
+) -> None:
+    path = tmp_path / "team" / "state.msgpack"
+    path.parent.mkdir()
+    path.write_bytes(content)
+
+    with pytest.raises(StoreError, match=error):
+        read_team(tmp_path)
+    assert path.read_bytes() == content
+
+
+def test_altered_statement_on_disk_is_reported_as_corruption(tmp_path: Path) -> None:
+    team = TeamBuilder()
+    stored = team.stored("anna")
+    write_team(tmp_path, replace(stored, statements=(stored.statements[0][:-1],)))
+
+    with pytest.raises(StoreError, match="is corrupt"):
+        make_team(NodeSettings(data=tmp_path), team.identities["anna"])
+
+
+@pytest.mark.parametrize("option", [{"open": True}, {"keyring": Path("/keys.json")}])
+def test_options_for_shared_keys_are_refused_in_a_team(
+    tmp_path: Path, option: dict[str, Any]
+) -> None:
+    team = TeamBuilder()
+    team.install("anna", tmp_path)
+    (name,) = option
+
+    with pytest.raises(RefusedError, match=f"--{name} cannot be used in a team"):
+        make_team(NodeSettings(data=tmp_path, **option), team.identities["anna"])

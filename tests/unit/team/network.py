@@ -1,0 +1,183 @@
+"""Team state machines that are connected directly, with a random order of events."""
+
+from collections import Counter, deque
+from collections.abc import Callable, Hashable, Iterable
+from functools import partial
+from itertools import pairwise
+from random import Random
+
+from msgspec.structs import replace
+
+from gossipchat import effects
+from gossipchat.identity.roster.statements import RosterStatement
+from gossipchat.team import events
+from gossipchat.team.budgets import DEFAULT_LIMITS, StatementLimits
+from gossipchat.team.machine import TeamMachine
+from gossipchat.wire.frames import LENGTH_BYTES, TeamFrame, decode_frame, encode_frame
+from tests.teams import TeamBuilder
+
+MAX_STEPS = 100_000
+"""Number of steps after which ``settle`` concludes that the nodes will never rest."""
+
+
+class Device:
+    """A team state machine, with a record of its effects."""
+
+    def __init__(self, network: "TeamNetwork", name: str, machine: TeamMachine) -> None:
+        self.network = network
+        self.name = name
+        self.machine = machine
+        self.disk = machine.stored()
+        self.disk_error: str | None = None
+        self.peers: list[Device] = []
+        self.effects: list[events.Effect] = []
+        self.counts: Counter[str] = Counter()
+        self.outcomes: dict[Hashable, str | None] = {}
+        """For each finished request, None or the reason for rejecting it."""
+
+    def handle(self, event: events.Event) -> list[events.Effect]:
+        """Handle an event, and queue whatever its effects lead to."""
+        produced = self.machine.handle(event, self.network.now)
+        self.effects += produced
+        for effect in produced:
+            self._perform(effect)
+        return produced
+
+    def add(self, *statements: RosterStatement) -> Hashable:
+        """Add statements as their signer, and return the ID of the request."""
+        request = events.AddStatementsRequest(
+            request_id=object(), statements=statements
+        )
+        self.handle(request)
+        return request.request_id
+
+    def offer(self, statements: Iterable[bytes]) -> Hashable:
+        """Offer statements as a stranger, and return the ID of the request."""
+        request = events.OfferStatementsRequest(
+            request_id=object(), statements=tuple(statements)
+        )
+        self.handle(request)
+        return request.request_id
+
+    def receive(self, sender: "Device", frame: TeamFrame) -> list[events.Effect]:
+        """Handle a frame from a peer, after a round trip through the wire format."""
+        decoded = decode_frame(encode_frame(frame)[LENGTH_BYTES:])
+        assert isinstance(decoded, TeamFrame)
+        peer = sender.machine.device
+        return self.handle(events.TeamFrameReceived(peer=peer, frame=decoded))
+
+    def has(self, statement: RosterStatement) -> bool:
+        """Return whether the device stores a statement."""
+        return statement.id in self.machine.roster.retained
+
+    def _perform(self, effect: events.Effect) -> None:
+        later = self.network.later
+        match effect:
+            case effects.SendOverLinks(frame, to) if isinstance(frame, TeamFrame):
+                for peer in self.peers:
+                    if not to or peer.machine.device in to:
+                        later((self, peer), partial(peer.receive, self, frame))
+            case effects.CloseLink(key):
+                (peer,) = (peer for peer in self.peers if peer.machine.device == key)
+                self.peers.remove(peer)
+                later((self, peer), partial(peer._link_closed, self))
+            case events.VerifyStatements(task):
+                verified = events.StatementsVerified(task.run())
+                later((self, "worker"), partial(self.handle, verified))
+            case events.PersistTeam():
+                later((self, "disk"), partial(self._write, effect))
+            case effects.StartTimer(key, delay):
+                self.network.timers.append((self.network.now + delay, self, key))
+            case _:
+                self._record(effect)
+
+    def _record(self, effect: events.Effect) -> None:
+        match effect:
+            case effects.Count(name, amount):
+                self.counts[name] += amount
+            case effects.RequestCompleted(request_id):
+                self.outcomes[request_id] = None
+            case effects.RequestRejected(request_id, reason):
+                self.outcomes[request_id] = reason
+
+    def _link_closed(self, peer: "Device") -> None:
+        if peer in self.peers:
+            self.peers.remove(peer)
+            self.handle(effects.LinkLost(peer.machine.device))
+
+    def _write(self, write: events.PersistTeam) -> None:
+        if self.disk_error is None:
+            self.disk = write.stored
+        self.handle(events.TeamPersisted(self.disk_error))
+
+
+class TeamNetwork:
+    """Devices whose links, disks and workers each keep order, but race one another."""
+
+    def __init__(
+        self, team: TeamBuilder, seed: int = 0, limits: StatementLimits = DEFAULT_LIMITS
+    ) -> None:
+        self.team = team
+        self.rng = Random(seed)
+        self.now = 0.0
+        self.timers: list[tuple[float, Device, Hashable]] = []
+        self._limits = limits
+        self._queues: dict[Hashable, deque[Callable[[], object]]] = {}
+
+    def start(
+        self, name: str, statements: Iterable[RosterStatement] | None = None
+    ) -> Device:
+        """Start a device with the given statements, or with all so far."""
+        stored = self.team.stored(name)
+        if statements is not None:
+            encoded = tuple(statement.encoded for statement in statements)
+            stored = replace(stored, statements=encoded, keys=())
+        identity = self.team.identities[name]
+        machine = TeamMachine(identity, stored, self.rng.randbytes, self._limits)
+        device = Device(self, name, machine)
+        device.handle(effects.Started())
+        return device
+
+    def link(self, *chain: Device) -> None:
+        """Link each device to the next one."""
+        for first, second in pairwise(chain):
+            first.peers.append(second)
+            second.peers.append(first)
+            first.handle(effects.LinkMade(second.machine.device))
+            second.handle(effects.LinkMade(first.machine.device))
+
+    def later(self, channel: Hashable, callback: Callable[[], object]) -> None:
+        """Queue a callback behind the earlier ones of the same channel."""
+        self._queues.setdefault(channel, deque()).append(callback)
+
+    def run(self, seconds: float) -> None:
+        """Run everything that is queued, and the timers of the given period."""
+        deadline = self.now + seconds
+        for _ in range(MAX_STEPS):
+            if self._queues:
+                self._run_random_callback()
+            elif not self._fire_next_timer(deadline):
+                self.now = deadline
+                return
+        raise AssertionError("the devices never stopped exchanging frames")
+
+    def settle(self) -> None:
+        """Run for long enough that nothing is left to do."""
+        self.run(600)
+        assert not self.timers, "the devices are still busy"
+
+    def _run_random_callback(self) -> None:
+        channel = self.rng.choice(list(self._queues))
+        callback = self._queues[channel].popleft()
+        if not self._queues[channel]:
+            del self._queues[channel]
+        callback()
+
+    def _fire_next_timer(self, deadline: float) -> bool:
+        timer = min(self.timers, key=lambda timer: timer[0], default=None)
+        if timer is None or timer[0] > deadline:
+            return False
+        self.timers.remove(timer)
+        self.now, device, key = timer
+        device.handle(effects.TimerFired(key))
+        return True

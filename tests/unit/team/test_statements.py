@@ -1,0 +1,413 @@
+"""Tests of how devices store, limit and exchange roster statements."""
+
+from random import Random
+
+import pytest
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+from msgspec.structs import replace
+
+from gossipchat.effects import CloseLink, Count, SendOverLinks
+from gossipchat.identity.roster.evaluation import evaluate
+from gossipchat.identity.roster.statements import (
+    DeviceList,
+    RosterGrant,
+    RosterStatement,
+    TeamRank,
+    prove_first_device,
+)
+from gossipchat.team.budgets import (
+    DEFAULT_LIMITS,
+    StatementClass,
+    evaluate_within,
+    size_of,
+)
+from gossipchat.team.events import PersistTeam, VerifyStatements
+from gossipchat.team.exchange import FIRST_ID, LAST_ID, PAGE_BYTES
+from gossipchat.team.inbox import MAX_LARGE_ITEMS, MAX_OFFERS, SMALL_BYTES
+from gossipchat.team.snapshot import RosterSnapshot
+from gossipchat.wire.frames import MAX_QUERY_IDS, RosterQuery, RosterStatements
+from tests.teams import TeamBuilder
+from tests.unit.identity.roster.builders import FakeTeam
+from tests.unit.team.network import Device, TeamNetwork
+
+SMALL_LIMITS = dict.fromkeys(StatementClass, 40_000)
+"""Room for about 14 statements in each class."""
+
+
+def flood_device_lists(
+    team: TeamBuilder, name: str, count: int
+) -> list[RosterStatement]:
+    """Sign many device lists without adding them to the team's statements."""
+    person = team.person(name)
+    body = DeviceList(
+        authority=team.roster.people[person].grant,
+        person=person,
+        devices=(team.proofs[name],),
+    )
+    return [
+        RosterStatement.sign(team.team, team.identities[name], replace(body, number=n))
+        for n in range(count)
+    ]
+
+
+def flood_invitations(
+    team: TeamBuilder, admin: str, count: int
+) -> list[RosterStatement]:
+    """Invite many invented people without adding them to the team's statements."""
+    signer = team.roster.people[team.person(admin)]
+    statements = []
+    for _ in range(count):
+        key = Ed25519PrivateKey.from_private_bytes(team.rng.randbytes(32))
+        proof = prove_first_device(team.team, key)
+        body = RosterGrant(
+            authority=signer.grant,
+            rank=signer.role,
+            person=proof.person,
+            role=TeamRank.MEMBER,
+            devices=(proof,),
+        )
+        statements.append(RosterStatement.sign(team.team, team.identities[admin], body))
+    return statements
+
+
+def push(statements: list[RosterStatement]) -> RosterStatements:
+    return RosterStatements(statements=tuple(item.encoded for item in statements))
+
+
+def linked_pair(team: TeamBuilder) -> tuple[TeamNetwork, Device, Device]:
+    network = TeamNetwork(team)
+    anna = network.start("anna")
+    bert = network.start("bert")
+    network.link(anna, bert)
+    network.settle()
+    return network, anna, bert
+
+
+# --- Local changes --------------------------------------------------------------------
+
+
+def test_local_statement_is_on_disk_before_it_takes_effect_or_is_sent() -> None:
+    team = TeamBuilder.of("anna", "bert")
+    network, anna, bert = linked_pair(team)
+    invitation = team.invite("carl")
+    anna.effects.clear()
+
+    request = anna.add(invitation)
+    network.settle()
+
+    kinds = [type(effect) for effect in anna.effects]
+    assert kinds[:2] == [VerifyStatements, PersistTeam]
+    assert anna.outcomes[request] is None
+    assert invitation.encoded in anna.disk.statements
+    assert invitation.encoded in bert.disk.statements
+    assert anna.machine.is_shared(invitation.id)
+
+
+def test_local_statement_that_cannot_be_written_changes_nothing() -> None:
+    team = TeamBuilder.of("anna", "bert")
+    network, anna, bert = linked_pair(team)
+    removal = team.remove("bert")
+    anna.disk_error = "disk full"
+
+    request = anna.add(removal)
+    network.run(20)
+    anna.disk_error = None
+    network.settle()
+
+    assert anna.outcomes[request] == "disk full"
+    assert not anna.has(removal)
+    assert not bert.has(removal)
+    assert removal.encoded not in anna.disk.statements
+
+
+def test_received_removal_takes_effect_despite_a_full_disk_and_is_written_later() -> (
+    None
+):
+    team = TeamBuilder.of("anna", "bert", "carl")
+    network, anna, bert = linked_pair(team)
+    removal = team.remove("carl")
+    bert.disk_error = "disk full"
+
+    anna.add(removal)
+    network.run(1)
+    assert bert.has(removal)
+    assert bert.machine.write_error == "disk full"
+
+    bert.disk_error = None
+    network.settle()
+    assert removal.encoded in bert.disk.statements
+    assert bert.machine.write_error is None
+
+
+# --- Convergence ----------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("seed", range(20))
+def test_devices_converge_however_the_statements_are_scattered(seed: int) -> None:
+    """Each device knows only the others, and a random part of the later history."""
+    team = TeamBuilder.of("anna", "bert", "carl", "dora")
+    shared = list(team.statements)
+    team.invite("admin", TeamRank.ADMIN)
+    team.invite("emil", by="admin")
+    team.link("emil2", to="emil")
+    team.invite("finn", by="admin")
+    before = team.roster
+    team.remove("finn", by="admin")
+    team.invite("void", by="admin")
+    team.remove("admin", view=before)
+    later = team.statements[len(shared) :]
+
+    network = TeamNetwork(team, seed)
+    devices = []
+    held = list(shared)
+    for name in ("anna", "bert", "carl", "dora"):
+        part = [statement for statement in later if network.rng.random() < 0.7]
+        devices.append(network.start(name, shared + part))
+        held += devices[-1].machine.roster.retained.values()
+    network.link(*devices)
+    network.settle()
+
+    expected = evaluate(team.team, held)
+    for device in devices:
+        assert device.machine.roster.retained.keys() == expected.retained.keys()
+    assert len({device.machine.keys for device in devices}) == 1
+
+
+def test_statement_of_an_unknown_signer_is_fetched_once_the_signer_counts() -> None:
+    team = TeamBuilder.of("anna", "bert")
+    network, anna, bert = linked_pair(team)
+    promotion = team.invite("admin", TeamRank.ADMIN)
+    invitation = team.invite("carl", by="admin")
+
+    effects = bert.receive(anna, push([invitation]))
+    assert not any(isinstance(effect, VerifyStatements) for effect in effects)
+
+    anna.offer([invitation.encoded, promotion.encoded])
+    network.settle()
+    assert bert.has(invitation)
+
+
+def test_roster_larger_than_a_query_is_transferred_in_bounded_pages() -> None:
+    team = TeamBuilder.of("anna", "bert")
+    shared = list(team.statements)
+    team.invite("admin", TeamRank.ADMIN)
+    team.statements += flood_invitations(team, "admin", MAX_QUERY_IDS + 100)
+    network = TeamNetwork(team)
+    anna = network.start("anna")
+    bert = network.start("bert", shared)
+
+    network.link(anna, bert)
+    network.settle()
+
+    assert len(bert.machine.roster.retained) == len(team.statements)
+    pages = [
+        effect.frame.statements
+        for effect in anna.effects
+        if isinstance(effect, SendOverLinks)
+        and isinstance(effect.frame, RosterStatements)
+    ]
+    assert all(sum(map(len, page)) <= PAGE_BYTES for page in pages)
+
+
+def test_kept_statement_is_accepted_although_its_signer_is_unknown() -> None:
+    team = TeamBuilder.of("anna", "bert")
+    shared = list(team.statements)
+    team.invite("admin", TeamRank.ADMIN)
+    invitation = team.invite("carl", by="admin")
+    removal = team.remove("admin")
+    network = TeamNetwork(team)
+    bert = network.start("bert", [*shared, removal])
+    assert bert.machine.roster.missing == {invitation.id}
+
+    network.link(network.start("anna", [*shared, removal, invitation]), bert)
+    network.settle()
+
+    assert team.device("carl") in bert.machine.roster.devices
+
+
+# --- Evidence -------------------------------------------------------------------------
+
+
+def test_evidence_admits_a_device_after_its_inviter_and_the_owner_have_changed() -> (
+    None
+):
+    team = FakeTeam()
+    admin = team.invite(team.owner, TeamRank.ADMIN)
+    member = team.invite(admin, TeamRank.MEMBER)
+    laptop = team.new_device(member)
+    team.list_devices([member, laptop])
+    team.grant(team.owner, admin.person, None)
+    heir = team.invite(team.owner, TeamRank.MEMBER)
+    for _ in range(20):
+        team.invite(team.owner, TeamRank.MEMBER)
+    team.grant(None, heir.person, TeamRank.OWNER, [heir])
+
+    evidence = RosterSnapshot(team.roster()).evidence_for(laptop.device)
+
+    parsed = [RosterStatement.parse(team.team, encoded) for encoded in evidence]
+    assert evaluate(team.team, parsed).devices[laptop.device] == member.person
+    assert len(evidence) <= 6
+
+
+def test_evidence_tells_a_device_that_its_invitation_is_void() -> None:
+    team = TeamBuilder.of("anna", "admin", admins=["admin"])
+    before = team.roster
+    team.invite("carl", by="admin")
+    network = TeamNetwork(team)
+    carl = network.start("carl")
+    team.remove("admin", view=before)
+
+    carl.offer(network.start("anna").machine.evidence_for(team.device("carl")))
+    network.settle()
+
+    assert carl.machine.is_removed
+
+
+# --- Hostile input --------------------------------------------------------------------
+
+
+def test_forged_statement_closes_the_link_without_losing_other_input() -> None:
+    team = TeamBuilder.of("anna", "bert")
+    network, anna, bert = linked_pair(team)
+    invitation = team.invite("carl")
+    forged = invitation.encoded[:-1] + b"\1"
+
+    bert.receive(anna, RosterStatements(statements=(forged,)))
+    bert.offer([invitation.encoded])
+    network.settle()
+
+    assert CloseLink(team.device("anna"), "error") in bert.effects
+    assert bert.has(invitation)
+
+
+def test_strangers_cannot_queue_without_limit_or_keep_out_a_peers_removal() -> None:
+    team = TeamBuilder.of("anna", "bert", "carl")
+    network, anna, bert = linked_pair(team)
+    removal = team.remove("carl")
+    junk = team.device("anna") + bytes(200)
+
+    offers = [bert.offer([junk]) for _ in range(3 * MAX_OFFERS)]
+    bert.receive(anna, push([removal]))
+    network.settle()
+
+    assert sum(bert.outcomes[offer] is None for offer in offers) == MAX_OFFERS + 1
+    assert bert.has(removal)
+
+
+def test_peer_that_floods_statements_gets_little_verified_per_task() -> None:
+    team = TeamBuilder.of("anna", "bert")
+    network, anna, bert = linked_pair(team)
+
+    for statement in flood_device_lists(team, "bert", 200):
+        anna.receive(bert, push([statement]))
+    network.run(0.06)
+
+    tasks = [
+        effect.task for effect in anna.effects if isinstance(effect, VerifyStatements)
+    ]
+    assert len(tasks) == 2
+    *small, large = tasks[-1].received
+    assert sum(received.size for received in small) <= SMALL_BYTES
+    assert len(large.statements) == 1
+
+
+def test_large_frames_from_one_persons_devices_leave_room_for_other_people() -> None:
+    team = TeamBuilder.of("anna", "bert", "carl")
+    phones = [f"phone{number}" for number in range(MAX_LARGE_ITEMS - 1)]
+    for phone in phones:
+        team.link(phone, to="carl")
+    network, anna, bert = linked_pair(team)
+    flood = push(flood_device_lists(team, "carl", 40))
+    honest = flood_invitations(team, "anna", 40)
+    attackers = [network.start(name) for name in ("carl", *phones)]
+    for attacker in attackers:
+        network.link(attacker, bert)
+
+    for attacker in attackers * 2:
+        bert.receive(attacker, flood)
+    effects = bert.receive(anna, push(honest))
+
+    assert bert.counts["dropped.statements_busy"] == 2 * len(attackers) - 2
+    assert Count("dropped.statements_busy") not in effects
+
+
+def test_burst_of_queries_gets_two_responses() -> None:
+    team = TeamBuilder.of("anna", "bert")
+    network, anna, bert = linked_pair(team)
+    anna.effects.clear()
+
+    for _ in range(100):
+        anna.receive(bert, RosterQuery(after=FIRST_ID, through=LAST_ID, held=b""))
+    network.settle()
+
+    assert sum(isinstance(effect, SendOverLinks) for effect in anna.effects) == 2
+
+
+# --- Budgets --------------------------------------------------------------------------
+
+
+def test_floods_at_lower_and_equal_ranks_displace_no_removal() -> None:
+    team = TeamBuilder.of("anna", "good", "bad", "x", "y", "z", admins=["good", "bad"])
+    team.invite("v", by="good")
+    team.invite("w", by="bad")
+    team.link("y2", to="y")
+    removals = [
+        team.remove("x"),
+        team.remove("v", by="good"),
+        team.remove("w", by="bad"),
+        team.unlink("y2", by="y"),
+    ]
+    flood = flood_invitations(team, "bad", 60) + flood_device_lists(team, "z", 60)
+
+    roster, dropped = evaluate_within(team.team, team.statements + flood, SMALL_LIMITS)
+
+    assert dropped > 80
+    assert all(removal.id in roster.counting for removal in removals)
+    assert sum(map(size_of, roster.retained.values())) <= 3 * 40_000
+
+
+def test_removed_admin_cannot_use_the_budget_of_the_admins() -> None:
+    team = TeamBuilder.of("anna", "good", "bad", admins=["good", "bad"])
+    flood = flood_invitations(team, "bad", 60)
+    team.remove("bad")
+    honest = flood_invitations(team, "good", 12)
+
+    statements = [*team.statements, *flood, *honest]
+    roster, dropped = evaluate_within(team.team, statements, SMALL_LIMITS)
+
+    assert dropped > 0
+    assert all(statement.id in roster.counting for statement in honest)
+
+
+@pytest.mark.parametrize("seed", range(10))
+def test_devices_with_different_parts_of_a_flood_converge_within_the_budgets(
+    seed: int,
+) -> None:
+    team = TeamBuilder.of("anna", "bert", "carl", "dora", admins=["bert", "carl"])
+    flood = [
+        *flood_invitations(team, "bert", 30),
+        *flood_invitations(team, "carl", 30),
+        *flood_device_lists(team, "dora", 30),
+    ]
+    network = TeamNetwork(team, seed, SMALL_LIMITS)
+    devices = [
+        network.start(name, team.statements + Random(f"{seed}{name}").sample(flood, 40))
+        for name in team.identities
+    ]
+
+    network.link(*devices)
+    network.settle()
+
+    assert len({device.machine.digest for device in devices}) == 1
+    assert devices[0].machine.memory_usage()[0].used <= 3 * 40_000
+
+
+def test_local_statement_that_does_not_fit_is_rejected() -> None:
+    team = TeamBuilder.of("anna")
+    network = TeamNetwork(team, limits={**DEFAULT_LIMITS, StatementClass.OWNER: 100})
+    anna = network.start("anna")
+
+    request = anna.add(team.invite("bert"))
+    network.settle()
+
+    assert "no room" in str(anna.outcomes[request])
