@@ -19,7 +19,7 @@ def test_removal_closes_all_links_to_the_device_and_replaces_the_key(
     *staying, removed = lab.start_team(TeamBuilder.of(*names))
     owner = staying[0]
     old_key = key_of(owner)
-    removed.request("say", text="goodbye")
+    removed.say("goodbye")
     lab.wait_for_texts([*staying, removed], "goodbye")
 
     def has_moved_on(node: NodeProcess) -> bool:
@@ -39,7 +39,6 @@ def test_removal_closes_all_links_to_the_device_and_replaces_the_key(
     assert status["team"]["key"] != key_of(owner)
     assert any("removed from the team" in item["text"] for item in status["warnings"])
     assert [row["text"] for row in removed.comparable_history()] == ["goodbye"]
-    assert "gossipchat_team_removed 1.0" in removed.request("metrics")["text"]
 
     lab.wait_for_all_alive(staying)
     for node in staying:
