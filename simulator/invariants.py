@@ -116,6 +116,10 @@ class InvariantChecker:
         self._members_that_lost_data: set[str] = set()
         self._true_since: dict[Hashable, float] = {}
 
+    def shared_entries(self, node: SimulatedNode) -> list[tuple[int, EntryId, bytes]]:
+        """Return those of a node's entries that every node must eventually have."""
+        return node.disk.entries()
+
     # --- Observer callbacks -----------------------------------------------------------
 
     def node_started(self, node: SimulatedNode) -> None:
@@ -389,7 +393,7 @@ def check_final_state(
         (Guarantee.PARTITION_RECOVERY, _wrong_statuses(cluster)),
         (Guarantee.DURABILITY, _missing_messages(cluster, checker)),
         (Guarantee.CONSISTENT_DELIVERY, _undelivered_messages(cluster, checker)),
-        (Guarantee.CONSISTENT_DELIVERY, _diverged_logs(cluster)),
+        (Guarantee.CONSISTENT_DELIVERY, _diverged_logs(cluster, checker)),
         (Guarantee.CONSISTENT_DELIVERY, _reused_ids(cluster)),
         (Guarantee.CONSISTENT_DELIVERY, _misordered_replies(cluster, checker)),
         (Guarantee.SECURITY, _unerased_secrets(cluster, checker)),
@@ -401,9 +405,14 @@ def check_final_state(
     ]
 
 
-def entries_match(cluster: SimulatedCluster) -> bool:
+def entries_match(
+    cluster: SimulatedCluster, checker: InvariantChecker | None = None
+) -> bool:
     """Return whether all running nodes store the same entries in the same order."""
-    logs = [node.disk.entries() for node in cluster.running_nodes]
+    logs = [
+        checker.shared_entries(node) if checker else node.disk.entries()
+        for node in cluster.running_nodes
+    ]
     return all(log == logs[0] for log in logs)
 
 
@@ -461,11 +470,13 @@ def _undelivered_messages(
                 yield f"{node.name} stored {message.text!r} but never delivered it"
 
 
-def _diverged_logs(cluster: SimulatedCluster) -> Iterator[str]:
+def _diverged_logs(
+    cluster: SimulatedCluster, checker: InvariantChecker
+) -> Iterator[str]:
     first, *others = cluster.running_nodes
-    expected = first.disk.entries()
+    expected = checker.shared_entries(first)
     for node in others:
-        if node.disk.entries() != expected:
+        if checker.shared_entries(node) != expected:
             yield f"{node.hostname} and {first.hostname} have different entries"
 
 

@@ -207,9 +207,10 @@ class FaultScenario:
         If they never converge, ``check_final_state`` reports that afterward.
         """
         started_at = self._now
+        logs_match = partial(entries_match, self.cluster, self.checker)
         pending: dict[str, tuple[Callable[[], bool], float]] = {
             "member lists": (self.cluster.membership_converged, membership_deadline),
-            "logs": (partial(entries_match, self.cluster), replication_deadline),
+            "logs": (logs_match, replication_deadline),
         }
         violations = []
         while pending and self._now < started_at + RECOVERY_TIMEOUT:

@@ -9,6 +9,7 @@ while processes, disks and the network fail. Removed devices keep running::
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Hashable, Mapping
 from contextlib import suppress
 from typing import Any
@@ -16,6 +17,7 @@ from typing import Any
 from gossipchat.errors import RefusedError
 from gossipchat.identity.roster.events import RosterChanged
 from gossipchat.identity.roster.statements import TeamRank
+from gossipchat.types import EntryId, FeedId
 from simulator import scenarios
 from simulator.cluster import SimulatedCluster, SimulatedNode
 from simulator.invariants import Guarantee, InvariantChecker, Violation
@@ -37,6 +39,20 @@ class TeamChecker(InvariantChecker):
         super().__init__(cluster)
         self.removed: set[str] = set()
         """The hostnames of the devices that any node has ever considered removed."""
+
+    def shared_entries(self, node: SimulatedNode) -> list[tuple[int, EntryId, bytes]]:
+        """Leave out the entries of former devices that no removal has kept."""
+        roster = node.team.roster
+        last_kept: Counter[FeedId] = Counter()
+        for (_, device), former in roster.former_devices.items():
+            for tip in former.tips:
+                feed = FeedId(device, tip.epoch)
+                last_kept[feed] = max(last_kept[feed], tip.seq)
+        return [
+            (hlc, entry, digest)
+            for hlc, entry, digest in node.disk.entries()
+            if entry.author in roster.devices or entry.seq <= last_kept[entry.feed]
+        ]
 
     def notified(self, node: SimulatedNode, event: object) -> None:
         """Check that a node never has a link to a device that is off its roster."""

@@ -52,6 +52,7 @@ class RosterSnapshot:
             if isinstance(statement.body, RosterGrant) and statement.body.devices:
                 self._signers.add(statement.body.devices[0].device)
 
+        self._owner_grants = _owner_grants(roster)
         self._keepers = _find_keepers(roster)
         self._departures = _find_departures(roster)
 
@@ -81,7 +82,7 @@ class RosterSnapshot:
         # signer's grant. Without those, the other node may think that it counts.
         pending += self._departures.get(device, [])[:MAX_DEPARTURES]
         if pending:
-            pending += _owner_grants(roster)
+            pending += self._owner_grants
 
         found: dict[StatementId, bytes] = {}
         size = 0

@@ -1,5 +1,7 @@
 """End-to-end tests of what a removal does to a team's links and cluster key."""
 
+from urllib.request import urlopen
+
 import pytest
 
 from tests.e2e.harness import Lab
@@ -16,7 +18,9 @@ def test_removal_closes_all_links_to_the_device_and_replaces_the_key(
     lab: Lab, size: int
 ) -> None:
     names = [f"user{number}" for number in range(size)]
-    *staying, removed = lab.start_team(TeamBuilder.of(*names))
+    *staying, removed = lab.start_team(
+        TeamBuilder.of(*names), options=["--metrics", "tcp:0"]
+    )
     owner = staying[0]
     old_key = key_of(owner)
     removed.say("goodbye")
@@ -39,6 +43,8 @@ def test_removal_closes_all_links_to_the_device_and_replaces_the_key(
     assert status["team"]["key"] != key_of(owner)
     assert any("removed from the team" in item["text"] for item in status["warnings"])
     assert [row["text"] for row in removed.comparable_history()] == ["goodbye"]
+    with urlopen(status["frontends"]["metrics"], timeout=60) as response:  # noqa: S310
+        assert b"gossipchat_team_removed 1.0" in response.read()
 
     lab.wait_for_all_alive(staying)
     for node in staying:
