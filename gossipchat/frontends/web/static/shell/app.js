@@ -1,35 +1,91 @@
 /** The layout of the whole page. */
 
-import { refusal } from "../api/client.js";
-import * as slots from "../slots.js";
-import { currentConversation, isNetworkPanelOpen } from "../state/navigation.js";
-import { Button } from "../ui/button.js";
+import { connectionState, refusal } from "../api/client.js";
+import { ConversationView } from "../conversation/view.js";
+import { FirstRunGate, NetworkPanel, openPeople, SignInPage } from "../slots.js";
+import { currentConversation, currentScreen, isNetworkPanelOpen, openNetworkPanel, showConversationList, showMentions } from "../state/navigation.js";
 import { DialogHost } from "../ui/dialog.js";
-import { Logo } from "../ui/icons.js";
-import { Menu } from "../ui/menu.js";
-import { ToastHost } from "../ui/toast.js";
-import { html } from "../vendor/preact.js";
+import { safeName } from "../ui/format.js";
+import { Icon, Logo } from "../ui/icons.js";
+import { showToast, ToastHost } from "../ui/toast.js";
+import { html, useLayoutEffect, useSignalEffect } from "../vendor/preact.js";
+import { MentionsView } from "./mentions.js";
+import { unreadConversations } from "./sections.js";
+import { handleShortcut } from "./shortcuts.js";
+import { MentionBadge, Sidebar } from "./sidebar.js";
+
+/** @import { IconName } from "../ui/icons.js" */
+
+const FILE_EVENTS = /** @type {const} */ (["dragover", "drop", "paste"]);
 
 export function App() {
-  if (refusal.value) return html`<${slots.SignInPage} refusal=${refusal.value} />`;
+  if (refusal.value) return html`<${SignInPage} refusal=${refusal.value} />`;
+  if (!currentConversation.value) return html`<${Loading} />`;
+  return html`<${FirstRunGate}><${Chat} /><//><${DialogHost} /><${ToastHost} />`;
+}
+
+function Loading() {
+  if (connectionState.value !== "lost") return html`<${ToastHost} />`;
+  return html`<main class="empty-state">
+    <${Logo} />
+    <h1>Can’t connect to gossipchat</h1>
+    <p class="dim" role="status">Check that it is running. This page will keep trying.</p>
+  </main>`;
+}
+
+function Chat() {
   const conversation = currentConversation.value;
-  if (!conversation) return null;
-  return html`<${slots.FirstRunGate}>
-      <div class="app">
-        <nav class="sidebar">
-          <div class="row"><${Logo} /><${slots.TeamMenu} /></div>
-          <${Button} onClick=${slots.openPeople}>People<//>
-          <${Menu} label="Profile menu"><${slots.ProfileMenuItems} /><//>
-        </nav>
-        <main class="sheet grow">
-          <header class="sheet-header">
-            <h1 class="grow">${conversation.name}</h1>
-            <${slots.RoomMembersButton} conversation=${conversation} /><${slots.StatusPill} />
-          </header>
-          <${slots.TeamBanners} /><${slots.ConversationBanners} conversation=${conversation} />
-        </main>
-        ${isNetworkPanelOpen.value && html`<${slots.NetworkPanel} />`}
-      </div>
-    <//>
-    <${DialogHost} /><${ToastHost} />`;
+  const screen = isNetworkPanelOpen.value ? "network" : currentScreen.value;
+
+  useSignalEffect(updateTitle);
+  useLayoutEffect(() => {
+    const listening = new AbortController();
+    addEventListener("keydown", handleShortcut, { signal: listening.signal });
+    for (const type of FILE_EVENTS) addEventListener(type, refuseFiles, { signal: listening.signal });
+    return () => {
+      listening.abort();
+      document.title = "gossipchat";
+    };
+  }, []);
+
+  return html`<div class="app" data-screen=${screen}>
+    <${Sidebar} />
+    <main class="sheet grow">
+      ${currentScreen.value === "mentions"
+        ? html`<${MentionsView} />`
+        : html`<${ConversationView} key=${conversation?.id} conversation=${conversation} />`}
+    </main>
+    ${isNetworkPanelOpen.value && html`<${NetworkPanel} />`}
+    <${TabBar} screen=${screen} />
+  </div>`;
+}
+
+/** @param {{screen: string}} props */
+function TabBar({ screen }) {
+  /** @type {(name: string, icon: IconName, label: string, onSelect: () => void) => unknown} */
+  const tab = (name, icon, label, onSelect) => html`<button type="button" aria-current=${name === screen} onClick=${() => onSelect()}>
+    <span class="tab-icon"><${Icon} name=${icon} />${name === "list" && html`<${MentionBadge} />`}</span>${label}
+  </button>`;
+  return html`<nav class="tab-bar phone-only" aria-label="Sections">
+    ${tab("list", "chat", "Chats", showConversationList)}${tab("mentions", "at", "Mentions", showMentions)}
+    ${tab("people", "people", "People", openPeople)}${tab("network", "network", "Network", openNetworkPanel)}
+  </nav>`;
+}
+
+function updateTitle() {
+  const mentions = unreadConversations.value.reduce((sum, conversation) => sum + conversation.mentions, 0);
+  const name = safeName(currentConversation.value?.name ?? "");
+  document.title = `${mentions > 0 ? `(${mentions}) ` : ""}${name} · gossipchat`;
+}
+
+/**
+ * Stop the browser from navigating to a dropped file.
+ *
+ * @param {DragEvent | ClipboardEvent} event
+ */
+function refuseFiles(event) {
+  const types = ("dataTransfer" in event ? event.dataTransfer : event.clipboardData)?.types ?? [];
+  if (!types.includes("Files") || types.includes("text/plain")) return;
+  event.preventDefault();
+  if (event.type !== "dragover") showToast("File sharing isn’t supported yet. Send a link instead.");
 }

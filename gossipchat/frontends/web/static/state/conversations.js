@@ -3,7 +3,10 @@
 import { follow, list } from "../api/client.js";
 import { LiveMap } from "./live-map.js";
 
-/** @import { ConversationInfo, PrivateRoomInfo } from "../api/schema.js" */
+/** @import { ConversationInfo, PersonInfo, PrivateRoomInfo } from "../api/schema.js" */
+
+/** The room that everyone starts in. */
+export const LOBBY = "#lobby";
 
 /** @type {LiveMap<ConversationInfo>} */
 export const conversations = new LiveMap();
@@ -21,4 +24,55 @@ export async function followConversations() {
   conversations.replace(listed.map((conversation) => [conversation.id, conversation]));
   follow("conversations", { follow: true }, (conversation) => conversations.set(conversation.id, conversation));
   follow("private_rooms", { follow: true }, (room) => privateRooms.set(room.room, room));
+}
+
+/**
+ * Store a conversation from a response, unless the stream has already reported it. The
+ * stream's version may be newer.
+ *
+ * @param {ConversationInfo} conversation
+ */
+export function rememberConversation(conversation) {
+  if (!conversations.get(conversation.id)?.is_listed) conversations.set(conversation.id, conversation);
+}
+
+/**
+ * Return the direct conversation with a person, even if it has never been opened.
+ *
+ * @param {PersonInfo} person
+ */
+export function conversationWith(person) {
+  return conversations.get(person.conversation) ?? unlisted(person.conversation, `@${person.nick}`, person.id);
+}
+
+/**
+ * Describe a conversation that the node has not listed.
+ *
+ * @param {string} id
+ * @param {string} name
+ * @param {string | null} person
+ * @returns {ConversationInfo}
+ */
+export function unlisted(id, name, person = null) {
+  /** @type {Record<string, ConversationInfo["kind"]>} */
+  const kinds = { "#": "public", "&": "private", "@": "direct" };
+  return {
+    id,
+    name,
+    kind: kinds[name[0]],
+    person,
+    topic: "",
+    topic_spans: [],
+    is_listed: false,
+    is_joined: false,
+    is_muted: false,
+    is_archived: false,
+    notify: "mentions",
+    unread: 0,
+    mentions: 0,
+    read: 0,
+    newest: 0,
+    last: null,
+    sort_key: name,
+  };
 }

@@ -1,19 +1,50 @@
-/** What is on the screen: the open conversation, the side panel and the phone's tab. */
+/** What is on the screen: the open conversation, the side panel and the phone's screen. */
 
 import { request } from "../api/client.js";
-import { computed, signal } from "../vendor/preact.js";
-import { conversations } from "./conversations.js";
+import { showBackgroundError } from "../ui/toast.js";
+import { batch, computed, signal } from "../vendor/preact.js";
+import { conversations, conversationWith, rememberConversation, unlisted } from "./conversations.js";
+import { people } from "./people.js";
+import { store } from "./storage.js";
 
 /** @import { Message } from "../api/schema.js" */
 
+const phoneQuery = matchMedia("(width <= 720px)");
+const isPhone = signal(phoneQuery.matches);
+phoneQuery.addEventListener("change", () => (isPhone.value = phoneQuery.matches));
+
+/** Whether this tab is visible and has the focus. */
+export const isWindowActive = signal(document.hasFocus());
+for (const type of ["focus", "blur", "visibilitychange"]) {
+  addEventListener(type, () => (isWindowActive.value = document.hasFocus() && !document.hidden));
+}
+
+/** Only a phone shows the list by itself. Larger windows show it next to the conversation. */
+export const currentScreen = signal(/** @type {"list" | "conversation" | "mentions"} */ ("conversation"));
+
 const currentId = signal("");
 
-export const currentConversation = computed(() => conversations.get(currentId.value));
+export const currentConversation = computed(() => {
+  const id = currentId.value;
+  if (!id) return undefined;
+  const listed = conversations.get(id);
+  if (listed) return listed;
+  const person = people.values().find(({ conversation }) => conversation === id);
+  return person ? conversationWith(person) : unlisted(id, id);
+});
 
 export const isNetworkPanelOpen = signal(false);
 
 /** The message whose delivery the network panel shows. */
 export const inspectedMessage = signal(/** @type {Message | null} */ (null));
+
+export const isConversationVisible = computed(() => {
+  if (!isPhone.value) return currentScreen.value !== "mentions";
+  return currentScreen.value === "conversation" && !isNetworkPanelOpen.value;
+});
+
+/** The conversation whose newest messages the user is looking at, if any. */
+export const readingConversationId = signal(/** @type {string | null} */ (null));
 
 /** @param {Message | null} [message] The message whose delivery to show. */
 export function openNetworkPanel(message = null) {
@@ -27,12 +58,39 @@ export function closeNetworkPanel() {
 }
 
 /**
- * Open a conversation and add it to the user's list.
+ * Show a conversation without joining it. This takes effect immediately, so that the next
+ * keystroke cannot go to the previous conversation.
  *
- * @param {string} reference A conversation's ID, a room's name or `@NICK`.
+ * @param {string} id
  */
-export async function openConversation(reference) {
-  const conversation = await request("join", { room: reference, accept: false });
-  conversations.set(conversation.id, conversation);
-  currentId.value = conversation.id;
+export function showConversation(id) {
+  // This makes a phone's back gesture return to the list.
+  if (isPhone.value && currentScreen.value !== "conversation") history.pushState(null, "");
+  batch(() => {
+    currentId.value = id;
+    showScreen("conversation");
+  });
+  store("conversation", id);
 }
+
+/**
+ * Show a conversation and add it to the user's list. An invitation is not accepted.
+ *
+ * @param {string} id
+ */
+export async function openConversation(id) {
+  showConversation(id);
+  if (conversations.get(id)?.is_archived) return;
+  await request("join", { room: id, accept: false }).then(rememberConversation, showBackgroundError);
+}
+
+export const showConversationList = () => showScreen("list");
+export const showMentions = () => showScreen("mentions");
+
+/** @param {typeof currentScreen.value} screen */
+function showScreen(screen) {
+  currentScreen.value = screen;
+  if (isPhone.value) closeNetworkPanel();
+}
+
+addEventListener("popstate", showConversationList);

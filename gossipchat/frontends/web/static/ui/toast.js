@@ -1,5 +1,6 @@
 /** Brief notices about the outcome of an action. */
 
+import { RequestError } from "../api/connection.js";
 import { html, signal, useLayoutEffect, useRef } from "../vendor/preact.js";
 import { IconButton } from "./button.js";
 import { safeText } from "./format.js";
@@ -64,4 +65,14 @@ export function ToastHost() {
     <span>${current.text}</span>
     <${IconButton} icon="close" label="Dismiss" onClick=${dismiss} />
   </div>`;
+}
+
+/**
+ * Show why a request failed that is repeated after a reconnection anyway. A lost
+ * connection is not reported, because it has a banner of its own.
+ *
+ * @param {unknown} error
+ */
+export function showBackgroundError(error) {
+  if (!(error instanceof RequestError && error.kind === "lost")) showError(error);
 }

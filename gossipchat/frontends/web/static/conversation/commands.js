@@ -1,0 +1,43 @@
+/** The client's part in slash commands. The node has the table of commands and runs them. */
+
+import { openHelp } from "../shell/help.js";
+import { openSearch } from "../shell/search.js";
+import { list } from "../api/client.js";
+import { rememberConversation } from "../state/conversations.js";
+import { openNetworkPanel, showConversation } from "../state/navigation.js";
+import { signal } from "../vendor/preact.js";
+import { draftOf } from "./draft.js";
+
+/** @import { CommandInfo, InputResult } from "../api/schema.js" */
+/** @import { Draft } from "./draft.js" */
+
+/** The commands that work in the web UI. */
+export const commands = signal(/** @type {CommandInfo[]} */ ([]));
+
+/** @type {Record<string, (argument: string) => void>} */
+const CLIENT_ACTIONS = {
+  help: () => openHelp(commands.value),
+  search: (argument) => openSearch(argument),
+  choose: () => openSearch(),
+  cluster: () => openNetworkPanel(),
+};
+
+export async function loadCommands() {
+  const all = await list("commands");
+  commands.value = all.filter(({ action }) => !action || action in CLIENT_ACTIONS);
+}
+
+/**
+ * @param {InputResult} result
+ * @param {Draft} draft The draft of the conversation in which the command was typed.
+ */
+export function applyInputResult({ switch_to: target, action, argument = "", lines }, draft) {
+  if (target) {
+    rememberConversation(target);
+    showConversation(target.id);
+  }
+  const { notice } = target ? draftOf(target.id) : draft;
+  if (action && action in CLIENT_ACTIONS) CLIENT_ACTIONS[action](argument);
+  else if (action) notice.value = { text: "That command isn’t available in the web UI.", isError: true };
+  else if (lines) notice.value = { text: lines.join("\n"), isError: false };
+}

@@ -1,0 +1,226 @@
+/** The message box, with its completions and notices. */
+
+import { people } from "../state/people.js";
+import { PersonName } from "../ui/avatar.js";
+import { IconButton } from "../ui/button.js";
+import { safeName, safeText } from "../ui/format.js";
+import { Icon } from "../ui/icons.js";
+import { useListbox } from "../ui/listbox.js";
+import { isComposing } from "../ui/text-field.js";
+import { html, useLayoutEffect, useRef, useState } from "../vendor/preact.js";
+import { complete } from "./completion.js";
+import { draftOf } from "./draft.js";
+import { EmojiButton } from "./emoji-picker.js";
+import { jumpToLatest, timelineOf } from "./messages.js";
+import { sendDraft } from "./outbox.js";
+import { reportTyping } from "./typing.js";
+
+/** @import { ConversationInfo, Message } from "../api/schema.js" */
+/** @import { Completion } from "./completion.js" */
+/** @import { Draft } from "./draft.js" */
+
+const CODE_FENCE = "```";
+
+/** The fraction of the message list's height that Page Up and Page Down scroll by. */
+const PAGE_SCROLL = 0.85;
+
+export function focusComposer() {
+  /** @type {HTMLElement | null} */ (document.querySelector(".composer textarea"))?.focus();
+}
+
+/** @param {Message} message */
+export const canEdit = (message) => Boolean(message.is_own && !message.redacted && !message.summary);
+
+/**
+ * The composer must be keyed by its conversation, so that not even the browser's undo
+ * history carries text from one conversation to another.
+ *
+ * @param {{conversation: ConversationInfo}} props
+ */
+export function Composer({ conversation }) {
+  const draft = draftOf(conversation.id);
+  const boxRef = useRef(/** @type {HTMLTextAreaElement | null} */ (null));
+  const box = () => /** @type {HTMLTextAreaElement} */ (boxRef.current);
+  const [completion, setCompletion] = useState(/** @type {Completion | null} */ (null));
+  const listbox = useListbox({
+    count: completion?.suggestions.length ?? 0,
+    resetKey: completion?.word ?? "",
+    onChoose: acceptSuggestion,
+  });
+  const text = draft.text.value;
+  const isEditing = draft.editing.value !== null;
+
+  useLayoutEffect(() => {
+    // On a touch screen, the focus would bring up the keyboard.
+    if (!matchMedia("(pointer: coarse)").matches) box().focus();
+  }, []);
+
+  useLayoutEffect(() => {
+    if (!CSS.supports("field-sizing", "content")) fitHeight(box());
+  }, [text]);
+
+  function handleInput() {
+    const { value, selectionStart } = box();
+    draft.setText(value);
+    if (draft.notice.value?.isError) draft.notice.value = null;
+    setCompletion(complete(value.slice(0, selectionStart), conversation.id));
+    // A command may be addressed to someone else, which is nobody's business here.
+    if (value.trim() && !value.trimStart().startsWith("/") && !isEditing) reportTyping(conversation.id);
+  }
+
+  /**
+   * Replace the selection, along with some of the characters before it.
+   *
+   * @param {string} replacement
+   */
+  function insert(replacement, replacedLength = 0) {
+    box().focus();
+    box().setRangeText(replacement, box().selectionStart - replacedLength, box().selectionEnd, "end");
+    handleInput();
+  }
+
+  /** @param {number} index */
+  function acceptSuggestion(index) {
+    if (!completion) return;
+    const isCaretAfterWord = box().value.slice(0, box().selectionStart).endsWith(completion.word);
+    if (isCaretAfterWord) insert(`${completion.suggestions[index].text} `, completion.word.length);
+    setCompletion(null);
+  }
+
+  function insertCodeBlock() {
+    const { value, selectionStart, selectionEnd } = box();
+    const lineBreak = selectionStart === 0 || value[selectionStart - 1] === "\n" ? "" : "\n";
+    const closingFence = `\n${CODE_FENCE}\n`;
+    insert(`${lineBreak}${CODE_FENCE}\n${value.slice(selectionStart, selectionEnd)}${closingFence}`);
+    const insideBlock = box().selectionStart - closingFence.length;
+    box().setSelectionRange(insideBlock, insideBlock);
+  }
+
+  function send() {
+    setCompletion(null);
+    box().focus();
+    if (!draft.text.value.trim()) return;
+    sendDraft(draft);
+    if (!isEditing) jumpToLatest(conversation.id);
+  }
+
+  /** @param {KeyboardEvent} event */
+  function handleCompletionKey(event) {
+    const isTypedOut = completion?.suggestions[listbox.selected].text === completion?.word;
+    if (event.key === "Tab") {
+      event.preventDefault();
+      acceptSuggestion(listbox.selected);
+    } else if (event.key === "Escape") {
+      event.preventDefault();
+      setCompletion(null);
+    } else if (["ArrowLeft", "ArrowRight", "Home", "End"].includes(event.key)) {
+      setCompletion(null);
+    } else if (event.key !== "Enter" || !isTypedOut) {
+      listbox.handleKeyDown(event);
+    }
+  }
+
+  /** @param {KeyboardEvent} event */
+  function handleKeyDown(event) {
+    if (isComposing(event) || event.shiftKey || event.altKey) return;
+    if (completion) handleCompletionKey(event);
+    if (event.defaultPrevented) return;
+
+    if (event.key === "Enter") {
+      event.preventDefault();
+      send();
+    } else if (event.key === "ArrowUp" && draft.isEmpty) {
+      event.preventDefault();
+      draft.setEditing(timelineOf(conversation.id).messages.findLast(canEdit) ?? null);
+    } else if (event.key === "PageUp" || event.key === "PageDown") {
+      event.preventDefault();
+      const list = document.querySelector(".message-list");
+      list?.scrollBy(0, (event.key === "PageUp" ? -PAGE_SCROLL : PAGE_SCROLL) * list.clientHeight);
+    }
+  }
+
+  const label = isEditing ? "Edit message" : `Message ${safeName(conversation.name)}`;
+  return html`<div class="composer">
+    <${Notice} draft=${draft} />
+    <${DraftMode} draft=${draft} />
+    <div class="composer-box">
+      ${completion && html`<${Suggestions} completion=${completion} listbox=${listbox} />`}
+      <textarea
+        ref=${boxRef}
+        rows="1"
+        dir="auto"
+        enterkeyhint="send"
+        aria-label=${label}
+        placeholder=${label}
+        value=${text}
+        onInput=${handleInput}
+        onKeyDown=${handleKeyDown}
+        onClick=${() => setCompletion(null)}
+        onBlur=${() => setCompletion(null)}
+        ...${listbox.fieldProps}
+      ></textarea>
+      <${IconButton} icon="code" label="Code block" class="desktop-only" onClick=${insertCodeBlock} />
+      <${EmojiButton} label="Emoji" onPick=${insert} />
+      <${IconButton} icon=${isEditing ? "check" : "send"} label=${isEditing ? "Save" : "Send"} class="send ${text.trim() ? "ready" : ""}" onClick=${send} />
+    </div>
+  </div>`;
+}
+
+/** @param {{completion: Completion, listbox: ReturnType<typeof useListbox>}} props */
+function Suggestions({ completion, listbox }) {
+  return html`<div class="popover suggestions">
+    <p class="small dim truncate">${completion.title}</p>
+    <div class="suggestion-list" aria-label=${completion.title} tabindex="0" ...${listbox.listProps}>
+      ${completion.suggestions.map(({ content }, index) => html`<div class="option" ...${listbox.optionProps(index)}>${content}</div>`)}
+    </div>
+    <p class="key-hints desktop-only"><span><b>↑ ↓</b> Move</span><span><b>Tab</b> Select</span><span><b>Esc</b> Close</span></p>
+  </div>`;
+}
+
+/**
+ * The line that says whether the draft is an edit or a reply.
+ *
+ * @param {{draft: Draft}} props
+ */
+function DraftMode({ draft }) {
+  const replyingTo = draft.replyingTo.value;
+  const isEditing = draft.editing.value !== null;
+  if (!isEditing && !replyingTo) return null;
+
+  function cancel() {
+    if (isEditing) draft.discardEdit();
+    else draft.setReplyingTo(null);
+    focusComposer();
+  }
+
+  const sender = people.get(replyingTo?.sender);
+  const replyText = html`Replying to ${sender ? html`<b><${PersonName} person=${sender} /></b>` : "a message"}`;
+  return html`<p class="draft-mode" role="status">
+    <${Icon} name=${isEditing ? "edit" : "reply"} />
+    <span class="truncate">${isEditing ? "Editing message" : replyText}</span>
+    <span aria-hidden="true">·</span>
+    <button type="button" class="link" onClick=${cancel}>Cancel</button>
+  </p>`;
+}
+
+/** @param {{draft: Draft}} props */
+function Notice({ draft }) {
+  const notice = draft.notice.value;
+  if (!notice) return null;
+
+  function dismiss() {
+    draft.notice.value = null;
+    focusComposer();
+  }
+
+  return html`<div class="composer-notice ${notice.isError ? "is-error" : ""}">
+    <p class="grow" role=${notice.isError ? "alert" : "status"} tabindex="0">${safeText(notice.text)}</p>
+    <${IconButton} icon="close" label="Dismiss" onClick=${dismiss} />
+  </div>`;
+}
+
+/** @param {HTMLTextAreaElement} box */
+function fitHeight(box) {
+  box.style.height = "auto";
+  box.style.height = `${box.scrollHeight}px`;
+}

@@ -1,0 +1,130 @@
+/**
+ * The unsent text of each conversation, which is stored in the browser on every change.
+ *
+ * A draft belongs to one conversation for its whole life, so its text cannot be sent to
+ * another. An edit has separate text, so editing never overwrites a new message.
+ */
+
+import { load, onStoredByOtherTab, store } from "../state/storage.js";
+import { batch, signal } from "../vendor/preact.js";
+import { onMessage } from "./messages.js";
+
+/**
+ * @typedef {{id: string, text: string}} EditTarget A message and its original text.
+ * @typedef {{id: string, sender: string}} ReplyTarget It omits the message's text, which
+ *   must disappear if the message is deleted.
+ * @typedef {{text: string, editing: EditTarget | null, replyingTo: ReplyTarget | null}} DraftContent
+ */
+
+/** @type {Map<string, Draft>} */
+const drafts = new Map();
+
+/** @param {string} conversationId */
+export function draftOf(conversationId) {
+  const draft = drafts.get(conversationId) ?? new Draft(conversationId);
+  drafts.set(conversationId, draft);
+  return draft;
+}
+
+export class Draft {
+  text = signal("");
+  editing = signal(/** @type {EditTarget | null} */ (null));
+  replyingTo = signal(/** @type {ReplyTarget | null} */ (null));
+  /** Why the text was not sent, or what the last slash command printed. */
+  notice = signal(/** @type {{text: string, isError: boolean} | null} */ (null));
+
+  /** @param {string} conversationId */
+  constructor(conversationId) {
+    this.conversationId = conversationId;
+    this.restore();
+  }
+
+  get isEmpty() {
+    return this.text.value === "" && !this.editing.value && !this.replyingTo.value;
+  }
+
+  /** Read the draft from the browser's storage. */
+  restore() {
+    batch(() => {
+      this.editing.value = load(`editing ${this.conversationId}`);
+      this.replyingTo.value = load(`replying ${this.conversationId}`);
+      this.text.value = load(this.#textKey) ?? this.editing.peek()?.text ?? "";
+    });
+  }
+
+  /** @param {string} text */
+  setText(text) {
+    this.text.value = text;
+    store(this.#textKey, text || null);
+  }
+
+  /**
+   * Start editing a message, or return to the new message. An unfinished edit is
+   * retained, and continues when the user edits that message again.
+   *
+   * @param {EditTarget | null} message
+   */
+  setEditing(message) {
+    const previous = this.editing.peek();
+    if (previous && previous.id !== message?.id && load(this.#textKey) !== null) {
+      this.notice.value = { text: "Your edit wasn’t saved. Edit that message again to continue.", isError: false };
+    }
+    store(`editing ${this.conversationId}`, message && { id: message.id, text: message.text });
+    this.restore();
+  }
+
+  discardEdit() {
+    store(this.#textKey, null);
+    this.setEditing(null);
+  }
+
+  /** @param {ReplyTarget | null} message */
+  setReplyingTo(message) {
+    store(`replying ${this.conversationId}`, message && { id: message.id, sender: message.sender });
+    this.setEditing(null);
+  }
+
+  /**
+   * Remove the content in order to send it.
+   *
+   * @returns {DraftContent}
+   */
+  take() {
+    const editing = this.editing.peek();
+    const content = { text: this.text.peek().trimEnd(), editing, replyingTo: editing ? null : this.replyingTo.peek() };
+    this.setText("");
+    if (editing) this.setEditing(null);
+    else this.setReplyingTo(null);
+    this.notice.value = null;
+    return content;
+  }
+
+  /**
+   * Undo `take` for content that was not sent. The draft must be empty.
+   *
+   * @param {DraftContent} content
+   */
+  putBack({ text, editing, replyingTo }) {
+    if (editing) this.setEditing(editing);
+    else this.setReplyingTo(replyingTo);
+    this.setText(text);
+  }
+
+  get #textKey() {
+    const editing = this.editing.peek();
+    return editing ? `edit ${editing.id}` : `draft ${this.conversationId}`;
+  }
+}
+
+// All tabs share one draft per conversation, so they must not overwrite each other.
+onStoredByOtherTab(() => {
+  for (const draft of drafts.values()) draft.restore();
+});
+
+// An unfinished edit is a copy of the message, so it is deleted along with it.
+onMessage(({ updated }) => {
+  if (!updated?.redacted || !updated.is_own) return;
+  store(`edit ${updated.id}`, null);
+  const draft = draftOf(updated.conversation);
+  if (draft.editing.peek()?.id === updated.id) draft.discardEdit();
+});

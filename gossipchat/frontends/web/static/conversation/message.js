@@ -1,0 +1,252 @@
+/** One message in a conversation, with its quote, reactions and actions. */
+
+import { request } from "../api/client.js";
+import { DeliveryStatus } from "../slots.js";
+import { openConversation, openNetworkPanel } from "../state/navigation.js";
+import { people, self } from "../state/people.js";
+import { Avatar, PersonName } from "../ui/avatar.js";
+import { IconButton } from "../ui/button.js";
+import { confirmAction } from "../ui/dialog.js";
+import { formatClock, formatNames, formatTime, safeName, safeText } from "../ui/format.js";
+import { Icon } from "../ui/icons.js";
+import { Menu, MenuItem } from "../ui/menu.js";
+import { copyText, showError, showToast } from "../ui/toast.js";
+import { html, useComputed, useMemo, useState } from "../vendor/preact.js";
+import { canEdit, focusComposer } from "./composer.js";
+import { draftOf } from "./draft.js";
+import { EmojiButton } from "./emoji-picker.js";
+import { jumpToMessage } from "./messages.js";
+import { discard, newToken, retry, revise } from "./outbox.js";
+import { renderSpans, truncateSpans } from "./spans.js";
+
+/** @import { Message, PersonInfo, QuoteInfo } from "../api/schema.js" */
+/** @import { OutboxEntry } from "./outbox.js" */
+
+const QUICK_REACTIONS = ["👍", "👀", "🎉"];
+
+/** Longer messages are truncated, with a button that shows the rest. */
+const PREVIEW_LIMITS = { characters: 3000, lines: 30 };
+
+const MAX_NAMES_PER_REACTION = 10;
+
+/** @type {Record<string, string>} */
+const SENDER_TAGS = { bot: "Bot", guest: "Guest" };
+
+/**
+ * @param {object} props
+ * @param {Message} props.message
+ * @param {boolean} props.isGrouped Whether the message continues the one above it.
+ * @param {boolean} props.isDirect Whether it is a direct message.
+ * @param {boolean} props.isTabStop Whether Tab reaches it. The arrow keys reach the rest.
+ * @param {boolean} props.isLatestOwn Whether it is the user's newest message.
+ */
+export function MessageItem({ message, isGrouped, isDirect, isTabStop, isLatestOwn }) {
+  // The toolbar is rendered on demand, because hundreds of hidden ones would be slow.
+  const [isHovered, setHovered] = useState(false);
+  const [isFocused, setFocused] = useState(false);
+  const known = useComputed(() => people.get(message.sender)).value;
+  const sender = known ?? { id: message.sender, nick: message.nick, name: message.name };
+
+  if (message.summary && !message.redacted) {
+    return html`<article class="message room-event" data-id=${message.id} tabindex=${isTabStop ? 0 : -1}>
+      <${Icon} name="info" />
+      <p><bdi class="message-text">${safeText(message.summary)}</bdi> <${Time} time=${message.time} /></p>
+    </article>`;
+  }
+
+  /** @param {FocusEvent & {currentTarget: Node}} event */
+  function handleFocusOut({ currentTarget, relatedTarget }) {
+    const isWindowBlurred = currentTarget.contains(document.activeElement);
+    const staysInside = relatedTarget instanceof Node && currentTarget.contains(relatedTarget);
+    if (!isWindowBlurred && !staysInside) setFocused(false);
+  }
+
+  const isHighlighted = message.is_mention && !isDirect;
+  return html`<article
+    class="message ${isGrouped ? "grouped" : ""} ${isHighlighted ? "mentions-you" : ""}"
+    data-id=${message.id}
+    tabindex=${isTabStop ? 0 : -1}
+    onMouseEnter=${() => setHovered(true)}
+    onMouseLeave=${() => setHovered(false)}
+    onFocusIn=${() => setFocused(true)}
+    onFocusOut=${handleFocusOut}
+  >
+    <${Header} sender=${sender} time=${message.time} isGrouped=${isGrouped} />
+    <div class="message-body">
+      ${message.quote && html`<${Quote} message=${message} quote=${message.quote} />`}
+      <${Text} message=${message} />
+      <${Notes} message=${message} />
+      ${canEdit(message) && html`<${DeliveryStatus} message=${message} isLatest=${isLatestOwn} />`}
+      ${message.reactions && html`<${Reactions} message=${message} />`}
+    </div>
+    ${(isHovered || isFocused) && !message.redacted && html`<${Toolbar} message=${message} sender=${known} />`}
+  </article>`;
+}
+
+/**
+ * Typed text that the node has refused or has not confirmed yet.
+ *
+ * @param {{entry: OutboxEntry, isGrouped: boolean}} props
+ */
+export function PendingMessage({ entry, isGrouped }) {
+  /** @param {(entry: OutboxEntry) => void} action */
+  const perform = (action) => () => {
+    action(entry);
+    focusComposer();
+  };
+  const reason = safeText(entry.error ?? "").replace(/^Not (sent|saved): /i, "");
+  const failure = html`<p class="send-failure" role="alert">
+    <span>${entry.editing ? "Edit not saved" : "Not sent"}: ${reason}</span>
+    <button type="button" class="link" onClick=${perform(retry)}>Retry</button>
+    <button type="button" class="link" onClick=${perform(revise)}>Edit</button>
+    <button type="button" class="link" onClick=${perform(discard)}>Delete</button>
+  </p>`;
+  return html`<article class="message pending ${isGrouped ? "grouped" : ""}">
+    ${self.value && html`<${Header} sender=${self.value} time=${entry.time} isGrouped=${isGrouped} />`}
+    <div class="message-body">
+      <div class="pending-text" dir="auto">${safeText(entry.text)}</div>
+      ${entry.error ? failure : html`<span class="message-note"><${Icon} name="clock" />Sending</span>`}
+    </div>
+  </article>`;
+}
+
+/** @param {{sender: {id: string, nick: string, kind?: string}, time: string | number, isGrouped: boolean}} props */
+function Header({ sender, time, isGrouped }) {
+  if (isGrouped) {
+    return html`<span class="visually-hidden">${safeName(sender.nick)}</span><${Time} time=${time} />`;
+  }
+  const tag = SENDER_TAGS[sender.kind ?? ""];
+  return html`<${Avatar} person=${sender} />
+    <div class="message-header">
+      <${PersonName} person=${sender} />${tag && html`<span class="tag">${tag}</span>`}<${Time} time=${time} />
+    </div>`;
+}
+
+/** @param {{time: string | number}} props */
+function Time({ time }) {
+  return html`<time>${formatClock(time)}</time>`;
+}
+
+/** @param {{message: Message}} props */
+function Text({ message }) {
+  const [isExpanded, setExpanded] = useState(false);
+  const { content, isTruncated } = useMemo(() => {
+    const all = message.spans ?? [];
+    const shown = isExpanded ? { spans: all, isTruncated: false } : truncateSpans(all, PREVIEW_LIMITS);
+    return { content: renderSpans(shown.spans), isTruncated: shown.isTruncated };
+  }, [message, isExpanded]);
+
+  if (message.redacted) {
+    return html`<div class="message-text deleted"><${Icon} name="trash" />This message was deleted.</div>`;
+  }
+  return html`<div class="message-text kind-${message.kind}" dir="auto">${message.kind === "emote" && `${safeName(message.nick)} `}${content}</div>
+    ${isTruncated && html`<button type="button" class="link message-note" onClick=${() => setExpanded(true)}>Show all</button>`}`;
+}
+
+/** @param {{message: Message}} props */
+function Notes({ message }) {
+  if (message.redacted) return null;
+  const notes = [
+    message.edited && "(edited)",
+    message.late && `Arrived ${formatTime(message.arrived)}`,
+    message.gap && "An earlier message is missing",
+    message.fork && "Sent by a copy of this device",
+  ];
+  return notes.filter(Boolean).map((note) => html`<span class="message-note">${note}</span>`);
+}
+
+/**
+ * The message that a reply answers. Selecting it jumps to that message.
+ *
+ * @param {{message: Message, quote: QuoteInfo}} props
+ */
+function Quote({ message, quote }) {
+  const author = people.get(quote.sender);
+  const content =
+    author && quote.excerpt
+      ? html`<${Avatar} person=${author} size=${16} /><b><${PersonName} person=${author} /></b>
+          <bdi class="truncate">${safeText(quote.excerpt)}</bdi>`
+      : html`<${Icon} name="reply" /><bdi class="truncate"><i>${safeText(quote.text)}</i></bdi>`;
+  const { conversation, reply_to: parentId } = message;
+  if (!parentId || quote.state === "unavailable" || quote.state === "muted") {
+    return html`<div class="quote">${content}</div>`;
+  }
+  return html`<button type="button" class="quote" onClick=${() => jumpToMessage(conversation, parentId)}>
+    <span class="visually-hidden">In reply to</span>${content}
+  </button>`;
+}
+
+/** @param {{message: Message}} props */
+function Reactions({ message }) {
+  const chips = message.reactions?.map(({ emoji, nicks, is_own }) => {
+    const names = formatNames(nicks.map(safeName), MAX_NAMES_PER_REACTION);
+    return html`<button key=${emoji} type="button" class="reaction" aria-pressed=${is_own} title=${names} onClick=${() => toggleReaction(message, emoji)}>
+      <bdi class="truncate">${safeText(emoji)}</bdi> ${nicks.length}
+    </button>`;
+  });
+  return html`<div class="reactions">
+    ${chips}
+    <${EmojiButton} label="Add reaction" class="reaction" onPick=${(/** @type {string} */ emoji) => toggleReaction(message, emoji)} />
+  </div>`;
+}
+
+/** @param {{message: Message, sender: PersonInfo | undefined}} props */
+function Toolbar({ message, sender }) {
+  /** @param {string} emoji */
+  const react = (emoji) => toggleReaction(message, emoji);
+
+  function reply() {
+    draftOf(message.conversation).setReplyingTo(message);
+    focusComposer();
+  }
+
+  function edit() {
+    draftOf(message.conversation).setEditing(message);
+    focusComposer();
+  }
+
+  const ownItems = html`<${MenuItem} icon="edit" onSelect=${edit}>Edit<//>
+    <hr />
+    <${MenuItem} icon="trash" isDanger onSelect=${() => deleteMessage(message)}>Delete<//>`;
+  const senderItems =
+    sender &&
+    html`<${MenuItem} icon="chat" onSelect=${() => openConversation(sender.conversation)}>Message ${safeName(sender.nick)}<//>
+      <${MenuItem} icon="bellOff" onSelect=${() => mutePerson(sender)}>Mute ${safeName(sender.nick)}<//>`;
+  return html`<div class="message-toolbar" role="group" aria-label="Message actions">
+    ${QUICK_REACTIONS.map((emoji) => html`<button type="button" class="icon-button" aria-label="React with ${emoji}" onClick=${() => react(emoji)}>${emoji}</button>`)}
+    <span class="separator" />
+    <${EmojiButton} label="Add reaction" onPick=${react} />
+    <${IconButton} icon="reply" label="Reply" onClick=${reply} />
+    <${IconButton} icon="info" label="Message info" onClick=${() => openNetworkPanel(message)} />
+    <${Menu} label="More actions">
+      <${MenuItem} icon="copy" onSelect=${() => copyText(safeText(message.text))}>Copy text<//>
+      ${message.is_own ? ownItems : senderItems}
+    <//>
+  </div>`;
+}
+
+/**
+ * @param {Message} message
+ * @param {string} emoji
+ */
+function toggleReaction(message, emoji) {
+  const hasReacted = message.reactions?.some((reaction) => reaction.emoji === emoji && reaction.is_own);
+  request(hasReacted ? "unreact" : "react", { target: message.id, text: emoji, token: newToken() }).catch(showError);
+}
+
+/** @param {Message} message */
+async function deleteMessage(message) {
+  const isConfirmed = await confirmAction({
+    title: "Delete message?",
+    body: "It will be deleted for everyone. This can’t be undone.",
+    action: "Delete",
+  });
+  if (!isConfirmed) return;
+  request("redact", { target: message.id, token: newToken() }).then(focusComposer, showError);
+}
+
+/** @param {PersonInfo} person */
+function mutePerson(person) {
+  const text = `Muted ${safeName(person.nick)}. To undo this, open your direct message with them and select the bell.`;
+  request("mute", { room: `@${person.id}` }).then(() => showToast(text), showError);
+}

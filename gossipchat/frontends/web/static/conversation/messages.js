@@ -1,0 +1,135 @@
+/** The stream of new messages, and the timelines that it keeps current. */
+
+import { follow, list } from "../api/client.js";
+import { conversations } from "../state/conversations.js";
+import { currentConversation, showConversation } from "../state/navigation.js";
+import { onPersonChanged, people } from "../state/people.js";
+import { showBackgroundError } from "../ui/toast.js";
+import { signal, untracked } from "../vendor/preact.js";
+import { Timeline } from "./timeline.js";
+
+/** @import { Message } from "../api/schema.js" */
+
+/** Number of recently opened conversations whose messages stay loaded. */
+const MAX_TIMELINES = 12;
+
+/** Renames are collected for this long, because each one makes the timeline reload. */
+const RELOAD_DELAY_MS = 300;
+
+/**
+ * The timelines by conversation ID, starting with the least recently used.
+ *
+ * @type {Map<string, Timeline>}
+ */
+const timelines = new Map();
+
+/** @type {Set<(message: Message) => void>} */
+const listeners = new Set();
+
+/**
+ * The arrival number of the last message that was received. A new connection resumes
+ * from it, so that no message is missed.
+ *
+ * @type {number | null}
+ */
+let lastArrival = null;
+
+let isReloadScheduled = false;
+
+/** A request for the message list to scroll to a message, or to the end if `id` is null. */
+export const scrollRequest = signal(/** @type {{timeline: Timeline, id: string | null} | null} */ (null));
+
+export const lastArrivalNumber = () => lastArrival ?? 0;
+
+/** Follow new messages on a new connection. No history may be loaded before this. */
+export async function followMessages() {
+  const [newest] = await list("tail", { last: 1 });
+  lastArrival ??= newest?.n ?? 0;
+  // A database that was replaced numbers its messages from the start again.
+  lastArrival = Math.min(lastArrival, newest?.n ?? 0);
+  follow("tail", { follow: true, since: lastArrival }, (message) => {
+    lastArrival = message.n;
+    timelines.get(message.conversation)?.receive(message);
+    for (const listener of listeners) listener(message);
+  });
+  // People may have been renamed or muted while the connection was down.
+  if (timelines.size > 0) reloadTimelines();
+}
+
+/**
+ * Call a function with each item of the `tail` stream.
+ *
+ * @param {(message: Message) => void} listener
+ * @returns {() => void} A function that removes the listener.
+ */
+export function onMessage(listener) {
+  listeners.add(listener);
+  return () => listeners.delete(listener);
+}
+
+/** @param {string} conversationId */
+export function timelineOf(conversationId) {
+  const timeline =
+    timelines.get(conversationId) ??
+    new Timeline((query) => list("history", { ...query, room: conversationId }), isVisible);
+  timelines.delete(conversationId);
+  timelines.set(conversationId, timeline);
+  const [leastRecent] = timelines.keys();
+  if (timelines.size > MAX_TIMELINES) timelines.delete(leastRecent);
+  return timeline;
+}
+
+/**
+ * Show a message in its context, loading the history around it if necessary.
+ *
+ * @param {string} conversationId
+ * @param {string} id
+ */
+export async function jumpToMessage(conversationId, id) {
+  const timeline = timelineOf(conversationId);
+  const loading = timeline.find(id) ? null : timeline.loadAround(id);
+  showConversation(conversationId);
+  await loading?.catch(showBackgroundError);
+  scrollRequest.value = { timeline, id };
+}
+
+/** @param {string} conversationId */
+export async function jumpToLatest(conversationId) {
+  const timeline = timelineOf(conversationId);
+  if (!timeline.hasNewest) await timeline.loadLatest().catch(showBackgroundError);
+  scrollRequest.value = { timeline, id: null };
+}
+
+/**
+ * Hide the messages of muted people, except in the direct conversation with them.
+ *
+ * @param {Message} message
+ */
+function isVisible(message) {
+  return untracked(() => {
+    const conversation = conversations.get(message.conversation);
+    if (conversation?.kind === "direct") return true;
+    // `is_muted` is also set for all messages in a muted room, which are shown.
+    const isSenderMuted = people.get(message.sender)?.is_muted ?? (message.is_muted && !conversation?.is_muted);
+    return !isSenderMuted;
+  });
+}
+
+/** Reload the open conversation, and forget the others. */
+function reloadTimelines() {
+  for (const [id, timeline] of timelines) {
+    if (id === currentConversation.peek()?.id) timeline.reload().catch(showBackgroundError);
+    else timelines.delete(id);
+  }
+}
+
+// The node puts current nicks into mentions, quotes and summaries.
+onPersonChanged((person, previous) => {
+  const affectsMessages = person.nick !== previous.nick || person.is_muted !== previous.is_muted;
+  if (!affectsMessages || isReloadScheduled) return;
+  isReloadScheduled = true;
+  setTimeout(() => {
+    isReloadScheduled = false;
+    reloadTimelines();
+  }, RELOAD_DELAY_MS);
+});

@@ -1,0 +1,49 @@
+/** Group a conversation's messages by sender, and insert the dividers between them. */
+
+/** @import { Message } from "../api/schema.js" */
+
+/**
+ * @typedef {{type: "day", key: string, time: string}} DayRow
+ * @typedef {{type: "unread", key: string}} UnreadRow
+ * @typedef {{type: "message", key: string, message: Message, isGrouped: boolean}} MessageRow
+ * @typedef {DayRow | UnreadRow | MessageRow} Row
+ */
+
+/** Consecutive messages from one person share a header if they are this close in time. */
+const GROUP_INTERVAL_MS = 5 * 60 * 1000;
+
+/**
+ * @param {Message[]} messages
+ * @param {number | null} readMarker The "New" divider precedes the first message from
+ *   someone else with a higher arrival number. Null means that there is no divider.
+ * @returns {Row[]}
+ */
+export function buildRows(messages, readMarker) {
+  const firstUnread = messages.find(({ n, is_own }) => readMarker !== null && n > readMarker && !is_own);
+  /** @type {Row[]} */
+  const rows = [];
+  let previousDay = "";
+  for (const message of messages) {
+    // Times come from the senders' clocks, so the same day can occur more than once.
+    const day = new Date(message.time).toDateString();
+    if (day !== previousDay) rows.push({ type: "day", key: `day ${message.id}`, time: message.time });
+    previousDay = day;
+    if (message === firstUnread) rows.push({ type: "unread", key: "unread" });
+
+    const above = rows.at(-1);
+    const isGrouped = above?.type === "message" && continuesGroup(above.message, message);
+    rows.push({ type: "message", key: message.id, message, isGrouped });
+  }
+  return rows;
+}
+
+/**
+ * Return whether a message can be shown without a header of its own.
+ *
+ * @param {Message} previous
+ * @param {Pick<Message, "sender" | "time" | "summary" | "reply_to">} message
+ */
+export function continuesGroup(previous, message) {
+  if (previous.sender !== message.sender || previous.summary || message.summary || message.reply_to) return false;
+  return Math.abs(Date.parse(message.time) - Date.parse(previous.time)) < GROUP_INTERVAL_MS;
+}

@@ -1,0 +1,196 @@
+/**
+ * Render the spans into which the node has parsed a message (docs/reference/api.md).
+ *
+ * The text in a span is never interpreted. It becomes a text node.
+ */
+
+import { greeting } from "../api/client.js";
+import { Button } from "../ui/button.js";
+import { safeName, safeText } from "../ui/format.js";
+import { copyText } from "../ui/toast.js";
+import { html, useState } from "../vendor/preact.js";
+
+/** @import { Hyperlink, Message } from "../api/schema.js" */
+/** @typedef {NonNullable<Message["spans"]>[number]} Span */
+
+/** @type {Record<string, string>} */
+const ELEMENTS = {
+  bold: "strong",
+  italic: "em",
+  underline: "u",
+  strikethrough: "s",
+  code: "code",
+  match: "mark",
+  quote: "blockquote",
+  item: "li",
+};
+
+const BLOCK_TYPES = ["code_block", "quote", "list", "item"];
+const LINK_PROTOCOLS = ["http:", "https:", "mailto:"];
+
+/**
+ * The hue of each IRC color. White, black and the grays are shown as ordinary text.
+ *
+ * @type {Record<number, number>}
+ */
+const IRC_HUES = { 2: 225, 3: 130, 4: 0, 5: 15, 6: 285, 7: 30, 8: 50, 9: 110, 10: 180, 11: 190, 12: 215, 13: 320 };
+
+/** Characters of an excerpt that are shown before its first match, and in total. */
+const EXCERPT_LEAD = 40;
+const EXCERPT_LENGTH = 240;
+
+const COPIED_FEEDBACK_MS = 2000;
+
+/**
+ * @param {Span[]} spans
+ * @returns {unknown[]}
+ */
+export function renderSpans(spans) {
+  return spans.map(renderSpan);
+}
+
+/**
+ * Return the text of some spans without formatting.
+ *
+ * @param {Span[]} spans
+ */
+export function plainText(spans) {
+  return flatten(spans).map(({ text }) => text).join("").trim();
+}
+
+/**
+ * Render a short excerpt without formatting or links, around the first search match.
+ *
+ * @param {Span[]} spans
+ */
+export function renderExcerpt(spans) {
+  const pieces = flatten(spans);
+  const firstMatch = Math.max(0, pieces.findIndex(({ isMatch }) => isMatch));
+  const lead = pieces.slice(0, firstMatch).map(({ text }) => text).join("");
+  /** @type {unknown[]} */
+  const excerpt = [safeText(lead.length > EXCERPT_LEAD ? `…${[...lead].slice(-EXCERPT_LEAD).join("")}` : lead)];
+  let remaining = EXCERPT_LENGTH;
+  for (const { text, isMatch } of pieces.slice(firstMatch)) {
+    if (remaining <= 0) break;
+    const shown = safeText(cutText(text, remaining));
+    excerpt.push(isMatch ? html`<mark>${shown}</mark>` : shown);
+    remaining -= text.length;
+  }
+  return excerpt;
+}
+
+/**
+ * Return the start of a long message, so that it cannot fill the screen or stall the page.
+ *
+ * @param {Span[]} spans
+ * @param {{characters: number, lines: number}} limits
+ */
+export function truncateSpans(spans, limits) {
+  let { characters, lines } = limits;
+  let isTruncated = false;
+
+  /** @param {string} text */
+  function truncateText(text) {
+    const keptLines = cutText(text, characters).split("\n", lines);
+    const kept = keptLines.join("\n");
+    characters -= kept.length;
+    lines -= keptLines.length - 1;
+    isTruncated ||= kept.length < text.length;
+    return kept;
+  }
+
+  /** @type {(siblings: Span[]) => any[]} */
+  function truncateAll(siblings) {
+    const kept = [];
+    for (const span of siblings) {
+      if (BLOCK_TYPES.includes(span.type)) lines -= 1;
+      isTruncated ||= characters <= 0 || lines <= 0;
+      if (isTruncated) break;
+      if ("children" in span) kept.push({ ...span, children: truncateAll(span.children) });
+      else kept.push({ ...span, text: truncateText(span.text), fullText: span.text });
+    }
+    return kept;
+  }
+
+  return { spans: /** @type {Span[]} */ (truncateAll(spans)), isTruncated };
+}
+
+/** @param {Span & {fullText?: string}} span */
+function renderSpan(span) {
+  const content = "children" in span ? renderSpans(span.children) : safeText(span.text);
+  switch (span.type) {
+    case "link":
+      return renderLink(span, content);
+    case "mention":
+      return html`<bdi class="mention ${span.person === greeting.peek()?.person ? "of-you" : ""}">${content}</bdi>`;
+    case "here":
+      return html`<bdi class="mention of-you">${content}</bdi>`;
+    case "color":
+      if (!(span.color in IRC_HUES)) return content;
+      return html`<span class="irc-color" style=${{ "--hue": IRC_HUES[span.color] }}>${content}</span>`;
+    case "code_block":
+      return html`<${CodeBlock} shownText=${content} fullText=${span.fullText ?? span.text} />`;
+    case "list":
+      return typeof span.start === "number" ? html`<ol start=${span.start}>${content}</ol>` : html`<ul>${content}</ul>`;
+    default:
+      return span.type in ELEMENTS ? html`<${ELEMENTS[span.type]}>${content}<//>` : content;
+  }
+}
+
+/** @param {{shownText: string, fullText: string}} props */
+function CodeBlock({ shownText, fullText }) {
+  const [isCopied, setCopied] = useState(false);
+
+  async function copy() {
+    // Hidden control characters must not reach a terminal that the user pastes into.
+    setCopied(await copyText(safeText(fullText)));
+    setTimeout(() => setCopied(false), COPIED_FEEDBACK_MS);
+  }
+
+  return html`<div class="code-block" dir="ltr">
+    <pre tabindex="0">${shownText}</pre>
+    <${Button} icon=${isCopied ? "check" : "copy"} aria-label=${isCopied ? "Copied" : "Copy code"} onClick=${copy}>
+      <span class="desktop-only">${isCopied ? "Copied" : "Copy"}</span>
+    <//>
+  </div>`;
+}
+
+/**
+ * Render a link. If its text is not its address, the address is shown too.
+ *
+ * @param {Hyperlink} link
+ * @param {unknown} content
+ */
+function renderLink({ url, children }, content) {
+  const href = normalizeUrl(url);
+  if (!href || !LINK_PROTOCOLS.includes(new URL(href).protocol)) return content;
+  const text = plainText(children);
+  const namesItsTarget = ["", "http://", "https://", "mailto:"].some((scheme) => normalizeUrl(scheme + text) === href);
+  const link = html`<a class="link" href=${href} target="_blank" rel="noreferrer">${content}</a>`;
+  return namesItsTarget && safeName(text) === text ? link : html`${link} <bdi class="dim">(${href})</bdi>`;
+}
+
+/** @param {string} url */
+const normalizeUrl = (url) => (URL.canParse(url) ? new URL(url).href : null);
+
+/**
+ * Shorten text without splitting a surrogate pair.
+ *
+ * @param {string} text
+ * @param {number} length
+ */
+const cutText = (text, length) => text.slice(0, length).replace(/\p{Cs}$/u, "");
+
+/**
+ * Flatten spans into pieces of text, with a space around each block.
+ *
+ * @param {Span[]} spans
+ * @returns {Array<{text: string, isMatch: boolean}>}
+ */
+function flatten(spans, isMatch = false) {
+  const space = { text: " ", isMatch: false };
+  return spans.flatMap((span) => {
+    const pieces = "children" in span ? flatten(span.children, isMatch || span.type === "match") : [{ text: span.text, isMatch }];
+    return BLOCK_TYPES.includes(span.type) ? [space, ...pieces, space] : pieces;
+  });
+}

@@ -1,0 +1,252 @@
+/**
+ * A window onto one conversation's history, which is paged in as the user scrolls.
+ *
+ * Only a few hundred messages are loaded at a time, however long the history is. Messages
+ * are replaced rather than mutated, so components can detect a change by identity. There
+ * is no DOM or network access here, so the unit tests run this module under Node.js.
+ */
+
+import { Revision } from "../state/live-map.js";
+
+/** @import { HistoryRequest, Message } from "../api/schema.js" */
+
+/**
+ * @typedef {Omit<HistoryRequest, "room">} PageQuery
+ *
+ * @typedef {object} Page
+ * @property {Message[]} messages The visible messages, oldest first.
+ * @property {string | null} edge The sort key at which to continue, or null at the end.
+ *
+ * @typedef {{id: string, offset: number}} ScrollAnchor A message, and its distance in
+ *   pixels from the top of the viewport.
+ */
+
+export const PAGE_SIZE = 60;
+
+/** Loading beyond this many messages at one end evicts messages at the other. */
+export const MAX_MESSAGES = 360;
+
+/** A lower limit that applies while the user follows the end of the conversation. */
+export const MAX_MESSAGES_AT_END = 150;
+
+export class Timeline {
+  revision = new Revision();
+  /** @type {Message[]} */
+  messages = [];
+  isLoaded = false;
+  /**
+   * The scroll position, or null while the user follows the end of the conversation.
+   *
+   * @type {ScrollAnchor | null}
+   */
+  anchor = null;
+
+  // The window's bounds are separate from `messages`, because the messages at its edges
+  // may be hidden. Null means that the window extends to that end of the history.
+  /** @type {string | null} */
+  #firstKey = null;
+  /** @type {string | null} */
+  #lastKey = null;
+  /**
+   * The events that have arrived since the current load began, or null if there is none.
+   * The node may have read the page before them, so they are applied again afterward.
+   *
+   * @type {Message[] | null}
+   */
+  #eventsDuringLoad = null;
+  #fetchPage;
+  #isVisible;
+
+  /**
+   * @param {(query: PageQuery) => Promise<Message[]>} fetchPage
+   * @param {(message: Message) => boolean} isVisible
+   */
+  constructor(fetchPage, isVisible) {
+    this.#fetchPage = fetchPage;
+    this.#isVisible = isVisible;
+  }
+
+  get hasOldest() {
+    return this.isLoaded && this.#firstKey === null;
+  }
+
+  get hasNewest() {
+    return this.isLoaded && this.#lastKey === null;
+  }
+
+  get isLoading() {
+    return this.#eventsDuringLoad !== null;
+  }
+
+  /** @param {string} id */
+  find(id) {
+    return this.messages.find((message) => message.id === id);
+  }
+
+  /** Replace the window with the newest page. */
+  loadLatest() {
+    return this.#load(async () => {
+      const page = await this.#readBackward(null);
+      return () => this.#setWindow(page.messages, page.edge, null);
+    });
+  }
+
+  /**
+   * Replace the window with the messages around one message.
+   *
+   * @param {string} bound The message's ID or sort key.
+   */
+  loadAround(bound) {
+    return this.#load(async () => {
+      const older = await this.#readBackward(bound);
+      // Bounds are exclusive, so the message itself is read by starting before it.
+      const newer = await this.#readForward(older.messages.at(-1)?.sort_key ?? null);
+      return () => this.#setWindow([...older.messages, ...newer.messages], older.edge, newer.edge);
+    });
+  }
+
+  /** Read the messages on the screen again, after a change to names or mutes. */
+  reload() {
+    const anchored = this.anchor && this.find(this.anchor.id);
+    return anchored ? this.loadAround(anchored.sort_key) : this.loadLatest();
+  }
+
+  async loadOlder() {
+    if (this.#firstKey === null || this.isLoading) return;
+    await this.#load(async () => {
+      const page = await this.#readBackward(this.#firstKey);
+      return () => {
+        this.#setWindow([...page.messages, ...this.messages], page.edge, this.#lastKey);
+        this.#evictNewest(MAX_MESSAGES);
+      };
+    });
+  }
+
+  async loadNewer() {
+    if (this.#lastKey === null || this.isLoading) return;
+    await this.#load(async () => {
+      const page = await this.#readForward(this.#lastKey);
+      return () => {
+        this.#setWindow([...this.messages, ...page.messages], this.#firstKey, page.edge);
+        this.#evictOldest(MAX_MESSAGES);
+      };
+    });
+  }
+
+  /**
+   * Apply an item of the `tail` stream, by the three rules in docs/reference/api.md.
+   *
+   * @param {Message} event
+   */
+  receive(event) {
+    this.#eventsDuringLoad?.push(event);
+    if (!this.isLoaded) return;
+    this.#apply(event);
+    // An eviction during a load would leave a gap between the window and the new page.
+    if (!this.isLoading) this.#evictAfterArrivals();
+    if (event.is_own) this.revision.notify();
+    else this.revision.notifySoon();
+  }
+
+  /**
+   * Run a load. If another one starts in the meantime, this one's result is discarded.
+   *
+   * @param {() => Promise<() => void>} read Returns a function that applies the result.
+   */
+  async #load(read) {
+    /** @type {Message[]} */
+    const events = [];
+    this.#eventsDuringLoad = events;
+    try {
+      const applyResult = await read();
+      if (this.#eventsDuringLoad !== events) return;
+      applyResult();
+      for (const event of events) this.#apply(event);
+      this.revision.notify();
+    } finally {
+      if (this.#eventsDuringLoad === events) this.#eventsDuringLoad = null;
+    }
+  }
+
+  /**
+   * Read the closest earlier page that has a visible message.
+   *
+   * @param {string | null} before
+   * @returns {Promise<Page>}
+   */
+  async #readBackward(before) {
+    const page = await this.#fetchPage({ before, limit: PAGE_SIZE });
+    const messages = page.filter(this.#isVisible);
+    const edge = page.length < PAGE_SIZE ? null : page[0].sort_key;
+    return messages.length === 0 && edge ? this.#readBackward(edge) : { messages, edge };
+  }
+
+  /**
+   * Read the closest later page that has a visible message.
+   *
+   * @param {string | null} after
+   * @returns {Promise<Page>}
+   */
+  async #readForward(after) {
+    const page = await this.#fetchPage({ after, oldest: after === null, limit: PAGE_SIZE });
+    const messages = page.filter(this.#isVisible);
+    const edge = page.length < PAGE_SIZE ? null : page[page.length - 1].sort_key;
+    return messages.length === 0 && edge ? this.#readForward(edge) : { messages, edge };
+  }
+
+  /**
+   * @param {Message[]} messages
+   * @param {string | null} firstKey
+   * @param {string | null} lastKey
+   */
+  #setWindow(messages, firstKey, lastKey) {
+    this.messages = messages;
+    this.#firstKey = firstKey;
+    this.#lastKey = lastKey;
+    this.isLoaded = true;
+  }
+
+  /** @param {Message} event */
+  #apply(event) {
+    const message = event.target ? event.updated : event;
+    if (!message || message.kind === "tagmsg") return;
+
+    const index = this.messages.findIndex(({ id }) => id === message.id);
+    if (index >= 0) this.messages[index] = message;
+    else if (!event.target) this.#insert(message);
+
+    const quote = message.as_quote;
+    if (!quote) return;
+    this.messages = this.messages.map((reply) => (reply.reply_to === message.id ? { ...reply, quote } : reply));
+  }
+
+  /** @param {Message} message */
+  #insert(message) {
+    const key = message.sort_key;
+    const isBeforeWindow = this.#firstKey !== null && key < this.#firstKey;
+    const isAfterWindow = this.#lastKey !== null && key > this.#lastKey;
+    if (isBeforeWindow || isAfterWindow || !this.#isVisible(message)) return;
+    const previous = this.messages.findLastIndex(({ sort_key }) => sort_key < key);
+    this.messages.splice(previous + 1, 0, message);
+  }
+
+  /** Evict the messages that are farthest from what the user is reading. */
+  #evictAfterArrivals() {
+    if (this.anchor === null) this.#evictOldest(MAX_MESSAGES_AT_END);
+    else this.#evictNewest(2 * MAX_MESSAGES);
+  }
+
+  /** @param {number} limit */
+  #evictOldest(limit) {
+    if (this.messages.length <= limit) return;
+    this.messages = this.messages.slice(-limit);
+    this.#firstKey = this.messages[0].sort_key;
+  }
+
+  /** @param {number} limit */
+  #evictNewest(limit) {
+    if (this.messages.length <= limit) return;
+    this.messages = this.messages.slice(0, limit);
+    this.#lastKey = this.messages[limit - 1].sort_key;
+  }
+}

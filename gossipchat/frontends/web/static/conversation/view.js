@@ -1,0 +1,95 @@
+/** The open conversation: its header, banners, messages and composer. */
+
+import { request } from "../api/client.js";
+import { Banners } from "../shell/banners.js";
+import { ConversationBanners, RoomMembersButton, StatusPill, openRoomSettings, presenceOf } from "../slots.js";
+import { LOBBY } from "../state/conversations.js";
+import { openConversation, showConversation, showConversationList } from "../state/navigation.js";
+import { PRESENCE_LABELS, people } from "../state/people.js";
+import { Button, IconButton } from "../ui/button.js";
+import { safeName, safeText } from "../ui/format.js";
+import { Menu, MenuItem } from "../ui/menu.js";
+import { showError } from "../ui/toast.js";
+import { html } from "../vendor/preact.js";
+import { Composer } from "./composer.js";
+import { ConversationIcon, ConversationName } from "./label.js";
+import { MessageList } from "./message-list.js";
+import { NotificationMenuItems } from "./notifications.js";
+import { renderSpans } from "./spans.js";
+import { TypingIndicator } from "./typing.js";
+
+/** @import { ConversationInfo } from "../api/schema.js" */
+
+/** @param {{conversation: ConversationInfo}} props */
+export function ConversationView({ conversation }) {
+  return html`
+    <${Header} conversation=${conversation} />
+    <${Banners} />
+    <${ConversationBanners} conversation=${conversation} />
+    <${RoomBanner} conversation=${conversation} />
+    <${MessageList} conversation=${conversation} />
+    <div class="conversation-footer">
+      <${Composer} conversation=${conversation} />
+      <${TypingIndicator} conversationId=${conversation.id} />
+    </div>
+  `;
+}
+
+/** @param {{conversation: ConversationInfo}} props */
+function Header({ conversation }) {
+  const isDirect = conversation.kind === "direct";
+  const isSilent = conversation.is_muted || conversation.notify === "none";
+  const canClose = conversation.is_joined && conversation.kind !== "private" && conversation.id !== LOBBY;
+
+  function close() {
+    request("part", { room: conversation.id }).catch(showError);
+    showConversation(LOBBY);
+  }
+
+  return html`<header class="sheet-header conversation-header">
+    <${IconButton} icon="left" label="Back" class="back phone-only" onClick=${showConversationList} />
+    <div class="conversation-title">
+      <h1><${ConversationIcon} conversation=${conversation} /><${ConversationName} conversation=${conversation} /></h1>
+      <${Menu} label="Conversation options" icon="down">
+        ${!isDirect && html`<${MenuItem} icon="sliders" onSelect=${() => openRoomSettings(conversation)}>Members and settings<//>`}
+        ${canClose && html`<${MenuItem} icon="leave" onSelect=${close}>${isDirect ? "Close conversation" : "Leave room"}<//>`}
+        ${(!isDirect || canClose) && html`<hr />`}
+        <${NotificationMenuItems} conversation=${conversation} />
+      <//>
+    </div>
+    <p class="topic grow truncate" dir="auto">${isDirect ? describePerson(conversation) : renderSpans(conversation.topic_spans)}</p>
+    <div class="row desktop-only">
+      <${RoomMembersButton} conversation=${conversation} />
+      <${Menu} label="Notifications" icon=${isSilent ? "bellOff" : "bell"}>
+        <${NotificationMenuItems} conversation=${conversation} />
+      <//>
+    </div>
+    <${StatusPill} />
+  </header>`;
+}
+
+/** @param {ConversationInfo} conversation */
+function describePerson(conversation) {
+  const person = people.get(conversation.person);
+  if (!person) return null;
+  if (person.is_removed) return "Removed";
+  const presence = presenceOf(person);
+  if (presence === "away") return `Away: ${safeText(person.away ?? "")}`;
+  return PRESENCE_LABELS[presence] + (presence === "online" ? "" : " · will see your messages later");
+}
+
+/** @param {{conversation: ConversationInfo}} props */
+function RoomBanner({ conversation }) {
+  if (conversation.is_archived) {
+    const restore = () => request("archive", { room: conversation.id, archived: false }).catch(showError);
+    return html`<div class="banner info">
+      <span class="grow">This room is archived.</span>
+      <${Button} onClick=${restore}>Restore<//>
+    </div>`;
+  }
+  if (conversation.kind !== "public" || conversation.is_joined) return null;
+  return html`<div class="banner info">
+    <span class="grow">You’re previewing <b>${safeName(conversation.name)}</b>.</span>
+    <${Button} variant="primary" onClick=${() => openConversation(conversation.id)}>Join room<//>
+  </div>`;
+}

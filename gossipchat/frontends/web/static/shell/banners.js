@@ -1,0 +1,23 @@
+/** The banners below the header, which apply to all conversations. */
+
+import { connectionState } from "../api/client.js";
+import { NotificationOffer } from "../conversation/notifications.js";
+import { TeamBanners } from "../slots.js";
+import { Icon } from "../ui/icons.js";
+import { html } from "../vendor/preact.js";
+
+/** @type {Record<string, string>} */
+const CONNECTION_PROBLEMS = {
+  lost: "Reconnecting…",
+  unresponsive: "gossipchat isn’t responding.",
+};
+
+export function Banners() {
+  const problem = CONNECTION_PROBLEMS[connectionState.value];
+  // What we last heard about the rest of the network may no longer be true.
+  if (!problem) return html`<${TeamBanners} /><${NotificationOffer} />`;
+  return html`<div class="banner connection-banner" role="status">
+    <${Icon} name="unlink" class="warn" />
+    <span><b>${problem}</b> Messages will be sent automatically.</span>
+  </div>`;
+}

@@ -1,0 +1,138 @@
+/** The dialogs for browsing and creating rooms. */
+
+import { request } from "../api/client.js";
+import { ConversationIcon, ConversationName } from "../conversation/label.js";
+import { plainText } from "../conversation/spans.js";
+import { openRoomSettings } from "../slots.js";
+import { conversations } from "../state/conversations.js";
+import { currentConversation, openConversation } from "../state/navigation.js";
+import { Button } from "../ui/button.js";
+import { Dialog, closeAllDialogs, openDialog } from "../ui/dialog.js";
+import { formatTime, safeText } from "../ui/format.js";
+import { Icon } from "../ui/icons.js";
+import { TextField } from "../ui/text-field.js";
+import { errorText } from "../ui/toast.js";
+import { html, useState } from "../vendor/preact.js";
+
+/** @import { ConversationInfo } from "../api/schema.js" */
+
+/** Anyone can create any number of rooms, so the rest are found by searching. */
+const MAX_SHOWN_ROOMS = 100;
+
+export const openRoomBrowser = () => openDialog(RoomBrowser);
+export const openCreateRoom = (initialName = "") => openDialog(CreateRoom, { initialName });
+
+/** @param {{onClose: () => void}} props */
+function RoomBrowser({ onClose }) {
+  const [query, setQuery] = useState("");
+  const typed = query.trim().toLowerCase();
+  const rooms = conversations
+    .values()
+    .filter(({ kind, is_listed, name, topic }) => kind !== "direct" && is_listed && `${name} ${topic}`.toLowerCase().includes(typed))
+    .sort((a, b) => +a.is_archived - +b.is_archived || (a.sort_key < b.sort_key ? -1 : 1))
+    .slice(0, MAX_SHOWN_ROOMS);
+
+  /** @param {ConversationInfo} room */
+  function renderRoom(room) {
+    const open = () => {
+      onClose();
+      openConversation(room.id);
+    };
+    const activity = room.last ? `Last message ${formatTime(room.last)}` : "No messages yet";
+    return html`<li key=${room.id}>
+      <button type="button" class="option result" onClick=${open}>
+        <span class="tile"><${ConversationIcon} conversation=${room} /></span>
+        <span class="grow">
+          <b class="row"><${ConversationName} conversation=${room} /></b>
+          <small class="truncate" dir="auto">${safeText(plainText(room.topic_spans)) || activity}</small>
+        </span>
+        <${RoomStanding} room=${room} />
+      </button>
+    </li>`;
+  }
+
+  return html`<${Dialog} title="Browse rooms" class="room-browser large" onClose=${onClose}>
+    <div class="row">
+      <${TextField}
+        label="Search rooms"
+        isLabelHidden
+        placeholder="Search rooms"
+        class="grow"
+        autofocus
+        prefix=${html`<${Icon} name="search" class="dim" />`}
+        value=${query}
+        onValue=${setQuery}
+      />
+      <${Button} icon="plus" onClick=${() => openCreateRoom(query.trim())}>New room<//>
+    </div>
+    <ul class="search-results plain-list">${rooms.map(renderRoom)}</ul>
+    <p class="search-status dim" role="status">${rooms.length === 0 && "No rooms found"}</p>
+  <//>`;
+}
+
+/** @param {{room: ConversationInfo}} props */
+function RoomStanding({ room }) {
+  if (room.is_archived) return html`<span class="small dim">Archived</span>`;
+  if (room.is_joined) return html`<span class="row small dim"><${Icon} name="check" class="ok" />Joined</span>`;
+  return html`<span class="button">${room.kind === "public" ? "Join" : "Open"}</span>`;
+}
+
+/** @param {{initialName: string, onClose: () => void}} props */
+function CreateRoom({ initialName, onClose }) {
+  const [name, setName] = useState(initialName);
+  const [topic, setTopic] = useState("");
+  const [isPrivate, setPrivate] = useState(false);
+  const [error, setError] = useState(/** @type {string | null} */ (null));
+  const [isBusy, setBusy] = useState(false);
+  const bareName = name.trim().replace(/^[#&]/, "").replace(/\s+/g, "-").toLowerCase();
+
+  /** @param {SubmitEvent} event */
+  async function create(event) {
+    event.preventDefault();
+    const room = (isPrivate ? "&" : "#") + bareName;
+    // The node would open the existing room, and replace its topic.
+    if (!isPrivate && conversations.get(room)?.is_listed) {
+      setError(`${room} already exists. You can find it under Browse rooms.`);
+      return;
+    }
+    setBusy(true);
+    try {
+      const created = await request("create_room", { room, private: isPrivate, topic: topic.trim() || null });
+      await openConversation(created.room);
+      closeAllDialogs();
+      if (isPrivate && currentConversation.value) openRoomSettings(currentConversation.value);
+    } catch (failure) {
+      setError(errorText(failure));
+      setBusy(false);
+    }
+  }
+
+  /** @type {(value: boolean, title: string, description: string) => unknown} */
+  const visibility = (value, title, description) => html`<label class="choice-row">
+    <input type="radio" name="visibility" checked=${isPrivate === value} onChange=${() => setPrivate(value)} />
+    <span><b>${title}</b><span class="small dim">${description}</span></span>
+  </label>`;
+  return html`<${Dialog} title="Create a room" onClose=${onClose}>
+    <form class="dialog-body stack" onSubmit=${create}>
+      <${TextField}
+        label="Name"
+        placeholder="For example, release-planning"
+        autofocus
+        prefix=${html`<${Icon} name=${isPrivate ? "lock" : "hash"} class="dim" />`}
+        value=${name}
+        onValue=${setName}
+        error=${error}
+      />
+      <${TextField} label="Topic (optional)" value=${topic} onValue=${setTopic} />
+      <fieldset class="choices">
+        <legend>Who can read it?</legend>
+        ${visibility(false, "Public", "Everyone in your team can find and read it.")}
+        ${visibility(true, "Private", "Encrypted. Only the people you invite can read it.")}
+      </fieldset>
+      <div class="dialog-actions">
+        <${Button} onClick=${onClose}>Cancel<//>
+        <${Button} type="submit" variant="primary" disabled=${!bareName || isBusy}>Create<//>
+      </div>
+    </form>
+  <//>`;
+}

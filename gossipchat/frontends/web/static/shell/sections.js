@@ -1,0 +1,48 @@
+/** The conversations that the sidebar lists, and their unread counts. */
+
+import { outbox } from "../conversation/outbox.js";
+import { conversations, conversationWith, unlisted } from "../state/conversations.js";
+import { currentConversation, readingConversationId } from "../state/navigation.js";
+import { people } from "../state/people.js";
+import { computed } from "../vendor/preact.js";
+
+/** @import { ConversationInfo, PersonInfo } from "../api/schema.js" */
+
+/** People without an open conversation fill the list of direct messages up to this size. */
+const MIN_DIRECT_ENTRIES = 12;
+
+/** The conversations that are listed even if the user has not joined them. */
+const pinnedIds = computed(() => {
+  const unsent = outbox.value.filter(({ error }) => error).map(({ conversation }) => conversation);
+  return new Set([currentConversation.value?.id ?? "", ...unsent]);
+});
+
+/** @param {ConversationInfo} conversation */
+const isListed = (conversation) => (conversation.is_listed && conversation.is_joined) || pinnedIds.value.has(conversation.id);
+
+export const listedRooms = computed(() => {
+  const missing = [...pinnedIds.value].filter((id) => /^[#&]/.test(id) && !conversations.get(id));
+  return [...conversations.values(), ...missing.map((id) => unlisted(id, id))]
+    .filter((conversation) => conversation.kind !== "direct" && isListed(conversation))
+    .sort((a, b) => (a.sort_key < b.sort_key ? -1 : 1));
+});
+
+export const listedDirectConversations = computed(() => {
+  /** @type {(a: PersonInfo, b: PersonInfo) => number} */
+  const onlineFirst = (a, b) => +b.online - +a.online || (a.nick < b.nick ? -1 : 1);
+  const everyone = people.values().sort(onlineFirst);
+  const opened = new Set(everyone.filter((person) => isListed(conversationWith(person))));
+  const suggested = everyone
+    .filter((person) => !opened.has(person) && !person.is_self && !person.is_removed && !person.is_muted)
+    .filter((person) => person.kind !== "bot" && (person.online || person.kind !== "guest"))
+    .slice(0, Math.max(0, MIN_DIRECT_ENTRIES - opened.size));
+  return [...opened, ...suggested].sort(onlineFirst).map(conversationWith);
+});
+
+/** The conversations with unread messages, starting with those that have mentions. */
+export const unreadConversations = computed(() =>
+  conversations
+    .values()
+    .filter(({ id, is_listed, is_joined, unread }) => is_listed && is_joined && unread > 0 && id !== readingConversationId.value)
+    .sort((a, b) => Math.sign(b.mentions) - Math.sign(a.mentions) || (a.sort_key < b.sort_key ? -1 : 1)),
+);

@@ -1,0 +1,67 @@
+/** Keyboard shortcuts that work anywhere in the chat. `help.js` lists them for the user. */
+
+import { commands } from "../conversation/commands.js";
+import { focusComposer } from "../conversation/composer.js";
+import { draftOf } from "../conversation/draft.js";
+import { jumpToLatest } from "../conversation/messages.js";
+import { currentConversation, showConversation } from "../state/navigation.js";
+import { openDialogs } from "../ui/dialog.js";
+import { isComposing } from "../ui/text-field.js";
+import { openHelp } from "./help.js";
+import { openSearch } from "./search.js";
+import { listedDirectConversations, listedRooms, unreadConversations } from "./sections.js";
+
+/** @param {KeyboardEvent} event */
+export function handleShortcut(event) {
+  if (event.defaultPrevented || isComposing(event) || openDialogs.value.length > 0) return;
+  const isInField = event.target instanceof Element && event.target.matches("input, textarea");
+  const action = actionFor(event, isInField);
+  if (action) {
+    event.preventDefault();
+    action();
+  } else if (!isInField && isPrintable(event)) {
+    focusComposer(); // The browser then types the character there.
+  }
+}
+
+/**
+ * @param {KeyboardEvent} event
+ * @param {boolean} isInField
+ */
+function actionFor({ key, ctrlKey, metaKey, altKey }, isInField) {
+  if (ctrlKey || metaKey) return key === "k" && !altKey ? openSearch : undefined;
+  // On a Mac, Option and A type "å". That is left alone, because `key` is then not "a".
+  if (altKey) return { a: showNextUnread, ArrowUp: () => step(-1), ArrowDown: () => step(1) }[key];
+  if (key === "?" && !isInField) return () => openHelp(commands.value);
+  return key === "Escape" ? cancel : undefined;
+}
+
+/** @param {KeyboardEvent} event */
+function isPrintable({ key, ctrlKey, metaKey }) {
+  return key.length === 1 && key !== " " && !ctrlKey && !metaKey;
+}
+
+function showNextUnread() {
+  const [next] = unreadConversations.value;
+  if (next) showConversation(next.id);
+}
+
+/** @param {number} offset */
+function step(offset) {
+  const listed = [...listedRooms.value, ...listedDirectConversations.value];
+  const index = listed.findIndex(({ id }) => id === currentConversation.value?.id);
+  const next = listed.at((index + offset) % listed.length);
+  if (next) showConversation(next.id);
+}
+
+/** Leave whatever the user is in the middle of. This never discards text. */
+function cancel() {
+  const id = currentConversation.value?.id;
+  if (!id) return;
+  const draft = draftOf(id);
+  if (draft.editing.value) draft.setEditing(null);
+  else if (draft.replyingTo.value) draft.setReplyingTo(null);
+  else if (draft.notice.value) draft.notice.value = null;
+  else jumpToLatest(id);
+  focusComposer();
+}

@@ -1,0 +1,140 @@
+/** The list of conversations, which is a screen of its own on a phone. */
+
+import { request } from "../api/client.js";
+import { commands } from "../conversation/commands.js";
+import { focusComposer } from "../conversation/composer.js";
+import { ConversationIcon, ConversationName } from "../conversation/label.js";
+import { outbox } from "../conversation/outbox.js";
+import { openPeople, presenceOf, ProfileMenuItems, TeamMenu } from "../slots.js";
+import { currentConversation, currentScreen, openConversation, readingConversationId, showMentions } from "../state/navigation.js";
+import { PRESENCE_LABELS, displayName, people, self } from "../state/people.js";
+import { Avatar } from "../ui/avatar.js";
+import { IconButton } from "../ui/button.js";
+import { Icon, Logo } from "../ui/icons.js";
+import { Menu, MenuItem } from "../ui/menu.js";
+import { showError } from "../ui/toast.js";
+import { html } from "../vendor/preact.js";
+import { openHelp } from "./help.js";
+import { openPreferences } from "./preferences.js";
+import { openCreateRoom, openRoomBrowser } from "./rooms.js";
+import { openNewMessage, openSearch } from "./search.js";
+import { listedDirectConversations, listedRooms, unreadConversations } from "./sections.js";
+
+/** @import { ConversationInfo } from "../api/schema.js" */
+
+/** The node stops counting unread messages just above this number. */
+const MAX_BADGE_COUNT = 99;
+
+const SEARCH_SHORTCUT = /Mac|iPhone|iPad/.test(navigator.userAgent) ? "⌘ K" : "Ctrl K";
+
+export function Sidebar() {
+  return html`<nav class="sidebar" aria-label="Rooms and direct messages">
+    <div class="sidebar-header">
+      <${Logo} />
+      <div class="row grow"><${TeamMenu} /></div>
+      <${IconButton} icon="edit" label="New message" class="desktop-only" onClick=${openNewMessage} />
+    </div>
+    <button type="button" class="search-button" onClick=${() => openSearch()}>
+      <${Icon} name="search" />
+      <span class="grow truncate">Search<span class="phone-only"> messages, rooms and people</span></span>
+      <kbd class="desktop-only">${SEARCH_SHORTCUT}</kbd>
+    </button>
+    <div class="sidebar-lists">
+      <div class="desktop-only">
+        <button type="button" class="nav-item" aria-current=${currentScreen.value === "mentions"} onClick=${showMentions}>
+          <${Icon} name="at" /><span class="grow">Mentions</span>
+        </button>
+        <button type="button" class="nav-item" onClick=${() => openPeople()}><${Icon} name="people" />People</button>
+      </div>
+      <${Section} title="Rooms" action="Create a room" onAction=${() => openCreateRoom()} items=${listedRooms.value} />
+      <button type="button" class="nav-item quiet" onClick=${openRoomBrowser}><${Icon} name="search" />Browse rooms</button>
+      <${Section} title="Direct messages" action="New direct message" onAction=${openNewMessage} items=${listedDirectConversations.value} />
+    </div>
+    <${ProfileMenu} />
+  </nav>`;
+}
+
+/** The number of unread mentions and direct messages, for the phone's tab bar. */
+export function MentionBadge() {
+  const count = unreadConversations.value.reduce((sum, { mentions }) => sum + mentions, 0);
+  return count > 0 && html`<${Badge} count=${count} isForYou meaning="unread for you" />`;
+}
+
+/** @param {{title: string, action: string, onAction: () => void, items: ConversationInfo[]}} props */
+function Section({ title, action, onAction, items }) {
+  return html`<div class="section-header">
+      <h2 class="grow">${title}</h2>
+      <${IconButton} icon="plus" label=${action} onClick=${onAction} />
+    </div>
+    <ul class="plain-list">
+      ${items.map((conversation) => html`<li key=${conversation.id}><${ConversationItem} conversation=${conversation} /></li>`)}
+    </ul>`;
+}
+
+/** @param {{conversation: ConversationInfo}} props */
+function ConversationItem({ conversation }) {
+  const { id, unread, is_muted: isMuted } = conversation;
+  const isCurrent = currentConversation.value?.id === id && currentScreen.value !== "mentions";
+  const isUnread = unread > 0 && readingConversationId.value !== id;
+
+  function open() {
+    openConversation(id);
+    if (isCurrent) focusComposer();
+  }
+
+  return html`<button
+    type="button"
+    class="nav-item ${isUnread ? "unread" : ""} ${isMuted ? "quiet" : ""}"
+    aria-current=${isCurrent}
+    onClick=${open}
+  >
+    <${ConversationIcon} conversation=${conversation} />
+    <span class="grow row"><${ConversationName} conversation=${conversation} /></span>
+    <${ItemStatus} conversation=${conversation} isUnread=${isUnread} />
+  </button>`;
+}
+
+/** @param {{conversation: ConversationInfo, isUnread: boolean}} props */
+function ItemStatus({ conversation, isUnread }) {
+  const { id, kind, unread, mentions } = conversation;
+  if (outbox.value.some((entry) => entry.conversation === id && entry.error)) {
+    return html`<span class="small error">Not sent</span>`;
+  }
+  if (isUnread && kind !== "direct" && mentions > 0) {
+    return html`<${Badge} count=${mentions} prefix="@ " isForYou meaning="unread mentions" />`;
+  }
+  if (isUnread) return html`<${Badge} count=${unread} isForYou=${kind === "direct"} meaning="unread" />`;
+  if (conversation.is_muted) return html`<span class="small dim">Muted</span>`;
+
+  const person = people.get(conversation.person);
+  const presence = person ? presenceOf(person) : "online";
+  if (presence === "online") return null;
+  // The avatar already tells screen readers.
+  return html`<span class="small ${presence === "unreachable" ? "warn" : "dim"}" aria-hidden="true">${PRESENCE_LABELS[presence]}</span>`;
+}
+
+/** @param {{count: number, meaning: string, prefix?: string, isForYou?: boolean}} props */
+function Badge({ count, meaning, prefix = "", isForYou }) {
+  const shown = count > MAX_BADGE_COUNT ? `${MAX_BADGE_COUNT}+` : count;
+  return html`<span class="badge ${isForYou ? "for-you" : ""}" role="img" aria-label="${shown} ${meaning}">${prefix}${shown}</span>`;
+}
+
+function ProfileMenu() {
+  const person = self.value;
+  if (!person) return null;
+  const presence = person.away ? "away" : "online";
+  const toggleAway = () => request("away", { text: person.away ? null : "Away" }).catch(showError);
+  const content = html`<${Avatar} person=${person} presence=${presence} />
+    <span class="grow desktop-only">
+      <b class="truncate">${displayName(person)}</b>
+      <span class="small dim truncate">${PRESENCE_LABELS[presence]}</span>
+    </span>
+    <${Icon} name="selector" class="dim desktop-only" />`;
+  return html`<${Menu} label="Profile menu" class="profile-button" content=${content}>
+    <${MenuItem} icon="clock" onSelect=${toggleAway}>${person.away ? "Set yourself as active" : "Set yourself as away"}<//>
+    <${MenuItem} icon="sliders" onSelect=${openPreferences}>Preferences<//>
+    <${MenuItem} icon="help" onSelect=${() => openHelp(commands.value)}>Shortcuts and commands<//>
+    <hr />
+    <${ProfileMenuItems} />
+  <//>`;
+}
