@@ -120,6 +120,7 @@ ROUTES: dict[type, str] = {
     datagrams.DialBack: REPLICATION,
     datagrams.ReceiptDatagram: CHAT,
     datagrams.ReceiptQueryDatagram: CHAT,
+    datagrams.TypingDatagram: CHAT,
 }
 """The state machine that handles each type of internal message and datagram."""
 

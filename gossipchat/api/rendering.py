@@ -132,7 +132,12 @@ class MessageRenderer:
         is_direct = isinstance(conversation, DirectConversation)
         if is_muted and not is_direct and parent.state is not ParentState.DELETED:
             parent = ReplyParent(state=ParentState.MUTED, sender=parent.sender)
-        return schema.QuoteInfo(state=parent.state, text=parent.describe(self._nick_of))
+        return schema.QuoteInfo(
+            state=parent.state,
+            text=parent.describe(self._nick_of),
+            sender=parent.sender,
+            excerpt=parent.excerpt_text(self._nick_of),
+        )
 
     async def _render_amendment(self, amendment: ChatMessage) -> schema.Message:
         affected = await self._find_affected(amendment)

@@ -8,6 +8,7 @@ the program: in a request, in an IRC command and in a database row.
 from __future__ import annotations
 
 import re
+from enum import StrEnum
 from typing import NewType
 
 from msgspec import Struct
@@ -20,6 +21,15 @@ ConversationId = NewType("ConversationId", str)
 """The text form of a conversation. It never changes, and clients treat it as opaque."""
 
 _DIRECT_ID = re.compile(r"@([0-9a-f]{32}):([0-9a-f]{32})")
+
+
+class NotifyLevel(StrEnum):
+    """The messages of a conversation that a person wants notifications for."""
+
+    ALL = "all"
+    MENTIONS = "mentions"
+    """Mentions, replies to the person's messages, and direct messages."""
+    NONE = "none"
 
 
 class PublicRoom(Struct, frozen=True, tag="public"):

@@ -66,6 +66,13 @@ class MessagesHidden(Struct, frozen=True):
     """The messages, each with a ``Void`` body in place of its content."""
 
 
+class PersonTyping(Struct, frozen=True):
+    """A notification that a person is typing in a conversation."""
+
+    person: PersonId
+    conversation: Conversation
+
+
 class Receipt(Struct, frozen=True):
     """The nodes that report having an entry on disk."""
 
@@ -202,6 +209,13 @@ class SharePreferences(Struct, frozen=True):
     """The owner has changed some preferences, which their other devices should get."""
 
     values: Mapping[bytes, bytes]
+
+
+class LocalTyping(Struct, frozen=True):
+    """A local person is typing, which the others in the conversation should see."""
+
+    person: PersonId
+    conversation: Conversation
 
 
 class BroadcastRequest(Struct, frozen=True, kw_only=True):
@@ -368,7 +382,9 @@ class MessagesOpened(Struct, frozen=True, kw_only=True):
 
 
 _FromDevices = SharePreferences | UnsharedKeysFound | MessagesOpened
-_FromUsers = WriteRequest | SessionsChanged | ReceiptRequest | PeopleEdited
+_FromUsers = (
+    WriteRequest | LocalTyping | SessionsChanged | ReceiptRequest | PeopleEdited
+)
 _FromNode = effects.Started | effects.LeaveRequest | effects.TimerFired | RosterChanged
 _FromStore = Persisted | PersistFailed | Revealed | RereadDone | RoomLoaded | KeysLoaded
 _FromPeers = effects.MemberIdentified | effects.MemberForgotten | ClocksCompared

@@ -40,6 +40,7 @@ from gossipchat.chat.private_rooms import PrivateRooms, records_in
 from gossipchat.chat.receipts import MAX_TALLIES, Receipts
 from gossipchat.chat.room_actions import RoomActions
 from gossipchat.chat.state import ChatState, ChatTimer, LogView
+from gossipchat.chat.typing_hints import TypingHints
 from gossipchat.effects import Moment, Notify, RequestRejected
 from gossipchat.errors import RateLimitError, UsageError
 from gossipchat.identity.person import PersonChanged, PersonId
@@ -49,7 +50,7 @@ from gossipchat.log.batch import Batch
 from gossipchat.log.feed import Author
 from gossipchat.memory import MemoryUsage
 from gossipchat.types import AuthorKey, EntryId, FeedId, RoomName
-from gossipchat.wire.datagrams import DatagramMessage
+from gossipchat.wire.datagrams import DatagramMessage, TypingDatagram
 
 RECENT_MS = 30_000
 """Messages older than this are acknowledged only if their author asks for a receipt."""
@@ -115,6 +116,14 @@ class Chat:
         self.receipts = Receipts(
             state, self._persisted_up_to, self.room_actions.access.member_nodes
         )
+        self._typing = TypingHints(
+            state,
+            presence=self.presence,
+            moderation=self.moderation,
+            rooms=self.private_rooms,
+            access=self.room_actions.access,
+            random_bytes=random_bytes,
+        )
         self._local_feed = LocalFeed(state, self.room_actions, self.handovers)
         self._names = Names(state, self._append_entries)
         self._buffer = CausalBuffer(
@@ -176,6 +185,7 @@ class Chat:
             SessionsChanged: self.presence.handle_sessions_changed,
             events.ReceiptRequest: self.receipts.handle_request,
             events.SharePreferences: self.handovers.set_preferences,
+            events.LocalTyping: self._typing.handle_local,
             # From the node
             effects.Started: self._handle_started,
             effects.LeaveRequest: self._handle_leave,
@@ -199,7 +209,7 @@ class Chat:
             effects.RegisterChanged: self._handle_register_changed,
             effects.Rename: self._handle_rename,
             effects.KeptEntriesChanged: self._hiding.handle_report,
-            DatagramMessage: self.receipts.handle_datagram,
+            DatagramMessage: self._handle_datagram,
         }
 
     # --- The node and other members ---------------------------------------------------
@@ -246,6 +256,11 @@ class Chat:
     def _handle_member_forgotten(self, member: effects.MemberForgotten) -> list[Effect]:
         self.receipts.forget(member.name)
         return self.presence.forget(member.name)
+
+    def _handle_datagram(self, received: DatagramMessage) -> list[Effect]:
+        if isinstance(received.datagram, TypingDatagram):
+            return self._typing.handle_datagram(received.sender, received.datagram)
+        return self.receipts.handle_datagram(received)
 
     def _handle_register_changed(self, change: effects.RegisterChanged) -> list[Effect]:
         return self.presence.handle_register(change.feed, change.batch)

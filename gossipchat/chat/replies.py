@@ -59,9 +59,13 @@ class ReplyParent(Struct, frozen=True, kw_only=True):
         nick = nick_of(self.sender)
         if self.state in (ParentState.DELETED, ParentState.MUTED):
             return f"a {self.state} message from {nick}"
-        text = plain_text(with_current_nicks(self.excerpt, nick_of)).strip()
+        text = self.excerpt_text(nick_of)
         line = f"* {nick} {text}" if self.is_emote else f"{nick}: {text}"
         return f"{line} (edited)" if self.state is ParentState.EDITED else line
+
+    def excerpt_text(self, nick_of: Callable[[PersonId], str]) -> str:
+        """Return the start of the parent's text, or nothing if it is not visible."""
+        return plain_text(with_current_nicks(self.excerpt, nick_of)).strip()
 
 
 def excerpt_of(spans: Spans) -> Spans:

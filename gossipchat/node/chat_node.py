@@ -41,6 +41,7 @@ WATCHABLE_TYPES = (
     ChatMessage,
     events.MessagesHidden,
     events.PrivateRoomChanged,
+    events.PersonTyping,
     events.ReceiptChanged,
 )
 

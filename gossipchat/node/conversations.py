@@ -21,6 +21,7 @@ from twisted.logger import Logger
 from gossipchat.chat.conversation import (
     Conversation,
     DirectConversation,
+    NotifyLevel,
     PrivateRoom,
     PublicRoom,
 )
@@ -79,6 +80,7 @@ class ConversationState(Struct, frozen=True, kw_only=True):
     is_open: bool = False
     """Whether the person has opened the conversation, and has not closed it since."""
     is_muted: bool = False
+    notify: NotifyLevel = NotifyLevel.MENTIONS
     is_archived: bool = False
     is_gone: bool = False
     """True only in the update that removes the conversation from the list."""
@@ -258,6 +260,7 @@ class ConversationList:
             and self._is_joined(bookmark, unread, counted.closed_at),
             is_open=bookmark.is_open,
             is_muted=is_muted,
+            notify=bookmark.notify or NotifyLevel.MENTIONS,
             is_archived=is_archived,
             unread=len(unread.messages),
             mentions=len(unread.mentions),

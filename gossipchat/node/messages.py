@@ -16,7 +16,13 @@ from twisted.internet.task import deferLater
 
 from gossipchat.chat.bodies import MessageKind
 from gossipchat.chat.conversation import Conversation, PrivateRoom
-from gossipchat.chat.events import InviteRequest, Receipt, ReceiptRequest, SendRequest
+from gossipchat.chat.events import (
+    InviteRequest,
+    LocalTyping,
+    Receipt,
+    ReceiptRequest,
+    SendRequest,
+)
 from gossipchat.chat.message import ChatMessage
 from gossipchat.effects import BackfillRequest, Gap
 from gossipchat.identity.person import PersonId
@@ -72,6 +78,10 @@ class MessageService:
         # A time, unlike a counter, is not repeated after a restart.
         revision = max(wall_ms(), self.revision_of(conversation) + 1)
         self._revisions.put(conversation, revision)
+
+    def report_typing(self, person: PersonId, conversation: Conversation) -> None:
+        """Tell the others in a conversation that a local person is typing."""
+        self._member.driver.feed(LocalTyping(person, conversation))
 
     def send_once(self, request: SendRequest | InviteRequest) -> Deferred[EntryId]:
         """Send a message, unless one with its token is already stored or pending."""

@@ -25,12 +25,14 @@ from gossipchat.chat.bodies import (
 from gossipchat.chat.conversation import (
     Conversation,
     DirectConversation,
+    NotifyLevel,
     PrivateRoom,
     PublicRoom,
     Room,
     parse_conversation,
 )
 from gossipchat.chat.events import (
+    PersonTyping,
     PrivateRoomChanged,
     Receipt,
     ReceiptChanged,
@@ -52,7 +54,7 @@ from gossipchat.node.user_files import Bookmark, MuteTarget, Preferences
 from gossipchat.store.read_positions import newest_hlc
 from gossipchat.store.reader import Deletable, Reader
 from gossipchat.store.search import search
-from gossipchat.store.unread import is_mention
+from gossipchat.store.unread import is_mention, recent_mentions
 from gossipchat.types import EntryId, PageBound, Reference
 
 T = TypeVar("T")
@@ -475,6 +477,19 @@ class PersonView:
         return self._still_readable(page)
 
     @deferred
+    async def mentions(self, limit: int) -> list[ChatMessage]:
+        """Return the newest messages in rooms that alert the person, oldest first."""
+        readable = self._access.readable()
+        devices = self._access.devices
+        muted_people = self._preferences.muted_people
+        page = await self._read(
+            lambda reader: recent_mentions(
+                reader, readable, devices=devices, muted=muted_people, limit=limit
+            )
+        )
+        return self._still_readable(page)
+
+    @deferred
     async def receipt(self, target: EntryId) -> Receipt:
         """Find out which members have stored a message. This takes up to 2 seconds."""
         return await self._messages.receipt(await self._require_message(target))
@@ -486,6 +501,28 @@ class PersonView:
     def watch_receipts(self, watcher: Callable[[ReceiptChanged], None]) -> Unsubscribe:
         """Call a watcher when more members have stored this node's latest messages."""
         return self._watch(ReceiptChanged, watcher, self._can_see_receipt)
+
+    def report_typing(self, conversation: Conversation) -> None:
+        """Tell the others in a conversation that the person is typing there."""
+        self._access.require(conversation)
+        self._messages.report_typing(self.id, conversation)
+
+    def watch_typing(self, watcher: Callable[[PersonTyping], None]) -> Unsubscribe:
+        """Call a watcher every few seconds for each other person who is typing."""
+        return self._watch(PersonTyping, watcher, self._can_see_typing)
+
+    def _can_see_typing(self, typing: PersonTyping) -> bool:
+        conversation = typing.conversation
+        if typing.person == self.id or self.is_person_muted(typing.person):
+            return False
+        if not self.can_read(conversation):
+            return False
+        if not isinstance(conversation, PrivateRoom):
+            return True
+        # Former members can still read a room's history, but see no members.
+        room = self._rooms.view(self.id, conversation)
+        members = room.members if room else ()
+        return any(member.person == typing.person for member in members)
 
     def _can_see_receipt(self, change: ReceiptChanged) -> bool:
         name = change.receipt.room
@@ -686,6 +723,15 @@ class PersonView:
         bookmark = self._preferences.bookmark(conversation)
         closed = replace(bookmark, is_open=False, closed_at=newest, closed_hlc=hlc)
         await self._set_bookmark(conversation, closed)
+
+    @deferred
+    async def set_notifications(
+        self, conversation: Conversation, level: NotifyLevel
+    ) -> None:
+        """Choose the messages of a conversation that clients show notifications for."""
+        self._access.require(conversation)
+        bookmark = self._preferences.bookmark(conversation)
+        await self._set_bookmark(conversation, replace(bookmark, notify=level))
 
     @deferred
     async def mark_read(self, conversation: Conversation, n: int | None = None) -> int:

@@ -15,7 +15,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 from twisted.internet.interfaces import IReactorTime
 
-from gossipchat.chat.conversation import Conversation
+from gossipchat.chat.conversation import Conversation, NotifyLevel
 from gossipchat.errors import RefusedError, StoreError
 from gossipchat.identity.person import PersonId
 from gossipchat.node.async_utils import Watchers
@@ -56,6 +56,8 @@ class Bookmark(Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The arrival number up to which other devices are known to have read on."""
     read_until_ms: int | None = None
     """The read marker as a time, which is the form that IRC clients use."""
+    notify: NotifyLevel | None = None
+    """The person's choice, or None if they have not made one."""
 
     @property
     def last_read(self) -> int:

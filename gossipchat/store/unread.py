@@ -23,7 +23,14 @@ from gossipchat.chat.spans import mentioned_people, mentions_here
 from gossipchat.identity.person import PersonId
 from gossipchat.store.database import kind_in
 from gossipchat.store.read_positions import IS_UNREAD_ELSEWHERE
-from gossipchat.store.reader import PartialRoom, Reader, scope_filter
+from gossipchat.store.reader import (
+    PageLimiter,
+    PartialRoom,
+    Readable,
+    Reader,
+    ScopeFilter,
+    scope_filter,
+)
 from gossipchat.store.rows import EVERYONE, reply_marker
 from gossipchat.types import AuthorKey
 
@@ -102,6 +109,56 @@ def count_unread(
     return Unread(query=query, newest=newest, messages=messages, mentions=mentions)
 
 
+def recent_mentions(
+    reader: Reader,
+    readable: Readable,
+    *,
+    devices: tuple[AuthorKey, ...],
+    muted: frozenset[PersonId],
+    limit: int,
+) -> list[ChatMessage]:
+    """
+    Return the last messages in rooms that mention or answer a person, read or not.
+
+    Args:
+        reader: The reader to query.
+        readable: The person and their rooms.
+        devices: The person's devices, by which the replies to the person are found.
+        muted: The people whose messages are left out.
+        limit: The maximum number of messages. They are returned in order of arrival.
+    """
+    person = readable.person
+    is_readable, parameters = scope_filter(readable)
+    is_candidate, words = _mention_filter(person, devices)
+    # The subquery is answered from the index alone, without reading any messages.
+    candidates = reader.select(
+        f"""
+        {is_readable} AND {_FROM_OTHERS} AND n IN (
+            SELECT n FROM entries INDEXED BY entries_by_mention
+            WHERE mentions IS NOT NULL AND ({is_candidate})
+        ) ORDER BY n DESC
+        """,
+        MAX_CANDIDATES,
+        ignored=json.dumps([person, *muted]),
+        **words,
+        **parameters,
+    )
+    in_rooms = (
+        message
+        for message in candidates
+        if not isinstance(message.conversation, DirectConversation)
+    )
+    limiter = PageLimiter()
+    found: dict[int, ChatMessage] = {}
+    targets = _edits_as_targets(reader, None, in_rooms)
+    for message in _still_visible(reader, targets):
+        if message.n not in found and is_mention(message, person):
+            found[message.n] = limiter.fit(message)
+        if len(found) == limit:
+            break
+    return [found[n] for n in sorted(found)]
+
+
 def is_mention(message: ChatMessage, person: PersonId) -> bool:
     """Return whether another's message is direct, or mentions or answers a person."""
     if message.sender == person or message.redacted:
@@ -150,9 +207,7 @@ def _find_unread(
 
 def _find_mentions(reader: Reader, query: UnreadQuery) -> tuple[int, ...]:
     in_conversation, parameters = scope_filter(query.part or query.conversation)
-    words = [query.person, EVERYONE, *map(reply_marker, query.devices)]
-    word_parameters = {f"word{index}": word for index, word in enumerate(words)}
-    has_word = " OR ".join(f"instr(mentions, :{name})" for name in word_parameters)
+    has_word, word_parameters = _mention_filter(query.person, query.devices)
     rows = reader.database.execute(
         f"""
         SELECT n FROM entries INDEXED BY entries_by_mention
@@ -170,7 +225,7 @@ def _find_mentions(reader: Reader, query: UnreadQuery) -> tuple[int, ...]:
     )
     candidates = _select_by_arrival(reader, query, tuple(n for (n,) in rows))
     found: set[int] = set()
-    targets = _edits_as_targets(reader, query, candidates)
+    targets = _edits_as_targets(reader, query.part, candidates)
     for message in _still_visible(reader, targets):
         if message.n > query.read_marker and is_mention(message, query.person):
             found.add(message.n)
@@ -182,13 +237,23 @@ def _find_mentions(reader: Reader, query: UnreadQuery) -> tuple[int, ...]:
     return tuple(sorted(found, reverse=True))
 
 
+def _mention_filter(person: PersonId, devices: tuple[AuthorKey, ...]) -> ScopeFilter:
+    """Build the condition for the entries that may mention or answer a person."""
+    words = [person, EVERYONE, *map(reply_marker, devices)]
+    parameters: dict[str, object] = {
+        f"word{index}": word for index, word in enumerate(words)
+    }
+    condition = " OR ".join(f"instr(mentions, :{name})" for name in parameters)
+    return ScopeFilter(condition=condition, parameters=parameters)
+
+
 def _edits_as_targets(
-    reader: Reader, query: UnreadQuery, messages: Iterator[ChatMessage]
+    reader: Reader, part: PartialRoom | None, messages: Iterator[ChatMessage]
 ) -> Iterator[ChatMessage]:
     """Replace each edit with the message that it edits, which is the one to count."""
     for message in messages:
         if isinstance(message.body, Edit):
-            scope = query.part or query.conversation
+            scope = part or message.conversation
             targets = reader.resolve(message.body.target, scope)
             yield from (
                 target

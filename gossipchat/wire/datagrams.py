@@ -87,12 +87,20 @@ class ReachabilityReply(ArrayMessage, frozen=True, tag=4):
     """Whether the sender is relayed and is in contact with a relay."""
 
 
+class TypingDatagram(ArrayMessage, frozen=True, tag=5):
+    """A hint that someone is typing. See ``chat.typing_hints``."""
+
+    box: Annotated[bytes, Meta(max_length=512)]
+    """A nonce, followed by the hint, encrypted for the recipient."""
+
+
 Datagram = (
     DigestDatagram
     | DialBack
     | ReceiptDatagram
     | ReceiptQueryDatagram
     | ReachabilityReply
+    | TypingDatagram
     | HopMessage
     | UnknownFrame
 )

@@ -98,6 +98,14 @@ async def _read(caller: Caller, request: schema.ReadRequest) -> schema.Done:
     return schema.Done()
 
 
+async def _set_notifications(
+    caller: Caller, request: schema.SetNotificationsRequest
+) -> schema.Done:
+    conversation = caller.conversation(request.room)
+    await caller.view.set_notifications(conversation, request.level)
+    return schema.Done()
+
+
 async def mute(caller: Caller, request: schema.MuteRequest) -> schema.MuteList:
     """Mute a room or a person, if one is given, and list everything that is muted."""
     if request.room is not None:
@@ -151,6 +159,7 @@ def _conversation_info(
         is_listed=not state.is_gone,
         is_joined=state.is_joined,
         is_muted=state.is_muted,
+        notify=state.notify,
         is_archived=state.is_archived,
         unread=state.unread,
         mentions=state.mentions,
@@ -388,6 +397,7 @@ HANDLERS: Handlers = {
     schema.JoinRequest: join,
     schema.PartRequest: part,
     schema.ReadRequest: _read,
+    schema.SetNotificationsRequest: _set_notifications,
     schema.MuteRequest: mute,
     schema.UnmuteRequest: unmute,
     schema.RoomsRequest: _rooms,

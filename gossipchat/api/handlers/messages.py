@@ -37,6 +37,8 @@ from gossipchat.types import AuthorKey, BoundedDict, EntryId, PageBound, SortPos
 
 DEFAULT_TAIL_LENGTH = 20
 
+MAX_QUEUED_TYPISTS = 16
+
 MAX_TRACKED_RECEIPTS = 256
 """Maximum number of a person's latest messages for which a stream reports receipts."""
 
@@ -180,6 +182,31 @@ def _search(caller: Caller, request: schema.SearchRequest) -> ItemStream:
     )
 
 
+def _mentions(caller: Caller, request: schema.MentionsRequest) -> ItemStream:
+    view = caller.view
+    renderer = MessageRenderer(view, caller.node.people)
+    return MessagePage(
+        view, caller.totals, lambda: view.mentions(request.limit), renderer.render
+    )
+
+
+async def _typing(caller: Caller, request: schema.TypingRequest) -> schema.Done:
+    caller.view.report_typing(caller.conversation(request.room))
+    return schema.Done()
+
+
+def _watch_typing(caller: Caller, request: schema.WatchTypingRequest) -> ItemStream:
+    return Listing(
+        no_items,
+        lambda typing: schema.TypingInfo(
+            conversation=typing.conversation.id, person=typing.person
+        ),
+        watch=caller.view.watch_typing,
+        key=lambda typing: typing.person,
+        max_queued=MAX_QUEUED_TYPISTS,
+    )
+
+
 async def _receipt(
     caller: Caller, request: schema.ReceiptRequest
 ) -> schema.ReceiptInfo:
@@ -210,6 +237,9 @@ HANDLERS: Handlers = {
     schema.TailRequest: _tail,
     schema.HistoryRequest: _history,
     schema.SearchRequest: _search,
+    schema.MentionsRequest: _mentions,
+    schema.TypingRequest: _typing,
+    schema.WatchTypingRequest: _watch_typing,
     schema.ReceiptRequest: _receipt,
     schema.ReceiptsRequest: _receipts,
 }

@@ -13,7 +13,7 @@ from gossipchat.api.schema.base import (
     StreamRequest,
 )
 from gossipchat.api.schema.messages import WriteRequest
-from gossipchat.chat.conversation import ConversationId
+from gossipchat.chat.conversation import ConversationId, NotifyLevel
 from gossipchat.chat.spans import Spans
 from gossipchat.identity.person import PersonId
 
@@ -44,6 +44,8 @@ class ConversationInfo(Result, frozen=True, kw_only=True):
     """Whether the conversation is one of the person's own. The list also has the other
     rooms that the person can read, which a client can offer separately."""
     is_muted: bool = False
+    notify: NotifyLevel = NotifyLevel.MENTIONS
+    """The messages to show notifications for, unless the conversation is muted."""
     is_archived: bool = False
     unread: int = 0
     mentions: int = 0
@@ -178,6 +180,15 @@ class ReadRequest(SingleRequest[Done], frozen=True, kw_only=True, tag="read"):
 
     room: ConversationRef
     n: Number
+
+
+class SetNotificationsRequest(
+    SingleRequest[Done], frozen=True, kw_only=True, tag="set_notifications"
+):
+    """Choose the messages of a conversation that you are notified about."""
+
+    room: ConversationRef
+    level: NotifyLevel
 
 
 class MuteRequest(SingleRequest[MuteList], frozen=True, kw_only=True, tag="mute"):

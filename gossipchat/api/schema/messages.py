@@ -8,6 +8,7 @@ from msgspec import Meta
 
 from gossipchat.api.schema.base import (
     ConversationRef,
+    Done,
     IsoTime,
     MessageId,
     Number,
@@ -56,6 +57,9 @@ class QuoteInfo(Result, frozen=True, kw_only=True):
     text: str
     """One line of plain text for any state, such as "anna: lunch at noon?" or "a
     deleted message from anna"."""
+    sender: PersonId | None = None
+    excerpt: str = ""
+    """The start of the message without its sender, or empty if it cannot be shown."""
 
 
 class Message(Result, omit_defaults=True, frozen=True, kw_only=True):
@@ -133,6 +137,13 @@ class ReceiptInfo(Result, frozen=True, kw_only=True):
     members: int
     room: str | None = None
     """The private room, if only the nodes of its members are counted."""
+
+
+class TypingInfo(Result, frozen=True, kw_only=True):
+    """A person who is typing."""
+
+    conversation: ConversationId
+    person: PersonId
 
 
 class WriteRequest(SingleRequest[Sent], frozen=True, kw_only=True):
@@ -237,6 +248,26 @@ class SearchRequest(StreamRequest[Message], frozen=True, kw_only=True, tag="sear
     """Prefixes of words, and optionally ``from:NICK`` and ``in:ROOM``."""
     room: ConversationRef | None = None
     limit: PageLimit = 50
+
+
+class MentionsRequest(
+    StreamRequest[Message], frozen=True, kw_only=True, tag="mentions"
+):
+    """Stream the last messages in rooms that mention or answer you, oldest first."""
+
+    limit: PageLimit = 50
+
+
+class TypingRequest(SingleRequest[Done], frozen=True, kw_only=True, tag="typing"):
+    """Tell a conversation that you are typing. Repeat this every 3 seconds."""
+
+    room: ConversationRef
+
+
+class WatchTypingRequest(
+    StreamRequest[TypingInfo], frozen=True, kw_only=True, tag="watch_typing"
+):
+    """Follow who is typing. Show each item for 6 seconds, or until their message."""
 
 
 class ReceiptRequest(

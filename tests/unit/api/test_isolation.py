@@ -105,6 +105,10 @@ PROBES: dict[str, list[JsonObject]] = {
     ],
     "receipt": [{"target": MESSAGE}],
     "receipts": NO_FIELDS,
+    "mentions": NO_FIELDS,
+    "typing": [{"room": ROOM}],
+    "watch_typing": NO_FIELDS,
+    "set_notifications": [{"room": ROOM, "level": "all"}],
     "commands": NO_FIELDS,
     "input": TYPED_INPUT,
     "conversations": FOLLOW,
@@ -256,7 +260,7 @@ class Scene:
         """Send a request on a new connection, and collect what it returns."""
         client = InMemoryClient(self.node, person=person)
         responses = client.request(1, name, **fields)
-        if fields.get("follow") or name in ("receipts", "watch_status"):
+        if fields.get("follow") or name in ("receipts", "watch_status", "watch_typing"):
             self.share_secrets()
         elif not responses:
             self.node.clock.advance(5)

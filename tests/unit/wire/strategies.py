@@ -68,6 +68,7 @@ gossipchat_datagrams = (
     | st.builds(datagrams.ReceiptQueryDatagram, feeds, u63)
     | st.builds(datagrams.DigestDatagram, hashes, st.booleans())
     | st.builds(frames.Routed, keys, keys, u32, st.tuples(bodies), u32)
+    | st.builds(datagrams.TypingDatagram, hashes)
     | st.builds(datagrams.DialBack, keys, keys)
 )
 packet_or_stream_messages = instances_of(

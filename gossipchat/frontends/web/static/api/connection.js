@@ -38,7 +38,8 @@ export class RequestError extends Error {
   }
 }
 
-const connectionLost = () => new RequestError({ kind: "lost", text: "Not connected. Try again in a moment." });
+const connectionLost = () =>
+  new RequestError({ kind: "lost", text: "Not connected. Try again in a moment." });
 
 export class Connection {
   /** @type {ConnectionState} */

@@ -1,8 +1,8 @@
 /** The client's part in slash commands. The node has the table of commands and runs them. */
 
+import { list } from "../api/client.js";
 import { openHelp } from "../shell/help.js";
 import { openSearch } from "../shell/search.js";
-import { list } from "../api/client.js";
 import { rememberConversation } from "../state/conversations.js";
 import { openNetworkPanel, showConversation } from "../state/navigation.js";
 import { signal } from "../vendor/preact.js";
@@ -38,6 +38,7 @@ export function applyInputResult({ switch_to: target, action, argument = "", lin
   }
   const { notice } = target ? draftOf(target.id) : draft;
   if (action && action in CLIENT_ACTIONS) CLIENT_ACTIONS[action](argument);
-  else if (action) notice.value = { text: "That command isn’t available in the web UI.", isError: true };
+  else if (action)
+    notice.value = { text: "That command isn’t available in the web UI.", isError: true };
   else if (lines) notice.value = { text: lines.join("\n"), isError: false };
 }

@@ -47,7 +47,8 @@ export function complete(textBeforeCaret, conversationId) {
  */
 function suggest(sigil, query, conversationId) {
   const matching = query && ` matching “${query}”`;
-  if (sigil === "@") return { title: `People${matching}`, suggestions: suggestPeople(query, conversationId) };
+  if (sigil === "@")
+    return { title: `People${matching}`, suggestions: suggestPeople(query, conversationId) };
   if (sigil === "#") return { title: `Rooms${matching}`, suggestions: suggestRooms(query) };
   return { title: "Commands", suggestions: suggestCommands(query) };
 }
@@ -69,7 +70,13 @@ function suggestPeople(query, conversationId) {
     .values()
     .filter((person) => !person.is_removed && (!person.is_self || isExact(person)))
     .filter((person) => ` ${person.nick} ${person.name}`.toLowerCase().includes(` ${query}`))
-    .sort((a, b) => +isExact(b) - +isExact(a) || +canRead(b) - +canRead(a) || +b.online - +a.online || (a.nick < b.nick ? -1 : 1))
+    .sort(
+      (a, b) =>
+        +isExact(b) - +isExact(a) ||
+        +canRead(b) - +canRead(a) ||
+        +b.online - +a.online ||
+        (a.nick < b.nick ? -1 : 1),
+    )
     .slice(0, MAX_SUGGESTIONS)
     .map((person) => ({
       text: `@${person.nick}`,
@@ -100,7 +107,13 @@ function availability(person) {
 function suggestRooms(query) {
   return conversations
     .values()
-    .filter((room) => room.kind === "public" && room.is_listed && !room.is_archived && room.name.startsWith(`#${query}`))
+    .filter(
+      (room) =>
+        room.kind === "public" &&
+        room.is_listed &&
+        !room.is_archived &&
+        room.name.startsWith(`#${query}`),
+    )
     .sort((a, b) => (a.name < b.name ? -1 : 1))
     .slice(0, MAX_SUGGESTIONS)
     .map(({ name }) => ({
@@ -116,7 +129,8 @@ function suggestRooms(query) {
 function suggestCommands(query) {
   const typed = `/${query}`;
   // A complete command or alias is run as it is, and never extended to a longer one.
-  if (commands.value.some(({ name, aliases }) => name === typed || aliases.includes(typed))) return [];
+  if (commands.value.some(({ name, aliases }) => name === typed || aliases.includes(typed)))
+    return [];
   return commands.value
     .filter(({ name }) => name.startsWith(typed))
     .map(({ name, usage, description }) => ({

@@ -29,7 +29,8 @@ export function focusComposer() {
 }
 
 /** @param {Message} message */
-export const canEdit = (message) => Boolean(message.is_own && !message.redacted && !message.summary);
+export const canEdit = (message) =>
+  Boolean(message.is_own && !message.redacted && !message.summary);
 
 /**
  * The composer must be keyed by its conversation, so that not even the browser's undo
@@ -65,7 +66,8 @@ export function Composer({ conversation }) {
     if (draft.notice.value?.isError) draft.notice.value = null;
     setCompletion(complete(value.slice(0, selectionStart), conversation.id));
     // A command may be addressed to someone else, which is nobody's business here.
-    if (value.trim() && !value.trimStart().startsWith("/") && !isEditing) reportTyping(conversation.id);
+    if (value.trim() && !value.trimStart().startsWith("/") && !isEditing)
+      reportTyping(conversation.id);
   }
 
   /**
@@ -75,7 +77,12 @@ export function Composer({ conversation }) {
    */
   function insert(replacement, replacedLength = 0) {
     box().focus();
-    box().setRangeText(replacement, box().selectionStart - replacedLength, box().selectionEnd, "end");
+    box().setRangeText(
+      replacement,
+      box().selectionStart - replacedLength,
+      box().selectionEnd,
+      "end",
+    );
     handleInput();
   }
 
@@ -91,7 +98,9 @@ export function Composer({ conversation }) {
     const { value, selectionStart, selectionEnd } = box();
     const lineBreak = selectionStart === 0 || value[selectionStart - 1] === "\n" ? "" : "\n";
     const closingFence = `\n${CODE_FENCE}\n`;
-    insert(`${lineBreak}${CODE_FENCE}\n${value.slice(selectionStart, selectionEnd)}${closingFence}`);
+    insert(
+      `${lineBreak}${CODE_FENCE}\n${value.slice(selectionStart, selectionEnd)}${closingFence}`,
+    );
     const insideBlock = box().selectionStart - closingFence.length;
     box().setSelectionRange(insideBlock, insideBlock);
   }

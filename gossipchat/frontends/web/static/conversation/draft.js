@@ -67,7 +67,10 @@ export class Draft {
   setEditing(message) {
     const previous = this.editing.peek();
     if (previous && previous.id !== message?.id && load(this.#textKey) !== null) {
-      this.notice.value = { text: "Your edit wasn’t saved. Edit that message again to continue.", isError: false };
+      this.notice.value = {
+        text: "Your edit wasn’t saved. Edit that message again to continue.",
+        isError: false,
+      };
     }
     store(`editing ${this.conversationId}`, message && { id: message.id, text: message.text });
     this.restore();
@@ -91,7 +94,11 @@ export class Draft {
    */
   take() {
     const editing = this.editing.peek();
-    const content = { text: this.text.peek().trimEnd(), editing, replyingTo: editing ? null : this.replyingTo.peek() };
+    const content = {
+      text: this.text.peek().trimEnd(),
+      editing,
+      replyingTo: editing ? null : this.replyingTo.peek(),
+    };
     this.setText("");
     if (editing) this.setEditing(null);
     else this.setReplyingTo(null);

@@ -44,10 +44,12 @@ export function EmojiButton({ label, class: className, onPick }) {
 
   return html`
     <${IconButton} icon="smile" label=${label} class=${className} aria-haspopup="dialog" ...${trigger} />
-    ${anchor &&
-    html`<${Popover} anchor=${anchor} onClose=${close} class="emoji-picker" role="dialog" aria-label="Choose an emoji">
+    ${
+      anchor &&
+      html`<${Popover} anchor=${anchor} onClose=${close} class="emoji-picker" role="dialog" aria-label="Choose an emoji">
       <${EmojiPicker} onPick=${pick} />
-    <//>`}
+    <//>`
+    }
   `;
 }
 
@@ -57,7 +59,8 @@ function EmojiPicker({ onPick }) {
   const [group, setGroup] = useState(GROUPS[0].number);
   const rows = allEmoji.value;
   const shown = useMemo(
-    () => (query.trim() ? searchEmoji(rows, query) : rows.filter(([, , number]) => number === group)),
+    () =>
+      query.trim() ? searchEmoji(rows, query) : rows.filter(([, , number]) => number === group),
     [rows, query, group],
   );
   const listbox = useListbox({

@@ -1,7 +1,11 @@
 /** The scrolling list of a conversation's messages. */
 
 import { connectionState, greeting, request } from "../api/client.js";
-import { isWindowActive, isConversationVisible, readingConversationId } from "../state/navigation.js";
+import {
+  isConversationVisible,
+  isWindowActive,
+  readingConversationId,
+} from "../state/navigation.js";
 import { Button } from "../ui/button.js";
 import { formatCount, formatDay, safeName } from "../ui/format.js";
 import { showBackgroundError } from "../ui/toast.js";
@@ -32,7 +36,8 @@ export function MessageList({ conversation }) {
   const lastId = timeline.messages.at(-1)?.id;
   const latestOwnId = timeline.hasNewest ? timeline.messages.findLast(canEdit)?.id : null;
   const rows = buildRows(timeline.messages, readMarker).map((row) => {
-    if (row.type === "day") return html`<p key=${row.key} class="divider">${formatDay(row.time)}</p>`;
+    if (row.type === "day")
+      return html`<p key=${row.key} class="divider">${formatDay(row.time)}</p>`;
     if (row.type === "unread") return html`<p key=${row.key} class="divider unread">New</p>`;
     return html`<${MessageItem}
       key=${row.key}
@@ -67,10 +72,12 @@ export function MessageList({ conversation }) {
         <${PendingMessages} conversationId=${conversation.id} timeline=${timeline} />
       </div>
     </div>
-    ${!isAtEnd &&
-    html`<${Button} icon="arrowDown" class="jump-to-latest" onClick=${showLatest}>
+    ${
+      !isAtEnd &&
+      html`<${Button} icon="arrowDown" class="jump-to-latest" onClick=${showLatest}>
       ${conversation.unread ? formatCount(conversation.unread, "new message") : "Jump to latest"}
-    <//>`}
+    <//>`
+    }
   </div>`;
 }
 
@@ -92,7 +99,8 @@ function useScrolling(timeline) {
     setAtEnd(timeline.anchor === null);
     if (timeline.isLoading || connectionState.peek() !== "open") return;
     if (!timeline.isLoaded) timeline.loadLatest().catch(showBackgroundError);
-    else if (scroller.isNearTop && !timeline.hasOldest) timeline.loadOlder().catch(showBackgroundError);
+    else if (scroller.isNearTop && !timeline.hasOldest)
+      timeline.loadOlder().catch(showBackgroundError);
     else if (scroller.isNearBottom) timeline.loadNewer().catch(showBackgroundError);
   }
 
@@ -140,7 +148,8 @@ function useReadMarker({ id, read, unread, newest }, isAtEnd) {
   const seen = Math.min(newest, lastArrivalNumber());
 
   useEffect(() => {
-    if (isReading && isConnected && seen > read) request("read", { room: id, n: seen }).catch(showBackgroundError);
+    if (isReading && isConnected && seen > read)
+      request("read", { room: id, n: seen }).catch(showBackgroundError);
   }, [id, isReading, isConnected, seen, read]);
 
   useEffect(() => {
@@ -161,7 +170,8 @@ function useReadMarker({ id, read, unread, newest }, isAtEnd) {
 function PendingMessages({ conversationId, timeline }) {
   timeline.revision.track();
   const entries = outbox.value.filter(
-    (entry) => entry.conversation === conversationId && !entry.hasArrived && (entry.error || !entry.editing),
+    (entry) =>
+      entry.conversation === conversationId && !entry.hasArrived && (entry.error || !entry.editing),
   );
   if (timeline.isLoaded && !timeline.hasNewest) return null;
 
@@ -204,7 +214,9 @@ function moveFocus(event) {
   const step = { ArrowUp: -1, ArrowDown: 1 }[event.key];
   if (!step || event.altKey) return;
   event.preventDefault();
-  const rows = [.../** @type {NodeListOf<HTMLElement>} */ (event.currentTarget.querySelectorAll("[data-id]"))];
+  const rows = [
+    .../** @type {NodeListOf<HTMLElement>} */ (event.currentTarget.querySelectorAll("[data-id]")),
+  ];
   const next = rows.findIndex((row) => row.contains(event.target)) + step;
   if (next >= rows.length) focusComposer();
   else rows[next]?.focus();

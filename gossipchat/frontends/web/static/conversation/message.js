@@ -1,7 +1,7 @@
 /** One message in a conversation, with its quote, reactions and actions. */
 
 import { request } from "../api/client.js";
-import { DeliveryStatus } from "../slots.js";
+import { DeliveryStatus, openPerson } from "../slots.js";
 import { openConversation, openNetworkPanel } from "../state/navigation.js";
 import { people, self } from "../state/people.js";
 import { Avatar, PersonName } from "../ui/avatar.js";
@@ -118,7 +118,8 @@ function Header({ sender, time, isGrouped }) {
   const tag = SENDER_TAGS[sender.kind ?? ""];
   return html`<${Avatar} person=${sender} />
     <div class="message-header">
-      <${PersonName} person=${sender} />${tag && html`<span class="tag">${tag}</span>`}<${Time} time=${time} />
+      <button type="button" class="sender" tabindex="-1" onClick=${() => openPerson(sender)}><${PersonName} person=${sender} /></button>
+      ${tag && html`<span class="tag">${tag}</span>`}<${Time} time=${time} />
     </div>`;
 }
 
@@ -132,7 +133,9 @@ function Text({ message }) {
   const [isExpanded, setExpanded] = useState(false);
   const { content, isTruncated } = useMemo(() => {
     const all = message.spans ?? [];
-    const shown = isExpanded ? { spans: all, isTruncated: false } : truncateSpans(all, PREVIEW_LIMITS);
+    const shown = isExpanded
+      ? { spans: all, isTruncated: false }
+      : truncateSpans(all, PREVIEW_LIMITS);
     return { content: renderSpans(shown.spans), isTruncated: shown.isTruncated };
   }, [message, isExpanded]);
 
@@ -211,6 +214,7 @@ function Toolbar({ message, sender }) {
   const senderItems =
     sender &&
     html`<${MenuItem} icon="chat" onSelect=${() => openConversation(sender.conversation)}>Message ${safeName(sender.nick)}<//>
+      <${MenuItem} icon="people" onSelect=${() => openPerson(sender)}>View profile<//>
       <${MenuItem} icon="bellOff" onSelect=${() => mutePerson(sender)}>Mute ${safeName(sender.nick)}<//>`;
   return html`<div class="message-toolbar" role="group" aria-label="Message actions">
     ${QUICK_REACTIONS.map((emoji) => html`<button type="button" class="icon-button" aria-label="React with ${emoji}" onClick=${() => react(emoji)}>${emoji}</button>`)}
@@ -230,8 +234,14 @@ function Toolbar({ message, sender }) {
  * @param {string} emoji
  */
 function toggleReaction(message, emoji) {
-  const hasReacted = message.reactions?.some((reaction) => reaction.emoji === emoji && reaction.is_own);
-  request(hasReacted ? "unreact" : "react", { target: message.id, text: emoji, token: newToken() }).catch(showError);
+  const hasReacted = message.reactions?.some(
+    (reaction) => reaction.emoji === emoji && reaction.is_own,
+  );
+  request(hasReacted ? "unreact" : "react", {
+    target: message.id,
+    text: emoji,
+    token: newToken(),
+  }).catch(showError);
 }
 
 /** @param {Message} message */

@@ -5,7 +5,7 @@ import { conversations } from "../state/conversations.js";
 import { currentConversation, showConversation } from "../state/navigation.js";
 import { onPersonChanged, people } from "../state/people.js";
 import { showBackgroundError } from "../ui/toast.js";
-import { signal, untracked } from "../vendor/preact.js";
+import { effect, signal, untracked } from "../vendor/preact.js";
 import { Timeline } from "./timeline.js";
 
 /** @import { Message } from "../api/schema.js" */
@@ -23,6 +23,9 @@ const RELOAD_DELAY_MS = 300;
  */
 const timelines = new Map();
 
+/** @type {Map<string, number>} */
+const revisions = new Map();
+
 /** @type {Set<(message: Message) => void>} */
 const listeners = new Set();
 
@@ -37,7 +40,9 @@ let lastArrival = null;
 let isReloadScheduled = false;
 
 /** A request for the message list to scroll to a message, or to the end if `id` is null. */
-export const scrollRequest = signal(/** @type {{timeline: Timeline, id: string | null} | null} */ (null));
+export const scrollRequest = signal(
+  /** @type {{timeline: Timeline, id: string | null} | null} */ (null),
+);
 
 export const lastArrivalNumber = () => lastArrival ?? 0;
 
@@ -110,7 +115,8 @@ function isVisible(message) {
     const conversation = conversations.get(message.conversation);
     if (conversation?.kind === "direct") return true;
     // `is_muted` is also set for all messages in a muted room, which are shown.
-    const isSenderMuted = people.get(message.sender)?.is_muted ?? (message.is_muted && !conversation?.is_muted);
+    const isSenderMuted =
+      people.get(message.sender)?.is_muted ?? (message.is_muted && !conversation?.is_muted);
     return !isSenderMuted;
   });
 }
@@ -122,6 +128,16 @@ function reloadTimelines() {
     else timelines.delete(id);
   }
 }
+
+// Removing a device can hide messages, which changes their conversation's revision.
+effect(() => {
+  let isStale = false;
+  for (const { id, revision } of conversations.values()) {
+    isStale ||= timelines.has(id) && revision !== (revisions.get(id) ?? revision);
+    revisions.set(id, revision);
+  }
+  if (isStale) untracked(reloadTimelines);
+});
 
 // The node puts current nicks into mentions, quotes and summaries.
 onPersonChanged((person, previous) => {

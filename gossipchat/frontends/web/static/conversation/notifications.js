@@ -24,7 +24,10 @@ const MAX_BODY_LENGTH = 200;
 const MIN_SOUND_INTERVAL_MS = 2000;
 
 /** "ask" means that the user has neither accepted nor declined notifications yet. */
-export const desktopNotifications = preference("notifications", /** @type {"ask" | "on" | "off"} */ ("ask"));
+export const desktopNotifications = preference(
+  "notifications",
+  /** @type {"ask" | "on" | "off"} */ ("ask"),
+);
 export const isSoundOn = preference("sound", /** @type {boolean} */ (false));
 
 export const supportsNotifications = "Notification" in globalThis;
@@ -45,7 +48,8 @@ let lastSoundAt = -Infinity;
 export async function enableNotifications() {
   const isGranted = (await Notification.requestPermission()) === "granted";
   desktopNotifications.value = isGranted ? "on" : "off";
-  if (!isGranted) showToast("Your browser is blocking notifications. Allow them in its site settings.");
+  if (!isGranted)
+    showToast("Your browser is blocking notifications. Allow them in its site settings.");
 }
 
 /** Offers notifications once they would have been useful, rather than on the first visit. */
@@ -67,7 +71,8 @@ export function NotificationMenuItems({ conversation }) {
 
   /** @param {ConversationInfo["notify"]} level */
   async function choose(level) {
-    if (level !== "none" && supportsNotifications && desktopNotifications.value === "ask") enableNotifications();
+    if (level !== "none" && supportsNotifications && desktopNotifications.value === "ask")
+      enableNotifications();
     await request("set_notifications", { room, level });
     if (isMuted) await request("unmute", { room });
   }
@@ -75,7 +80,9 @@ export function NotificationMenuItems({ conversation }) {
   /** @type {(level: ConversationInfo["notify"], label: string) => unknown} */
   const item = (level, label) =>
     html`<${MenuItem} isChecked=${!isMuted && notify === level} onSelect=${() => choose(level).catch(showError)}>${label}<//>`;
-  const muteEffect = isDirect ? "Also hides their messages in rooms" : "No notifications and no unread badge";
+  const muteEffect = isDirect
+    ? "Also hides their messages in rooms"
+    : "No notifications and no unread badge";
   // Every direct message counts as a mention.
   return html`<p class="menu-heading" aria-hidden="true">Notify me about</p>
     ${isDirect ? item("mentions", "All messages") : [item("all", "All messages"), item("mentions", "Mentions and replies")]}
@@ -96,7 +103,8 @@ export function playSound() {
 
 /** @param {Message} message */
 function deservesNotification(message) {
-  if (message.is_own || message.is_muted || message.target || message.summary || !message.spans) return false;
+  if (message.is_own || message.is_muted || message.target || message.summary || !message.spans)
+    return false;
   const conversation = conversations.get(message.conversation);
   if (conversation?.notify === "none") return false;
   return Boolean(message.is_mention) || (conversation?.notify === "all" && conversation.is_joined);

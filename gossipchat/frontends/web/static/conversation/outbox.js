@@ -56,7 +56,13 @@ export function restoreOutbox() {
 
 /** @param {Draft} draft */
 export function sendDraft(draft) {
-  const entry = { ...draft.take(), token: newToken(), conversation: draft.conversationId, time: Date.now(), error: null };
+  const entry = {
+    ...draft.take(),
+    token: newToken(),
+    conversation: draft.conversationId,
+    time: Date.now(),
+    error: null,
+  };
   store(`outbox ${entry.token}`, entry);
   outbox.value = [...outbox.value, entry];
   flushOutbox();
@@ -88,7 +94,10 @@ export function retry(entry) {
 export function revise(entry) {
   const draft = draftOf(entry.conversation);
   if (!draft.isEmpty) {
-    draft.notice.value = { text: "Send or clear the text in the message box first.", isError: true };
+    draft.notice.value = {
+      text: "Send or clear the text in the message box first.",
+      isError: true,
+    };
     return;
   }
   draft.putBack(entry);
@@ -111,7 +120,13 @@ async function send(entry) {
   inFlight = { entry, arrivedIds };
   try {
     const { conversation, text, token, editing, replyingTo } = entry;
-    const result = await request("input", { room: conversation, text, token, editing: editing?.id, reply_to: replyingTo?.id });
+    const result = await request("input", {
+      room: conversation,
+      text,
+      token,
+      editing: editing?.id,
+      reply_to: replyingTo?.id,
+    });
     handleAccepted(entry, result, arrivedIds);
   } catch (error) {
     if (!(error instanceof RequestError)) throw error;
@@ -186,7 +201,9 @@ function setError(entry, error) {
  * @param {Partial<OutboxEntry>} changes
  */
 function update({ token }, changes) {
-  outbox.value = outbox.value.map((entry) => (entry.token === token ? { ...entry, ...changes } : entry));
+  outbox.value = outbox.value.map((entry) =>
+    entry.token === token ? { ...entry, ...changes } : entry,
+  );
 }
 
 /** @param {OutboxEntry} entry */

@@ -19,14 +19,17 @@ const GROUP_INTERVAL_MS = 5 * 60 * 1000;
  * @returns {Row[]}
  */
 export function buildRows(messages, readMarker) {
-  const firstUnread = messages.find(({ n, is_own }) => readMarker !== null && n > readMarker && !is_own);
+  const firstUnread = messages.find(
+    ({ n, is_own }) => readMarker !== null && n > readMarker && !is_own,
+  );
   /** @type {Row[]} */
   const rows = [];
   let previousDay = "";
   for (const message of messages) {
     // Times come from the senders' clocks, so the same day can occur more than once.
     const day = new Date(message.time).toDateString();
-    if (day !== previousDay) rows.push({ type: "day", key: `day ${message.id}`, time: message.time });
+    if (day !== previousDay)
+      rows.push({ type: "day", key: `day ${message.id}`, time: message.time });
     previousDay = day;
     if (message === firstUnread) rows.push({ type: "unread", key: "unread" });
 
@@ -44,6 +47,7 @@ export function buildRows(messages, readMarker) {
  * @param {Pick<Message, "sender" | "time" | "summary" | "reply_to">} message
  */
 export function continuesGroup(previous, message) {
-  if (previous.sender !== message.sender || previous.summary || message.summary || message.reply_to) return false;
+  if (previous.sender !== message.sender || previous.summary || message.summary || message.reply_to)
+    return false;
   return Math.abs(Date.parse(message.time) - Date.parse(previous.time)) < GROUP_INTERVAL_MS;
 }

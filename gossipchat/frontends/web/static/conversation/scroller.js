@@ -94,6 +94,7 @@ function firstVisibleRow(list) {
   const rows = /** @type {NodeListOf<HTMLElement>} */ (list.querySelectorAll("[data-id]"));
   // The topmost row loses its header when older messages are inserted, so it is skipped.
   const candidates = [...rows].slice(rows.length > 1 ? 1 : 0);
-  const row = candidates.find((each) => each.offsetTop + each.offsetHeight > scrollTop) ?? candidates.at(-1);
+  const row =
+    candidates.find((each) => each.offsetTop + each.offsetHeight > scrollTop) ?? candidates.at(-1);
   return row?.dataset.id ? { id: row.dataset.id, offset: row.offsetTop - scrollTop } : null;
 }

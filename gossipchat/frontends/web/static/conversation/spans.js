@@ -33,7 +33,20 @@ const LINK_PROTOCOLS = ["http:", "https:", "mailto:"];
  *
  * @type {Record<number, number>}
  */
-const IRC_HUES = { 2: 225, 3: 130, 4: 0, 5: 15, 6: 285, 7: 30, 8: 50, 9: 110, 10: 180, 11: 190, 12: 215, 13: 320 };
+const IRC_HUES = {
+  2: 225,
+  3: 130,
+  4: 0,
+  5: 15,
+  6: 285,
+  7: 30,
+  8: 50,
+  9: 110,
+  10: 180,
+  11: 190,
+  12: 215,
+  13: 320,
+};
 
 /** Characters of an excerpt that are shown before its first match, and in total. */
 const EXCERPT_LEAD = 40;
@@ -55,7 +68,10 @@ export function renderSpans(spans) {
  * @param {Span[]} spans
  */
 export function plainText(spans) {
-  return flatten(spans).map(({ text }) => text).join("").trim();
+  return flatten(spans)
+    .map(({ text }) => text)
+    .join("")
+    .trim();
 }
 
 /**
@@ -65,10 +81,18 @@ export function plainText(spans) {
  */
 export function renderExcerpt(spans) {
   const pieces = flatten(spans);
-  const firstMatch = Math.max(0, pieces.findIndex(({ isMatch }) => isMatch));
-  const lead = pieces.slice(0, firstMatch).map(({ text }) => text).join("");
+  const firstMatch = Math.max(
+    0,
+    pieces.findIndex(({ isMatch }) => isMatch),
+  );
+  const lead = pieces
+    .slice(0, firstMatch)
+    .map(({ text }) => text)
+    .join("");
   /** @type {unknown[]} */
-  const excerpt = [safeText(lead.length > EXCERPT_LEAD ? `…${[...lead].slice(-EXCERPT_LEAD).join("")}` : lead)];
+  const excerpt = [
+    safeText(lead.length > EXCERPT_LEAD ? `…${[...lead].slice(-EXCERPT_LEAD).join("")}` : lead),
+  ];
   let remaining = EXCERPT_LENGTH;
   for (const { text, isMatch } of pieces.slice(firstMatch)) {
     if (remaining <= 0) break;
@@ -131,7 +155,9 @@ function renderSpan(span) {
     case "code_block":
       return html`<${CodeBlock} shownText=${content} fullText=${span.fullText ?? span.text} />`;
     case "list":
-      return typeof span.start === "number" ? html`<ol start=${span.start}>${content}</ol>` : html`<ul>${content}</ul>`;
+      return typeof span.start === "number"
+        ? html`<ol start=${span.start}>${content}</ol>`
+        : html`<ul>${content}</ul>`;
     default:
       return span.type in ELEMENTS ? html`<${ELEMENTS[span.type]}>${content}<//>` : content;
   }
@@ -165,9 +191,13 @@ function renderLink({ url, children }, content) {
   const href = normalizeUrl(url);
   if (!href || !LINK_PROTOCOLS.includes(new URL(href).protocol)) return content;
   const text = plainText(children);
-  const namesItsTarget = ["", "http://", "https://", "mailto:"].some((scheme) => normalizeUrl(scheme + text) === href);
+  const namesItsTarget = ["", "http://", "https://", "mailto:"].some(
+    (scheme) => normalizeUrl(scheme + text) === href,
+  );
   const link = html`<a class="link" href=${href} target="_blank" rel="noreferrer">${content}</a>`;
-  return namesItsTarget && safeName(text) === text ? link : html`${link} <bdi class="dim">(${href})</bdi>`;
+  return namesItsTarget && safeName(text) === text
+    ? link
+    : html`${link} <bdi class="dim">(${href})</bdi>`;
 }
 
 /** @param {string} url */
@@ -190,7 +220,10 @@ const cutText = (text, length) => text.slice(0, length).replace(/\p{Cs}$/u, "");
 function flatten(spans, isMatch = false) {
   const space = { text: " ", isMatch: false };
   return spans.flatMap((span) => {
-    const pieces = "children" in span ? flatten(span.children, isMatch || span.type === "match") : [{ text: span.text, isMatch }];
+    const pieces =
+      "children" in span
+        ? flatten(span.children, isMatch || span.type === "match")
+        : [{ text: span.text, isMatch }];
     return BLOCK_TYPES.includes(span.type) ? [space, ...pieces, space] : pieces;
   });
 }

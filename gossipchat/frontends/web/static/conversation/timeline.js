@@ -217,7 +217,9 @@ export class Timeline {
 
     const quote = message.as_quote;
     if (!quote) return;
-    this.messages = this.messages.map((reply) => (reply.reply_to === message.id ? { ...reply, quote } : reply));
+    this.messages = this.messages.map((reply) =>
+      reply.reply_to === message.id ? { ...reply, quote } : reply,
+    );
   }
 
   /** @param {Message} message */

@@ -43,7 +43,9 @@ export function TypingIndicator({ conversationId }) {
     .flatMap(({ person }) => people.get(person) ?? []);
   if (typing.length === 0) return html`<p class="typing"></p>`;
 
-  const names = typing.map((person, index) => html`${index > 0 && " and "}<b><${PersonName} person=${person} /></b>`);
+  const names = typing.map(
+    (person, index) => html`${index > 0 && " and "}<b><${PersonName} person=${person} /></b>`,
+  );
   return html`<p class="typing">
     <span class="typing-dots" aria-hidden="true"><i /><i /><i /></span>
     <span class="truncate">
@@ -61,7 +63,11 @@ function stopTyping(person) {
 onConnect(() => {
   follow("watch_typing", {}, ({ person, conversation }) => {
     stopTyping(person);
-    typists.set(person, { person, conversation, timer: setTimeout(() => stopTyping(person), EXPIRY_MS) });
+    typists.set(person, {
+      person,
+      conversation,
+      timer: setTimeout(() => stopTyping(person), EXPIRY_MS),
+    });
   });
 });
 

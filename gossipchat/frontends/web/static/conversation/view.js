@@ -2,7 +2,14 @@
 
 import { request } from "../api/client.js";
 import { Banners } from "../shell/banners.js";
-import { ConversationBanners, RoomMembersButton, StatusPill, openRoomSettings, presenceOf } from "../slots.js";
+import {
+  ConversationBanners,
+  openPerson,
+  openRoomSettings,
+  presenceOf,
+  RoomMembersButton,
+  StatusPill,
+} from "../slots.js";
 import { LOBBY } from "../state/conversations.js";
 import { openConversation, showConversation, showConversationList } from "../state/navigation.js";
 import { PRESENCE_LABELS, people } from "../state/people.js";
@@ -26,7 +33,7 @@ export function ConversationView({ conversation }) {
     <${Header} conversation=${conversation} />
     <${Banners} />
     <${ConversationBanners} conversation=${conversation} />
-    <${RoomBanner} conversation=${conversation} />
+    <${PreviewBanner} conversation=${conversation} />
     <${MessageList} conversation=${conversation} />
     <div class="conversation-footer">
       <${Composer} conversation=${conversation} />
@@ -38,8 +45,10 @@ export function ConversationView({ conversation }) {
 /** @param {{conversation: ConversationInfo}} props */
 function Header({ conversation }) {
   const isDirect = conversation.kind === "direct";
+  const person = people.get(conversation.person);
   const isSilent = conversation.is_muted || conversation.notify === "none";
-  const canClose = conversation.is_joined && conversation.kind !== "private" && conversation.id !== LOBBY;
+  const canClose =
+    conversation.is_joined && conversation.kind !== "private" && conversation.id !== LOBBY;
 
   function close() {
     request("part", { room: conversation.id }).catch(showError);
@@ -51,9 +60,10 @@ function Header({ conversation }) {
     <div class="conversation-title">
       <h1><${ConversationIcon} conversation=${conversation} /><${ConversationName} conversation=${conversation} /></h1>
       <${Menu} label="Conversation options" icon="down">
+        ${person && html`<${MenuItem} icon="people" onSelect=${() => openPerson(person)}>View profile<//>`}
         ${!isDirect && html`<${MenuItem} icon="sliders" onSelect=${() => openRoomSettings(conversation)}>Members and settings<//>`}
         ${canClose && html`<${MenuItem} icon="leave" onSelect=${close}>${isDirect ? "Close conversation" : "Leave room"}<//>`}
-        ${(!isDirect || canClose) && html`<hr />`}
+        <hr />
         <${NotificationMenuItems} conversation=${conversation} />
       <//>
     </div>
@@ -75,19 +85,15 @@ function describePerson(conversation) {
   if (person.is_removed) return "Removed";
   const presence = presenceOf(person);
   if (presence === "away") return `Away: ${safeText(person.away ?? "")}`;
-  return PRESENCE_LABELS[presence] + (presence === "online" ? "" : " · will see your messages later");
+  return (
+    PRESENCE_LABELS[presence] + (presence === "online" ? "" : " · will see your messages later")
+  );
 }
 
 /** @param {{conversation: ConversationInfo}} props */
-function RoomBanner({ conversation }) {
-  if (conversation.is_archived) {
-    const restore = () => request("archive", { room: conversation.id, archived: false }).catch(showError);
-    return html`<div class="banner info">
-      <span class="grow">This room is archived.</span>
-      <${Button} onClick=${restore}>Restore<//>
-    </div>`;
-  }
-  if (conversation.kind !== "public" || conversation.is_joined) return null;
+function PreviewBanner({ conversation }) {
+  const isOnlyPreviewing = conversation.is_listed && !conversation.is_joined;
+  if (conversation.kind !== "public" || conversation.is_archived || !isOnlyPreviewing) return null;
   return html`<div class="banner info">
     <span class="grow">You’re previewing <b>${safeName(conversation.name)}</b>.</span>
     <${Button} variant="primary" onClick=${() => openConversation(conversation.id)}>Join room<//>

@@ -1,9 +1,16 @@
 /** The layout of the whole page. */
 
-import { connectionState, refusal } from "../api/client.js";
+import { connectionState, greeting, refusal } from "../api/client.js";
 import { ConversationView } from "../conversation/view.js";
 import { FirstRunGate, NetworkPanel, openPeople, SignInPage } from "../slots.js";
-import { currentConversation, currentScreen, isNetworkPanelOpen, openNetworkPanel, showConversationList, showMentions } from "../state/navigation.js";
+import {
+  currentConversation,
+  currentScreen,
+  isNetworkPanelOpen,
+  openNetworkPanel,
+  showConversationList,
+  showMentions,
+} from "../state/navigation.js";
 import { DialogHost } from "../ui/dialog.js";
 import { safeName } from "../ui/format.js";
 import { Icon, Logo } from "../ui/icons.js";
@@ -20,12 +27,12 @@ const FILE_EVENTS = /** @type {const} */ (["dragover", "drop", "paste"]);
 
 export function App() {
   if (refusal.value) return html`<${SignInPage} refusal=${refusal.value} />`;
-  if (!currentConversation.value) return html`<${Loading} />`;
-  return html`<${FirstRunGate}><${Chat} /><//><${DialogHost} /><${ToastHost} />`;
+  if (!greeting.value && connectionState.value === "lost") return html`<${CannotConnect} />`;
+  return html`<${FirstRunGate}>${currentConversation.value && html`<${Chat} />`}<//>
+    <${DialogHost} /><${ToastHost} />`;
 }
 
-function Loading() {
-  if (connectionState.value !== "lost") return html`<${ToastHost} />`;
+function CannotConnect() {
   return html`<main class="empty-state">
     <${Logo} />
     <h1>Can’t connect to gossipchat</h1>
@@ -41,7 +48,8 @@ function Chat() {
   useLayoutEffect(() => {
     const listening = new AbortController();
     addEventListener("keydown", handleShortcut, { signal: listening.signal });
-    for (const type of FILE_EVENTS) addEventListener(type, refuseFiles, { signal: listening.signal });
+    for (const type of FILE_EVENTS)
+      addEventListener(type, refuseFiles, { signal: listening.signal });
     return () => {
       listening.abort();
       document.title = "gossipchat";
@@ -51,9 +59,11 @@ function Chat() {
   return html`<div class="app" data-screen=${screen}>
     <${Sidebar} />
     <main class="sheet grow">
-      ${currentScreen.value === "mentions"
-        ? html`<${MentionsView} />`
-        : html`<${ConversationView} key=${conversation?.id} conversation=${conversation} />`}
+      ${
+        currentScreen.value === "mentions"
+          ? html`<${MentionsView} />`
+          : html`<${ConversationView} key=${conversation?.id} conversation=${conversation} />`
+      }
     </main>
     ${isNetworkPanelOpen.value && html`<${NetworkPanel} />`}
     <${TabBar} screen=${screen} />
@@ -63,7 +73,12 @@ function Chat() {
 /** @param {{screen: string}} props */
 function TabBar({ screen }) {
   /** @type {(name: string, icon: IconName, label: string, onSelect: () => void) => unknown} */
-  const tab = (name, icon, label, onSelect) => html`<button type="button" aria-current=${name === screen} onClick=${() => onSelect()}>
+  const tab = (
+    name,
+    icon,
+    label,
+    onSelect,
+  ) => html`<button type="button" aria-current=${name === screen} onClick=${() => onSelect()}>
     <span class="tab-icon"><${Icon} name=${icon} />${name === "list" && html`<${MentionBadge} />`}</span>${label}
   </button>`;
   return html`<nav class="tab-bar phone-only" aria-label="Sections">
@@ -73,7 +88,10 @@ function TabBar({ screen }) {
 }
 
 function updateTitle() {
-  const mentions = unreadConversations.value.reduce((sum, conversation) => sum + conversation.mentions, 0);
+  const mentions = unreadConversations.value.reduce(
+    (sum, conversation) => sum + conversation.mentions,
+    0,
+  );
   const name = safeName(currentConversation.value?.name ?? "");
   document.title = `${mentions > 0 ? `(${mentions}) ` : ""}${name} · gossipchat`;
 }
@@ -87,5 +105,6 @@ function refuseFiles(event) {
   const types = ("dataTransfer" in event ? event.dataTransfer : event.clipboardData)?.types ?? [];
   if (!types.includes("Files") || types.includes("text/plain")) return;
   event.preventDefault();
-  if (event.type !== "dragover") showToast("File sharing isn’t supported yet. Send a link instead.");
+  if (event.type !== "dragover")
+    showToast("File sharing isn’t supported yet. Send a link instead.");
 }

@@ -34,7 +34,10 @@ function Help({ commands, onClose }) {
   /** @type {(title: string, rows: string[][]) => unknown} */
   const table = (title, rows) => html`<h3>${title}</h3>
     <dl>${rows.map(([term, meaning]) => html`<dt>${term}</dt><dd>${meaning}</dd>`)}</dl>`;
-  const commandRows = commands.map(({ name, usage, description }) => [`${name} ${usage}`, description]);
+  const commandRows = commands.map(({ name, usage, description }) => [
+    `${name} ${usage}`,
+    description,
+  ]);
   return html`<${Dialog} title="Shortcuts and commands" class="help-dialog large" onClose=${onClose}>
     <div class="dialog-body stack" tabindex="0">
       ${table("Keyboard shortcuts", SHORTCUTS)}${table("Formatting", FORMATTING)}${table("Slash commands", commandRows)}

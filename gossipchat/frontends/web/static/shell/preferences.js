@@ -1,6 +1,12 @@
 /** The dialog for this browser's settings. */
 
-import { desktopNotifications, enableNotifications, isSoundOn, playSound, supportsNotifications } from "../conversation/notifications.js";
+import {
+  desktopNotifications,
+  enableNotifications,
+  isSoundOn,
+  playSound,
+  supportsNotifications,
+} from "../conversation/notifications.js";
 import { theme } from "../state/preferences.js";
 import { Dialog, openDialog } from "../ui/dialog.js";
 import { html } from "../vendor/preact.js";
@@ -16,7 +22,8 @@ export const openPreferences = () => openDialog(Preferences);
 
 /** @param {{onClose: () => void}} props */
 function Preferences({ onClose }) {
-  const areNotificationsOn = desktopNotifications.value === "on" && Notification.permission === "granted";
+  const areNotificationsOn =
+    desktopNotifications.value === "on" && Notification.permission === "granted";
 
   /** @param {Event} event */
   function toggleNotifications(event) {

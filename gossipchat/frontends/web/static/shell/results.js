@@ -23,7 +23,11 @@ const QUERY_DELAY_MS = 120;
  *   are newest first.
  */
 export function useMessageQuery(key, fetchMessages) {
-  const [result, setResult] = useState({ key: "", messages: /** @type {Message[]} */ ([]), error: /** @type {string | null} */ (null) });
+  const [result, setResult] = useState({
+    key: "",
+    messages: /** @type {Message[]} */ ([]),
+    error: /** @type {string | null} */ (null),
+  });
   const isConnected = connectionState.value === "open";
 
   useEffect(() => {
@@ -57,13 +61,17 @@ export function useMessageQuery(key, fetchMessages) {
   }, [key, isConnected]);
 
   // The results of an earlier query are withheld, so that Enter cannot choose one of them.
-  return result.key === key ? { ...result, isLoading: false } : { messages: [], error: null, isLoading: key !== "" };
+  return result.key === key
+    ? { ...result, isLoading: false }
+    : { messages: [], error: null, isLoading: key !== "" };
 }
 
 /** @param {{message: Message}} props */
 export function MessageSummary({ message }) {
   const sender = { id: message.sender, nick: message.nick, name: message.name };
-  const place = message.room.startsWith("@") ? `with ${safeName(message.room)}` : `in ${safeName(message.room)}`;
+  const place = message.room.startsWith("@")
+    ? `with ${safeName(message.room)}`
+    : `in ${safeName(message.room)}`;
   return html`<${Avatar} person=${sender} size=${32} />
     <span class="message-summary grow">
       <span class="message-header">

@@ -7,7 +7,7 @@ import { openRoomSettings } from "../slots.js";
 import { conversations } from "../state/conversations.js";
 import { currentConversation, openConversation } from "../state/navigation.js";
 import { Button } from "../ui/button.js";
-import { Dialog, closeAllDialogs, openDialog } from "../ui/dialog.js";
+import { closeAllDialogs, Dialog, openDialog } from "../ui/dialog.js";
 import { formatTime, safeText } from "../ui/format.js";
 import { Icon } from "../ui/icons.js";
 import { TextField } from "../ui/text-field.js";
@@ -28,7 +28,10 @@ function RoomBrowser({ onClose }) {
   const typed = query.trim().toLowerCase();
   const rooms = conversations
     .values()
-    .filter(({ kind, is_listed, name, topic }) => kind !== "direct" && is_listed && `${name} ${topic}`.toLowerCase().includes(typed))
+    .filter(
+      ({ kind, is_listed, name, topic }) =>
+        kind !== "direct" && is_listed && `${name} ${topic}`.toLowerCase().includes(typed),
+    )
     .sort((a, b) => +a.is_archived - +b.is_archived || (a.sort_key < b.sort_key ? -1 : 1))
     .slice(0, MAX_SHOWN_ROOMS);
 
@@ -73,7 +76,8 @@ function RoomBrowser({ onClose }) {
 /** @param {{room: ConversationInfo}} props */
 function RoomStanding({ room }) {
   if (room.is_archived) return html`<span class="small dim">Archived</span>`;
-  if (room.is_joined) return html`<span class="row small dim"><${Icon} name="check" class="ok" />Joined</span>`;
+  if (room.is_joined)
+    return html`<span class="row small dim"><${Icon} name="check" class="ok" />Joined</span>`;
   return html`<span class="button">${room.kind === "public" ? "Join" : "Open"}</span>`;
 }
 
@@ -97,7 +101,11 @@ function CreateRoom({ initialName, onClose }) {
     }
     setBusy(true);
     try {
-      const created = await request("create_room", { room, private: isPrivate, topic: topic.trim() || null });
+      const created = await request("create_room", {
+        room,
+        private: isPrivate,
+        topic: topic.trim() || null,
+      });
       await openConversation(created.room);
       closeAllDialogs();
       if (isPrivate && currentConversation.value) openRoomSettings(currentConversation.value);

@@ -32,7 +32,9 @@ function SearchDialog({ initialQuery, isPeopleOnly, onClose }) {
   const [query, setQuery] = useState(initialQuery);
   const words = query.trim();
   const places = isPeopleOnly ? findPeople(words).slice(0, MAX_PEOPLE) : findConversations(words);
-  const { messages, error, isLoading } = useMessageQuery(isPeopleOnly ? "" : words, () => list("search", { words, limit: MAX_MESSAGES }));
+  const { messages, error, isLoading } = useMessageQuery(isPeopleOnly ? "" : words, () =>
+    list("search", { words, limit: MAX_MESSAGES }),
+  );
   const count = places.length + messages.length;
   const listbox = useListbox({ count, resetKey: query, onChoose: choose });
 
@@ -48,12 +50,18 @@ function SearchDialog({ initialQuery, isPeopleOnly, onClose }) {
 
   const label = isPeopleOnly ? "Search people" : "Search messages, rooms and people";
   const placeOptions = places.map(
-    (conversation, index) => html`<div key=${conversation.id} class="option" ...${listbox.optionProps(index)}>
+    (
+      conversation,
+      index,
+    ) => html`<div key=${conversation.id} class="option" ...${listbox.optionProps(index)}>
       <${ConversationIcon} conversation=${conversation} /><${ConversationName} conversation=${conversation} />
     </div>`,
   );
   const messageOptions = messages.map(
-    (message, index) => html`<div key=${message.id} class="option result" ...${listbox.optionProps(places.length + index)}>
+    (
+      message,
+      index,
+    ) => html`<div key=${message.id} class="option result" ...${listbox.optionProps(places.length + index)}>
       <${MessageSummary} message=${message} />
     </div>`,
   );
@@ -74,8 +82,10 @@ function SearchDialog({ initialQuery, isPeopleOnly, onClose }) {
       <${Group} title="Messages" options=${messageOptions} />
     </div>
     <p class="search-status dim" role="status">${count === 0 && (error ?? (isLoading ? "Searching…" : "No results"))}</p>
-    ${!isPeopleOnly &&
-    html`<p class="key-hints"><span>Narrow your search with <b>from:name</b> or <b>in:#room</b></span></p>`}
+    ${
+      !isPeopleOnly &&
+      html`<p class="key-hints"><span>Narrow your search with <b>from:name</b> or <b>in:#room</b></span></p>`
+    }
   <//>`;
 }
 
@@ -88,14 +98,21 @@ function Group({ title, options }) {
 /** @param {string} query */
 function findConversations(query) {
   const typed = query.toLowerCase();
-  const rooms = conversations.values().filter(({ kind, is_listed, name }) => kind !== "direct" && is_listed && name.includes(typed));
+  const rooms = conversations
+    .values()
+    .filter(({ kind, is_listed, name }) => kind !== "direct" && is_listed && name.includes(typed));
   return sortByRelevance([...rooms, ...findPeople(query)], typed).slice(0, MAX_CONVERSATIONS);
 }
 
 /** @param {string} query */
 function findPeople(query) {
   const typed = query.toLowerCase();
-  const matching = people.values().filter(({ nick, name, is_removed }) => !is_removed && `@${nick} ${name}`.toLowerCase().includes(typed));
+  const matching = people
+    .values()
+    .filter(
+      ({ nick, name, is_removed }) =>
+        !is_removed && `@${nick} ${name}`.toLowerCase().includes(typed),
+    );
   return sortByRelevance(matching.map(conversationWith), typed);
 }
 
@@ -113,5 +130,7 @@ function sortByRelevance(found, typed) {
     if (name === bare) return 0;
     return name.startsWith(bare) ? 1 : 2;
   }
-  return found.sort((a, b) => rank(a) - rank(b) || b.newest - a.newest || (a.name < b.name ? -1 : 1));
+  return found.sort(
+    (a, b) => rank(a) - rank(b) || b.newest - a.newest || (a.name < b.name ? -1 : 1),
+  );
 }

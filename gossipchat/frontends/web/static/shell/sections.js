@@ -18,7 +18,8 @@ const pinnedIds = computed(() => {
 });
 
 /** @param {ConversationInfo} conversation */
-const isListed = (conversation) => (conversation.is_listed && conversation.is_joined) || pinnedIds.value.has(conversation.id);
+const isListed = (conversation) =>
+  (conversation.is_listed && conversation.is_joined) || pinnedIds.value.has(conversation.id);
 
 export const listedRooms = computed(() => {
   const missing = [...pinnedIds.value].filter((id) => /^[#&]/.test(id) && !conversations.get(id));
@@ -33,7 +34,9 @@ export const listedDirectConversations = computed(() => {
   const everyone = people.values().sort(onlineFirst);
   const opened = new Set(everyone.filter((person) => isListed(conversationWith(person))));
   const suggested = everyone
-    .filter((person) => !opened.has(person) && !person.is_self && !person.is_removed && !person.is_muted)
+    .filter(
+      (person) => !opened.has(person) && !person.is_self && !person.is_removed && !person.is_muted,
+    )
     .filter((person) => person.kind !== "bot" && (person.online || person.kind !== "guest"))
     .slice(0, Math.max(0, MIN_DIRECT_ENTRIES - opened.size));
   return [...opened, ...suggested].sort(onlineFirst).map(conversationWith);
@@ -43,6 +46,11 @@ export const listedDirectConversations = computed(() => {
 export const unreadConversations = computed(() =>
   conversations
     .values()
-    .filter(({ id, is_listed, is_joined, unread }) => is_listed && is_joined && unread > 0 && id !== readingConversationId.value)
-    .sort((a, b) => Math.sign(b.mentions) - Math.sign(a.mentions) || (a.sort_key < b.sort_key ? -1 : 1)),
+    .filter(
+      ({ id, is_listed, is_joined, unread }) =>
+        is_listed && is_joined && unread > 0 && id !== readingConversationId.value,
+    )
+    .sort(
+      (a, b) => Math.sign(b.mentions) - Math.sign(a.mentions) || (a.sort_key < b.sort_key ? -1 : 1),
+    ),
 );

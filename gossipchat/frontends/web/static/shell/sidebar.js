@@ -5,9 +5,15 @@ import { commands } from "../conversation/commands.js";
 import { focusComposer } from "../conversation/composer.js";
 import { ConversationIcon, ConversationName } from "../conversation/label.js";
 import { outbox } from "../conversation/outbox.js";
-import { openPeople, presenceOf, ProfileMenuItems, TeamMenu } from "../slots.js";
-import { currentConversation, currentScreen, openConversation, readingConversationId, showMentions } from "../state/navigation.js";
-import { PRESENCE_LABELS, displayName, people, self } from "../state/people.js";
+import { openPeople, ProfileMenuItems, presenceOf, TeamMenu } from "../slots.js";
+import {
+  currentConversation,
+  currentScreen,
+  openConversation,
+  readingConversationId,
+  showMentions,
+} from "../state/navigation.js";
+import { displayName, PRESENCE_LABELS, people, self } from "../state/people.js";
 import { Avatar } from "../ui/avatar.js";
 import { IconButton } from "../ui/button.js";
 import { Icon, Logo } from "../ui/icons.js";
@@ -103,7 +109,8 @@ function ItemStatus({ conversation, isUnread }) {
   if (isUnread && kind !== "direct" && mentions > 0) {
     return html`<${Badge} count=${mentions} prefix="@ " isForYou meaning="unread mentions" />`;
   }
-  if (isUnread) return html`<${Badge} count=${unread} isForYou=${kind === "direct"} meaning="unread" />`;
+  if (isUnread)
+    return html`<${Badge} count=${unread} isForYou=${kind === "direct"} meaning="unread" />`;
   if (conversation.is_muted) return html`<span class="small dim">Muted</span>`;
 
   const person = people.get(conversation.person);

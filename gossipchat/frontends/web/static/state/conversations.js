@@ -22,7 +22,9 @@ export const privateRooms = new LiveMap();
 export async function followConversations() {
   const listed = await list("conversations");
   conversations.replace(listed.map((conversation) => [conversation.id, conversation]));
-  follow("conversations", { follow: true }, (conversation) => conversations.set(conversation.id, conversation));
+  follow("conversations", { follow: true }, (conversation) =>
+    conversations.set(conversation.id, conversation),
+  );
   follow("private_rooms", { follow: true }, (room) => privateRooms.set(room.room, room));
 }
 
@@ -33,7 +35,8 @@ export async function followConversations() {
  * @param {ConversationInfo} conversation
  */
 export function rememberConversation(conversation) {
-  if (!conversations.get(conversation.id)?.is_listed) conversations.set(conversation.id, conversation);
+  if (!conversations.get(conversation.id)?.is_listed)
+    conversations.set(conversation.id, conversation);
 }
 
 /**
@@ -42,7 +45,10 @@ export function rememberConversation(conversation) {
  * @param {PersonInfo} person
  */
 export function conversationWith(person) {
-  return conversations.get(person.conversation) ?? unlisted(person.conversation, `@${person.nick}`, person.id);
+  return (
+    conversations.get(person.conversation) ??
+    unlisted(person.conversation, `@${person.nick}`, person.id)
+  );
 }
 
 /**
@@ -72,6 +78,7 @@ export function unlisted(id, name, person = null) {
     mentions: 0,
     read: 0,
     newest: 0,
+    revision: 0,
     last: null,
     sort_key: name,
   };

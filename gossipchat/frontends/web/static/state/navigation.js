@@ -3,7 +3,12 @@
 import { request } from "../api/client.js";
 import { showBackgroundError } from "../ui/toast.js";
 import { batch, computed, signal } from "../vendor/preact.js";
-import { conversations, conversationWith, rememberConversation, unlisted } from "./conversations.js";
+import {
+  conversations,
+  conversationWith,
+  rememberConversation,
+  unlisted,
+} from "./conversations.js";
 import { people } from "./people.js";
 import { store } from "./storage.js";
 
@@ -20,7 +25,9 @@ for (const type of ["focus", "blur", "visibilitychange"]) {
 }
 
 /** Only a phone shows the list by itself. Larger windows show it next to the conversation. */
-export const currentScreen = signal(/** @type {"list" | "conversation" | "mentions"} */ ("conversation"));
+export const currentScreen = signal(
+  /** @type {"list" | "conversation" | "mentions"} */ ("conversation"),
+);
 
 const currentId = signal("");
 
@@ -81,13 +88,16 @@ export function showConversation(id) {
 export async function openConversation(id) {
   showConversation(id);
   if (conversations.get(id)?.is_archived) return;
-  await request("join", { room: id, accept: false }).then(rememberConversation, showBackgroundError);
+  await request("join", { room: id, accept: false }).then(
+    rememberConversation,
+    showBackgroundError,
+  );
 }
 
 export const showConversationList = () => showScreen("list");
 export const showMentions = () => showScreen("mentions");
 
-/** @param {typeof currentScreen.value} screen */
+/** @param {"list" | "conversation" | "mentions"} screen */
 function showScreen(screen) {
   currentScreen.value = screen;
   if (isPhone.value) closeNetworkPanel();

@@ -1,6 +1,6 @@
 /** A person's avatar and name. */
 
-import { PRESENCE_LABELS, displayName } from "../state/people.js";
+import { displayName, PRESENCE_LABELS } from "../state/people.js";
 import { html } from "../vendor/preact.js";
 import { safeName } from "./format.js";
 
@@ -28,10 +28,12 @@ export function Avatar({ person, presence, size }) {
   const [initial = "?"] = displayName(person).match(/[\p{L}\p{N}]/u) ?? [];
   const style = { "--hue": hueOf(person.id), "--size": size && `${size}px` };
   return html`<span class="avatar" style=${style} data-initial=${initial.toUpperCase()}>
-    ${presence &&
-    html`<svg class="presence ${presence}" viewBox="0 0 12 12" role="img" aria-label=${PRESENCE_LABELS[presence]}>
+    ${
+      presence &&
+      html`<svg class="presence ${presence}" viewBox="0 0 12 12" role="img" aria-label=${PRESENCE_LABELS[presence]}>
       <path d=${PRESENCE_SHAPES[presence]} />
-    </svg>`}
+    </svg>`
+    }
   </span>`;
 }
 

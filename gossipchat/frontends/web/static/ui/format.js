@@ -10,12 +10,16 @@ const INVISIBLE_CHARACTERS = /(?! )[\p{Cc}\p{Cf}\p{Cs}\p{Z}\p{DI}\u2800\u{1d159}
 
 // Dates are formatted by hand because the first use of `Intl` delays startup.
 const WEEKDAYS = "Sunday Monday Tuesday Wednesday Thursday Friday Saturday".split(" ");
-const MONTHS = "January February March April May June July August September October November December".split(" ");
+const MONTHS =
+  "January February March April May June July August September October November December".split(
+    " ",
+  );
 
 /** @typedef {string | number} Time An ISO time, or milliseconds since the Unix epoch. */
 
 /** @param {string} character */
-const escapeCharacter = (character) => `\\u${character.codePointAt(0)?.toString(16).padStart(4, "0")}`;
+const escapeCharacter = (character) =>
+  `\\u${character.codePointAt(0)?.toString(16).padStart(4, "0")}`;
 
 /**
  * Escape control characters and bidirectional overrides in other people's text.
@@ -41,7 +45,10 @@ export function safeName(name) {
  * @param {string[]} names
  */
 export function formatNames(names, limit = 3) {
-  const parts = names.length > limit ? [...names.slice(0, limit - 1), `${names.length - limit + 1} others`] : names;
+  const parts =
+    names.length > limit
+      ? [...names.slice(0, limit - 1), `${names.length - limit + 1} others`]
+      : names;
   return parts.length > 1 ? `${parts.slice(0, -1).join(", ")} and ${parts.at(-1)}` : parts.join("");
 }
 
@@ -62,7 +69,9 @@ export function formatCount(count, singular, plural = `${singular}s`) {
  */
 export function formatClock(time) {
   const date = new Date(time);
-  return [date.getHours(), date.getMinutes()].map((part) => String(part).padStart(2, "0")).join(":");
+  return [date.getHours(), date.getMinutes()]
+    .map((part) => String(part).padStart(2, "0"))
+    .join(":");
 }
 
 /**

@@ -16,7 +16,13 @@ import { Popover, usePopover } from "./popover.js";
  * @param {string} [props.class] The class of a custom button.
  * @param {unknown} [props.children]
  */
-export function Menu({ label, icon = "more", content, class: className = "icon-button", children }) {
+export function Menu({
+  label,
+  icon = "more",
+  content,
+  class: className = "icon-button",
+  children,
+}) {
   const { anchor, trigger, close } = usePopover();
 
   // This runs before an item's action, so a dialog that it opens returns the focus here.
@@ -26,12 +32,14 @@ export function Menu({ label, icon = "more", content, class: className = "icon-b
     <button type="button" class=${className} aria-haspopup="menu" aria-label=${label} title=${label} ...${trigger}>
       ${content ?? html`<${Icon} name=${icon} />`}
     </button>
-    ${anchor &&
-    html`<${Popover} anchor=${anchor} onClose=${close}>
+    ${
+      anchor &&
+      html`<${Popover} anchor=${anchor} onClose=${close}>
       <div class="menu" role="menu" aria-label=${label} onClickCapture=${focusButton} onClick=${close} onKeyDown=${moveFocus}>
         ${children}
       </div>
-    <//>`}
+    <//>`
+    }
   `;
 }
 
@@ -62,7 +70,7 @@ export function MenuItem({ onSelect, icon, description, isDanger, isChecked, chi
 /** @param {KeyboardEvent & {currentTarget: HTMLElement}} event */
 function moveFocus(event) {
   const items = [...event.currentTarget.querySelectorAll("button")];
-  const current = items.findIndex((item) => item === document.activeElement);
+  const current = items.indexOf(/** @type {HTMLButtonElement} */ (event.target));
   const next = { ArrowDown: current + 1, ArrowUp: current - 1, Home: 0, End: -1 }[event.key];
   if (next === undefined) return;
   event.preventDefault();

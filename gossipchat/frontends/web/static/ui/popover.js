@@ -14,7 +14,8 @@ export function usePopover() {
   const [anchor, setAnchor] = useState(/** @type {HTMLElement | null} */ (null));
   const trigger = {
     "aria-expanded": anchor !== null,
-    onClick: (/** @type {{currentTarget: HTMLElement}} */ event) => setAnchor(anchor ? null : event.currentTarget),
+    onClick: (/** @type {{currentTarget: HTMLElement}} */ event) =>
+      setAnchor(anchor ? null : event.currentTarget),
   };
   return { anchor, trigger, close: () => setAnchor(null) };
 }
@@ -36,7 +37,8 @@ export function Popover({ anchor, onClose, class: className = "", children, ...a
 
     /** @param {Event} event */
     function closeIfOutside({ target }) {
-      if (target instanceof Node && !popover.contains(target) && !anchor.contains(target)) onClose();
+      if (target instanceof Node && !popover.contains(target) && !anchor.contains(target))
+        onClose();
     }
 
     document.addEventListener("pointerdown", closeIfOutside);

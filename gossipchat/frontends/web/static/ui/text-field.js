@@ -32,7 +32,18 @@ export function isComposing(event) {
  * @param {string} [props.class]
  */
 export function TextField(props) {
-  const { label, isLabelHidden, value, onValue, onKeyDown, prefix, hint, error, class: className = "", ...attributes } = props;
+  const {
+    label,
+    isLabelHidden,
+    value,
+    onValue,
+    onKeyDown,
+    prefix,
+    hint,
+    error,
+    class: className = "",
+    ...attributes
+  } = props;
   const id = useId();
 
   /** @param {KeyboardEvent} event */
