@@ -92,7 +92,7 @@ def invite(
 @click.option("--revoke", metavar="ID", callback=clean_text, help="Revoke an invite.")
 @pass_session
 def invites(session: NodeSession, revoke: str | None) -> None:
-    """List or revoke the open invites that this device has created."""
+    """List or revoke this device's open invites."""
     if revoke is None:
         session.print_table(schema.InvitesRequest(), _invites_table)
     else:
