@@ -32,7 +32,7 @@ from msgspec.structs import replace
 from nacl.bindings import crypto_sign_ed25519_pk_to_curve25519
 from nacl.exceptions import CryptoError
 
-from gossipchat.chat.entries import Bytes32, try_decode
+from gossipchat.chat.entries import Bytes32, Unsigned, try_decode
 from gossipchat.errors import RefusedError
 from gossipchat.log.feed import Author
 from gossipchat.types import AuthorKey, EntryId
@@ -52,8 +52,8 @@ DIRECT_CONTEXT = b"direct"
 ENVELOPE_NONCE = bytes(NONCE_BYTES)
 """The nonce for everything in an envelope. Each key uses it only once."""
 
-RoomId = Annotated[bytes, Meta(min_length=48, max_length=48)]
-"""The founder's key followed by 16 random bytes."""
+RoomId = Bytes32
+"""The hash of the room's team, its creator and a nonce. See ``Team.room``."""
 
 _SEQ_BYTES = 6
 _ID = struct.Struct(">32sQQ")
@@ -94,8 +94,10 @@ class RoomKey(Struct, frozen=True):
 
     room: RoomId
     by: Bytes32
-    """The invitation ID of the member who created the key, or who is being welcomed."""
+    """The ID of the grant of the member who created the key or is being welcomed."""
     envelope: Envelope
+    hlc: Unsigned = 0
+    """The hybrid timestamp at which a key was created."""
 
 
 class NodeCipher:

@@ -45,7 +45,7 @@ class EntryKind(StrEnum):
     ROOM_MESSAGE = "room-message"
     """A ``MessagePayload`` that is encrypted with the key of a private room."""
     ROOM_CHANGE = "room-change"
-    """A change to the members of a private room."""
+    """A ``RoomChange``: a statement about the members of a private room."""
     ROOM_KEY = "room-key"
     """A key with which one member encrypts messages for a private room."""
     ROOM_WELCOME = "room-welcome"

@@ -18,7 +18,7 @@ from gossipchat.chat.conversation import Conversation, ConversationId, PrivateRo
 from gossipchat.chat.encryption import Envelope
 from gossipchat.chat.message import ChatMessage
 from gossipchat.chat.presence_types import PeopleEdited, SessionsChanged
-from gossipchat.chat.room_members import HashChain, HeldSpan
+from gossipchat.chat.retained_messages import HashChain, HeldSpan
 from gossipchat.chat.shared_items import HeldItem, SharedItem
 from gossipchat.identity.person import PersonId
 from gossipchat.identity.roster.events import RosterChanged
@@ -141,11 +141,11 @@ class StoredName(NamedTuple):
 
 
 class StoredRoom(NamedTuple):
-    """A private room that has a stored change that mentions this node."""
+    """A private room that this node has been welcomed to."""
 
     id: bytes
     inviter: AuthorKey
-    """The node that published the first such change."""
+    """The node that published its first record or welcome."""
     is_joined: bool
     """Whether this node has published a record in the room."""
 

@@ -1,156 +1,227 @@
 """Everything that this node has in memory about one private room."""
 
+from collections import Counter
 from typing import Annotated
 
-from msgspec import Meta, Struct, field
+from msgspec import Meta, Struct
 
 from gossipchat.chat.bodies import ModeChange
 from gossipchat.chat.encryption import RoomKey
 from gossipchat.chat.entries import Bytes32
 from gossipchat.chat.events import RoomRecord
-from gossipchat.chat.room_members import MemberList, RoomChange, Seat
-from gossipchat.identity.person import OWNER, CheckedAccountId
-from gossipchat.memory import MIB, Budget
+from gossipchat.chat.room_roster import (
+    MembershipId,
+    RoomRoster,
+    RoomStatement,
+)
+from gossipchat.identity.people import People
+from gossipchat.identity.roster.statements import TeamRank
+from gossipchat.memory import MIB
 from gossipchat.types import AuthorKey, EntryId, RoomName
 
-MAX_MEMBER_BYTES = 2 * MIB
-"""The budget, within one room, for the members other than the founder. It stops them
-from making the room so large that it is unloaded."""
+OWNER_BYTES = 4 * MIB
+ADMIN_BYTES = 1 * MIB
+"""Memory, within one room, for the statements of the owner and of each admin. With an
+allowance for each, nobody's flood can cause another's removals to be refused."""
 
-ROOM_BYTES = 4096
+LEAVE_BYTES = 2 * MIB
+OPENED_WELCOME_BYTES = 2 * MIB
+"""Memory, within one room, for all leaves, and for all decrypted welcomes."""
+
+ROOM_BYTES = 6000
 """Approximate memory for a room without any records."""
 
 RECORD_OVERHEAD_BYTES = 1200
 """Approximate memory that a record uses in addition to its body."""
 
+SPAN_BYTES = 200
+HASH_BYTES = 80
+"""Approximate memory for each decoded span or hash in a statement."""
 
-class SeatNote(Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """
-    The details of a seat that only the room's members may see.
-
-    The note travels encrypted, in the member's invitation and with each of their keys.
-    """
-
-    account: CheckedAccountId = OWNER
-    """The member's account on the invited node."""
-    name: Annotated[str, Meta(max_length=256)] = ""
-    """The name of the room."""
+_LEAVES = "leaves"
 
 
 class RoomWelcome(Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The room state that an inviter sends to a new member, in one or more entries."""
 
+    name: Annotated[str, Meta(max_length=256)] = ""
     topic: str = ""
     rules: tuple[ModeChange, ...] = ()
-    people: dict[bytes, SeatNote] = {}
-    """The identities of the members, by seat."""
     keys: tuple[Bytes32, ...] = ()
     """The keys of earlier messages, if the inviter shares the history."""
+    vouched: tuple[Bytes32, ...] = ()
+    """The IDs of the statements that the new member can get only as copies."""
 
 
-class KnownRoom(Struct, eq=False, kw_only=True):
-    """Everything that this node knows about one private room."""
+class KnownRoom:
+    """
+    Everything that this node knows about one private room.
 
-    id: bytes
-    name: RoomName | None = None
-    """The room's permanent name on this node, or None if nobody here was invited."""
-    inviter: AuthorKey = AuthorKey(b"")
-    """The node that published our invitation. The room's memory is charged to that
-    node until we join."""
-    is_joined: bool = False
-    """Whether this node has published a record in the room."""
-    is_loading: bool = False
-    """Whether stored changes may be missing. If so, the members are not computed."""
-    invitees: set[bytes] = set()
-    """The nodes that the founder or another invitee has invited."""
-    promoted: set[bytes] = set()
-    """The seats that the founder has ever made operators."""
-    has_skipped: bool = False
-    """Whether a record was left on disk because of who signed it."""
-    needs_load: bool = False
-    """Whether such a record may have become relevant since the latest load began."""
-    usage: Budget[bytes, object] = field(
-        default_factory=lambda: Budget("room", MAX_MEMBER_BYTES)
-    )
-    """The size of the changes and opened welcomes of each member but the founder."""
-    founder_items: set[object] = set()
-    """The founder's changes and opened welcomes, which are never refused."""
-    founder_bytes: int = 0
-    changes: dict[bytes, RoomChange] = {}
-    records: dict[bytes, RoomRecord] = {}
-    """The latest entry that carried each change."""
-    keys: dict[tuple[bytes, AuthorKey], dict[RoomRecord, RoomKey]] = {}
-    """The published keys, by invitation ID and author."""
-    seats_with_evicted_keys: set[bytes] = set()
-    """The seats that have published more keys than those in ``keys``."""
-    welcomes: dict[RoomRecord, RoomKey] = {}
-    """Welcomes for this node that have not been decrypted yet."""
-    key_records: dict[RoomRecord, None] = {}
-    """Every key and welcome of the room that is in memory, as an ordered set."""
-    members: MemberList = field(default_factory=lambda: MemberList({}))
-    secrets: dict[bytes, bytes] = {}
-    """Older keys that arrived in welcomes, by their SHA-256."""
-    notes: dict[bytes, SeatNote | None] = {}
-    """A cache of the identity of each seat."""
-    people: dict[bytes, SeatNote] = {}
-    """The identities that arrived in welcomes."""
-    opened_welcomes: dict[bytes, dict[EntryId, RoomWelcome]] = {}
-    """The welcomes that contained a topic or rules, by invitation ID."""
+    Args:
+        id: The room's ID.
+        inviter: The node that published our first welcome. The room's memory is
+            charged to that node.
+        people: Supplies the devices of the room's members.
+        local_key: The key of this node.
+    """
 
-    @property
-    def founder(self) -> AuthorKey:
-        """The key of the node that created the room."""
-        return AuthorKey(self.id[:32])
+    def __init__(
+        self, id: bytes, inviter: AuthorKey, people: People, local_key: AuthorKey
+    ) -> None:
+        self.id = id
+        self.inviter = inviter
+        self._people = people
+        self._local_key = local_key
+        self.name: RoomName | None = None
+        """The room's permanent name on this node, or None before the first welcome."""
+        self.is_joined = False
+        """Whether the owner's devices have published a record in the room."""
+        self.is_loading = False
+        """Whether stored statements may be missing. If so, nothing can be sent."""
+        self.has_skipped = False
+        """Whether a record was left on disk that another statement could admit."""
+        self.needs_load = False
+        """Whether that may have happened since the latest load began."""
+
+        self.statements: dict[bytes, RoomStatement] = {}
+        """The admitted statements, in order of arrival."""
+        self.by_encoding: dict[bytes, RoomStatement] = {}
+        """The same statements, so that a copy need not be verified again."""
+        self.sources: dict[bytes, RoomRecord] = {}
+        """For each statement, the record on whose strength it was admitted."""
+        self.local_copies: dict[bytes, EntryId] = {}
+        """The latest local entry that carries each statement, if there is one."""
+        self.hidden: set[bytes] = set()
+        """The statements whose signers have since been removed from the team."""
+        self.vouchers: dict[RoomRecord, frozenset[bytes]] = {}
+        """The welcomes that may vouch for statements, each with those that it lists."""
+        self.devices: set[AuthorKey] = set()
+        """The current and former devices of everyone who was ever invited."""
+        self.has_stale_signers = False
+        """Whether the team's roster has changed since ``hide`` was last called."""
+        self.evaluated: frozenset[bytes] = frozenset()
+        """The statements that had been admitted when ``roster`` was computed."""
+        self.roster = RoomRoster(id, {}, people, local_key)
+        self.version = object()
+        """Is replaced whenever the members are computed."""
+
+        self.keys: dict[tuple[bytes, AuthorKey], dict[RoomRecord, RoomKey]] = {}
+        """The published keys, by grant ID and author."""
+        self.key_records: dict[RoomRecord, RoomKey] = {}
+        """Every key and welcome of the room that is in memory."""
+        self.unoffered: dict[RoomRecord, RoomKey] = {}
+        """Those that have yet to be offered to the owner's other devices."""
+        self.accepted: set[MembershipId] = set()
+        """The memberships in which a key was published."""
+        self.has_evicted_keys = False
+        self.unopened_welcomes: dict[RoomRecord, RoomKey] = {}
+        self.opened_welcomes: dict[MembershipId, dict[EntryId, RoomWelcome]] = {}
+        """The welcomes that contained a topic or rules, by membership."""
+        self.secrets: dict[bytes, bytes] = {}
+        """Older keys that arrived in welcomes, by their SHA-256."""
+        self.welcome_bytes = 0
+
+        self._statement_bytes = 0
+        self._usage = Counter[str]()
+        """The size of the statements that are not hidden, by ``_allowance_for``."""
+        self._kept: set[bytes] = set()
+        self._left: set[MembershipId] = set()
 
     @property
     def size(self) -> int:
         """An estimate of the room's bytes in memory, without its keys."""
-        return ROOM_BYTES + self.founder_bytes + self.usage.used
+        return ROOM_BYTES + self._statement_bytes + self.welcome_bytes
 
-    def admits(self, signer: bytes, size: int, *, seat: bytes = b"") -> bool:
+    def holder_of(self, statement: RoomStatement) -> RoomStatement | None:
         """
-        Return whether a member's record fits in memory. If not, set ``has_skipped``.
+        Return the grant under which a statement was signed, if it allows the statement.
 
-        The founder and the operators are the only ones who can remove members. They
-        have allowances of their own, so that a flood by anyone else cannot cause their
-        changes to be refused.
-
-        Args:
-            signer: The key of the node that signed the record.
-            size: The memory that the record would use.
-            seat: The ID of the seat for which the signer claims to act.
+        This does not check that the grant is in force, which is up to ``evaluate``.
         """
-        if signer == self.founder:
-            return True
-        invitation = self.changes.get(seat)
-        if seat in self.promoted and invitation and invitation.to == signer:
-            fits = self.usage.used_by(signer) + size <= MAX_MEMBER_BYTES // 2
+        grant = statement.grant
+        holder = self.statements.get(grant.authority or b"")
+        if statement.terms.is_leave:
+            is_allowed = (
+                holder is not None
+                and grant.role is None
+                and holder.membership == statement.membership
+            )
+        elif grant.rank is TeamRank.ROOT:
+            # Only the creator can be the owner.
+            holder = statement
+            is_allowed = statement.creates(self.id, self._people)
         else:
-            fits = signer in self.invitees and self.usage.admits(signer, size)
-        self.has_skipped |= not fits
-        return fits
+            is_allowed = holder is not None and holder.grant.role is grant.rank
+        if holder is None or not is_allowed:
+            return None
+        is_by_holder = statement.signed.signer in holder.all_devices(self._people)
+        return holder if is_by_holder else None
 
-    def charge(self, signer: bytes, item: object, size: int) -> None:
-        """Count a change or an opened welcome toward the room's size."""
-        if signer != self.founder:
-            self.usage.charge(signer, item, size)
-        elif item not in self.founder_items:
-            self.founder_items.add(item)
-            self.founder_bytes += size
+    def has_space_for(self, statement: RoomStatement, share: float = 1.0) -> bool:
+        """Return whether a statement fits in a share of its signer's allowance."""
+        if statement.id in self._kept:
+            return True
+        if statement.terms.is_leave and statement.membership in self._left:
+            return False
+        payer, limit = self._allowance_for(statement)
+        return self._usage[payer] + _size_of(statement) <= share * limit
 
-    def keys_of(self, seat: Seat) -> dict[RoomRecord, RoomKey]:
-        """Return the keys that a member has published."""
-        return self.keys.get((seat.id, seat.node), {})
+    def admit(self, statement: RoomStatement, source: RoomRecord) -> None:
+        """Add a statement that ``holder_of`` and ``has_space_for`` have accepted."""
+        if statement.id not in self.statements:
+            self._statement_bytes += _size_of(statement)
+        self.statements[statement.id] = statement
+        self.by_encoding[statement.signed.encoded] = statement
+        self.sources[statement.id] = source
+        self.hidden.discard(statement.id)
+        self._index(statement)
 
-    def has_joined(self, seat: Seat) -> bool:
+    def hide(self, ids: set[bytes]) -> None:
+        """Replace the set of hidden statements, and look up everyone's devices."""
+        self.hidden = ids
+        self._usage.clear()
+        self._kept.clear()
+        self._left.clear()
+        for id, statement in self.statements.items():
+            if id not in ids:
+                self._index(statement)
+
+    def evaluate(self) -> None:
+        """Compute the members again."""
+        statements = {
+            id: item for id, item in self.statements.items() if id not in self.hidden
+        }
+        self.evaluated = frozenset(self.statements)
+        self.version = object()
+        self.roster = RoomRoster(self.id, statements, self._people, self._local_key)
+
+    def has_joined(self, grant: RoomStatement) -> bool:
         """Return whether an invitation was accepted. Joining publishes a key."""
-        has_key = bool(self.keys_of(seat)) or seat.id in self.seats_with_evicted_keys
-        return seat.is_founder or has_key
+        return grant.grant.role is TeamRank.OWNER or grant.membership in self.accepted
 
-    def precedence(self, seat: Seat) -> tuple[bool, ...]:
-        """
-        Return a sort key for a person's seats that puts the seat in use first.
+    def _index(self, statement: RoomStatement) -> None:
+        payer, _ = self._allowance_for(statement)
+        self._usage[payer] += _size_of(statement)
+        self.devices.update(statement.all_devices(self._people))
+        if statement.terms.is_leave:
+            self._left.add(statement.membership)
+        elif statement.grant.rank >= TeamRank.OWNER:
+            self._kept.update(statement.grant.kept)
 
-        An ordinary member cannot displace that seat by inviting the person again.
-        """
-        return not seat.is_founder, not seat.is_operator, not self.has_joined(seat)
+    def _allowance_for(self, statement: RoomStatement) -> tuple[str, int]:
+        """Return who pays for a statement, and how much they may use."""
+        if statement.terms.is_leave:
+            return _LEAVES, LEAVE_BYTES
+        holder = self.statements.get(statement.grant.authority or b"", statement)
+        is_admin = statement.grant.rank is TeamRank.ADMIN
+        return holder.person, ADMIN_BYTES if is_admin else OWNER_BYTES
+
+
+def _size_of(statement: RoomStatement) -> int:
+    hash_count = len(statement.grant.kept) + len(statement.terms.welcomes)
+    return (
+        RECORD_OVERHEAD_BYTES
+        + 4 * len(statement.signed.encoded)
+        + SPAN_BYTES * statement.terms.span_count
+        + HASH_BYTES * hash_count
+    )

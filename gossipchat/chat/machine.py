@@ -110,7 +110,7 @@ class Chat:
         self.presence = PresenceTable(state)
         cipher = NodeCipher(author, random_bytes)
         self.handovers = Handovers(state, cipher, stored.shared, self._append_entries)
-        self.private_rooms = PrivateRooms(cipher, stored, state.people.sender_of)
+        self.private_rooms = PrivateRooms(state, cipher, self.handovers, stored)
         self.room_actions = RoomActions(state, self.private_rooms)
         self.moderation = Moderation(state, self.presence, self.room_actions)
         self.receipts = Receipts(
@@ -226,7 +226,7 @@ class Chat:
             *self._hiding.start(),
             *self._reveal_later(),
             *self.private_rooms.unpersisted_names,
-            *self._reread(),
+            *self._continue_room_changes(),
             *self.handovers.start(),
         ]
 
@@ -244,7 +244,9 @@ class Chat:
         self.people.follow(change.roster)
         self._state.hidden.follow(change.roster)
         self.receipts.forget_removed()
-        return self.handovers.handle_roster_changed()
+        handovers = self.handovers.handle_roster_changed()
+        self.private_rooms.handle_signers_changed()
+        return handovers + self._continue_room_changes()
 
     def _handle_member_identified(
         self, member: effects.MemberIdentified
@@ -427,7 +429,8 @@ class Chat:
 
     def _hidden_entries_changed(self, device: AuthorKey) -> list[Effect]:
         """Update what depends on which of a device's entries are hidden."""
-        return []
+        self.private_rooms.handle_signers_changed(device)
+        return self._continue_room_changes()
 
     def _handle_kept_applied(self, applied: events.KeptApplied) -> list[Effect]:
         if not applied.failed:
@@ -453,7 +456,12 @@ class Chat:
             match effect:
                 case Notify(events.PrivateRoomChanged(name)):
                     self._enqueue_automatic_changes(name)
+        if self.private_rooms.has_changes:
+            room_effects += self._state.call_later(0, self._continue_room_changes)
         return room_effects
+
+    def _continue_room_changes(self) -> list[Effect]:
+        return [*self._apply_room_changes(), *self._sign(), *self._reread()]
 
     def _apply_room_changes_and_sign(self) -> list[Effect]:
         room_effects = self._apply_room_changes()
@@ -488,11 +496,11 @@ class Chat:
         self.private_rooms.handle_room_loaded(loaded)
         if loaded.failed:
             return self._state.call_later(REREAD_RETRY_DELAY, self._reread)
-        return [*self._apply_room_changes(), *self._sign(), *self._reread()]
+        return self._continue_room_changes()
 
     def _handle_keys_loaded(self, loaded: events.KeysLoaded) -> list[Effect]:
         self.private_rooms.handle_keys_loaded(loaded)
-        return [*self._apply_room_changes(), *self._sign(), *self._reread()]
+        return self._continue_room_changes()
 
     def _add_persisted_records(self, write: Persist) -> list[Effect]:
         """Add records that a ``LoadRoom`` missed because they were not on disk yet."""
@@ -526,7 +534,11 @@ class Chat:
         """Take in the items of a persisted write, including keys of private rooms."""
         if self.people.roster is None:
             return []
-        _room_keys, result = self.handovers.handle_persisted(write, done)
+        room_keys, result = self.handovers.handle_persisted(write, done)
+        for room_id, hashes in room_keys.items():
+            self.private_rooms.handle_keys_handed(room_id, hashes)
+        if room_keys:
+            result += self._state.call_later(0, self._continue_room_changes)
         return result
 
     def _handle_messages_opened(self, opened: events.MessagesOpened) -> list[Effect]:

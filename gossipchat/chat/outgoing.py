@@ -327,7 +327,7 @@ class LocalFeed:
     def _create_key(self, join: KeylessJoin, id: EntryId) -> ReadyEntry:
         room = join.request.room
         key = self._rooms.new_key(room, join.request.sender, id)
-        self._republish_changes(room)
+        self._republish_changes(room, join.request.sender)
         return replace(ready_entry(key), request_id=join.request_id)
 
     def _encrypt(self, message: UnencryptedMessage, id: EntryId) -> list[ReadyEntry]:
@@ -337,7 +337,7 @@ class LocalFeed:
             message.room, request.sender, message.plaintext, id
         )
         if keys:
-            self._republish_changes(message.room)
+            self._republish_changes(message.room, request.sender)
         last = ReadyEntry(
             request_id=message.request_id,
             size=len(encrypted.body),
@@ -347,9 +347,9 @@ class LocalFeed:
         )
         return [*map(ready_entry, keys), last]
 
-    def _republish_changes(self, room: PrivateRoom) -> None:
+    def _republish_changes(self, room: PrivateRoom, sender: PersonId) -> None:
         """Republish the changes that readers of a new key need to verify it."""
-        self.enqueue_entries(self._rooms.changes_to_republish(room))
+        self.enqueue_entries(self._rooms.changes_to_republish(room, sender))
 
     # --- Signing ----------------------------------------------------------------------
 

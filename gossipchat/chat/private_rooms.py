@@ -6,55 +6,47 @@ message is decoded with whatever is known when it arrives. If its key or its aut
 removal arrives later, the store decodes that part of the feed again (``Reread``).
 
 Every node stores the records of every room, but keeps in memory only those that can
-matter to it: the records of rooms that it was invited to, signed by the founder or by
-someone who was invited. If an invitation makes stored records relevant, they are read
-back from disk (``LoadRoom``). A room that exceeds its memory budget is unloaded as a
-whole, because a room that lacked one removal would encrypt for the removed member.
+matter to it: the records of rooms that it was welcomed to, signed by someone who once
+had the right to. If a new statement makes stored records relevant, they are read back
+from disk (``LoadRoom``). A room that exceeds its memory budget is unloaded as a whole,
+because a room that lacked one removal would encrypt for the removed member.
 
 Every restart of every member adds a key, so most rooms eventually have more keys than
 fit in memory. An evicted key is read back when a message needs it (``LoadKeys``).
 
-The membership rules are in ``room_members``, the ciphers in ``encryption``, the actions
+The membership rules are in ``room_roster``, the ciphers in ``encryption``, the actions
 of local people in ``room_actions``, and their access rights in ``room_access``.
 """
 
-from collections.abc import Iterable, Iterator, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from hashlib import sha256
 from itertools import chain, islice
+from math import inf
 
 from msgspec import Struct, msgpack
 from msgspec.structs import replace
 
-from gossipchat.chat import events, room_members
+from gossipchat.chat import events
 from gossipchat.chat.conversation import PrivateRoom
-from gossipchat.chat.encryption import (
-    Envelope,
-    MessageCipher,
-    NodeCipher,
-    RoomId,
-    RoomKey,
-)
+from gossipchat.chat.encryption import MessageCipher, NodeCipher, RoomId, RoomKey
 from gossipchat.chat.entries import EntryKind, try_decode
 from gossipchat.chat.events import RememberRoom, Reread, RoomRecord
+from gossipchat.chat.handovers import Handovers
 from gossipchat.chat.known_room import (
+    OPENED_WELCOME_BYTES,
     RECORD_OVERHEAD_BYTES,
     KnownRoom,
     RoomWelcome,
-    SeatNote,
 )
 from gossipchat.chat.message import ChatMessage
-from gossipchat.chat.room_decryption import (
-    ReadableKey,
-    SenderOf,
-    decrypt_entry,
-    key_seq_of,
-)
-from gossipchat.chat.room_members import Act, MemberList, RoomChange, Seat
+from gossipchat.chat.retained_messages import spans_in
+from gossipchat.chat.room_decryption import ReadableKey, decrypt_entry, key_seq_of
 from gossipchat.chat.room_rereads import RereadQueue
+from gossipchat.chat.room_roster import RoomChange, RoomStatement, Standing
+from gossipchat.chat.state import ChatState
 from gossipchat.effects import BackfillRequest, Gap, Notify
 from gossipchat.errors import UsageError
-from gossipchat.log.batch import SIGNATURE_BYTES, Batch
+from gossipchat.log.batch import Batch
 from gossipchat.memory import MIB, Budget, MemoryUsage
 from gossipchat.types import (
     AuthorKey,
@@ -70,7 +62,7 @@ RECORD_KINDS = (EntryKind.ROOM_CHANGE, EntryKind.ROOM_KEY, EntryKind.ROOM_WELCOM
 
 MAX_JOINED_BYTES = 24 * MIB
 """Memory for the changes and welcomes of all rooms that a local person has joined. An
-invitation takes 2 kB, plus 80 bytes for each member of the room."""
+invitation takes about 3 kB."""
 
 MAX_ROOM_BYTES = 8 * MIB
 """Size at which a room is unloaded, because its members are computed in one turn."""
@@ -92,12 +84,22 @@ MAX_WANTED_KEYS = 1024
 KEYS_PER_LOAD = 8
 """Number of keys in one read from disk, which are added in one reactor turn."""
 
-SPAN_BYTES = 200
-HASH_BYTES = 80
-"""Approximate memory for each decoded span or hash in a change."""
+CHECKS_PER_TURN = 32
+"""Number of signatures that are verified, or welcomes that are decrypted, for the
+records of one event. Any further records are read back from disk in pages."""
+
+STATEMENTS_PER_TURN = 500
+"""Number of evaluated statements after which other rooms wait for the next turn."""
+
+LOAD_PASSES = 4
+"""Number of passes over a room's records at startup: one for each rank that signs
+grants, and one for the records of members."""
 
 WELCOME_EXPANSION = 8
 """Approximate memory for each byte of a decrypted welcome."""
+
+BYTES_PER_CHECK = 16 * 1024
+"""Size of a decrypted welcome that takes about as long to apply as one check."""
 
 MAX_ROOM_NAMES = 4096
 """Maximum number of names that are remembered as taken. Further rooms get a suffix that
@@ -122,17 +124,24 @@ class PrivateRooms:
     The private rooms that this node knows of, and the keys that it has for them.
 
     Args:
+        state: The shared chat state.
         cipher: This node's cipher.
+        handovers: Passes keys to the owner's other devices.
         stored: The state that was loaded from disk.
-        sender_of: Identifies the senders of messages.
     """
 
     def __init__(
-        self, cipher: NodeCipher, stored: events.StoredChat, sender_of: SenderOf
+        self,
+        state: ChatState,
+        cipher: NodeCipher,
+        handovers: Handovers,
+        stored: events.StoredChat,
     ) -> None:
         self.cipher = cipher
         self._local_key = cipher.local_key
-        self._sender_of = sender_of
+        self._people = state.people
+        self._is_hidden = state.hidden.hides_record
+        self._handovers = handovers
         self.by_name: dict[RoomName, KnownRoom] = {}
         """The rooms in memory to which a local person has ever been invited."""
         self._rooms: dict[bytes, KnownRoom] = {}
@@ -156,9 +165,8 @@ class PrivateRooms:
         """The rooms that are being read from disk, each with its position there."""
         self._loading_room: KnownRoom | None = None
         """The room for which a read is in progress."""
-        self._unloaded_names: list[RoomName] = []
         self.local_change_bytes = 0
-        """The size of the changes that this node has published."""
+        """The size of the statements that this node has signed."""
         self._keys: dict[EntryId, list[RoomKey]] = {}
         """Keys by the ID they were signed with, which is not unique after a fork."""
         self._key_cache: dict[EntryId, list[ReadableKey]] = {}
@@ -166,14 +174,17 @@ class PrivateRooms:
         self._requested_keys = BoundedDict[FeedId, list[int]]()
         self._dirty_rooms: dict[KnownRoom, bool] = {}
         """For each room with new records, whether its members may have changed."""
-        self._rereads = RereadQueue(self._readable_keys, sender_of)
+        self._effects: list[events.Effect] = []
+        self._checks_left = inf
+        self._rereads = RereadQueue(self._readable_keys, state.people.sender_of)
+
         self._restore(stored)
         self.unpersisted_names = [
-            effect
-            for effect in self.apply_changes()
-            if isinstance(effect, RememberRoom)
+            effect for effect in self._effects if isinstance(effect, RememberRoom)
         ]
         """Room names that were not yet on disk at startup."""
+        self._effects.clear()
+        self._checks_left = CHECKS_PER_TURN
         if not stored.needs_reread and not self.unpersisted_names:
             self._rereads.clear()
 
@@ -191,8 +202,7 @@ class PrivateRooms:
             room.is_joined = summary.is_joined
             self._charge_room(room)
             records = by_room.get(room.id, [])
-            # Records are rarely far out of order. If they are, a load finds the rest.
-            for _ in range(2):
+            for _ in range(LOAD_PASSES):
                 room.has_skipped = False
                 room.needs_load = False
                 self.add_stored(records)
@@ -203,8 +213,12 @@ class PrivateRooms:
                 self._loads[room] = 0
             else:
                 self._loads.pop(room, None)
+            self.refresh(room)
+        # The node may have stopped before it could open a welcome that was handed over.
+        for id in sorted(self._handovers.room_keys().keys() - self._rooms.keys()):
+            self._start_loading(id, self._local_key)
 
-    # --- Changes and keys -------------------------------------------------------------
+    # --- Adding records ---------------------------------------------------------------
 
     def add_records(
         self, records: Iterable[RoomRecord], *, is_local: bool = False
@@ -216,121 +230,163 @@ class PrivateRooms:
             records: Records from ``records_in``.
             is_local: Whether this process wrote the records.
         """
-        added = (self._add(record, is_local=is_local) for record in records)
-        return tuple(record for record in added if record is not None)
+        to_store = tuple(filter(None, map(self._stored_form, records)))
+        for record in to_store:
+            if record.kind == EntryKind.ROOM_WELCOME:
+                self._notice_welcome(record, is_local=is_local)
+        if is_local:
+            # A local removal must apply before the next message is encrypted.
+            self._checks_left = inf
+        self.add_stored(to_store)
+        return to_store
 
     def add_stored(self, records: Iterable[RoomRecord]) -> None:
-        """Add records that were read from disk, if their rooms are in memory."""
+        """Add records in their stored form, if their rooms are in memory."""
         for record in records:
-            if room_of(record) in self._rooms:
-                self._add(record, is_verified=True)
+            room = self._rooms.get(room_of(record) or b"")
+            if room is None:
+                continue
+            if record.kind == EntryKind.ROOM_CHANGE:
+                self._add_change(room, record)
+            else:
+                self._add_key(room, record)
+            if record.id.author in self._people.devices_of(self._people.owner):
+                room.is_joined = True
+            self._charge_room(room)
 
-    def _add(
-        self, record: RoomRecord, *, is_verified: bool = False, is_local: bool = False
-    ) -> RoomRecord | None:
-        """Add a record, and return the form in which to store it, or None."""
-        if record.kind != EntryKind.ROOM_CHANGE:
-            return self._add_key(record)
-        change = room_members.decode_change(record.body, is_verified=is_verified)
-        if change is None:
-            return None
-        room = self._rooms.get(change.room)
-        if room is None and change.to == self._local_key:
-            room = self._track(change.room, record.id.author)
-            # A room that this process has just created has no earlier records.
-            if not (is_local and change.act is Act.FOUND):
-                room.is_loading = True
-                self._loads[room] = 0
-        if room is None:
-            return record
-        stored = self._add_change(room, record, change)
-        self._charge_room(room, record.id.author)
-        return stored
-
-    def _add_key(self, record: RoomRecord) -> RoomRecord | None:
-        """Add a key or a welcome, and return the part of it to store, or None."""
+    def _stored_form(self, record: RoomRecord) -> RoomRecord | None:
+        """Return the part of a record that is of use to this node, if there is any."""
+        if record.kind == EntryKind.ROOM_CHANGE:
+            return record if try_decode(record.body, RoomChange) else None
         room_key = try_decode(record.body, RoomKey)
         if room_key is None:
             return None
-        envelope = room_key.envelope.for_reader(self._local_key)
-        room_key = replace(room_key, envelope=envelope)
+        is_team = self._people.roster is not None
+        envelope = room_key.envelope.for_reader(self._local_key, keep=is_team)
         if record.kind == EntryKind.ROOM_WELCOME and not envelope.keys:
             return None
-        record = record._replace(body=msgpack.encode(room_key))
-        author = record.id.author
-        room = self._rooms.get(room_key.room)
-        if room is None or record in self._key_records:
-            return record
-        if author != room.founder and author not in room.invitees:
-            room.has_skipped = True
-            return record
+        body = msgpack.encode(replace(room_key, envelope=envelope))
+        return record._replace(body=body)
 
-        self._key_records[record] = room_key
-        room.key_records[record] = None
-        self._dirty_rooms.setdefault(room, False)
-        if record.kind == EntryKind.ROOM_WELCOME:
-            room.welcomes[record] = room_key
+    def _notice_welcome(self, record: RoomRecord, *, is_local: bool) -> None:
+        """Start tracking a room if a welcome for this node is the first sign of it."""
+        welcome = msgpack.decode(record.body, type=RoomKey)
+        if welcome.room in self._rooms or not self.cipher.can_open(welcome.envelope):
+            return
+        if is_local:
+            # A room that this process has just created has no earlier records.
+            self._track(welcome.room, self._local_key)
         else:
+            self._start_loading(welcome.room, record.id.author)
+
+    def _add_change(self, room: KnownRoom, record: RoomRecord) -> None:
+        """Admit a statement to its room, unless it has to stay on disk."""
+        change = try_decode(record.body, RoomChange)
+        if change is None:
+            return
+        statement = room.by_encoding.get(change.statement)
+        if statement is None or statement.id in room.hidden:
+            statement = statement or self._verify(room, change)
+            if statement is None:
+                return
+            if not self._counts(room, statement, record) or not room.has_space_for(
+                statement
+            ):
+                room.has_skipped = True
+                return
+            room.admit(statement, record)
+            if statement.signed.signer == self._local_key:
+                self.local_change_bytes += RECORD_OVERHEAD_BYTES + len(record.body)
+            self._dirty_rooms[room] = True
+            self._load_skipped(room)
+        publisher = record.id.author
+        is_original = publisher == statement.signed.signer
+        is_known_from_copy = room.sources[statement.id].id.author != publisher
+        if is_original and is_known_from_copy and self._counts(room, statement, record):
+            room.sources[statement.id] = record
+        if publisher == self._local_key:
+            room.local_copies[statement.id] = record.id
+
+    def _verify(self, room: KnownRoom, change: RoomChange) -> RoomStatement | None:
+        signer = change.statement[: len(self._local_key)]
+        if room.statements and signer not in room.devices:
+            room.has_skipped = True
+            return None
+        return RoomStatement.parse(change) if self._spend_check(room) else None
+
+    def _spend_check(self, room: KnownRoom) -> bool:
+        """Return whether a costly check fits in this turn. If not, schedule a load."""
+        if self._checks_left <= 0:
+            self._schedule_load(room)
+            return False
+        self._checks_left -= 1
+        return True
+
+    def _counts(
+        self, room: KnownRoom, statement: RoomStatement, record: RoomRecord
+    ) -> bool:
+        """
+        Return whether a record shows that a statement's signer was allowed to sign it.
+
+        The statement of a device that has left the team counts only if the device's
+        own entry is kept. Otherwise, any accomplice could publish it. Once retention
+        has deleted that entry, a new member has to take its inviter's word instead.
+        """
+        holder = room.holder_of(statement)
+        if holder is None:
+            return False
+        signer = statement.signed.signer
+        if signer in holder.devices(self._people):
+            return True
+        if record.id.author == signer:
+            return not self._is_hidden(record)
+        return any(
+            statement.id in vouched and not self._is_hidden(welcome)
+            for welcome, vouched in room.vouchers.items()
+        )
+
+    def _add_key(self, room: KnownRoom, record: RoomRecord) -> None:
+        """Admit a key or a welcome to its room, unless it has to stay on disk."""
+        room_key = try_decode(record.body, RoomKey)
+        if room_key is None or record in self._key_records:
+            return
+        is_welcome = record.kind == EntryKind.ROOM_WELCOME
+        if is_welcome and not self.cipher.can_open(room_key.envelope):
+            return
+        if is_welcome and not self._add_voucher(room, record, room_key):
+            return
+        author = record.id.author
+        grant = room.statements.get(room_key.by)
+        if grant is None:
+            room.has_skipped = True
+            return
+        if is_welcome:
+            if not self._is_trusted_welcome(grant, record, room_key):
+                room.has_skipped = True
+                return
+            room.unopened_welcomes[record] = room_key
+        elif author in grant.all_devices(self._people):
+            room.accepted.add(grant.membership)
             room.keys.setdefault((room_key.by, author), {})[record] = room_key
             self._keys.setdefault(record.id, []).append(room_key)
-            room.notes.pop(room_key.by, None)
             self._schedule_reread(room, record.id, room_key)
-        size = RECORD_OVERHEAD_BYTES + 2 * len(record.body)
+        else:
+            room.has_skipped = True  # The team's roster may yet add the device.
+            return
+
+        self._key_records[record] = room_key
+        room.key_records[record] = room_key
+        room.unoffered[record] = room_key
+        self._dirty_rooms.setdefault(room, False)
         budget = self._budget_for(record)
-        budget.charge(author, record, size)
+        budget.charge(author, record, RECORD_OVERHEAD_BYTES + 2 * len(record.body))
         for _, evicted in budget.evict():
             self._forget_key(evicted)
-        self._charge_room(room, author)
-        return record
 
     def _budget_for(self, record: RoomRecord) -> Budget[AuthorKey, RoomRecord]:
         if record.kind == EntryKind.ROOM_KEY:
             return self._key_budget
         return self._welcome_budget
-
-    def _add_change(
-        self, room: KnownRoom, record: RoomRecord, change: RoomChange
-    ) -> RoomRecord:
-        id = room_members.change_id(record.body)
-        known = room.records.get(id)
-        publisher = record.id.author
-        if known and publisher not in (change.author, *room.members.nodes):
-            return known  # New members must not depend on a copy in an outsider's feed.
-        if not known and not self._admit_change(room, id, change, len(record.body)):
-            return record
-        is_new_copy = known is None or known.id.author != publisher
-        if publisher == self._local_key and is_new_copy:
-            self.local_change_bytes += len(record.body) + RECORD_OVERHEAD_BYTES
-        room.records[id] = record
-        return record
-
-    def _admit_change(
-        self, room: KnownRoom, id: bytes, change: RoomChange, body_bytes: int
-    ) -> bool:
-        """Add a new change to its room, unless it has to stay on disk."""
-        if change.note is not None:
-            change = replace(change, note=change.note.for_reader(self._local_key))
-        size = body_bytes + _decoded_size(change)
-        is_ours = change.author == self._local_key and change.author in room.invitees
-        if not is_ours and not room.admits(change.author, size, seat=change.by):
-            return False
-        room.changes[id] = change
-        room.charge(change.author, id, size)
-
-        widens_access = _record_signers(room, id, change)
-        if widens_access and room.has_skipped:
-            # Records that were left on disk because of their signer may matter now.
-            room.needs_load = True
-            self._loads.setdefault(room, 0)
-
-        # A change that is not signed by its seat's node has no effect, so it must not
-        # trigger a rebuild of the member list.
-        seat = room.members.seats.get(change.by)
-        is_from_seat = seat is not None and change.author == seat.node
-        is_effective = is_from_seat or change.author == room.founder
-        if is_effective or not room.members.seats:
-            self._dirty_rooms[room] = True
-        return True
 
     def _forget_key(self, record: RoomRecord) -> None:
         """Evict a key or welcome. Messages that it already decrypted stay readable."""
@@ -338,13 +394,12 @@ class PrivateRooms:
         self._budget_for(record).release(record.id.author, record)
         room = self._rooms[room_key.room]
         del room.key_records[record]
-        room.welcomes.pop(record, None)
+        room.unopened_welcomes.pop(record, None)
+        room.unoffered.pop(record, None)
         if record.kind != EntryKind.ROOM_KEY:
             return
         id = record.id
-        invitation = room.changes.get(room_key.by)
-        if invitation is not None and invitation.to == id.author:
-            room.seats_with_evicted_keys.add(room_key.by)
+        room.has_evicted_keys = True
         owner = (room_key.by, id.author)
         del room.keys[owner][record]
         if not room.keys[owner]:
@@ -356,29 +411,142 @@ class PrivateRooms:
         del self._keys[id]
         self._rereads.forget_key(id)
 
+    # --- Applying records -------------------------------------------------------------
+
+    def handle_signers_changed(self, device: AuthorKey | None = None) -> None:
+        """
+        Follow a change in the team. Call ``apply_changes`` next.
+
+        Args:
+            device: The device of which other entries are hidden now, or None if the
+                team's roster has changed.
+        """
+        for room in self._rooms.values():
+            if device is None or device in room.devices or room.has_skipped:
+                room.has_stale_signers = True
+                self._dirty_rooms[room] = True
+
+    def handle_keys_handed(self, room_id: bytes, hashes: Collection[bytes]) -> None:
+        """Use keys from another of the owner's devices. Call ``apply_changes`` next."""
+        room = self._rooms.get(room_id)
+        if room is None:
+            self._start_loading(room_id, self._local_key)
+            return
+        self._reread_keys(room, lambda room_key: room_key.envelope.sum in hashes)
+        # The keys may also be those of welcomes, or of keys that were evicted.
+        self._schedule_load(room)
+
+    @property
+    def has_changes(self) -> bool:
+        """Whether ``apply_changes`` has more to do."""
+        return bool(self._dirty_rooms or self._effects)
+
+    def apply_changes(self) -> list[events.Effect]:
+        """Update as many of the rooms that have new records as fit in one turn."""
+        self._checks_left = CHECKS_PER_TURN
+        statements_left = STATEMENTS_PER_TURN
+        while self._dirty_rooms and statements_left > 0 and self._checks_left > 0:
+            room, has_changes = next(iter(self._dirty_rooms.items()))
+            self.refresh(room)
+            # Even a small room costs about as much as a few dozen statements.
+            statements_left -= 25 + (len(room.statements) if has_changes else 0)
+        self._checks_left = CHECKS_PER_TURN
+        effects = self._effects
+        self._effects = []
+        return effects
+
+    def refresh(self, room: KnownRoom) -> None:
+        """Update a room now, if it is waiting for ``apply_changes``."""
+        has_changes = self._dirty_rooms.pop(room, None)
+        if has_changes is None:
+            return
+        if room.has_stale_signers:
+            self._check_signers(room)
+        if room.is_loading:
+            return
+        if has_changes:
+            self._update_members(room)
+        self._open_welcomes(room)
+        self._offer_keys(room, room.key_records if has_changes else room.unoffered)
+        room.unoffered.clear()
+        if room.name is not None:
+            self._effects.append(Notify(events.PrivateRoomChanged(room.name)))
+        self._charge_room(room)
+
+    def _check_signers(self, room: KnownRoom) -> None:
+        """Hide the statements that a removal from the team did not keep."""
+        room.has_stale_signers = False
+        hidden = {
+            id
+            for id, statement in room.statements.items()
+            if not self._counts(room, statement, room.sources[id])
+        }
+        if hidden - room.hidden:
+            # A record on disk may still prove such a statement, which can be a removal.
+            room.is_loading = True
+            self._schedule_load(room)
+        room.hide(hidden)
+        self._load_skipped(room)
+
+    def _update_members(self, room: KnownRoom) -> None:
+        previous = room.roster
+        was_evaluated = room.evaluated
+        room.evaluate()
+        changed = {
+            id
+            for id, _ in room.keys
+            if id not in was_evaluated
+            or room.roster.standing_of(room.statements[id])
+            != previous.standing_of(room.statements[id])
+        }
+        if changed:
+            self._reread_keys(room, lambda room_key: room_key.by in changed)
+
+    def _offer_keys(
+        self, room: KnownRoom, records: Mapping[RoomRecord, RoomKey]
+    ) -> None:
+        """Let the owner's other devices read what the owner can read on this one."""
+        owner = self._people.owner
+        if not self._handovers.siblings or not room.roster.may_read(owner):
+            return
+        # Anything older, and any other welcome, is meant only for an account here.
+        start = room.roster.history_start(owner)
+        for record, room_key in records.items():
+            if record.kind == EntryKind.ROOM_WELCOME:
+                is_for_owner = room.statements[room_key.by].person == owner
+            else:
+                is_for_owner = room_key.hlc >= start
+            if is_for_owner and self.cipher.can_open(room_key.envelope):
+                self._handovers.offer(room.id, record.id.author, room_key.envelope)
+
     # --- Loading and unloading rooms --------------------------------------------------
 
     def _track(self, id: bytes, inviter: AuthorKey) -> KnownRoom:
         """Start keeping a room's records in memory."""
-        room = KnownRoom(id=id, name=self._names.get(id), inviter=inviter)
+        room = KnownRoom(id, inviter, self._people, self._local_key)
+        room.name = self._names.get(id)
         self._rooms[id] = room
         if room.name is not None:
             self.by_name[room.name] = room
         return room
 
-    def _charge_room(self, room: KnownRoom, publisher: AuthorKey | None = None) -> None:
+    def _start_loading(self, id: bytes, inviter: AuthorKey) -> None:
+        room = self._track(id, inviter)
+        room.is_loading = True
+        self._loads[room] = 0
+        self._charge_room(room)
+
+    def _charge_room(self, room: KnownRoom) -> None:
         """Update a room's size after a new record, and unload rooms that do not fit."""
-        if publisher == self._local_key:
-            room.is_joined = True
         if room.size > MAX_ROOM_BYTES:
             self._joined.record_overflow()
-            self._joined.release(room.founder, room.id)
+            self._joined.release(room.inviter, room.id)
             self._invited.release(room.inviter, room.id)
             self._unload(room)
             return
         if room.is_joined:
             self._invited.release(room.inviter, room.id)
-            self._joined.charge(room.founder, room.id, room.size)
+            self._joined.charge(room.inviter, room.id, room.size)
         else:
             self._invited.charge(room.inviter, room.id, room.size)
         for _, id in chain(self._joined.evict(), self._invited.evict()):
@@ -393,7 +561,20 @@ class PrivateRooms:
         self._dirty_rooms.pop(room, None)
         if room.name is not None:
             del self.by_name[room.name]
-            self._unloaded_names.append(room.name)
+            self._effects.append(Notify(events.PrivateRoomChanged(room.name)))
+
+    def _load_skipped(self, room: KnownRoom) -> None:
+        """Read the records that were left on disk again, as they may matter now."""
+        if room.has_skipped:
+            self._schedule_load(room)
+
+    def _schedule_load(self, room: KnownRoom) -> None:
+        room.needs_load = True
+        self._loads.setdefault(room, 0)
+
+    def is_settled(self, room: KnownRoom) -> bool:
+        """Return whether all of a room's stored records have been considered."""
+        return room not in self._loads
 
     def next_load(self) -> events.LoadRoom | None:
         """Return the next read of stored records, unless one is in progress."""
@@ -417,6 +598,7 @@ class PrivateRooms:
             return  # The room was unloaded during the read.
         if loaded.failed:
             return
+        self._checks_left = inf  # The size of a page is the limit here.
         self.add_stored(loaded.records)
         if room not in self._loads:
             return
@@ -425,9 +607,10 @@ class PrivateRooms:
             self._loads[room] = loaded.resume_after
         elif room.needs_load:
             self._loads[room] = 0
-        elif room.is_loading:
+        else:
+            was_loading = room.is_loading
             room.is_loading = False
-            self._dirty_rooms[room] = True
+            self._dirty_rooms[room] = was_loading or self._dirty_rooms.get(room, False)
 
     def next_key_load(self) -> events.LoadKeys | None:
         """Return the next read of evicted keys, unless one is in progress."""
@@ -444,152 +627,108 @@ class PrivateRooms:
         self._is_loading_keys = False
         self.add_stored(loaded.records)
 
-    def apply_changes(self) -> list[events.Effect]:
-        """Update members and open welcomes in the rooms that have new records."""
-        effects: list[events.Effect] = []
-        dirty = self._dirty_rooms
-        self._dirty_rooms = {}
-        for room, has_changes in dirty.items():
-            if room.is_loading or room.id not in self._rooms:
+    # --- Welcomes and names -----------------------------------------------------------
+
+    def _add_voucher(
+        self, room: KnownRoom, record: RoomRecord, room_key: RoomKey
+    ) -> bool:
+        """
+        Note the statements that a welcome vouches for, or return False to defer it.
+
+        Only a room's first welcome may vouch, and one from each of the owner's other
+        devices. A later inviter therefore cannot change what this node believes.
+        """
+        author = record.id.author
+        is_sibling = self._people.account_on(self._people.owner, author) is not None
+        is_repeated = any(other.id.author == author for other in room.vouchers)
+        if self._people.roster is None or is_repeated:
+            return True
+        if room.vouchers and not is_sibling:
+            return True
+        if not self._spend_check(room):
+            return False
+        welcome, size = self._decrypt_welcome(room, record, room_key)
+        if welcome is not None and welcome.name:
+            room.vouchers[record] = frozenset(welcome.vouched)
+            room.welcome_bytes += size
+            self._load_skipped(room)
+        return True
+
+    def _is_trusted_welcome(
+        self, grant: RoomStatement, record: RoomRecord, room_key: RoomKey
+    ) -> bool:
+        """Return whether a welcome is from a local person's inviter or own device."""
+        devices = grant.all_devices(self._people)
+        if self._local_key not in devices:
+            return False
+        author = record.id.author
+        if author in devices:
+            return not self._is_hidden(record)
+        is_listed = sha256(room_key.envelope.box).digest() in grant.terms.welcomes
+        return is_listed and author == grant.signed.signer
+
+    def _decrypt_welcome(
+        self, room: KnownRoom, record: RoomRecord, room_key: RoomKey
+    ) -> tuple[RoomWelcome | None, int]:
+        """Return a welcome, if it is valid and fits in memory, and its size there."""
+        author = record.id.author
+        _, plaintext = self.cipher.open_envelope(room.id, author, room_key.envelope)
+        size = RECORD_OVERHEAD_BYTES + WELCOME_EXPANSION * len(plaintext)
+        if room.welcome_bytes + size > OPENED_WELCOME_BYTES:
+            return None, size
+        return try_decode(plaintext, RoomWelcome), size
+
+    def _open_welcomes(self, room: KnownRoom) -> None:
+        """Apply the welcomes that have been admitted, a few in each turn."""
+        secrets: dict[bytes, bytes] = {}
+        while room.unopened_welcomes and self._checks_left > 0:
+            record = next(iter(room.unopened_welcomes))
+            room_key = room.unopened_welcomes.pop(record)
+            welcome, size = self._decrypt_welcome(room, record, room_key)
+            self._checks_left -= 1 + size // BYTES_PER_CHECK
+            if welcome is None:
                 continue
-            if has_changes:
-                effects += self._update_members(room)
-            if room.name is not None:
-                self._open_welcomes(room)
-                effects.append(Notify(events.PrivateRoomChanged(room.name)))
-                self._charge_room(room)
-        effects += [
-            Notify(events.PrivateRoomChanged(name)) for name in self._unloaded_names
-        ]
-        self._unloaded_names.clear()
-        return effects
+            room.welcome_bytes += size
+            if room.name is None:
+                self._assign_name(room, welcome.name)
+            if welcome.topic or welcome.rules:
+                membership = room.statements[room_key.by].membership
+                room.opened_welcomes.setdefault(membership, {})[record.id] = welcome
+            secrets |= {sha256(key).digest(): key for key in welcome.keys}
+        room.secrets |= secrets
+        if secrets:
+            self._reread_keys(room, lambda room_key: room_key.envelope.sum in secrets)
+        if room.unopened_welcomes:
+            self._dirty_rooms.setdefault(room, False)
 
-    def _update_members(self, room: KnownRoom) -> list[events.Effect]:
-        effects: list[events.Effect] = []
-        previous_seats = room.members.seats
-        room.members = MemberList(room.changes)
-        name = self._choose_name(room) if room.name is None else None
-        if name is not None:
-            effects.append(self._assign_name(room, name))
-            previous_seats = {}  # No message could be shown while the room had no name.
-        for seat in room.members.seats.values():
-            if seat != previous_seats.get(seat.id):
-                for record, room_key in room.keys_of(seat).items():
-                    self._schedule_reread(room, record.id, room_key)
-        return effects
-
-    # --- Names ------------------------------------------------------------------------
-
-    def _choose_name(self, room: KnownRoom) -> RoomName | None:
+    def _assign_name(self, room: KnownRoom, wanted: str) -> None:
         """
         Choose a room's local name, adding a suffix if the name is taken.
 
         The first room to arrive keeps a name, whatever its date and even after we leave
         it. A message to ``&family`` therefore never goes to a different group.
         """
+        try:
+            base = new_private_room_name(wanted)
+        except UsageError:
+            return
         digest = sha256(room.id).hexdigest()
         suffixes = ["", f"~{digest[:4]}", f"~{digest[:15]}"]
-        if len(self._names) >= MAX_ROOM_NAMES:
-            suffixes = suffixes[-1:]
-        for name in self._names_in_invitations(room):
-            for suffix in suffixes:
-                candidate = RoomName(name + suffix)
-                if candidate not in self._taken_names and candidate not in self.by_name:
-                    return candidate
-        return None
-
-    def _names_in_invitations(self, room: KnownRoom) -> Iterator[RoomName]:
-        """Yield the valid names that a room has in the invitations to this node."""
-        for seat in room.members.seats.values():
-            is_local = seat.node == self._local_key
-            note = self._invitation_note(room, seat) if is_local else None
-            if note is not None:
-                with suppress(UsageError):
-                    yield new_private_room_name(note.name)
-
-    def _assign_name(self, room: KnownRoom, name: RoomName) -> RememberRoom:
+        has_space = len(self._names) < MAX_ROOM_NAMES
+        for suffix in suffixes if has_space else suffixes[-1:]:
+            name = RoomName(base + suffix)
+            if name not in self._taken_names and name not in self.by_name:
+                break
+        else:
+            return
         room.name = name
         self.by_name[name] = room
-        if len(self._names) < MAX_ROOM_NAMES:
+        if has_space:
             self._names[room.id] = name
             self._taken_names.add(name)
-        return RememberRoom(id=room.id, name=name)
-
-    # --- Welcomes and identities ------------------------------------------------------
-
-    def _open_welcomes(self, room: KnownRoom) -> None:
-        """Apply the pending welcomes whose invitations have arrived."""
-        secrets: dict[bytes, bytes] = {}
-        for record, room_key in list(room.welcomes.items()):
-            seat = room.members.seats.get(room_key.by)
-            if seat is None:
-                continue
-            del room.welcomes[record]
-            welcome = self._admit_welcome(room, seat, record.id, room_key)
-            if welcome is None:
-                continue
-            if welcome.topic or welcome.rules:
-                room.opened_welcomes.setdefault(seat.id, {})[record.id] = welcome
-            for id, note in welcome.people.items():
-                room.people.setdefault(id, note)
-                room.notes.pop(id, None)
-            secrets |= {sha256(key).digest(): key for key in welcome.keys}
-        if secrets:
-            self._add_secrets(room, secrets)
-
-    def _admit_welcome(
-        self, room: KnownRoom, seat: Seat, id: EntryId, room_key: RoomKey
-    ) -> RoomWelcome | None:
-        """Decrypt a welcome, if its invitation lists it and it fits in memory."""
-        envelope = room_key.envelope
-        is_from_inviter = id.author == seat.invitation.author
-        is_listed = sha256(envelope.box).digest() in seat.invitation.welcomes
-        if seat.node != self._local_key or not is_from_inviter or not is_listed:
-            return None
-        _, plaintext = self.cipher.open_envelope(room.id, id.author, envelope)
-        welcome = try_decode(plaintext, RoomWelcome)
-        size = RECORD_OVERHEAD_BYTES + WELCOME_EXPANSION * len(plaintext)
-        if welcome is None or not room.admits(id.author, size, seat=seat.invitation.by):
-            return None
-        room.charge(id.author, (id, envelope.sum), size)
-        return welcome
-
-    def _add_secrets(self, room: KnownRoom, secrets: dict[bytes, bytes]) -> None:
-        """Add older keys from a welcome, and reread the messages that they decrypt."""
-        room.secrets |= secrets
-        for keys in room.keys.values():
-            for record, room_key in keys.items():
-                if room_key.envelope.sum in secrets:
-                    self._schedule_reread(room, record.id, room_key)
-
-    def _invitation_note(self, room: KnownRoom, seat: Seat) -> SeatNote | None:
-        invitation = seat.invitation
-        if invitation.note is None:
-            return None
-        return self._open_note(room, invitation.author, invitation.note)
-
-    def _open_note(
-        self, room: KnownRoom, author: bytes, envelope: Envelope
-    ) -> SeatNote | None:
-        _, plaintext = self.cipher.open_envelope(room.id, author, envelope)
-        return try_decode(plaintext, SeatNote)
-
-    def note_of(self, room: KnownRoom, seat: Seat) -> SeatNote | None:
-        """
-        Return the identity of a seat's member, or None if it is unknown.
-
-        The note comes from the invitation, a welcome or the member's newest key. The
-        key's note takes priority for a local member, and is the last resort for a
-        remote one.
-        """
-        if seat.id not in room.notes:
-            note = self._invitation_note(room, seat) or room.people.get(seat.id)
-            keys = room.keys_of(seat)
-            if keys and (note is None or seat.node == self._local_key):
-                newest_key = next(reversed(keys.values()))
-                note = self._open_note(room, seat.node, newest_key.envelope) or note
-            room.notes[seat.id] = note
-        return room.notes[seat.id]
+        self._effects.append(RememberRoom(id=room.id, name=name))
+        # No message could be shown while the room had no name.
+        self._reread_keys(room, lambda _: True)
 
     def secret_of(
         self, room: KnownRoom, id: EntryId, room_key: RoomKey
@@ -612,7 +751,7 @@ class PrivateRooms:
             self._wanted_keys.put(key, None)
         keys = self._readable_keys(key)
         return decrypt_entry(
-            keys, self._sender_of, batch, tip=batch.tip, chains={}, seq=seq
+            keys, self._people.sender_of, batch, tip=batch.tip, chains={}, seq=seq
         )
 
     def _readable_keys(self, id: EntryId) -> Sequence[ReadableKey]:
@@ -626,13 +765,22 @@ class PrivateRooms:
         # After a fork, every node must try the keys in the same order.
         for room_key in sorted(self._keys.get(id, ()), key=msgpack.encode):
             room = self._rooms[room_key.room]
-            seat = room.members.seats.get(room_key.by)
-            if room.name is None or seat is None or seat.node != id.author:
+            if room.name is None or room_key.by not in room.evaluated:
                 continue
             secret = self.secret_of(room, id, room_key)
             if secret:
-                cipher = MessageCipher(secret, id, room_key)
-                yield ReadableKey(room=PrivateRoom(room.name), cipher=cipher, seat=seat)
+                standing = self._standing_of(room, room_key)
+                spans = standing.spans
+                yield ReadableKey(
+                    room=PrivateRoom(room.name),
+                    cipher=MessageCipher(secret, id, room_key),
+                    person=standing.person,
+                    was_admin=standing.was_admin,
+                    spans=None if spans is None else spans_in(spans, id.feed),
+                )
+
+    def _standing_of(self, room: KnownRoom, room_key: RoomKey) -> Standing:
+        return room.roster.standing_of(room.statements[room_key.by])
 
     def request_missing_keys(
         self, batch: Batch, contiguous_end: int
@@ -665,9 +813,17 @@ class PrivateRooms:
     def _schedule_reread(self, room: KnownRoom, id: EntryId, room_key: RoomKey) -> None:
         """Schedule a reread for a key that is new, or whose member's status changed."""
         self._key_cache.pop(id, None)
-        seat = room.members.seats.get(room_key.by)
-        if room.name is not None and seat is not None and seat.node == id.author:
-            self._rereads.add(id, seat)
+        if room.name is not None and room_key.by in room.evaluated:
+            spans = self._standing_of(room, room_key).spans or {}
+            self._rereads.add(id, spans_in(spans, id.feed))
+
+    def _reread_keys(
+        self, room: KnownRoom, is_affected: Callable[[RoomKey], bool]
+    ) -> None:
+        for keys in room.keys.values():
+            for record, room_key in keys.items():
+                if is_affected(room_key):
+                    self._schedule_reread(room, record.id, room_key)
 
     def may_validate_removed_messages(self, batch: Batch) -> bool:
         """Return whether a batch may prove that a removed member's messages count."""
@@ -680,7 +836,7 @@ class PrivateRooms:
     @property
     def is_up_to_date(self) -> bool:
         """Whether no stored message is waiting to be decoded again."""
-        return self._rereads.is_idle and not self._loads
+        return self._rereads.is_idle and not self._loads and not self._dirty_rooms
 
     def next_reread(self, wall_ms: int, reference_ms: int) -> Reread | None:
         """Return the next reread step, unless one is in progress."""
@@ -704,33 +860,5 @@ def records_in(batch: Batch) -> tuple[RoomRecord, ...]:
 
 def room_of(record: RoomRecord) -> bytes | None:
     """Return the ID of a record's room, or None if the record is malformed."""
-    is_signed = record.kind == EntryKind.ROOM_CHANGE
-    body = record.body[SIGNATURE_BYTES:] if is_signed else record.body
-    decoded = try_decode(body, _RoomField)
+    decoded = try_decode(record.body, _RoomField)
     return decoded.room if decoded else None
-
-
-def _record_signers(room: KnownRoom, id: bytes, change: RoomChange) -> bool:
-    """Record whom a change invites or promotes, and return whether that is new."""
-    if change.act is Act.INVITE:
-        is_new = change.to not in room.invitees or id in room.promoted
-        room.invitees.add(change.to)
-        return is_new
-    if change.act is Act.OP and change.author == room.founder:
-        is_new = change.to not in room.promoted
-        room.promoted.add(change.to)
-        return is_new
-    return False
-
-
-def _decoded_size(change: RoomChange) -> int:
-    """Estimate the memory for a change, in addition to its encoded body."""
-    note_bytes = 3 * len(change.note.box) if change.note else 0
-    return (
-        RECORD_OVERHEAD_BYTES
-        + len(change.by)
-        + len(change.rank)
-        + note_bytes
-        + sum(SPAN_BYTES + len(span.tip) for span in change.spans)
-        + HASH_BYTES * (len(change.kept) + len(change.welcomes))
-    )

@@ -6,7 +6,8 @@ Decisions are made when a request is signed, not when it is queued. At that poin
 and whether the current key was shared with exactly the current members.
 """
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Hashable, Iterable, Iterator, Sequence
+from contextlib import suppress
 from hashlib import sha256
 from itertools import islice
 from typing import NamedTuple
@@ -14,10 +15,9 @@ from typing import NamedTuple
 from msgspec import msgpack
 from msgspec.structs import replace
 
-from gossipchat.chat import room_members
 from gossipchat.chat.bodies import Invitation, Kick, ModeChange, ModeChanges
 from gossipchat.chat.conversation import PrivateRoom
-from gossipchat.chat.encryption import NONCE_BYTES, MessageCipher, RoomKey
+from gossipchat.chat.encryption import NONCE_BYTES, Envelope, MessageCipher, RoomKey
 from gossipchat.chat.entries import EntryDraft, EntryKind
 from gossipchat.chat.events import (
     CreateRoomRequest,
@@ -27,46 +27,61 @@ from gossipchat.chat.events import (
     RoomRequest,
     SendRequest,
 )
-from gossipchat.chat.known_room import (
-    RECORD_OVERHEAD_BYTES,
-    KnownRoom,
-    RoomWelcome,
-    SeatNote,
-)
+from gossipchat.chat.known_room import RECORD_OVERHEAD_BYTES, KnownRoom, RoomWelcome
 from gossipchat.chat.private_rooms import PrivateRooms
+from gossipchat.chat.retained_messages import TIP_BYTES, HeldSpan, held_spans
 from gossipchat.chat.room_access import MAX_WELCOME_RULES, RoomAccess
-from gossipchat.chat.room_members import MAX_MEMBERS, Act, HeldSpan, RoomChange, Seat
+from gossipchat.chat.room_roster import (
+    MAX_MEMBERS,
+    MAX_READERS,
+    MAX_RETAINED_SPANS,
+    AccountHost,
+    RoomChange,
+    RoomStatement,
+    RoomTerms,
+    new_room,
+)
 from gossipchat.chat.state import ChatState
-from gossipchat.errors import RefusedError
+from gossipchat.errors import RefusedError, UsageError
 from gossipchat.identity.person import OWNER, PersonId
+from gossipchat.identity.roster.changes import sign_grant, statements_to_review
+from gossipchat.identity.roster.evaluation import evaluate
+from gossipchat.identity.roster.statements import (
+    RosterGrant,
+    RosterStatement,
+    StatementId,
+    TeamRank,
+)
 from gossipchat.memory import MIB
 from gossipchat.types import AuthorKey, EntryId, FeedId, batched, new_private_room_name
 
 MAX_LOCAL_CHANGE_BYTES = 8 * MIB
-"""Limit on the changes that this node publishes, which every node has to store."""
+"""Limit on the statements that this node signs, which every node has to store."""
 
-ADDITION_SHARE = 0.5
-REMOVAL_SHARE = 0.9
-AUTOMATIC_SHARE = 1 / 3
-"""How much of that limit can be in use before each type of change is refused. Removals
-have the largest share, so that a node at its limit can still remove members."""
+ADDITION_SHARE = 0.7
+REMOVAL_SHARE = 1.0
+"""How much of that limit, and of a signer's allowance in a room, can be in use before
+each type of change is refused. A node at its limit can thus still remove members."""
+
+MAX_COPY_BYTES = 3 * MIB
+"""Limit on the copies that this process publishes without being asked to. Strangers
+could otherwise make it write by inviting it to large rooms."""
 
 HOSTED_SHARE = 0.5
 """The fraction of those shares that applies to everyone but the node's owner. An
 account could otherwise use up the limit, and so prevent its own removal from a room."""
 
-MAX_RETAINED_CHANGES = 400
+MAX_KEPT_GRANTS = 400
 MAX_REMOVAL_BYTES = 30_000
-"""A removal must fit in one entry, so it retains at most ``MAX_RETAINED_CHANGES``
-changes and as many of the newest epochs as fit in this size."""
+"""A removal must fit in one entry, so it keeps at most ``MAX_KEPT_GRANTS`` grants
+and as many of the newest epochs as fit in this size."""
 
 MAX_WELCOMES = 400
 """Maximum number of welcomes per invitation, which lists the hash of each."""
 
 WELCOME_TOPIC_BYTES = 16_384
 RULES_PER_WELCOME = 8
-MEMBERS_PER_WELCOME = 12
-KEYS_PER_WELCOME = 800
+HASHES_PER_WELCOME = 800
 """The amounts that keep each welcome small enough for an entry."""
 
 
@@ -77,8 +92,8 @@ once the entry's ID is known."""
 
 class _SenderKey(NamedTuple):
     cipher: MessageCipher
-    generation: object
-    """The ``MemberList.key_generation`` that the key was created for."""
+    version: object
+    """The ``KnownRoom.version`` that the key was created for."""
 
 
 def changes_members(request: SendRequest) -> bool:
@@ -106,12 +121,12 @@ class RoomActions:
         self._rooms = rooms
         self._author = state.author
         self._local_key = state.local_key
-        self._keys: dict[bytes, _SenderKey] = {}
-        """The current key of each local seat. A restart always creates new keys."""
-        self._republished: set[EntryId] = set()
-        self._ending_seats: set[tuple[Act, bytes]] = set()
-        """The automatic leaves and removals that have already been queued."""
-        self._automatic_change_bytes = rooms.local_change_bytes
+        self._people = state.people
+        self._keys: dict[tuple[bytes, PersonId], _SenderKey] = {}
+        """The current key of each local member. A restart always creates new keys."""
+        self._queued: set[Hashable] = set()
+        """The reasons for which automatic changes and copies have been queued."""
+        self._copy_bytes = 0
 
     # --- Messages ---------------------------------------------------------------------
 
@@ -123,60 +138,64 @@ class RoomActions:
 
         ``id`` is the ID that the first returned entry will get.
         """
-        known, seat = self.access.require_member(room, sender)
+        known, _ = self.access.require_member(room, sender)
         entries = []
-        if seat.id not in self._keys:
+        if (known.id, sender) not in self._keys:
             self._check_unambiguous(room, sender)
-        if not self._has_current_key(known, seat, id.feed):
+        if not self._has_current_key(known, sender, id.feed):
             entries.append(self.new_key(room, sender, id))
         nonce = self.cipher.random_bytes(NONCE_BYTES)
-        body = self._keys[seat.id].cipher.encrypt(plaintext, nonce)
+        body = self._keys[known.id, sender].cipher.encrypt(plaintext, nonce)
         return [*entries, EntryDraft(kind=EntryKind.ROOM_MESSAGE, body=body)]
 
     def new_key(self, room: PrivateRoom, sender: PersonId, id: EntryId) -> EntryDraft:
         """Create a member's next key, which is to be published as entry ``id``."""
-        known, seat = self.access.require_member(room, sender)
-        if len(known.members.nodes) > MAX_MEMBERS:
+        known, grant = self.access.require_member(room, sender)
+        readers = known.roster.readers
+        if len(readers) > MAX_READERS:
             raise RefusedError(
-                f"{room.name} has more than {MAX_MEMBERS} members; no messages can be"
-                " sent until an operator removes some members"
+                f"the members of {room.name} have more than {MAX_READERS} devices; no"
+                " messages can be sent until an operator removes some members"
             )
-        note = SeatNote(account=self.access.require_account(sender))
-        secret, envelope = self.cipher.make_envelope(
-            known.id, known.members.nodes, msgpack.encode(note)
+        secret, envelope = self.cipher.make_envelope(known.id, readers, b"")
+        room_key = RoomKey(
+            room=known.id, by=grant.id, envelope=envelope, hlc=self._state.tick()
         )
-        room_key = RoomKey(room=known.id, by=seat.id, envelope=envelope)
-        self._keys[seat.id] = _SenderKey(
-            cipher=MessageCipher(secret, id, room_key),
-            generation=known.members.key_generation,
+        self._keys[known.id, sender] = _SenderKey(
+            cipher=MessageCipher(secret, id, room_key), version=known.version
         )
         return EntryDraft(kind=EntryKind.ROOM_KEY, body=msgpack.encode(room_key))
 
     def handle_write_failed(self) -> None:
         """Discard the current keys and queued changes, which may not be on disk."""
         self._keys.clear()
-        self._republished.clear()
-        self._ending_seats.clear()
+        self._queued.clear()
 
-    def _has_current_key(self, known: KnownRoom, seat: Seat, feed: FeedId) -> bool:
-        """Return whether all members, and nobody else, can get the seat's last key."""
-        key = self._keys.get(seat.id)
+    def _has_current_key(
+        self, known: KnownRoom, sender: PersonId, feed: FeedId
+    ) -> bool:
+        """
+        Return whether all members, and nobody else, can get a member's last key.
+
+        Comparing the readers would not be enough. Someone who came and went in the
+        meantime may have received the key along with the history.
+        """
+        key = self._keys.get((known.id, sender))
         return (
             key is not None
-            and key.generation == known.members.key_generation
+            and key.version is known.version
             and key.cipher.id.feed == feed
             and not self._is_trimmed(key.cipher.id)
         )
 
     def _check_unambiguous(self, room: PrivateRoom, sender: PersonId) -> None:
         """Guard against an attacker who takes a room's name by inviting us first."""
-        known, seat = self.access.require_member(room, sender)
-        if known.has_joined(seat):
+        known, grant = self.access.require_member(room, sender)
+        if known.has_joined(grant):
             return
         other = self.access.readable_namesake(room, sender)
         if other is not None:
-            inviter_seat = known.members.seats[seat.invitation.by]
-            inviter = self.access.person_in(known, inviter_seat)
+            inviter = known.roster.inviter_of(grant)
             raise RefusedError(
                 f"{self._nick(inviter)} has invited you to {room.name}, but you also"
                 f" have access to {other.name}; use that name, or join {room.name}"
@@ -193,7 +212,7 @@ class RoomActions:
         return not any(id.seq > feed.floor and feed.holds(id.seq) for feed in feeds)
 
     def _nick(self, person: PersonId) -> str:
-        return self._state.people.get(person).nick
+        return self._people.get(person).nick
 
     # --- Requested changes ------------------------------------------------------------
 
@@ -202,11 +221,11 @@ class RoomActions:
         self._state.tick()
         match request:
             case CreateRoomRequest():
-                return [self._create(request)]
+                return self._create(request)
             case JoinRoomRequest():
                 return [request]
             case LeaveRoomRequest():
-                return self._leave_all_seats(request)
+                return self._leave(request)
             case InviteRequest():
                 message = SendRequest(
                     request_id=request.request_id,
@@ -230,233 +249,227 @@ class RoomActions:
             case _:
                 return [message]
 
-    def _begin_change(
-        self, message: SendRequest, share: float
-    ) -> tuple[PrivateRoom, KnownRoom, Seat]:
-        """Check that the sender can change a room, and return it with their seat."""
+    def _begin_change(self, message: SendRequest) -> tuple[PrivateRoom, KnownRoom]:
+        """Check that the sender is an operator of a room, and return the room."""
         room = message.conversation
         if not isinstance(room, PrivateRoom):
             raise TypeError(f"expected a private room, not {room!r}")
-        self._check_quota(message.sender, share)
-        known, seat = self.access.require_member(room, message.sender)
+        known, grant = self.access.require_member(room, message.sender)
         self._check_unambiguous(room, message.sender)
-        return room, known, seat
-
-    def _check_quota(self, person: PersonId, share: float) -> None:
-        if person != self._state.people.owner:
-            share *= HOSTED_SHARE
-        if self._rooms.local_change_bytes > share * MAX_LOCAL_CHANGE_BYTES:
+        if grant.grant.role is TeamRank.MEMBER:
             raise RefusedError(
-                "this node has reached its limit on membership changes in private rooms"
+                f"you are not an operator of {room.name}; only operators can invite"
+                " and remove members"
             )
+        return room, known
 
-    def _create(self, request: CreateRoomRequest) -> EntryDraft:
-        self._check_quota(request.sender, ADDITION_SHARE)
-        note = SeatNote(
-            account=self.access.require_account(request.sender),
-            name=new_private_room_name(request.name),
+    def _create(self, request: CreateRoomRequest) -> list[Step]:
+        creator = request.sender
+        self.access.require_account(creator)
+        self._check_quota(creator, ADDITION_SHARE)
+        welcome = RoomWelcome(name=new_private_room_name(request.name))
+        nonce = self.cipher.random_bytes(16)
+        room = replace(
+            new_room(self._people, creator, nonce),
+            root_keys=frozenset([self._local_key]),
         )
-        id = self._local_key + self.cipher.random_bytes(16)
-        _, envelope = self.cipher.make_envelope(
-            id, [self._local_key], msgpack.encode(note)
+        terms = RoomTerms(
+            hlc=self._state.clock.value, host=self._host_of(creator), nonce=nonce
         )
-        change = RoomChange(
-            room=id,
-            author=self._local_key,
-            act=Act.FOUND,
-            hlc=self._state.clock.value,
-            to=self._local_key,
-            note=envelope,
+        grant = sign_grant(
+            evaluate(room, ()),
+            self._author.signing_key,
+            signer=None,
+            person=creator,
+            role=TeamRank.OWNER,
+            keep=(),
+            terms=msgpack.encode(terms),
         )
-        return self._signed(change)
+        devices = self._people.devices_of(creator)
+        envelopes = self._encrypt_welcomes(room.id, devices, [welcome])
+        return [_change_entry(grant), *_welcome_entries(room.id, grant.id, envelopes)]
 
     def _invite(
         self, message: SendRequest, invitation: Invitation, topic: str
     ) -> list[Step]:
-        room, known, by = self._begin_change(message, ADDITION_SHARE)
+        room, known = self._begin_change(message)
+        inviter = message.sender
         invitee = invitation.person
-        self._check_invitee(room, known, invitee)
-        # The node's keys would include some that were not meant for the inviter.
-        is_history_limited = self.access.history_start(room, message.sender) > 0
-        if invitation.shares_history and is_history_limited:
-            raise RefusedError(
-                f"you cannot share the history of {room.name}, because you were invited"
-                " without it; invite without history, or ask an earlier member"
-            )
-        welcomes = list(islice(self._welcomes(room, invitation, topic), MAX_WELCOMES))
-        steps: list[Step] = []
-        for device in self._state.people.devices_of(invitee):
-            account = self._state.people.account_on(invitee, device)
-            if account is not None:
-                note = SeatNote(account=account, name=room.name.partition("~")[0])
-                change = replace(
-                    self._change(known, by, Act.INVITE, device),
-                    shares_history=invitation.shares_history,
+        self._check_invitee(room, known, inviter, invitee)
+        start = self._state.clock.value
+        if invitation.shares_history:
+            # The node's keys would include some that were not meant for the inviter.
+            if known.roster.history_start(inviter) > 0:
+                raise RefusedError(
+                    f"you cannot share the history of {room.name}, because you were"
+                    " invited without it; invite without history, or ask an earlier"
+                    " member"
                 )
-                steps += self._invite_device(known, change, note, welcomes)
-        if not steps:
-            raise RefusedError(
-                f"cannot invite {self._nick(invitee)}: none of their devices is known"
-                " yet; try again later"
-            )
-        return [*steps, message]
+            start = known.roster.granted_start(known.roster.members[inviter])
+
+        copied = self._trimmed_statements(known)
+        welcomes = list(self._welcomes(room, topic, copied))
+        if invitation.shares_history:
+            batches = batched(self._known_secrets(known), HASHES_PER_WELCOME)
+            welcomes += (RoomWelcome(keys=keys) for keys in batches)
+        devices = self._people.devices_of(invitee)
+        envelopes = self._encrypt_welcomes(known.id, devices, welcomes)
+        terms = RoomTerms(
+            host=self._host_of(invitee),
+            history_start=start,
+            welcomes=tuple(sha256(envelope.box).digest() for envelope in envelopes),
+        )
+        grant = self._sign(known, inviter, invitee, TeamRank.MEMBER, terms)
+        return [
+            *self._copies(known, copied),
+            _change_entry(grant),
+            *_welcome_entries(known.id, grant.id, envelopes),
+            message,
+        ]
 
     def _check_invitee(
-        self, room: PrivateRoom, known: KnownRoom, invitee: PersonId
+        self, room: PrivateRoom, known: KnownRoom, inviter: PersonId, invitee: PersonId
     ) -> None:
-        person = self._state.people.get(invitee)
-        members = known.members.members
-        if self.access.seats_of(known, invitee, members):
+        person = self._people.get(invitee)
+        roster = known.roster
+        if invitee in roster.members:
             raise RefusedError(f"{person.nick} is already a member of {room.name}")
         if person.is_removed:
             raise RefusedError(f"cannot invite {person.nick}: the account was removed")
+        if not person.devices:
+            raise RefusedError(
+                f"cannot invite {person.nick}: none of their devices is known yet; try"
+                " again later"
+            )
+        if roster.role_of(invitee) is TeamRank.OWNER:
+            raise RefusedError(
+                f"{person.nick} founded {room.name} and cannot return after leaving"
+                " it; create a new room"
+            )
+        if not roster.outranks(inviter, invitee):
+            raise RefusedError(
+                f"{person.nick} left {room.name} as an operator; try again after the"
+                " founder has been online"
+            )
         # An invitation hands over the topic, the members and possibly all of history.
-        self._state.people.require_trusted(invitee)
-        if len(members) >= MAX_MEMBERS:
+        self._people.require_trusted(invitee)
+        if len(roster.members) >= MAX_MEMBERS:
             raise RefusedError(f"{room.name} is full ({MAX_MEMBERS} members)")
+        if len(roster.readers.union(person.devices)) > MAX_READERS:
+            raise RefusedError(f"{room.name} is full ({MAX_READERS} devices)")
         if self.access.rules(room).is_archived:
             raise RefusedError(f"{room.name} is archived; restore it to invite people")
 
-    def _invite_device(
-        self,
-        known: KnownRoom,
-        change: RoomChange,
-        note: SeatNote,
-        welcomes: Iterable[RoomWelcome],
-    ) -> Iterator[EntryDraft]:
-        """Yield the signed invitation for one device, followed by its welcomes."""
-        device = AuthorKey(change.to)
-        readers = [*known.members.nodes, device]
-        _, encrypted_note = self.cipher.make_envelope(
-            known.id, readers, msgpack.encode(note)
-        )
-        envelopes = [
-            self.cipher.make_envelope(known.id, [device], msgpack.encode(welcome))[1]
-            for welcome in welcomes
-        ]
-        change = replace(
-            change,
-            note=encrypted_note,
-            welcomes=tuple(sha256(envelope.box).digest() for envelope in envelopes),
-        )
-        invitation = self._signed(change)
-        yield invitation
-        seat_id = room_members.change_id(invitation.body)
-        for envelope in envelopes:
-            welcome = RoomKey(room=known.id, by=seat_id, envelope=envelope)
-            yield EntryDraft(kind=EntryKind.ROOM_WELCOME, body=msgpack.encode(welcome))
+    def _host_of(self, person: PersonId) -> AccountHost | None:
+        """Return the node of a person whose devices are not on a team's roster."""
+        for device in self._people.devices_of(person):
+            account = self._people.account_on(person, device)
+            if account is not None and (
+                self._people.roster is None or account != OWNER
+            ):
+                return AccountHost(device=device, account=account)
+        return None
 
     def _welcomes(
-        self, room: PrivateRoom, invitation: Invitation, topic: str
+        self, room: PrivateRoom, topic: str, copied: Sequence[RoomStatement]
     ) -> Iterator[RoomWelcome]:
         """Yield the room's state, in parts that are each small enough for an entry."""
-        known = self.access.known(room)
+        # Only the statements of a team's devices can ever need vouching for.
+        vouched = () if self._people.roster is None else copied[:HASHES_PER_WELCOME]
+        yield RoomWelcome(
+            name=room.name.partition("~")[0],
+            vouched=tuple(statement.id for statement in vouched),
+        )
         if topic:
             truncated = topic.encode()[:WELCOME_TOPIC_BYTES].decode(errors="ignore")
             yield RoomWelcome(topic=truncated)
         rules = self.access.rules(room).as_changes()[:MAX_WELCOME_RULES]
         for changes in batched(rules, RULES_PER_WELCOME):
             yield RoomWelcome(rules=changes)
-        for seats in batched(known.members.members, MEMBERS_PER_WELCOME):
-            notes = {seat.id: self._rooms.note_of(known, seat) for seat in seats}
-            people = {id: replace(note, name="") for id, note in notes.items() if note}
-            yield RoomWelcome(people=people)
-        if invitation.shares_history:
-            for keys in batched(self._known_secrets(known), KEYS_PER_WELCOME):
-                yield RoomWelcome(keys=keys)
+
+    def _encrypt_welcomes(
+        self,
+        room_id: bytes,
+        devices: Sequence[AuthorKey],
+        welcomes: Iterable[RoomWelcome],
+    ) -> list[Envelope]:
+        return [
+            self.cipher.make_envelope(room_id, devices, msgpack.encode(welcome))[1]
+            for welcome in islice(welcomes, MAX_WELCOMES)
+        ]
 
     def _known_secrets(self, known: KnownRoom) -> Iterator[bytes]:
-        for seat in known.members.seats.values():
-            for record, room_key in known.keys_of(seat).items():
+        for keys in known.keys.values():
+            for record, room_key in keys.items():
                 secret = self._rooms.secret_of(known, record.id, room_key)
                 if secret:
                     yield secret
 
     def _kick(self, message: SendRequest, person: PersonId) -> list[Step]:
-        room, known, by = self._begin_change(message, REMOVAL_SHARE)
-        if not by.is_operator:
-            raise RefusedError(f"you are not an operator of {room.name}")
-        seats = self._require_seats(known, person)
-        if any(seat.is_founder for seat in seats):
+        room, known = self._begin_change(message)
+        roster = known.roster
+        remover = message.sender
+        # Someone who has left is still on the roster, and can be removed from it.
+        if roster.role_of(person) is None:
+            raise RefusedError(f"{self._nick(person)} is not a member of {room.name}")
+        if roster.role_of(person) is TeamRank.OWNER:
             raise RefusedError(f"the founder of {room.name} cannot be removed")
-        if not all(map(by.may_remove, seats)):
+        if not roster.outranks(remover, person):
             raise RefusedError(
                 f"only the founder of {room.name} can remove {self._nick(person)}"
             )
-        seats += [
-            seat
-            for seat in self._seats_invited_by_own_node(known, person)
-            if by.may_remove(seat) and seat not in seats
-        ]
+        hosted = self._hosted_invitees(known, person)
+        removed = [person, *(id for id in hosted if roster.outranks(remover, id))]
         # Send the message first, so that the removed member can read the reason. A room
         # that is over its limit cannot have messages, but must allow removals.
-        steps: list[Step] = [message] if len(known.members.nodes) <= MAX_MEMBERS else []
-        for seat in seats:
-            steps.append(self._signed(self._ending_change(known, by, Act.REMOVE, seat)))
-        return steps
+        steps: list[Step] = [message] if len(roster.readers) <= MAX_READERS else []
+        return [*steps, *(self._removal(known, remover, id) for id in removed)]
 
-    def _seats_invited_by_own_node(
-        self, known: KnownRoom, owner: PersonId
-    ) -> Iterator[Seat]:
+    def _hosted_invitees(self, known: KnownRoom, host: PersonId) -> Iterator[PersonId]:
         """
-        Yield the seats that a remote node's owner has given to accounts on that node.
+        Yield the accounts that a remote node of a person has invited to a room itself.
 
-        They are removed with the owner, who could otherwise keep reading through them.
+        They are removed with that person, who could otherwise read through them.
         """
-        for seat in known.members.members:
-            is_remote = seat.node != self._local_key
-            is_self_invited = seat.node == seat.invitation.author
-            if is_remote and is_self_invited and self._owner_of(seat.node) == owner:
-                yield seat
-
-    def _owner_of(self, node: AuthorKey) -> PersonId:
-        return self._state.people.person_on(node, OWNER)
-
-    def _require_seats(self, known: KnownRoom, person: PersonId) -> list[Seat]:
-        seats = self.access.seats_of(known, person, known.members.members)
-        if not seats:
-            raise RefusedError(f"{self._nick(person)} is not a member of {known.name}")
-        return seats
+        devices = set(self._people.devices_of(host)) - {self._local_key}
+        for person, grant in known.roster.members.items():
+            signer = known.statements.get(grant.invitation, grant).signed.signer
+            is_hosted = signer in devices and signer in grant.devices(self._people)
+            if is_hosted and person != host and self._people.person_on(signer) == host:
+                yield person
 
     def _change_operators(
         self, message: SendRequest, changes: Iterable[ModeChange]
     ) -> list[Step]:
-        room, known, by = self._begin_change(message, ADDITION_SHARE)
+        room, known = self._begin_change(message)
+        founder = message.sender
+        roles = {
+            change.person: TeamRank.ADMIN if change.is_set else TeamRank.MEMBER
+            for change in changes
+            if change.mode == "o" and change.person is not None
+        }
+        if roles and known.roster.role_of(founder) is not TeamRank.OWNER:
+            raise RefusedError(
+                f"only the founder of {room.name} can change its operators"
+            )
         steps: list[Step] = []
-        for change in changes:
-            if change.mode != "o" or change.person is None:
-                continue
-            if not by.is_founder:
-                raise RefusedError(
-                    f"only the founder of {room.name} can change its operators"
+        for person, role in roles.items():
+            grant = known.roster.members.get(person)
+            if grant is None:
+                nick = self._nick(person)
+                raise RefusedError(f"{nick} is not a member of {room.name}")
+            if person == founder and role is TeamRank.MEMBER:
+                raise RefusedError(f"the founder of {room.name} is always an operator")
+            if person != founder and grant.grant.role is not role:
+                terms = self._continued_terms(known, grant)
+                steps.append(
+                    _change_entry(self._sign(known, founder, person, role, terms))
                 )
-            for seat in self._require_seats(known, change.person):
-                if not change.is_set:
-                    steps += self._demote(known, by, seat)
-                elif not seat.is_operator:
-                    steps.append(self._signed(self._change(known, by, Act.OP, seat.id)))
         return [*steps, message]
 
-    def _demote(self, known: KnownRoom, by: Seat, seat: Seat) -> Iterator[EntryDraft]:
-        if seat.is_founder:
-            raise RefusedError(f"the founder of {known.name} is always an operator")
-        for rank in seat.ranks:
-            ending = self._ending_change(known, by, Act.DEOP, seat)
-            yield self._signed(replace(ending, to=rank, spans=()))
-
-    def _leave_all_seats(self, request: LeaveRoomRequest) -> list[Step]:
-        self._check_quota(request.sender, REMOVAL_SHARE)
-        known, _ = self.access.require_member(request.room, request.sender)
-        local_seats = self.access.local_seats(known)
-        seats = self.access.seats_of(known, request.sender, local_seats)
-        return [entry for seat in seats for entry in self._leave(known, seat)]
-
-    def _leave(self, known: KnownRoom, seat: Seat) -> Iterator[EntryDraft]:
-        """Republish a member's changes, so that a removal retains them, then leave."""
-        leave = self._ending_change(known, seat, Act.LEAVE, seat)
-        for id in leave.kept:
-            yield EntryDraft(kind=EntryKind.ROOM_CHANGE, body=known.records[id].body)
-        yield self._signed(replace(leave, kept=()))
+    def _leave(self, request: LeaveRoomRequest) -> list[Step]:
+        known, grant = self.access.require_member(request.room, request.sender)
+        return [*self._leave_entries(known, grant)]
 
     # --- Automatic changes ------------------------------------------------------------
 
@@ -468,145 +481,288 @@ class RoomActions:
         """
         known = self.access.known(room)
         # A stranger must not be able to use up the quota by inviting us.
-        if known.is_joined:
-            yield from self._leaves_of_removed_accounts(known)
-            yield from self._removals_of_departed(known)
-
-    def changes_to_republish(self, room: PrivateRoom) -> Iterator[EntryDraft]:
-        """Yield the changes that new members need but that retention has deleted."""
-        known = self.access.known(room)
-        for id in known.members.required_changes():
-            record = known.records[id]
-            if record.id in self._republished or not self._is_trimmed(record.id):
-                continue
-            entry = EntryDraft(kind=EntryKind.ROOM_CHANGE, body=record.body)
-            if self._reserve_quota(entry):
-                self._republished.add(record.id)
-                yield entry
-
-    def _leaves_of_removed_accounts(self, known: KnownRoom) -> Iterator[EntryDraft]:
-        """Give up the seats of removed accounts, so that this node gets no new keys."""
-        for seat in self.access.local_seats(known):
-            person = self._state.people.get(self.access.person_in(known, seat))
-            if person.is_removed and (Act.LEAVE, seat.id) not in self._ending_seats:
-                self._ending_seats.add((Act.LEAVE, seat.id))
-                entries = list(self._leave(known, seat))
-                if not all(map(self._reserve_quota, entries)):
-                    return
-                yield from entries
-
-    def _removals_of_departed(self, known: KnownRoom) -> Iterator[EntryDraft]:
-        """
-        Yield removals for members who have left, if a local person is an operator.
-
-        A removal determines which of the member's entries remain valid. Without one,
-        the member could go on sending and inviting. The leave itself cannot determine
-        that, because members could then undo their own actions by leaving.
-        """
-        joined = filter(known.has_joined, self.access.local_seats(known))
-        by = min(joined, key=known.precedence, default=None)
-        if by is None:
+        if not known.is_joined or not self._rooms.is_settled(known):
             return
-        for seat in known.members.seats.values():
-            has_departed = seat.leaves and seat.is_valid and not seat.removals
-            is_queued = (Act.REMOVE, seat.id) in self._ending_seats
-            if has_departed and not is_queued and by.may_remove(seat):
-                self._ending_seats.add((Act.REMOVE, seat.id))
-                entry = self._signed(self._ending_change(known, by, Act.REMOVE, seat))
-                if not self._reserve_quota(entry):
-                    return
+        for person, grant in known.roster.local_grants.items():
+            if person not in known.roster.members:
+                continue
+            # A change that exceeds a limit is left to the room's operators.
+            with suppress(UsageError):
+                if self._people.local_account(person) is None:
+                    yield from self._leave_of_removed_account(known, grant)
+                    continue
+                if len(self._people.devices_of(person)) > 1:
+                    yield from self._welcome_for_new_devices(room, grant)
+                if grant.grant.role is TeamRank.OWNER:
+                    yield from self._removals_of_departed_admins(known, person)
+
+    def changes_to_republish(
+        self, room: PrivateRoom, sender: PersonId
+    ) -> Iterator[EntryDraft]:
+        """
+        Yield an operator's copies of the statements that retention has deleted.
+
+        A member who was offline for that long could otherwise miss a removal.
+        """
+        known = self.access.known(room)
+        if known.roster.role_of(sender) is TeamRank.MEMBER:
+            return
+        for entry in self._copies(known, self._trimmed_statements(known)):
+            self._copy_bytes += len(entry.body) + RECORD_OVERHEAD_BYTES
+            if self._copy_bytes <= MAX_COPY_BYTES:
                 yield entry
 
-    def _reserve_quota(self, entry: EntryDraft) -> bool:
+    def _leave_of_removed_account(
+        self, known: KnownRoom, grant: RoomStatement
+    ) -> Iterator[EntryDraft]:
+        """Leave on behalf of a removed account, so that this node gets no new keys."""
+        if self._people.get(grant.person).is_removed and self._queue_once(grant.id):
+            yield from self._leave_entries(known, grant)
+
+    def _removals_of_departed_admins(
+        self, known: KnownRoom, founder: PersonId
+    ) -> Iterator[EntryDraft]:
         """
-        Charge an automatic change to its quota, and return whether it may be written.
+        Take the admins who have left off the roster, which ends their authority.
 
-        The quota stops other members from using up the space that this node needs for
-        its own removals.
+        A leave cannot do that itself. It would have to name the grants that it keeps,
+        and admins could then undo their own removals, or withhold grants for later.
         """
-        self._automatic_change_bytes += len(entry.body) + RECORD_OVERHEAD_BYTES
-        return self._automatic_change_bytes <= AUTOMATIC_SHARE * MAX_LOCAL_CHANGE_BYTES
+        roster = known.roster
+        for person, decision in roster.decisions.items():
+            is_admin = decision.grant.role is TeamRank.ADMIN
+            has_left = decision.membership in roster.leaves
+            if is_admin and has_left and self._queue_once(decision.id):
+                yield self._removal(known, founder, person)
 
-    # --- Building changes -------------------------------------------------------------
+    def _welcome_for_new_devices(
+        self, room: PrivateRoom, grant: RoomStatement
+    ) -> Iterator[EntryDraft]:
+        """
+        Repeat what retention has deleted, if the owner has linked another device.
 
-    def _change(self, known: KnownRoom, by: Seat, act: Act, to: bytes) -> RoomChange:
-        return RoomChange(
-            room=known.id,
-            author=self._local_key,
-            act=act,
+        Otherwise, the keys that are handed over are all that the device needs.
+        """
+        known = self.access.known(room)
+        devices = self._people.devices_of(grant.person)
+        welcomes = {
+            record.id: room_key.envelope
+            for record, room_key in known.key_records.items()
+            if record.kind == EntryKind.ROOM_WELCOME
+            and known.statements[room_key.by].person == grant.person
+        }
+        new = set(devices).difference(
+            [self._local_key], *(envelope.keys for envelope in welcomes.values())
+        )
+        if not new:
+            return
+        copied = self._trimmed_statements(known)
+        is_incomplete = copied or not welcomes or any(map(self._is_trimmed, welcomes))
+        if is_incomplete and self._queue_once((known.id, frozenset(new))):
+            _, topic = self.access.welcome_topic(room)
+            parts = self._welcomes(room, topic, copied)
+            envelopes = self._encrypt_welcomes(known.id, devices, parts)
+            yield from self._copies(known, copied)
+            yield from _welcome_entries(known.id, grant.id, envelopes)
+
+    def _queue_once(self, reason: Hashable) -> bool:
+        is_new = reason not in self._queued
+        self._queued.add(reason)
+        return is_new
+
+    def _trimmed_statements(self, known: KnownRoom) -> list[RoomStatement]:
+        """Return the statements that a new node may be unable to get at the source."""
+        return [
+            statement
+            for statement in known.roster.required_statements()
+            if known.sources[statement.id].id.author != statement.signed.signer
+            or self._is_trimmed(known.sources[statement.id].id)
+        ]
+
+    def _copies(
+        self, known: KnownRoom, statements: Iterable[RoomStatement]
+    ) -> Iterator[EntryDraft]:
+        """Yield a copy of each statement, unless our own log still has one."""
+        for statement in statements:
+            latest = known.local_copies.get(
+                statement.id, known.sources[statement.id].id
+            )
+            is_available = latest.author == self._local_key and not self._is_trimmed(
+                latest
+            )
+            if not is_available and self._queue_once((statement.id, latest)):
+                yield _change_entry(statement.signed, is_copy=True)
+
+    # --- Signing statements -----------------------------------------------------------
+
+    def _sign(
+        self,
+        known: KnownRoom,
+        signer: PersonId,
+        person: PersonId,
+        role: TeamRank | None,
+        terms: RoomTerms,
+    ) -> RosterStatement:
+        """Sign a grant that keeps what its person is known to have signed."""
+        statement = sign_grant(
+            known.roster.roster,
+            self._author.signing_key,
+            signer=signer,
+            person=person,
+            role=role,
+            keep=self._grants_to_keep(known, signer, person),
+            terms=msgpack.encode(replace(terms, hlc=self._state.clock.value)),
+        )
+        # A demotion takes authority away, so it is as urgent as a removal.
+        is_reduction = (role or 0) < (known.roster.role_of(person) or 0)
+        share = REMOVAL_SHARE if is_reduction else ADDITION_SHARE
+        self._check_space(known, signer, statement, share)
+        return statement
+
+    def _grants_to_keep(
+        self, known: KnownRoom, signer: PersonId, person: PersonId
+    ) -> list[StatementId]:
+        roster = known.roster
+        rank = roster.roster.people[signer].role
+        review = statements_to_review(roster.roster, person, rank)
+        candidates = {statement.id for statement in review}
+        # Prefer those in force that arrived first, which a flood cannot displace.
+        in_force = {decision.id for decision in roster.decisions.values()}
+        by_arrival = [StatementId(id) for id in known.statements if id in candidates]
+        by_arrival.sort(key=lambda id: id not in in_force)
+        return by_arrival[:MAX_KEPT_GRANTS]
+
+    def _removal(
+        self, known: KnownRoom, remover: PersonId, person: PersonId
+    ) -> EntryDraft:
+        kept = self._grants_to_keep(known, remover, person)
+        free_bytes = MAX_REMOVAL_BYTES - len(msgpack.encode(kept))
+        terms = self._ending_terms(known, known.roster.decisions[person], free_bytes)
+        return _change_entry(self._sign(known, remover, person, None, terms))
+
+    def _leave_entries(
+        self, known: KnownRoom, grant: RoomStatement
+    ) -> list[EntryDraft]:
+        """Build a leave. An admin's grants precede it, so that a removal keeps them."""
+        terms = replace(
+            self._ending_terms(known, grant, MAX_REMOVAL_BYTES),
             hlc=self._state.clock.value,
-            to=to,
-            by=by.id,
+            is_leave=True,
+        )
+        body = RosterGrant(
+            authority=StatementId(grant.id),
+            # This is the lowest rank that can sign a removal. It confers nothing.
+            rank=TeamRank.ADMIN,
+            person=grant.person,
+            role=None,
+            terms=msgpack.encode(terms),
+        )
+        roster = known.roster.roster
+        leave = RosterStatement.sign(roster.team, self._author.signing_key, body)
+        self._check_space(known, grant.person, leave, REMOVAL_SHARE)
+        copies = [
+            _change_entry(statement, is_copy=True)
+            for statement in roster.counting.values()
+            if grant.grant.role is TeamRank.ADMIN
+            and statement.body.authority == grant.id
+        ]
+        return [*copies, _change_entry(leave)]
+
+    def _check_space(
+        self, known: KnownRoom, signer: PersonId, signed: RosterStatement, share: float
+    ) -> None:
+        """Refuse a statement that other nodes would leave on disk."""
+        self._check_quota(signer, share)
+        change = RoomChange(room=known.id, statement=signed.encoded)
+        statement = RoomStatement.parse(change)
+        if statement is None or not known.has_space_for(statement, share):
+            raise RefusedError(
+                f"you have reached the limit on membership changes in {known.name};"
+                " ask another operator, or recreate the room"
+            )
+
+    def _check_quota(self, person: PersonId, share: float) -> None:
+        if person != self._people.owner:
+            share *= HOSTED_SHARE
+        if self._rooms.local_change_bytes > share * MAX_LOCAL_CHANGE_BYTES:
+            raise RefusedError(
+                "this node has reached its limit on membership changes in private rooms"
+            )
+
+    def _continued_terms(self, known: KnownRoom, grant: RoomStatement) -> RoomTerms:
+        """Return the terms for a change to an existing membership."""
+        return RoomTerms(
+            host=grant.terms.host,
+            invitation=grant.invitation,
+            history_start=known.roster.granted_start(grant),
         )
 
-    def _signed(self, change: RoomChange) -> EntryDraft:
-        body = room_members.encode_change(self._author, change)
-        return EntryDraft(kind=EntryKind.ROOM_CHANGE, body=body)
-
-    def _ending_change(
-        self, known: KnownRoom, by: Seat, act: Act, seat: Seat
-    ) -> RoomChange:
-        """Build a change that ends a seat or rank and retains its known activity."""
-        changes = dict(known.members.changes_by(seat, Act.REMOVE, Act.INVITE))
-        retained = list(changes)
-        if len(retained) > MAX_RETAINED_CHANGES:
-            # Prefer the changes that arrived first, which a flood cannot displace.
-            by_arrival = [id for id in known.changes if id in changes]
-            retained = by_arrival[:MAX_RETAINED_CHANGES]
-
-        bytes_left = MAX_REMOVAL_BYTES - len(msgpack.encode(retained))
-        spans = []
-        for span in dict.fromkeys(self._spans_to_retain(known, act, seat)):
-            bytes_left -= len(msgpack.encode(span))
-            if bytes_left < 0:
+    def _ending_terms(
+        self, known: KnownRoom, grant: RoomStatement, free_bytes: int
+    ) -> RoomTerms:
+        """Return terms that retain a member's known messages, or the newest of them."""
+        spans: dict[bytes, list[HeldSpan]] = {}
+        unique = dict.fromkeys(self._spans_to_retain(known, grant))
+        for device, span in islice(unique, MAX_RETAINED_SPANS):
+            free_bytes -= len(
+                msgpack.encode(span if device in spans else (device, span))
+            )
+            if free_bytes < 0:
                 break
-            spans.append(span)
+            spans.setdefault(device, []).append(span)
         return replace(
-            self._change(known, by, act, seat.id),
-            rank=min(by.ranks, default=b""),
-            kept=tuple(retained),
-            spans=tuple(spans),
+            self._continued_terms(known, grant),
+            spans={device: tuple(held) for device, held in spans.items()},
         )
 
     def _spans_to_retain(
-        self, known: KnownRoom, act: Act, seat: Seat
-    ) -> Iterator[HeldSpan]:
+        self, known: KnownRoom, grant: RoomStatement
+    ) -> Iterator[tuple[bytes, HeldSpan]]:
         """Yield the spans in which a member may have sent messages, newest first."""
-        feeds = [record.id.feed for record in reversed(known.keys_of(seat))]
-        if act is Act.REMOVE:
-            feeds += self._feeds_with_lost_keys(known, seat)
-        for feed in dict.fromkeys(feeds):
-            yield from self._held_spans(feed)
-        if seat.leaves:
-            yield from (span for span in seat.leaves[0].spans if span.tip)
-
-    def _feeds_with_lost_keys(self, known: KnownRoom, seat: Seat) -> Iterator[FeedId]:
-        """
-        Yield the feeds in which a member may have keys that are not in memory.
-
-        A removal that omitted them would void the member's earlier messages.
-        """
-        has_evicted_keys = seat.id in known.seats_with_evicted_keys
-        if known.has_joined(seat):
-            for feed in reversed(self._state.log.feeds_by(seat.node)):
-                # Retention deletes the keys of empty feeds.
-                if has_evicted_keys or not feed.segments:
-                    yield feed.signed
+        log = self._state.log
+        feeds = [
+            record.id.feed
+            for record, room_key in reversed(known.key_records.items())
+            if record.kind == EntryKind.ROOM_KEY
+            and known.statements[room_key.by].person == grant.person
+        ]
+        # A removal that omitted the feeds of keys that are not in memory would void
+        # their messages. Retention deletes the keys of empty feeds.
+        if any(person == grant.person for person, _ in known.accepted):
+            for device in grant.all_devices(self._people):
+                feeds += (
+                    feed.signed
+                    for feed in reversed(log.feeds_by(device))
+                    if known.has_evicted_keys or not feed.segments
+                )
+        for signed in dict.fromkeys(feeds):
+            yield from ((signed.author, span) for span in self._held_spans(signed))
+        leave = known.roster.leaves.get(grant.membership)
+        if leave is not None:
+            for key, spans in leave.terms.spans.items():
+                yield from ((key, span) for span in spans)
 
     def _held_spans(self, signed: FeedId) -> Iterator[HeldSpan]:
-        """Yield the ranges of a feed that this node has, or that retention deleted."""
-
-        def span(first: int, last: int, tip: bytes) -> HeldSpan:
-            prefix = tip[: room_members.TIP_BYTES]
-            return HeldSpan(epoch=signed.epoch, first=first, last=last, tip=prefix)
-
         # Replication may not know of our latest batch yet.
         if signed == self._author.feed:
-            yield span(1, self._author.next_seq - 1, self._author.tip)
+            last = self._author.next_seq - 1
+            tip = self._author.tip[:TIP_BYTES]
+            yield HeldSpan(epoch=signed.epoch, first=1, last=last, tip=tip)
             return
         for feed in self._state.log.feeds_of(signed):
-            if feed.floor and not feed.holds(feed.floor + 1):
-                yield span(1, feed.floor, b"")
-            for segment in feed.segments:
-                first = 1 if segment.first == feed.floor + 1 else segment.first
-                yield span(first, segment.last, segment.tip)
+            yield from held_spans(feed)
+
+
+def _change_entry(statement: RosterStatement, *, is_copy: bool = False) -> EntryDraft:
+    change = RoomChange(
+        room=statement.team_id, statement=statement.encoded, is_copy=is_copy
+    )
+    return EntryDraft(kind=EntryKind.ROOM_CHANGE, body=msgpack.encode(change))
+
+
+def _welcome_entries(
+    room_id: bytes, grant_id: bytes, envelopes: Iterable[Envelope]
+) -> Iterator[EntryDraft]:
+    for envelope in envelopes:
+        welcome = RoomKey(room=room_id, by=grant_id, envelope=envelope)
+        yield EntryDraft(kind=EntryKind.ROOM_WELCOME, body=msgpack.encode(welcome))

@@ -15,7 +15,7 @@ from gossipchat.chat.decoding import build_message, decode_payload, postponed
 from gossipchat.chat.encryption import MessageCipher, key_seq
 from gossipchat.chat.entries import EntryKind, MessagePayload
 from gossipchat.chat.message import ChatMessage
-from gossipchat.chat.room_members import Chains, Seat, is_in_spans
+from gossipchat.chat.retained_messages import Chains, HeldSpan, is_in_spans
 from gossipchat.identity.person import AccountId, PersonId
 from gossipchat.log.batch import Batch
 from gossipchat.log.clock import MAX_FUTURE_MS, milliseconds
@@ -34,7 +34,10 @@ class ReadableKey(NamedTuple):
 
     room: PrivateRoom
     cipher: MessageCipher
-    seat: Seat
+    person: PersonId
+    was_admin: bool
+    spans: tuple[HeldSpan, ...] | None
+    """The valid parts of the key's feed, or None if the membership has not ended."""
 
 
 def key_seq_of(entry: Entry) -> int | None:
@@ -82,38 +85,36 @@ def decrypt_entry(
 ) -> ChatMessage | None:
     """Decrypt an entry, or return None if no key fits or its validity is unknown."""
     entry = batch.entries()[seq - batch.first]
-    for room, cipher, seat in keys:
-        if cipher.id.seq >= seq:
+    for key in keys:
+        if key.cipher.id.seq >= seq:
             continue  # A key must be published before it is used.
-        payload = decode_payload(cipher.decrypt(entry.body))
+        payload = decode_payload(key.cipher.decrypt(entry.body))
         if payload is None:
             continue
         sender = sender_of(batch.feed.author, payload.account, payload.person)
         if sender is None:
             return None
-        # Each removal of the author gives True if it retains the entry, False if it
-        # does not, and None if that cannot be decided yet.
-        verdicts = [
-            is_in_spans(batch, seq, tip, spans, chains)
-            for spans in seat.spans_in(batch.signed.epoch)
-        ]
-        is_void = not _may_send(seat, payload) or False in verdicts
-        if not is_void and None in verdicts:
+        is_retained = key.spans is None or is_in_spans(
+            batch, seq, tip, key.spans, chains
+        )
+        is_void = is_retained is False or not _may_send(key, sender, payload)
+        if not is_void and is_retained is None:
             continue
         message = build_message(
             batch.feed.entry(seq),
             entry,
             payload,
-            conversation=room,
+            conversation=key.room,
             sender=sender,
+            sender_of=sender_of,
         )
         return _voided(message) if is_void else message
     return None
 
 
-def _may_send(seat: Seat, payload: MessagePayload) -> bool:
-    needs_operator = isinstance(payload.body, OperatorBody)
-    return seat.is_valid and (seat.was_operator or not needs_operator)
+def _may_send(key: ReadableKey, sender: PersonId, payload: MessagePayload) -> bool:
+    needs_admin = isinstance(payload.body, OperatorBody)
+    return sender == key.person and (key.was_admin or not needs_admin)
 
 
 def _voided(message: ChatMessage) -> ChatMessage:

@@ -6,7 +6,7 @@ author's invitation or removal does. The store then *rereads* that part of the f
 step at a time.
 """
 
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from itertools import chain
 
@@ -14,8 +14,8 @@ from msgspec import Struct, field
 from msgspec.structs import replace
 
 from gossipchat.chat.events import Reread
+from gossipchat.chat.retained_messages import HeldSpan
 from gossipchat.chat.room_decryption import ReadableKey, SenderOf, decrypt_batch
-from gossipchat.chat.room_members import HeldSpan, Seat
 from gossipchat.log.batch import Batch
 from gossipchat.types import EntryId, FeedId
 
@@ -62,10 +62,10 @@ class RereadQueue:
         """Whether no reread is waiting or in progress."""
         return not self._stale and self._in_progress is None
 
-    def add(self, key: EntryId, seat: Seat) -> None:
-        """Schedule a reread of the messages that a member encrypted with a key."""
+    def add(self, key: EntryId, retained: Iterable[HeldSpan]) -> None:
+        """Schedule a reread of a key's messages, given any spans that limit them."""
         self._restart(key.feed, [key.seq])
-        ends = [span.last for span in _retained_spans(seat, key.epoch)]
+        ends = [span.last for span in retained]
         if ends:
             removed = self._removed.setdefault(key.feed, _RemovedFeed())
             removed.keys.add(key.seq)
@@ -105,10 +105,9 @@ class RereadQueue:
         if stale.next_step is not None:
             return replace(stale.next_step, read=read, wall_ms=wall_ms)
 
-        seats = {key.seat.id: key.seat for key in chain.from_iterable(keys.values())}
         spans: set[HeldSpan] = set()
-        for seat in seats.values():
-            spans.update(_retained_spans(seat, feed.epoch))
+        for key in chain.from_iterable(keys.values()):
+            spans.update(key.spans or ())
         return Reread(
             feed=feed,
             first=min(stale.keys),
@@ -131,7 +130,3 @@ class RereadQueue:
         stale = self._stale.setdefault(feed, _StaleFeed())
         stale.keys.update(keys)
         stale.next_step = None
-
-
-def _retained_spans(seat: Seat, epoch: int) -> Iterator[HeldSpan]:
-    return chain.from_iterable(seat.spans_in(epoch))

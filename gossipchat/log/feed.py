@@ -50,7 +50,6 @@ REGISTER_ENTRIES = 16
 REGISTER_ENTRY_BYTES = 2048
 """Maximum size of each entry in the value of a register."""
 
-CHANGE_DOMAIN = b"gossipchat room change 1\0"
 """The prefix that is signed together with a change to a private room's members."""
 
 _DELETION_DOMAIN = b"gossipchat deletion 1\0"
@@ -345,9 +344,10 @@ class Author:
         scope = generation.to_bytes(8) + account.encode()
         return hmac.digest(self._deletion_secret, scope, "sha256")
 
-    def sign_change(self, change: bytes) -> bytes:
-        """Sign an encoded change to the membership of a private room."""
-        return self._key.sign(CHANGE_DOMAIN + change)
+    @property
+    def signing_key(self) -> Ed25519PrivateKey:
+        """The identity key, for statements that have a signature of their own."""
+        return self._key
 
     def exchange_key(self) -> X25519PrivateKey:
         """Convert the identity key to an X25519 key (RFC 8032, section 5.1.5)."""

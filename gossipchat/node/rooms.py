@@ -151,7 +151,7 @@ class RoomService:
             PublicRoom(name): size for name, size in chat.presence.room_sizes().items()
         }
         for name, known in chat.private_rooms.by_name.items():
-            counts[PrivateRoom(name)] = len(known.members.members)
+            counts[PrivateRoom(name)] = len(known.roster.members)
         return counts
 
     # --- Changing private rooms -------------------------------------------------------
@@ -255,8 +255,7 @@ class RoomService:
         people = self._member.peer.chat.people
         for id in invitees:
             invitee = people.get(id)
-            is_member = self._access.seats_of(known, id, known.members.members)
-            if not is_member or invitee.is_removed:
+            if id not in known.roster.members or invitee.is_removed:
                 raise RefusedError(f"{invitee.nick} is not a member of {room.name}")
             people.require_trusted(id)
 
@@ -276,7 +275,7 @@ class RoomService:
                     token=request.token,
                 )
                 return await deliver(invitation)
-            if _ends_seat_or_rank(body):
+            if _removes_or_demotes(body):
                 await self._catch_up(room)
             return await deliver(request)
 
@@ -350,7 +349,7 @@ class RoomService:
                 stall_deadline = now + CATCH_UP_STALL_TIMEOUT
 
 
-def _ends_seat_or_rank(body: SendableBody) -> bool:
+def _removes_or_demotes(body: SendableBody) -> bool:
     if isinstance(body, ModeChanges):
         return any(change.mode == "o" and not change.is_set for change in body.changes)
     return isinstance(body, Kick)

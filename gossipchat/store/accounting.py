@@ -95,13 +95,13 @@ CHARGES = {
         columns="author",
     ),
     "room_records": Charge(
-        author="{row}.payer",
+        author="{row}.author",
         account=(
             f"iif({{row}}.is_protected, '{UsageAccount.CHANGES}',"
             f" '{UsageAccount.STATE}')"
         ),
         cost=f"{3 * ROW_BYTES} + length({{row}}.body)",
-        columns="payer, is_protected, body",
+        columns="author, is_protected, body",
     ),
     "old_rules": Charge(
         author="{row}.author",

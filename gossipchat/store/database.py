@@ -217,14 +217,13 @@ SCHEMA = f"""
         seq INTEGER NOT NULL,
         kind TEXT NOT NULL,
         room BLOB,
-        payer BLOB NOT NULL,  -- the author who is charged for it
         is_protected INTEGER NOT NULL DEFAULT 0,  -- see statements
         body BLOB NOT NULL
     ) STRICT;
     CREATE INDEX records_by_room ON room_records (room);
     CREATE INDEX keys_by_id ON room_records (author, epoch, seq)
         WHERE kind = 'room-key';
-    CREATE INDEX records_by_payer ON room_records (payer, is_protected);
+    CREATE INDEX records_by_author ON room_records (author, is_protected);
 
     -- The keys of direct messages that the owner's devices have handed to each other.
     CREATE TABLE message_keys (

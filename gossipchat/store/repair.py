@@ -23,9 +23,9 @@ from itertools import count
 from pathlib import Path
 from typing import NamedTuple
 
-from gossipchat.chat.entries import EntryKind
+from gossipchat.chat.entries import EntryKind, try_decode
 from gossipchat.chat.events import RoomRecord
-from gossipchat.chat.room_members import decode_change
+from gossipchat.chat.room_roster import RoomChange, RoomStatement
 from gossipchat.errors import DecodeError
 from gossipchat.log.batch import Batch, verify_batch
 from gossipchat.log.entry import GENESIS
@@ -314,14 +314,11 @@ def _recover_room_records(old: sqlite3.Connection) -> Iterator[RoomRecord]:
         column_types = [type(value) for value in (author, epoch, seq, record.body)]
         if column_types != [bytes, int, int, bytes] or seq < 1:
             continue
-        is_valid_change = (
-            record.kind == EntryKind.ROOM_CHANGE
-            and decode_change(record.body) is not None
-        )
-        if is_valid_change or record.kind in (
-            EntryKind.ROOM_KEY,
-            EntryKind.ROOM_WELCOME,
-        ):
+        if record.kind == EntryKind.ROOM_CHANGE:
+            change = try_decode(record.body, RoomChange)
+            if change is not None and RoomStatement.parse(change) is not None:
+                yield record
+        elif record.kind in (EntryKind.ROOM_KEY, EntryKind.ROOM_WELCOME):
             yield record
 
 

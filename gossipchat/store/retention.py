@@ -69,7 +69,7 @@ _SELECT_USAGE = f"""
 """A query for the usage of each author, starting with the one known the longest."""
 
 _KEYS = f"""
-    room_records WHERE payer = :author AND is_protected = 0
+    room_records WHERE author = :author AND is_protected = 0
     AND kind = '{EntryKind.ROOM_KEY}'
 """
 
@@ -112,7 +112,7 @@ _DELETE_EMPTY_FEEDS = f"""
 _SELECT_OLDEST_RECORDS = f"""
     SELECT rowid, {row_cost("room_records")}, kind = '{EntryKind.ROOM_CHANGE}'
         AND EXISTS (SELECT 1 FROM facts WHERE kind = 'room' AND key = room)
-    FROM room_records WHERE payer = ? AND is_protected = 0
+    FROM room_records WHERE author = ? AND is_protected = 0
     ORDER BY kind = '{EntryKind.ROOM_CHANGE}', rowid LIMIT ?
 """
 """A query for an author's evictable room records, with their cost and whether they are

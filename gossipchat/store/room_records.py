@@ -18,7 +18,7 @@ from gossipchat.memory import KIB, MIB
 from gossipchat.store.database import to_signed, to_unsigned
 from gossipchat.types import AuthorKey, EntryId
 
-PAGE_BYTES = 64 * KIB
+PAGE_BYTES = 48 * KIB
 """Approximate size of the records that one ``LoadRoom`` returns. Chat handles a page in
 one reactor turn."""
 
@@ -33,13 +33,16 @@ budgets hold."""
 MAX_KEYS_PER_ID = 2
 """Maximum number of keys that are read for one ID. Only a fork creates a second."""
 
-# Searching the body for our key also finds a few changes that are not invitations. That
-# only makes chat look at the room. Joined rooms come first, and then the inviters take
-# turns, so that one inviter cannot crowd out the others.
+# A welcome contains the keys of its readers. A room with a name is included even if
+# retention has deleted its welcomes. Joined rooms come first, and then the inviters
+# take turns, so that one inviter cannot crowd out the others.
 _SELECT_ROOMS = """
     WITH mentions AS (
         SELECT room, author, min(rowid) AS position FROM room_records
-        WHERE kind = :change AND room IS NOT NULL AND instr(body, :local) GROUP BY room
+        WHERE room IS NOT NULL AND (
+            kind = :welcome AND instr(body, :local)
+            OR room IN (SELECT key FROM facts WHERE kind = 'room')
+        ) GROUP BY room
     )
     SELECT room, author,
         (SELECT max(author = :local) FROM room_records WHERE room = mentions.room)
@@ -56,9 +59,9 @@ _SELECT_ROOMS = """
 def read_private_rooms(
     database: sqlite3.Connection, local_author: AuthorKey | None
 ) -> tuple[tuple[StoredRoom, ...], tuple[RoomRecord, ...]]:
-    """Return the rooms that invite this node, and all records of as many as fit."""
+    """Return the rooms of this node, and all records of as many of them as fit."""
     parameters = {
-        "change": EntryKind.ROOM_CHANGE,
+        "welcome": EntryKind.ROOM_WELCOME,
         "local": local_author,
         "overhead": RECORD_OVERHEAD_BYTES,
         "limit": MAX_STARTUP_ROOMS,

@@ -90,7 +90,7 @@ def protect_rules(
 def protect_change(
     database: sqlite3.Connection,
     budget: DiskBudget,
-    payer: AuthorKey,
+    author: AuthorKey,
     record_row: int,
     cost: int,
 ) -> bool:
@@ -103,7 +103,7 @@ def protect_change(
     used = fetch_value(
         database,
         "SELECT bytes FROM usage WHERE author = ? AND account = ?",
-        payer,
+        author,
         UsageAccount.CHANGES.value,
     )
     if (used or 0) + cost > budget.statements_per_signer:

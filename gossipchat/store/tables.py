@@ -33,13 +33,8 @@ from gossipchat.chat.events import (
 )
 from gossipchat.chat.message import ChatMessage
 from gossipchat.chat.private_rooms import room_of
-from gossipchat.chat.room_members import (
-    HashChain,
-    HeldSpan,
-    chain_of,
-    change_id,
-    decode_change,
-)
+from gossipchat.chat.retained_messages import HashChain, HeldSpan, chain_of
+from gossipchat.chat.room_roster import RoomChange
 from gossipchat.chat.rules import RULE_KINDS
 from gossipchat.chat.spans import plain_text
 from gossipchat.effects import Rename
@@ -804,41 +799,27 @@ def write_fact(database: sqlite3.Connection, fact: Fact | RoomRecord) -> None:
 
 def _write_room_record(database: sqlite3.Connection, record: RoomRecord) -> None:
     author, epoch, seq = record.id
-    signer: bytes = author
-    if record.kind == EntryKind.ROOM_CHANGE:
-        # Members repeat membership changes in later entries. Store each only once.
-        digest = change_id(record.body)
-        change = decode_change(record.body, is_verified=True)
-        signer = change.author if change else author
-    else:
-        digest = sha256(f"{record.id} {record.kind} ".encode() + record.body).digest()
-
-    # The signer pays, or a removed member could republish their own removal and then
-    # flood to have it deleted. But signing keys are free to create, so the publisher
-    # pays for a signer who is not a known author.
-    is_known = fetch_value(database, "SELECT 1 FROM feeds WHERE author = ?", signer)
-    # New members must not depend on a copy in an outsider's feed. Chat filters such
-    # copies out for the rooms that it knows, but it cannot for other people's rooms.
+    is_change = record.kind == EntryKind.ROOM_CHANGE
+    change = try_decode(record.body, RoomChange) if is_change else None
+    # An author repeats a copy whenever retention deletes it, and only the latest is
+    # needed. An original keeps its own entry, which a removal from the team may keep.
+    place = author.hex() if change and change.is_copy else record.id
+    digest = sha256(f"{place} {record.kind} ".encode() + record.body).digest()
     database.execute(
         """
-        INSERT INTO room_records (hash, author, epoch, seq, kind, room, payer, body)
-        VALUES (:hash, :author, :epoch, :seq, :kind, :room, :payer, :body)
-        ON CONFLICT DO UPDATE SET author = :author, epoch = :epoch, seq = :seq,
-            payer = iif(:payer = :signer AND NOT is_protected, :payer, payer)
-        WHERE :author = :signer
-            OR EXISTS (SELECT 1 FROM facts WHERE kind = 'room' AND key = :room)
+        INSERT INTO room_records (hash, author, epoch, seq, kind, room, body)
+        VALUES (?, ?, ?, ?, ?, ?, ?)
+        ON CONFLICT DO UPDATE SET epoch = excluded.epoch, seq = excluded.seq
         """,
-        {
-            "hash": digest,
-            "author": author,
-            "epoch": to_signed(epoch),
-            "seq": seq,
-            "kind": record.kind,
-            "room": room_of(record),
-            "payer": signer if is_known else author,
-            "signer": signer,
-            "body": record.body,
-        },
+        (
+            digest,
+            author,
+            to_signed(epoch),
+            seq,
+            record.kind,
+            room_of(record),
+            record.body,
+        ),
     )
 
 

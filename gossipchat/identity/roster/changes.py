@@ -84,6 +84,7 @@ def sign_grant(
     tips: TipsByDevice | None = None,
     handle: str = "",
     team_name: str = "",
+    terms: bytes = b"",
 ) -> RosterStatement:
     """
     Admit a person, replace their grant, or remove them.
@@ -104,6 +105,7 @@ def sign_grant(
         tips: The entries to keep of any device that leaves the roster as a result.
         handle: The handle of a new person. Anyone else keeps the one that they have.
         team_name: The name of a new team. Later grants by the root repeat it.
+        terms: In a room, the encoded ``RoomTerms``.
 
     Raises:
         UsageError: The change is invalid, exceeds a limit, or would not take effect.
@@ -127,6 +129,7 @@ def sign_grant(
         kept=() if is_stepping_down else _choose_kept(approved, person, rank),
         handle=handle if current is None else current.handle,
         team_name=(team_name or roster.name) if rank is TeamRank.ROOT else "",
+        terms=terms,
     )
 
     # Evaluating a draft finds the indirect losses too, such as the devices of people

@@ -172,6 +172,8 @@ class RosterGrant(_Change, frozen=True, kw_only=True, tag=1):
     """The handle that the person was given at admission. It is empty in a room."""
     team_name: Annotated[str, Meta(max_length=MAX_NAME_CHARACTERS)] = ""
     """The team's name. Only that in the owner's grant counts."""
+    terms: bytes = b""
+    """Data that a room attaches to a grant. It has no effect on the roster."""
 
 
 class DeviceList(_Change, frozen=True, kw_only=True, tag=2):
@@ -322,6 +324,8 @@ def _check_admission(team: Team, grant: RosterGrant) -> None:
     # could whoever holds one of its removed keys.
     if grant.admission and team.signers is None:
         raise DecodeError("grant.admission", grant.admission, "0 outside a room")
+    if grant.terms and team.signers is None:
+        raise DecodeError("grant.terms", grant.terms, "no terms outside a room")
 
 
 def _check_devices(team: Team, body: RosterGrant | DeviceList) -> None:

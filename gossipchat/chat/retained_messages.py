@@ -1,0 +1,112 @@
+"""
+Decide which messages of a private room's former member remain valid.
+
+A removed member could sign new entries with old sequence numbers and dates, so a
+removal cannot use a cutoff. It names the last entry of each range that the remover's
+node has, by hash, and the entries that lead to such a hash are *retained*.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from typing import Annotated, NamedTuple
+
+from msgspec import Meta
+
+from gossipchat.log.batch import Batch
+from gossipchat.log.entry import MAX_SEQ
+from gossipchat.log.feed import Feed
+from gossipchat.types import FeedId
+
+TIP_BYTES = 16
+"""Length of the hash prefix that identifies the end of a span."""
+
+MAX_SPANS = 64
+"""Maximum number of spans per epoch in a removal. An unforked feed has far fewer."""
+
+_Seq = Annotated[int, Meta(ge=1, le=MAX_SEQ)]
+
+
+class HeldSpan(NamedTuple):
+    """A range of consecutive entries of one epoch that a node holds."""
+
+    epoch: int
+    first: _Seq
+    last: _Seq
+    tip: bytes
+    """A prefix of the last entry's hash. Empty if retention has deleted the entries."""
+
+
+SpansByDevice = Mapping[bytes, Sequence[HeldSpan]]
+
+
+class HashChain(NamedTuple):
+    """The batches that lead to the end of a span, as far back as this node has them."""
+
+    tips: frozenset[bytes]
+    first: int
+    """The first sequence number of the earliest batch."""
+
+
+Chains = Mapping[HeldSpan, HashChain]
+
+
+def held_spans(feed: Feed) -> Iterator[HeldSpan]:
+    """Yield the ranges of a feed that this node has, or that retention deleted."""
+    epoch = feed.signed.epoch
+    if feed.floor and not feed.holds(feed.floor + 1):
+        yield HeldSpan(epoch=epoch, first=1, last=feed.floor, tip=b"")
+    for segment in feed.segments:
+        first = 1 if segment.first == feed.floor + 1 else segment.first
+        tip = segment.tip[:TIP_BYTES]
+        yield HeldSpan(epoch=epoch, first=first, last=segment.last, tip=tip)
+
+
+def spans_in(spans: SpansByDevice, feed: FeedId) -> tuple[HeldSpan, ...]:
+    """Return those of a removal's spans that belong to one feed."""
+    of_device = spans.get(feed.author, ())
+    return tuple(span for span in of_device if span.epoch == feed.epoch)[:MAX_SPANS]
+
+
+def chain_of(span: HeldSpan, batches: Iterable[tuple[int, bytes, bytes]]) -> HashChain:
+    """
+    Follow the hash chain backward from the end of a span.
+
+    Args:
+        span: The span whose tip starts the chain.
+        batches: The first sequence number, previous hash and last hash of each stored
+            batch in the span, from any branch, in descending order.
+    """
+    tips = set()
+    lowest = span.last + 1
+    wanted = span.tip
+    for first, prev, tip in batches:
+        if wanted in (tip, tip[:TIP_BYTES]):
+            tips.add(tip)
+            lowest = first
+            wanted = prev
+    return HashChain(tips=frozenset(tips), first=lowest)
+
+
+def is_in_spans(
+    batch: Batch, seq: int, tip: bytes, spans: Iterable[HeldSpan], chains: Chains
+) -> bool | None:
+    """
+    Return whether the spans cover entry ``seq`` of a batch whose last hash is ``tip``.
+
+    Returns None if that cannot be decided until more of the feed arrives.
+    """
+    found: bool | None = False
+    for span in spans:
+        if span.epoch == batch.signed.epoch and span.first <= seq <= span.last:
+            # A span can end inside the batch, if the node that wrote the span had the
+            # same entries in other batches.
+            end = min(batch.last, span.last)
+            end_hash = tip if end == batch.last else batch.hash_at(end)
+            chain = chains.get(span)
+            is_trimmed = not span.tip and batch.feed == batch.signed
+            if is_trimmed or (chain and end_hash in chain.tips):
+                return True
+            if chain is None or end < chain.first:
+                found = None
+    return found

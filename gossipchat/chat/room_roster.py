@@ -1,0 +1,400 @@
+"""
+Compute the members of a private room from its signed statements.
+
+A room's statements are grants of ``identity.roster``, which decides who is in the room
+and in which role. The creator is the owner, and IRC's operators are the admins. This
+module adds what only a room needs, in the ``RoomTerms`` of each grant: how much history
+a member may read, which messages survive a removal, and leaving.
+
+A *leave* is a removal that a person signs for themselves. It gives nobody any authority
+and takes none away, so it is not passed to ``evaluate``. The person stops being a
+member, but stays on the roster, where a higher rank can still remove them.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterator, Mapping
+from hashlib import sha256
+from typing import Annotated, NamedTuple
+
+from msgspec import Meta, Struct
+from msgspec.structs import replace
+
+from gossipchat.chat.encryption import RoomId
+from gossipchat.chat.entries import Bytes32, Unsigned, try_decode
+from gossipchat.chat.retained_messages import HeldSpan, SpansByDevice
+from gossipchat.errors import DecodeError
+from gossipchat.identity.people import People
+from gossipchat.identity.person import OWNER, CheckedAccountId, PersonId, person_id
+from gossipchat.identity.roster.evaluation import evaluate
+from gossipchat.identity.roster.statements import (
+    RosterGrant,
+    RosterStatement,
+    Team,
+    TeamRank,
+)
+from gossipchat.types import AuthorKey
+
+MAX_MEMBERS = 100
+
+MAX_READERS = 256
+"""Maximum number of devices in a room. A key that is wrapped for all of them must fit
+in one entry."""
+
+MAX_CHANGE_BYTES = 32_000
+"""Maximum size of a change. It leaves room for the entry of any member who republishes
+the change."""
+
+MAX_RETAINED_SPANS = 500
+"""Maximum number of spans in one removal or leave."""
+
+_SHARED_KEY_CLUSTER = Team(
+    id=sha256(b"gossipchat shared-key cluster 1\0").digest(), root_keys=frozenset()
+)
+"""Takes the place of the team when a room's ID is derived outside a team."""
+
+_UNPROVABLE_TIP = b"\0"
+
+MembershipId = tuple[PersonId, bytes]
+"""A person and the ID of one of their invitations. The ID alone is not enough, because
+an admin can sign a grant that names someone else's invitation."""
+
+
+class RoomChange(Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """The body of a ``room-change`` entry."""
+
+    room: RoomId
+    statement: bytes
+    """An encoded ``RosterStatement``."""
+    is_copy: bool = False
+    """Whether the statement has been published before. The store keeps only an author's
+    latest copy."""
+
+
+class AccountHost(Struct, frozen=True, array_like=True):
+    """The node and account that a person's ID is derived from."""
+
+    device: Bytes32
+    account: CheckedAccountId
+
+
+class RoomTerms(Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """The part of a room's grant that the roster code does not interpret."""
+
+    hlc: Unsigned = 0
+    """The hybrid timestamp. It is not evidence of when the grant was signed."""
+    host: AccountHost | None = None
+    """The node of a person who is not on a team's roster. With this, a room does not
+    depend on name statements, which can arrive late or be evicted."""
+    nonce: Annotated[bytes, Meta(max_length=16)] = b""
+    """In the owner's grant, the value that the room's ID is derived from."""
+    invitation: Annotated[bytes, Meta(max_length=32)] = b""
+    """The ID of the invitation whose membership this grant changes or ends. It is empty
+    in the invitation itself."""
+    history_start: Unsigned = 0
+    """The hybrid timestamp of the earliest message that the person may read."""
+    welcomes: tuple[Bytes32, ...] = ()
+    """In an invitation, the SHA-256 of each welcome's box, so none can be added."""
+    spans: dict[Bytes32, tuple[HeldSpan, ...]] = {}
+    """In a removal or a leave, the messages that remain valid, by device."""
+    is_leave: bool = False
+
+    @property
+    def span_count(self) -> int:
+        """The number of spans, counting a device without any as one."""
+        return sum(len(spans) or 1 for spans in self.spans.values())
+
+
+class RoomStatement(Struct, frozen=True, kw_only=True):
+    """A verified statement of a room, with its decoded terms."""
+
+    signed: RosterStatement
+    grant: RosterGrant
+    terms: RoomTerms
+
+    @classmethod
+    def parse(cls, change: RoomChange) -> RoomStatement | None:
+        """Verify a statement's signature, or return None if it is invalid."""
+        if len(change.statement) > MAX_CHANGE_BYTES:
+            return None
+        try:
+            signed = RosterStatement.parse(
+                Team(id=change.room, root_keys=frozenset(), signers={}),
+                change.statement,
+            )
+        except DecodeError:
+            return None
+        grant = signed.body
+        if not isinstance(grant, RosterGrant):
+            return None
+        terms = try_decode(grant.terms, RoomTerms)
+        if terms is None or terms.span_count > MAX_RETAINED_SPANS:
+            return None
+        if terms.is_leave:
+            terms = replace(terms, spans=_require_proof(terms.spans))
+        return cls(signed=signed, grant=grant, terms=terms)
+
+    @property
+    def id(self) -> bytes:
+        """The statement's hash."""
+        return self.signed.id
+
+    @property
+    def person(self) -> PersonId:
+        """The person whom the statement is about."""
+        return self.grant.person
+
+    @property
+    def invitation(self) -> bytes:
+        """The ID of the invitation whose membership the statement is about."""
+        return self.terms.invitation or self.id
+
+    @property
+    def membership(self) -> MembershipId:
+        """The membership that the statement begins, changes or ends."""
+        return self.person, self.invitation
+
+    def devices(self, people: People) -> tuple[AuthorKey, ...]:
+        """Return the person's current devices."""
+        if self._is_on_team_roster(people):
+            return people.devices_of(self.person)
+        return tuple(filter(people.is_admitted, self._host()))
+
+    def all_devices(self, people: People) -> tuple[AuthorKey, ...]:
+        """Return the person's current and former devices."""
+        if self._is_on_team_roster(people):
+            former = people.former_devices_of(self.person)
+            return (*people.devices_of(self.person), *former)
+        return self._host()
+
+    def creates(self, room_id: bytes, people: People) -> bool:
+        """Return whether a room's ID is derived from this statement's person."""
+        nonce = self.terms.nonce
+        # Someone who creates a team keeps the rooms that they had before.
+        candidates = (
+            new_room(people, self.person, nonce),
+            _SHARED_KEY_CLUSTER.room(self.person, nonce, signers={}),
+        )
+        return any(room.id == room_id for room in candidates)
+
+    def _is_on_team_roster(self, people: People) -> bool:
+        host = self.terms.host
+        return people.roster is not None and (host is None or host.account == OWNER)
+
+    def _host(self) -> tuple[AuthorKey, ...]:
+        if self.terms.host is None:
+            return ()
+        device = AuthorKey(self.terms.host.device)
+        is_genuine = person_id(device, self.terms.host.account) == self.person
+        return (device,) if is_genuine else ()
+
+
+class Standing(NamedTuple):
+    """What decides whether the messages that were sent under one grant are valid."""
+
+    person: PersonId
+    was_admin: bool
+    spans: SpansByDevice | None
+    """The only messages that are valid, or None if the membership has not ended."""
+
+
+def new_room(people: People, creator: PersonId, nonce: bytes) -> Team:
+    """Return the room that a creator and a nonce identify, without any signers."""
+    team = _SHARED_KEY_CLUSTER if people.roster is None else people.roster.team
+    return team.room(creator, nonce, signers={})
+
+
+class RoomRoster:
+    """
+    The members of a room. They depend only on the set of statements and on ``people``.
+
+    Args:
+        room_id: The room's ID.
+        statements: The statements that ``KnownRoom.admit`` has accepted, by ID.
+        people: Supplies the devices.
+        local_key: The key of this node.
+
+    Attributes:
+        roster: The result of the roster code. It includes the people who have left.
+        decisions: For each current or removed person, the statement that is in force.
+        leaves: The leaves, by the membership that they end.
+        members: The grant of each person who has not left and still has a device.
+        readers: The devices of the members.
+        local_grants: The latest grant of each local person who was ever invited.
+    """
+
+    def __init__(
+        self,
+        room_id: bytes,
+        statements: Mapping[bytes, RoomStatement],
+        people: People,
+        local_key: AuthorKey,
+    ) -> None:
+        self.statements = statements
+        self._people = people
+        grants = [item for item in statements.values() if not item.terms.is_leave]
+        self.leaves = {
+            item.membership: item for item in statements.values() if item.terms.is_leave
+        }
+        signers = _signers_of(grants, people)
+        creators = [item.person for item in grants if item.grant.rank is TeamRank.ROOT]
+        root_keys = frozenset(signers[creators[0]] if creators else ())
+        self.roster = evaluate(
+            Team(id=room_id, root_keys=root_keys, signers=signers),
+            (item.signed for item in grants),
+        )
+        self.decisions = {
+            person: statements[in_force[-1].id]
+            for person, in_force in self.roster.in_force.items()
+        }
+        self.members = {
+            person: grant
+            for person, grant in self.decisions.items()
+            if self._ending_of(grant) is None and grant.devices(people)
+        }
+        self.readers = frozenset(
+            device
+            for grant in self.members.values()
+            for device in grant.devices(people)
+        )
+        self._past_admins = {
+            item.person
+            for item in grants
+            if (item.grant.role or TeamRank.MEMBER) >= TeamRank.ADMIN
+        }
+
+        local = [
+            item
+            for item in grants
+            if item.grant.role is not None and local_key in signers[item.person]
+        ]
+        local.sort(key=lambda item: (item.terms.hlc, item.id))
+        self.local_grants = {
+            item.person: self.members.get(item.person, item) for item in local
+        }
+        self._earliest_starts: dict[PersonId, int] = {}
+        for item in local:
+            # Shared keys can be older than the membership of whoever shared them.
+            start = item.terms.history_start
+            start = start if item.terms.invitation or start == item.terms.hlc else 0
+            earlier = self._earliest_starts.get(item.person, start)
+            self._earliest_starts[item.person] = min(start, earlier)
+
+    def role_of(self, person: PersonId) -> TeamRank | None:
+        """Return the role of someone on the roster, even if they have left."""
+        on_roster = self.roster.people.get(person)
+        return None if on_roster is None else on_roster.role
+
+    def outranks(self, person: PersonId, other: PersonId) -> bool:
+        """Return whether a person may invite, remove or change the role of another."""
+        return (self.role_of(person) or 0) > (self.role_of(other) or TeamRank.MEMBER)
+
+    def inviter_of(self, grant: RoomStatement) -> PersonId:
+        """Return who began a grant's membership. The creator invited themselves."""
+        invitation = self.statements.get(grant.invitation, grant)
+        return self._authority_of(invitation).person
+
+    def granted_start(self, grant: RoomStatement) -> int:
+        """Return the start of the history that a grant gives access to."""
+        # An inviter cannot share more history than it has, even by backdating.
+        limit = self._authority_of(grant).terms.history_start
+        return max(grant.terms.history_start, limit)
+
+    def may_read(self, person: PersonId) -> bool:
+        """
+        Return whether a local person may read the room.
+
+        Every member may read the room. The node's owner also keeps the history after
+        leaving or being removed, unless someone else on this node has been in the room.
+        The node may then have decrypted messages that were not meant for the owner.
+        """
+        if person in self.members:
+            return True
+        return person == self._people.owner and self.local_grants.keys() == {person}
+
+    def history_start(self, person: PersonId) -> int:
+        """
+        Return the hybrid timestamp before which a local member may read nothing.
+
+        Encryption keeps a node from reading what was sent before its invitation. That
+        does not separate the people on one node, because they share its keys and its
+        database. The result is 0 unless the node may have decrypted earlier messages
+        for someone else.
+        """
+        if person not in self.members:
+            return 0
+        start = self.granted_start(self.members[person])
+        for other, earliest in self._earliest_starts.items():
+            if other != person and earliest < start:
+                return start
+        return 0
+
+    def standing_of(self, grant: RoomStatement) -> Standing:
+        """Return the standing of the messages whose keys name a grant."""
+        person = grant.person
+        decision = self.decisions.get(person)
+        if decision is None:
+            return Standing(person=person, was_admin=False, spans={})
+        ending = self._ending_of(decision)
+        if grant.invitation != decision.invitation:
+            # Being invited back does not reveal what was sent after the removal.
+            ending = self._earlier_ending(decision, grant.membership) or ending
+        return Standing(
+            person=person,
+            was_admin=person in self._past_admins,
+            spans=None if ending is None else ending.terms.spans,
+        )
+
+    def required_statements(self) -> Iterator[RoomStatement]:
+        """Yield the statements that another node needs to compute the same members."""
+        yield from (self.statements[id] for id in self.roster.counting)
+        yield from self.leaves.values()
+
+    def _authority_of(self, statement: RoomStatement) -> RoomStatement:
+        return self.statements.get(statement.grant.authority or b"", statement)
+
+    def _ending_of(self, decision: RoomStatement) -> RoomStatement | None:
+        if decision.grant.role is None:
+            return decision
+        return self.leaves.get(decision.membership)
+
+    def _earlier_ending(
+        self, decision: RoomStatement, membership: MembershipId
+    ) -> RoomStatement | None:
+        """Return the removal or leave that ended one of a person's past memberships."""
+        # Only the removals that were knowingly replaced are considered. Any other may
+        # have been signed by someone who did not outrank the person.
+        pending = [decision]
+        seen = set()
+        while pending:
+            statement = pending.pop()
+            if statement.grant.role is None and statement.membership == membership:
+                return statement
+            for id in statement.grant.replaces:
+                if id not in seen and id in self.roster.counting:
+                    seen.add(id)
+                    pending.append(self.statements[id])
+        return self.leaves.get(membership)
+
+
+def _signers_of(
+    grants: list[RoomStatement], people: People
+) -> dict[PersonId, set[AuthorKey]]:
+    signers: dict[PersonId, set[AuthorKey]] = defaultdict(set)
+    for grant in {(item.person, item.terms.host): item for item in grants}.values():
+        signers[grant.person].update(grant.all_devices(people))
+    return dict(signers)
+
+
+def _require_proof(spans: SpansByDevice) -> dict[bytes, tuple[HeldSpan, ...]]:
+    """
+    Stop a leave from retaining entries without naming their hash.
+
+    Its signer could otherwise keep writing. With a tip that no entry has, the messages
+    that are already shown stay, and no others are added.
+    """
+    return {
+        device: tuple(span._replace(tip=span.tip or _UNPROVABLE_TIP) for span in held)
+        for device, held in spans.items()
+    }
