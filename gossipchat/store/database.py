@@ -23,7 +23,7 @@ from gossipchat.types import Reference
 APPLICATION_ID = 0x67636874
 """The value of ``PRAGMA application_id``, which is "gcht" in ASCII."""
 
-SCHEMA_VERSION = 23
+SCHEMA_VERSION = 24
 """The value of ``PRAGMA user_version``. Increment it whenever the schema changes. There
 are no migrations: a node refuses to open a database with another version."""
 

@@ -33,16 +33,12 @@ from gossipchat.chat.entries import (
     EntryKind,
     MessagePayload,
 )
-from gossipchat.chat.known_room import RoomWelcome, SeatNote
+from gossipchat.chat.known_room import RoomWelcome
 from gossipchat.chat.presence_types import Profile, SessionState
-from gossipchat.chat.room_members import (
-    Act,
-    HeldSpan,
-    RoomChange,
-    change_id,
-    encode_change,
-)
+from gossipchat.chat.retained_messages import HeldSpan
+from gossipchat.chat.room_roster import MAX_RETAINED_SPANS, RoomStatement
 from gossipchat.identity.person import OWNER, AccountId, PersonId, PersonKind, person_id
+from gossipchat.identity.roster.statements import TeamRank
 from gossipchat.identity.statements import NameStatement
 from gossipchat.log.batch import MAX_BATCH_ENTRIES, Batch
 from gossipchat.log.clock import COUNTER_BITS, MAX_FUTURE_MS
@@ -56,6 +52,7 @@ from gossipchat.log.entry import (
 from gossipchat.log.feed import REGISTER_ENTRIES, REGISTERS, Author
 from gossipchat.types import AuthorKey, EntryId, NodeName, Reference, RoomName
 from tests.e2e.hostile.values import costly_text
+from tests.room_statements import create_room, entry_of, sign_under
 
 LARGE_BODY_BYTES = 30_000
 LARGE_ENTRIES_PER_BATCH = 6
@@ -114,8 +111,9 @@ class PrivateRoom(NamedTuple):
     """A private room that an attacker has created, with the target invited to it."""
 
     id: bytes
-    founder_seat: bytes
-    target_seat: bytes
+    creation: RoomStatement
+    invitation: RoomStatement
+    welcomes: list[Envelope]
 
 
 class Attacker:
@@ -130,7 +128,6 @@ class Attacker:
         self.key = self._author.feed.author
         self._cipher = NodeCipher(self._author, rng.randbytes)
         self._register_seqs = count(2, REGISTER_ENTRIES)
-        self._welcomes: list[Envelope] = []
         self._accounts = [OWNER]
         self._deletion_key = rng.randbytes(DELETION_KEY_BYTES)
 
@@ -144,14 +141,11 @@ class Attacker:
         introduction = AuthorIntroduction(name=self.name)
         entries = [self._entry(EntryKind.INTRODUCTION, msgpack.encode(introduction))]
 
-        room_id = self.key + self.rng.randbytes(16)
-        self._welcomes = [self._new_welcome(room_id) for _ in range(4)]
-        found, invite = self._create_private_room(room_id)
-        self._room = PrivateRoom(
-            id=room_id, founder_seat=change_id(found), target_seat=change_id(invite)
-        )
-        entries.append(self._entry(EntryKind.ROOM_CHANGE, found))
-        entries.append(self._entry(EntryKind.ROOM_CHANGE, invite))
+        self._room = self._create_private_room(topics=4)
+        for statement in (self._room.creation, self._room.invitation):
+            entries.append(self._entry(*entry_of(statement)))
+        welcome = _welcome_body(self._room, self._room.welcomes[0])
+        entries.append(self._entry(EntryKind.ROOM_WELCOME, welcome))
 
         secret, room_key = self._new_room_key()
         entries.append(self._entry(EntryKind.ROOM_KEY, msgpack.encode(room_key)))
@@ -316,36 +310,36 @@ class Attacker:
         """Return a new key, for the attacker's private room or for an unknown one."""
         _, room_key = self._new_room_key(pad=size)
         if self.rng.random() < 0.5:
-            room_key = replace(room_key, room=self.rng.randbytes(48))
+            room_key = replace(room_key, room=self.rng.randbytes(32))
         return msgpack.encode(room_key)
 
     def room_welcome(self, size: int) -> bytes:
-        """Return a welcome for the target, which the invitation may or may not list."""
-        envelope = self.rng.choice(self._welcomes)
+        """Return a welcome for the target, to the attacker's room or an unknown one."""
+        room = self._room
+        envelope = self.rng.choice(room.welcomes)
         if size < LARGE_BODY_BYTES:
             envelope = replace(envelope, box=self.rng.randbytes(size))
-        welcome = RoomKey(
-            room=self._room.id, by=self._room.target_seat, envelope=envelope
-        )
-        return msgpack.encode(welcome)
+        if self.rng.random() < 0.5:
+            room = room._replace(id=self.rng.randbytes(32))
+        return _welcome_body(room, envelope)
 
     def room_change(self, size: int) -> bytes:
-        """Return a change in the attacker's private room, a new one or a stranger's."""
-        if size < LARGE_BODY_BYTES and self.rng.random() < 0.5:
-            found, invite = self._create_private_room(self.key + self.rng.randbytes(16))
-            return self.rng.choice([found, invite])
-        # A span takes six bytes on the wire and twenty times as many in memory.
-        spans = (HeldSpan(epoch=1, first=1, last=1, tip=b""),) * (size // 6)
-        change = RoomChange(
-            room=self.rng.choice([self._room.id, self.rng.randbytes(48)]),
-            author=self.key,
-            act=self.rng.choice([Act.INVITE, Act.REMOVE, Act.OP]),
+        """Return a statement in the attacker's private room or in a new one."""
+        holder = self._room.creation
+        if self.rng.random() < 0.5:
+            holder = create_room(self.signing_key, self.rng.randbytes(16))
+        # A span takes much more space in memory than on the wire.
+        span = HeldSpan(epoch=1, first=1, last=1, tip=bytes(size // 600))
+        statement = sign_under(
+            self.signing_key,
+            holder,
+            self.rng.choice([self.target.key, AuthorKey(self.rng.randbytes(32))]),
+            self.rng.choice([TeamRank.MEMBER, TeamRank.ADMIN, None]),
+            grant_fields={"admission": self.rng.getrandbits(30)},
             hlc=_current_hlc(),
-            to=self.rng.choice([self.target.key, self.rng.randbytes(32)]),
-            by=self._room.founder_seat,
-            spans=spans,
+            spans={self.key: (span,) * min(size // 6, MAX_RETAINED_SPANS)},
         )
-        return encode_change(self._author, change)
+        return entry_of(statement).body
 
     # --- Helpers ----------------------------------------------------------------------
 
@@ -409,46 +403,35 @@ class Attacker:
         """Return an account that has been named, or a new one."""
         return self.rng.choice([self._accounts[-1], AccountId(self._word())])
 
-    def _create_private_room(self, room_id: bytes) -> tuple[bytes, bytes]:
-        """Return the changes that create a room and invite the target to it."""
-        note = SeatNote(name=f"&{self._word()}")
-        found = RoomChange(
-            room=room_id,
-            author=self.key,
-            act=Act.FOUND,
-            hlc=_current_hlc(),
-            to=self.key,
-            note=self._envelope(room_id, note),
+    def _create_private_room(self, topics: int) -> PrivateRoom:
+        """Create a room and invite the target to it, with some costly welcomes."""
+        creation = create_room(self.signing_key, self.rng.randbytes(16))
+        room_id = creation.signed.team_id
+        parts = [RoomWelcome(name=f"&{self._word()}")]
+        for _ in range(topics):
+            keys = tuple(self.rng.randbytes(32) for _ in range(400))
+            parts.append(RoomWelcome(topic=costly_text(self.rng, 10_000), keys=keys))
+        welcomes = [
+            self._cipher.make_envelope(room_id, [self.target.key], plaintext)[1]
+            for plaintext in map(msgpack.encode, parts)
+        ]
+        invitation = sign_under(
+            self.signing_key,
+            creation,
+            self.target.key,
+            TeamRank.MEMBER,
+            welcomes=tuple(sha256(welcome.box).digest() for welcome in welcomes),
         )
-        signed_found = encode_change(self._author, found)
-        invite = replace(
-            found,
-            act=Act.INVITE,
-            to=self.target.key,
-            by=change_id(signed_found),
-            welcomes=tuple(sha256(welcome.box).digest() for welcome in self._welcomes),
+        return PrivateRoom(
+            id=room_id, creation=creation, invitation=invitation, welcomes=welcomes
         )
-        return signed_found, encode_change(self._author, invite)
 
     def _new_room_key(self, pad: int = 1) -> tuple[bytes, RoomKey]:
-        note = msgpack.encode(SeatNote())
+        room = self._room
         secret, envelope = self._cipher.make_envelope(
-            self._room.id, [self.target.key], note, pad
+            room.id, [self.target.key], b"", pad
         )
-        return secret, RoomKey(
-            room=self._room.id, by=self._room.founder_seat, envelope=envelope
-        )
-
-    def _new_welcome(self, room_id: bytes) -> Envelope:
-        people = {self.rng.randbytes(32): SeatNote() for _ in range(400)}
-        topic = costly_text(self.rng, 10_000)
-        return self._envelope(room_id, RoomWelcome(topic=topic, people=people))
-
-    def _envelope(self, room_id: bytes, note: SeatNote | RoomWelcome) -> Envelope:
-        _, envelope = self._cipher.make_envelope(
-            room_id, [self.target.key], msgpack.encode(note)
-        )
-        return envelope
+        return secret, RoomKey(room=room.id, by=room.creation.id, envelope=envelope)
 
     def _invented_id(self) -> EntryId:
         return EntryId(self.key, self.rng.getrandbits(60), 1)
@@ -461,6 +444,11 @@ class Attacker:
 
     def _word(self, random_bytes: int = 8) -> str:
         return self.rng.randbytes(random_bytes).hex()
+
+
+def _welcome_body(room: PrivateRoom, envelope: Envelope) -> bytes:
+    welcome = RoomKey(room=room.id, by=room.invitation.id, envelope=envelope)
+    return msgpack.encode(welcome)
 
 
 def _current_hlc() -> int:

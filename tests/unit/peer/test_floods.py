@@ -13,6 +13,7 @@ import tracemalloc
 from collections import deque
 from collections.abc import Callable, Iterator
 from functools import cache, partial
+from hashlib import sha256
 from pathlib import Path
 from random import Random
 from typing import Any
@@ -27,16 +28,10 @@ from gossipchat.chat import events as chat
 from gossipchat.chat.config import ChatConfig
 from gossipchat.chat.encryption import NodeCipher, RoomKey
 from gossipchat.chat.entries import AuthorIntroduction, EntryKind, MessagePayload
-from gossipchat.chat.known_room import SeatNote
+from gossipchat.chat.known_room import RoomWelcome
 from gossipchat.chat.machine import Chat
 from gossipchat.chat.presence_types import Profile, SessionState
-from gossipchat.chat.room_members import (
-    Act,
-    HeldSpan,
-    RoomChange,
-    change_id,
-    encode_change,
-)
+from gossipchat.chat.retained_messages import HeldSpan
 from gossipchat.effects import (
     HandlingFailed,
     Moment,
@@ -46,6 +41,7 @@ from gossipchat.effects import (
     TimerFired,
 )
 from gossipchat.identity.person import AccountId, PersonId, PersonKind
+from gossipchat.identity.roster.statements import TeamRank
 from gossipchat.identity.statements import NameStatement
 from gossipchat.log.entry import Entry
 from gossipchat.log.feed import REGISTERS, Author
@@ -70,6 +66,7 @@ from gossipchat.types import (
 from gossipchat.wire import memberlist
 from gossipchat.wire.frames import Batches, FeedRanges, Have, decode_frame, encode_frame
 from gossipchat.wire.serf import encode_tags
+from tests.room_statements import create_room, entry_of, sign_under
 from tests.unit.membership.builders import ME, alive, local_node, private_key_of
 
 WALL_MS = 1_800_000_000_000
@@ -261,27 +258,26 @@ def private_rooms(*, invites_us: bool) -> Flood:
     def flood(target: Target, step: int) -> Iterator[object]:
         writer = target.writers[step % FLOODERS]
         key = writer.feed.author
-        room = key + step.to_bytes(16)
+        created = create_room(writer.signing_key, step.to_bytes(16))
+        room = created.signed.team_id
         invitee = target.key if invites_us else key
-        note = msgpack.encode(SeatNote(name=f"&{step}"))
+        welcome = msgpack.encode(RoomWelcome(name=f"&{step}"))
         _, envelope = NodeCipher(writer, os.urandom).make_envelope(
-            room, [invitee], note
+            room, [invitee], welcome
         )
-        change = partial(RoomChange, room=room, author=key)
-        found = encode_change(writer, change(act=Act.FOUND, hlc=1, to=key))
-        seat = change_id(found)
+        sign = partial(sign_under, writer.signing_key, created)
+        listed = (sha256(envelope.box).digest(),)
+        invitation = sign(invitee, TeamRank.MEMBER, welcomes=listed)
         spans = tuple(HeldSpan(epoch, 1000, 2000, b"tip") for epoch in range(300, 350))
-        changes = (
-            change(act=Act.INVITE, hlc=2, to=invitee, by=seat, note=envelope),
-            change(act=Act.REMOVE, hlc=3, to=bytes(32), by=seat, spans=spans),
-        )
-        room_key = msgpack.encode(RoomKey(room, seat, envelope))
+        removal = sign(AuthorKey(bytes(32)), None, spans={key: spans})
         yield signed(
             writer,
-            *((EntryKind.ROOM_CHANGE, encode_change(writer, item)) for item in changes),
-            (EntryKind.ROOM_CHANGE, found),
-            (EntryKind.ROOM_KEY, room_key),
-            (EntryKind.ROOM_WELCOME, room_key),
+            *map(entry_of, (invitation, removal, created)),
+            (EntryKind.ROOM_KEY, msgpack.encode(RoomKey(room, created.id, envelope))),
+            (
+                EntryKind.ROOM_WELCOME,
+                msgpack.encode(RoomKey(room, invitation.id, envelope)),
+            ),
             (EntryKind.ROOM_MESSAGE, bytes(100)),
         )
 

@@ -7,7 +7,7 @@ Tests pass batches between the nodes explicitly, which gives them control of the
 import os
 import sqlite3
 from collections import deque
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from itertools import count
 from pathlib import Path
 from random import Random
@@ -15,7 +15,6 @@ from typing import Any
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from msgspec import msgpack
-from msgspec.structs import replace
 
 from gossipchat import effects
 from gossipchat.chat import bodies, events
@@ -24,18 +23,20 @@ from gossipchat.chat.conversation import PrivateRoom, Room
 from gossipchat.chat.entries import (
     AuthorIntroduction,
     EntryDraft,
-    EntryKind,
     MessagePayload,
 )
+from gossipchat.chat.handovers import SEND_DELAY
 from gossipchat.chat.machine import Chat
 from gossipchat.chat.message import ChatMessage
 from gossipchat.chat.modes import parse_mode_changes
 from gossipchat.chat.presence_types import PeopleEdited
 from gossipchat.chat.room_access import RoomAccess
-from gossipchat.chat.room_members import Act, RoomChange, encode_change
+from gossipchat.chat.room_roster import RoomStatement
 from gossipchat.chat.room_view import PrivateRoomView, RoomMember
 from gossipchat.errors import RefusedError
 from gossipchat.identity.person import AccountId, PersonId, PersonKind
+from gossipchat.identity.roster.events import RosterChanged
+from gossipchat.identity.roster.statements import TeamRank
 from gossipchat.identity.statements import PersistPeople
 from gossipchat.log.batch import Batch
 from gossipchat.log.entry import Entry
@@ -50,6 +51,8 @@ from gossipchat.store.reader import Reader
 from gossipchat.store.room_records import load_keys, load_room
 from gossipchat.store.tables import LogTables, write_fact
 from gossipchat.types import AuthorKey, RoomName
+from tests.room_statements import entry_of, sign_under
+from tests.teams import TeamBuilder
 
 WALL = 1_790_000_000_000
 ROOM = PrivateRoom(RoomName("&family"))
@@ -72,6 +75,7 @@ class Node:
         handle: The owner's handle.
         seed: Determines the node's key. By default, the handle does.
         clock_offset_ms: How far the wall clock is ahead.
+        team: The node's team, in which it is the device named ``handle``.
 
     Attributes:
         effects: Every event and effect so far, in order.
@@ -79,10 +83,22 @@ class Node:
         runs_rereads: Whether rereads are carried out.
     """
 
-    def __init__(self, handle: str, seed: str = "", clock_offset_ms: int = 0) -> None:
+    def __init__(
+        self,
+        handle: str,
+        seed: str = "",
+        clock_offset_ms: int = 0,
+        team: TeamBuilder | None = None,
+    ) -> None:
         self.handle = handle
         private_bytes = (seed or handle).encode().ljust(32)
         self.signing_key = Ed25519PrivateKey.from_private_bytes(private_bytes)
+        self.roster = None
+        self._person = None
+        if team is not None:
+            self.signing_key = team.identities[handle]
+            self.roster = team.roster
+            self._person = team.person(handle)
         self.key = AuthorKey(self.signing_key.public_key().public_bytes_raw())
         self.database = sqlite3.connect(":memory:", isolation_level=None)
         self.database.executescript(SCHEMA)
@@ -104,13 +120,39 @@ class Node:
         state = startup.read_state(self.database, WALL, 0, self.key)
         self.author = Author(self.signing_key, next(TICKS))
         self.log = Replication(
-            self.key, ReplicationConfig(), Random(1), state.feeds, self.author
+            self.key,
+            ReplicationConfig(),
+            Random(1),
+            state.feeds,
+            self.author,
+            roster=self.roster,
         )
         introduction = AuthorIntroduction(name=self.handle)
         self.chat = Chat(
-            self.author, introduction, CONFIG, state, os.urandom, log=self.log
+            self.author,
+            introduction,
+            CONFIG,
+            state,
+            os.urandom,
+            log=self.log,
+            roster=self.roster,
+            person=self._person,
         )
         self.feed(effects.Started())
+        if self.roster is not None:
+            self.feed(*self._kept_reports(self.log.handle(effects.Started(), 0)))
+
+    def follow(self, team: TeamBuilder) -> None:
+        """Learn of the latest changes to the team's roster."""
+        assert self.roster is not None
+        change = RosterChanged(roster=team.roster, previous=self.roster)
+        self.roster = change.roster
+        self.feed(*self.log.handle(change, 0), change)
+
+    def _kept_reports(self, replicated: Iterable[Any]) -> list[Any]:
+        return [
+            each for each in replicated if isinstance(each, effects.KeptEntriesChanged)
+        ]
 
     def feed(self, *first: Any) -> None:
         """Handle events, and then all of the effects and events that they lead to."""
@@ -125,6 +167,8 @@ class Node:
                 return self._write(item)
             case events.LoadRoom():
                 return [load_room(self.database, item)]
+            case events.ApplyKept() | events.FindUnsharedKeys() | events.OpenMessages():
+                return [self._run_team_step(item)]
             case events.LoadKeys():
                 return [load_keys(self.database, item)]
             case events.RememberRoom() | events.RereadsFinished() | PersistPeople():
@@ -133,7 +177,7 @@ class Node:
                 self.tables.rename(item)
             case Load() | effects.Publish() | effects.BatchesPersisted() | Salvaged():
                 return self._replicate(item)
-            case effects.StartTimer(key, 0):
+            case effects.StartTimer(key, delay) if delay in (0, SEND_DELAY):
                 return [effects.TimerFired(key)]
             case effects.Notify(effects.HandlingFailed(_, exc)):
                 raise exc
@@ -147,6 +191,13 @@ class Node:
         if self.is_disk_full:
             return [events.PersistFailed(request.number, "the disk is full")]
         return [self.tables.put(request)]
+
+    def _run_team_step(self, request: Any) -> events.Event:
+        if isinstance(request, events.ApplyKept):
+            return self.tables.apply_kept(request)
+        if isinstance(request, events.FindUnsharedKeys):
+            return self.tables.find_unshared_keys(request)
+        return self.tables.open_messages(request)
 
     def _replicate(self, item: Any) -> Iterable[Any]:
         match item:
@@ -259,26 +310,42 @@ class Node:
         """Sign a backdated batch, without storing it."""
         return self.author.compose(list(map(backdated, drafts)))
 
-    def sign_change(self, change: RoomChange) -> EntryDraft:
-        return EntryDraft(EntryKind.ROOM_CHANGE, encode_change(self.author, change))
-
-    def change(self, act: Act, to: bytes, **overrides: Any) -> EntryDraft:
-        """Sign a change to ``ROOM``, whether or not the owner may make it."""
-        room, seat = self.access.require_member(ROOM, self.owner)
-        change = RoomChange(
-            room=room.id,
-            author=self.key,
-            act=act,
-            hlc=1,
-            to=to,
-            by=seat.id,
-            rank=min(seat.ranks, default=b""),
+    def statement(
+        self,
+        about: "Node",
+        role: TeamRank | None,
+        room: PrivateRoom = ROOM,
+        **fields: Any,
+    ) -> RoomStatement:
+        """Sign a grant on the owner's latest authority, even if that is too low."""
+        roster = self.access.known(room).roster
+        holder = roster.local_grants[self.owner]
+        decision = roster.decisions.get(about.owner)
+        grant_fields = fields.pop("grant_fields", {})
+        if decision is not None:
+            in_force = roster.roster.in_force[about.owner]
+            grant_fields.setdefault("replaces", tuple(each.id for each in in_force))
+            if role is None:
+                fields.setdefault("invitation", decision.invitation)
+        return sign_under(
+            self.signing_key,
+            holder,
+            about.key,
+            role,
+            person=about.owner,
+            grant_fields=grant_fields,
+            **fields,
         )
-        return self.sign_change(replace(change, **overrides))
+
+    def change(self, about: "Node", role: TeamRank | None, **fields: Any) -> EntryDraft:
+        """Return the entry for a ``statement``."""
+        return entry_of(self.statement(about, role, **fields))
 
     def encrypted(self, text: str, action: str = "say") -> list[EntryDraft]:
         """Encrypt a message for ``ROOM``, preceded by a new key if one is needed."""
-        payload = MessagePayload(body=self._body(action, text, ROOM))
+        payload = MessagePayload(
+            body=self._body(action, text, ROOM), person=self.chat.people.linked_to
+        )
         id = self.author.feed.entry(self.author.next_seq)
         actions = self.chat.room_actions
         return actions.encrypt(ROOM, self.owner, msgpack.encode(payload), id)
@@ -288,12 +355,6 @@ class Node:
     @property
     def access(self) -> RoomAccess:
         return self.chat.room_actions.access
-
-    @property
-    def seat(self) -> bytes:
-        """The ID of the owner's seat in ``ROOM``."""
-        _, seat = self.access.require_member(ROOM, self.owner)
-        return seat.id
 
     def batches(self) -> list[Batch]:
         rows = self.database.execute("SELECT encoded FROM runs ORDER BY n")
@@ -345,7 +406,7 @@ def play(script: str, *nodes: Node, room: Room = ROOM) -> None:
     """
     Run steps such as ``ann kick bob``, which are separated by semicolons.
 
-    A step starts with the current handle of a person on one of the nodes. The step
+    A step starts with a person's current handle, or a team device's name. The step
     ``sync`` exchanges all batches, and ``ann rename anna`` changes a handle.
     """
     for step in filter(None, script.split("; ")):
@@ -361,7 +422,10 @@ def play(script: str, *nodes: Node, room: Room = ROOM) -> None:
             node.perform(action, text, room, sender=person)
 
 
-def _find_local(handle: str, nodes: Iterable[Node]) -> tuple[Node, PersonId]:
+def _find_local(handle: str, nodes: Sequence[Node]) -> tuple[Node, PersonId]:
+    for node in nodes:
+        if node.roster is not None and node.handle == handle:
+            return node, node.owner
     for node in nodes:
         person = node.chat.people.find_local(handle)
         if person is not None:

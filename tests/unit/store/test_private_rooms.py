@@ -15,36 +15,45 @@ from msgspec import msgpack
 from msgspec.structs import replace
 
 from gossipchat import effects
-from gossipchat.chat import events, room_members
+from gossipchat.chat import events
 from gossipchat.chat.bodies import MessageKind, ModeChange, Say
 from gossipchat.chat.conversation import PrivateRoom
-from gossipchat.chat.encryption import Envelope, NodeCipher, RoomKey
+from gossipchat.chat.encryption import RoomKey
 from gossipchat.chat.entries import EntryDraft, EntryKind, MessagePayload
-from gossipchat.chat.known_room import MAX_MEMBER_BYTES, RoomWelcome, SeatNote
-from gossipchat.chat.message import ChatMessage
+from gossipchat.chat.known_room import ADMIN_BYTES, RoomWelcome
 from gossipchat.chat.private_rooms import (
+    CHECKS_PER_TURN,
     MAX_KEY_BYTES,
     MAX_ROOM_BYTES,
-    PrivateRooms,
     records_in,
-    room_of,
 )
-from gossipchat.chat.room_actions import MAX_RETAINED_CHANGES
-from gossipchat.chat.room_members import MAX_MEMBERS, Act, HeldSpan, RoomChange
+from gossipchat.chat.retained_messages import HeldSpan
+from gossipchat.chat.room_actions import MAX_KEPT_GRANTS
+from gossipchat.chat.room_roster import (
+    MAX_CHANGE_BYTES,
+    MAX_MEMBERS,
+    MAX_RETAINED_SPANS,
+    RoomStatement,
+)
 from gossipchat.chat.room_view import RoomState
 from gossipchat.chat.search_query import Term
 from gossipchat.errors import RefusedError
-from gossipchat.identity.person import PersonId, person_id
+from gossipchat.identity.person import PersonId
+from gossipchat.identity.roster.statements import TeamRank
 from gossipchat.log.batch import Batch, sign_batch
 from gossipchat.log.clock import MAX_FUTURE_MS
-from gossipchat.log.entry import MAX_ENTRY_BYTES, MAX_HLC, MAX_SEQ
+from gossipchat.log.entry import MAX_HLC, MAX_SEQ
 from gossipchat.log.feed import Author
 from gossipchat.store import startup
 from gossipchat.store.repair import move_aside, verify_batches
 from gossipchat.store.search import search, update_index
 from gossipchat.store.tables import LogTables, read_rule_changes
-from gossipchat.types import RoomName
+from gossipchat.types import AuthorKey, RoomName
+from tests.room_statements import create_room, entry_of, sign_statement, sign_under
 from tests.unit.store.room_nodes import ROOM, TICKS, WALL, Node, backdated, play, sync
+
+MEMBER = TeamRank.MEMBER
+ADMIN = TeamRank.ADMIN
 
 WORK = PrivateRoom(RoomName("&work"))
 
@@ -64,6 +73,15 @@ def member_ids(node: Node) -> set[PersonId]:
     return {member.person for member in node.view().members}
 
 
+def invite_stranger(
+    inviter: Node, device: AuthorKey | None = None, **terms: Any
+) -> RoomStatement:
+    """Sign an invitation for a node that does not exist."""
+    holder = inviter.access.known(ROOM).roster.local_grants[inviter.owner]
+    device = device or AuthorKey(os.urandom(32))
+    return sign_under(inviter.signing_key, holder, device, MEMBER, **terms)
+
+
 def test_invited_person_sees_the_inviter_and_can_join_or_decline() -> None:
     ann, bob, cat, dan, _ = family()
     assert bob.view().state is RoomState.INVITED
@@ -81,9 +99,9 @@ def test_invited_person_sees_the_inviter_and_can_join_or_decline() -> None:
 
 def test_invitation_shares_history_only_on_request() -> None:
     """Every invited person gets the rules of the room, with or without history."""
-    nodes = family("ann say before; ann mode +m; sync")
+    nodes = family("ann say before; ann mode +m; ann mode +o bob; sync")
     *_, dan, eve = nodes
-    play("bob invite dan; bob invite eve history; sync; ann say after; sync", *nodes)
+    play("bob invite dan; ann invite eve history; sync; ann say after; sync", *nodes)
     assert dan.texts() == ["after"]
     assert eve.texts() == ["before", "after"]
     dan.start()
@@ -95,6 +113,7 @@ def test_invitation_shares_history_only_on_request() -> None:
     ("step", "reason"),
     [
         ("cat kick bob", "not an operator"),
+        ("cat invite dan", "only operators can invite"),
         ("cat mode +o cat", "not an operator"),
         ("cat archive", "not an operator"),
         ("bob kick bob", "only the founder"),
@@ -117,17 +136,26 @@ def test_unauthorized_action_is_rejected_with_a_reason(step: str, reason: str) -
 
 def test_modified_node_cannot_gain_privileges() -> None:
     ann, bob, cat, dan, _ = family("ann mode +o bob; sync")
-    room = ann.view().id
-    as_founder = RoomChange(room=room, author=dan.key, act=Act.FOUND, hlc=1, to=dan.key)
-    from_anns_seat = replace(as_founder, act=Act.INVITE, by=ann.seat)
-    as_ann = replace(from_anns_seat, author=ann.key)
-    for forged in (as_ann, from_anns_seat, as_founder):
-        ann.receive([dan.forge(dan.sign_change(forged))])
-    ann.receive(
-        [bob.forge(bob.change(Act.REMOVE, ann.seat), bob.change(Act.OP, cat.seat))]
+    creation = ann.access.known(ROOM).roster.members[ann.owner]
+    as_founder = sign_statement(
+        dan.signing_key,
+        ann.view().id,
+        replace(creation.terms, host=None),
+        authority=None,
+        rank=TeamRank.ROOT,
+        person=dan.owner,
+        role=TeamRank.OWNER,
+        number=1,
     )
-    ann.receive([cat.forge(*cat.encrypted("+m", "mode"), cat.change(Act.OP, cat.seat))])
-    ann.receive([cat.forge(cat.change(Act.REMOVE, bob.seat))])
+    as_ann = sign_under(dan.signing_key, creation, dan.key, ADMIN)
+    ann.receive([dan.forge(entry_of(as_founder), entry_of(as_ann))])
+    as_owner = {"rank": TeamRank.OWNER}
+    promotion = bob.change(cat, ADMIN, grant_fields=dict(as_owner))
+    ann.receive([bob.forge(bob.change(ann, None), promotion)])
+    ann.receive([bob.forge(bob.change(ann, None, is_leave=True))])
+    ann.receive([cat.forge(*cat.encrypted("+m", "mode"), cat.change(dan, MEMBER))])
+    ann.receive([cat.forge(cat.change(cat, ADMIN, grant_fields=as_owner))])
+    ann.receive([cat.forge(cat.change(bob, None))])
     ann.receive([cat.forge(*cat.encrypted("", "archive"))])
 
     operators = [member for member in ann.view().members if member.is_operator]
@@ -211,15 +239,15 @@ def test_key_that_does_not_match_its_checksum_decrypts_nothing() -> None:
 
 
 def test_malformed_entries_do_not_break_the_room() -> None:
-    ann, bob, cat, *_ = family()
+    ann, bob, cat, *_ = family("ann mode +o bob; sync")
     rng = Random(1)
     key, message = bob.encrypted("hello")
     unencrypted = MessagePayload(body=Say(text="in the open"), room=ROOM.name)
     public_message = EntryDraft(EntryKind.MESSAGE, msgpack.encode(unencrypted))
     at_last_seq = bob.author.for_register(bob.author.feed.epoch, MAX_SEQ)
     ann.receive([at_last_seq.compose([backdated(public_message)])])
-    ann.receive([bob.forge(key, bob.change(Act.INVITE, bytes(32)))])
-    leave = bob.change(Act.LEAVE, bob.seat)
+    ann.receive([bob.forge(key, entry_of(invite_stranger(bob, AuthorKey(bytes(32)))))])
+    leave = bob.change(bob, None, is_leave=True)
     for draft in (key, message, leave, key._replace(kind=EntryKind.ROOM_WELCOME)):
         for position in range(0, len(draft.body), 3):
             changed = bytearray(draft.body)
@@ -286,88 +314,18 @@ def test_backdated_entries_from_a_removed_member_are_rejected(
         assert not {"without bob", "cat knows"} & set(node.delivered_texts())
 
 
-def has_room_entries(batch: Batch) -> bool:
-    other_kinds = (EntryKind.INTRODUCTION, EntryKind.PERSON)
-    return any(entry.kind not in other_kinds for entry in batch.entries())
-
-
-class CachingCipher(NodeCipher):
-    """A cipher that opens each envelope only once, which keeps a test fast."""
-
-    def __init__(self, author: Author) -> None:
-        super().__init__(author, os.urandom)
-        self._opened: dict[bytes, tuple[bytes, bytes]] = {}
-
-    def open_envelope(
-        self, context: bytes, by: bytes, envelope: Envelope
-    ) -> tuple[bytes, bytes]:
-        if envelope.pen not in self._opened:
-            self._opened[envelope.pen] = super().open_envelope(context, by, envelope)
-        return self._opened[envelope.pen]
-
-
-class RoomsInMemory:
-    """Runs ``PrivateRooms`` alone, with dictionaries in place of the database."""
-
-    def __init__(self, cipher: NodeCipher) -> None:
-        self.rooms = PrivateRooms(
-            cipher, events.StoredChat(), lambda key, account, _: person_id(key, account)
-        )
-        self._records: list[events.RoomRecord] = []
-        self._batches: dict[bytes, Batch] = {}
-        self._messages: dict[tuple[bytes, int], ChatMessage | None] = {}
-
-    def receive(self, tip: bytes, batch: Batch) -> None:
-        rooms = self.rooms
-        self._records += rooms.add_records(records_in(batch))
-        while load := rooms.next_load():
-            page = [record for record in self._records if room_of(record) == load.room]
-            rooms.handle_room_loaded(events.RoomLoaded(tuple(page)))
-        rooms.apply_changes()
-        for seq in range(batch.first, batch.last + 1):
-            self._messages[tip, seq] = rooms.decrypt_message(batch, seq)
-        self._batches[tip] = batch
-        rooms.handle_write_done(batch)
-        while step := rooms.next_reread(WALL, WALL):
-            self._reread(step)
-            rooms.handle_reread_done(None)
-
-    def texts(self) -> list[str]:
-        messages = filter(None, self._messages.values())
-        return sorted(message.text for message in messages if message.kind == "say")
-
-    def _reread(self, step: events.Reread) -> None:
-        batches = {
-            tip: batch
-            for tip, batch in self._batches.items()
-            if batch.signed == step.feed
-        }
-        links = [(batch.first, batch.prev, tip) for tip, batch in batches.items()]
-        links.sort(reverse=True)
-        chains = {span: room_members.chain_of(span, links) for span in step.spans}
-        for tip, batch in batches.items():
-            for message in step.read(batch, tip, chains):
-                self._messages[tip, message.id.seq] = message
-
-
-@pytest.mark.parametrize("orders", [1000, pytest.param(10_000, marks=pytest.mark.soak)])
+@pytest.mark.parametrize("orders", [25, pytest.param(2000, marks=pytest.mark.soak)])
 def test_members_and_messages_are_independent_of_arrival_order(orders: int) -> None:
     (ann, _, cat, *_), forged = removed_operator_attack()
-    batches = [
-        (batch.tip, batch)
-        for batch in [*ann.batches(), *forged]
-        if has_room_entries(batch)
-    ]
-    cipher = CachingCipher(ann.author)
+    batches = [*ann.batches(), *forged]
     rng = Random(20)
 
     for _ in range(orders):
         rng.shuffle(batches)
-        node = RoomsInMemory(cipher)
-        for tip, batch in batches:
-            node.receive(tip, batch)
+        node = Node("cat")
+        node.receive(batches)
 
-        assert node.rooms.by_name[ROOM.name].members.nodes == {ann.key, cat.key}
+        assert node.access.member_nodes(ROOM) == {ann.key, cat.key}
         assert node.texts() == HONEST
 
 
@@ -388,10 +346,10 @@ def test_removal_keeps_the_same_messages_however_they_were_batched() -> None:
 
 
 def test_member_promoted_by_the_founder_survives_removal_of_the_inviter() -> None:
-    nodes = family("ann mode +o cat; sync; bob invite dan")
-    ann, bob, cat, *_ = nodes
-    play("bob invite eve; sync; ann mode +o dan", ann, bob)
-    play("cat kick bob; sync", *nodes)
+    """Bob invites Eve during a partition, so his removal does not keep that."""
+    nodes = family("ann mode +o bob; sync; bob invite dan; sync; ann mode +o dan")
+    ann, _, cat, *_ = nodes
+    play("bob invite eve; ann kick bob; sync", *nodes)
     assert ann.members() == cat.members() == "ann cat dan"
 
 
@@ -403,36 +361,86 @@ def test_demoted_operator_cannot_remove_more_members() -> None:
 
 
 def test_leaving_keeps_earlier_actions_and_invalidates_later_ones() -> None:
-    ann, bob, cat, _, eve = family("bob invite dan; bob say goodbye; sync")
-    ann.receive([bob.forge(bob.change(Act.LEAVE, bob.seat))])
-    cat.receive(
-        [bob.forge(*bob.encrypted("and more"), bob.change(Act.INVITE, eve.key))]
+    ann, bob, cat, _, eve = family(
+        "ann mode +o bob; sync; bob invite dan; bob say goodbye; sync"
     )
+    ann.receive([bob.forge(bob.change(bob, None, is_leave=True))])
+    cat.receive([bob.forge(*bob.encrypted("and more"), bob.change(eve, MEMBER))])
     sync(ann, cat)
     assert cat.members() == "ann cat dan"
     assert cat.texts() == ["goodbye"]
 
 
-def test_member_cannot_use_withheld_entries_after_leaving() -> None:
-    ann, bob, _, _, eve = family()
-    withheld = bob.change(Act.INVITE, eve.key)
-    kept = (room_members.change_id(withheld.body),)
-    spans = (HeldSpan(bob.author.feed.epoch, 1, 999, b""),)
-    ann.receive([bob.forge(bob.change(Act.LEAVE, bob.seat, kept=kept, spans=spans))])
-    ann.receive([bob.forge(*bob.encrypted("and more"), withheld)])
+def test_leaving_stops_keys_even_if_no_operator_is_online() -> None:
+    _, bob, cat, *_ = family("bob say hello; cat say hi; sync")
+
+    play("bob leave; sync; cat say without bob; sync", bob, cat)
+
+    assert cat.members() == "ann cat"
+    assert cat.texts() == ["hello", "hi", "without bob"]
+    assert bob.texts() == ["hello", "hi"]
+
+
+@pytest.mark.parametrize("role", ["-o", "+o"])
+def test_member_who_has_left_can_be_invited_back_as_a_plain_member(role: str) -> None:
+    nodes = family(
+        f"ann mode {role} bob; ann mode +o cat; sync; bob say one; bob leave"
+    )
+    ann, bob, *_ = nodes
+
+    play("sync; ann say two; cat invite bob; sync", *nodes)
+    assert bob.view().state is RoomState.INVITED
+    assert bob.view().invited_by.person == nodes[2].owner
+    play("bob say three; sync", *nodes)
+
+    operators = [member for member in ann.view().members if member.is_operator]
+    assert ann.nicks(operators) == "ann cat"
+    assert ann.texts() == ["one", "two", "three"]
+    assert bob.texts() == ["one", "three"]
+
+
+def test_promotion_does_not_bring_back_a_member_who_has_left_meanwhile() -> None:
+    ann, _, cat, *_ = family("bob leave; ann mode +o bob; sync")
+    assert ann.members() == cat.members() == "ann cat"
+
+
+def test_operators_go_on_after_the_founder_has_left_but_can_no_longer_change() -> None:
+    nodes = family(
+        "ann mode +o bob; ann leave; sync; bob invite dan; bob kick cat; sync"
+    )
+    ann, _, _, dan, _ = nodes
+
+    play("dan say hello; sync", *nodes)
+
+    assert dan.members() == "bob dan"
+    assert ann.texts() == []
+    with pytest.raises(RefusedError, match="only the founder"):
+        play("bob mode +o dan", *nodes)
+    with pytest.raises(RefusedError, match="cannot return"):
+        play("bob invite ann", *nodes)
+
+
+def test_member_cannot_keep_writing_after_leaving() -> None:
+    """Bob's leave claims that retention has deleted his future entries."""
+    ann, bob, *_ = family()
+    spans = {bob.key: (HeldSpan(bob.author.feed.epoch, 1, 999, b""),)}
+    ann.receive([bob.forge(bob.change(bob, None, is_leave=True, spans=spans))])
+    ann.receive([bob.forge(*bob.encrypted("and more"))])
     assert ann.members() == "ann cat"
     assert ann.texts() == []
 
 
 def test_leave_received_out_of_order_does_not_invalidate_earlier_actions() -> None:
-    ann, bob, *_ = family("bob invite dan; bob say goodbye; bob leave")
+    ann, bob, *_ = family(
+        "ann mode +o bob; sync; bob invite dan; bob say goodbye; bob leave"
+    )
     ann.receive(reversed(bob.batches()))
     assert ann.members() == "ann cat dan"
     assert ann.texts() == ["goodbye"]
 
 
 def test_removing_a_member_also_removes_other_accounts_on_their_node() -> None:
-    ann, bob, *_ = family()
+    ann, bob, *_ = family("ann mode +o bob; sync")
     bob.add_account("granny")
     play("bob invite granny; sync", ann, bob)
     assert ann.members() == "ann bob cat granny"
@@ -442,12 +450,12 @@ def test_removing_a_member_also_removes_other_accounts_on_their_node() -> None:
 
 def test_welcome_cannot_be_added_to_an_existing_invitation() -> None:
     ann, bob, *_ = family()
-    room = ann.view().id
+    room, grant = bob.access.require_member(ROOM, bob.owner)
     welcome = RoomWelcome(rules=(ModeChange(mode="m", is_set=True),))
     _, envelope = ann.chat.private_rooms.cipher.make_envelope(
-        room, [bob.key], msgpack.encode(welcome)
+        room.id, [bob.key], msgpack.encode(welcome)
     )
-    body = msgpack.encode(RoomKey(room=room, by=bob.seat, envelope=envelope))
+    body = msgpack.encode(RoomKey(room=room.id, by=grant.id, envelope=envelope))
     bob.receive([ann.forge(EntryDraft(EntryKind.ROOM_WELCOME, body))])
     assert not bob.chat.moderation.rules(ROOM).has("m")
 
@@ -468,7 +476,7 @@ def test_room_name_is_never_reassigned_to_another_room() -> None:
 
 
 def test_member_list_survives_retention_and_reaches_new_members() -> None:
-    ann, bob, cat, *_ = family("ann kick cat; sync")
+    ann, bob, cat, *_ = family("ann mode +o bob; ann kick cat; sync")
     for node in (ann, bob):
         node.trim()
     new = Node("new")
@@ -477,6 +485,15 @@ def test_member_list_survives_retention_and_reaches_new_members() -> None:
     assert new.members() == ann.members() == "ann bob new"
     assert ann.texts() == ["hello"]
     assert cat.texts() == []
+
+
+def test_member_who_was_offline_through_retention_still_learns_of_a_removal() -> None:
+    ann, bob, *_ = family("ann kick cat")
+    ann.trim()
+
+    play("ann say hello; sync", ann, bob)
+
+    assert bob.members() == "ann bob"
 
 
 def test_room_accepts_at_most_100_members() -> None:
@@ -631,34 +648,24 @@ def invitation_with_ban(inviter: Node, invitee: Node, hlc: int) -> list[EntryDra
     """Build an invitation that carries a made-up topic and bans everyone."""
     room = inviter.view().id
     ban = ModeChange(mode="b", is_set=True, value="*!*@*")
+    welcome = RoomWelcome(name=ROOM.name, topic="lie", rules=(ban,))
     cipher = inviter.chat.private_rooms.cipher
-    note, welcome = (
-        cipher.make_envelope(room, [invitee.key], msgpack.encode(content))[1]
-        for content in (
-            SeatNote(name=ROOM.name),
-            RoomWelcome(topic="lie", rules=(ban,)),
-        )
-    )
-    hashes = (sha256(welcome.box).digest(),)
-    invitation = inviter.change(
-        Act.INVITE, invitee.key, hlc=hlc, note=note, welcomes=hashes
-    )
-    seat = room_members.change_id(invitation.body)
-    body = msgpack.encode(RoomKey(room=room, by=seat, envelope=welcome))
-    return [invitation, EntryDraft(EntryKind.ROOM_WELCOME, body)]
+    _, envelope = cipher.make_envelope(room, [invitee.key], msgpack.encode(welcome))
+    hashes = (sha256(envelope.box).digest(),)
+    invitation = inviter.statement(invitee, MEMBER, hlc=hlc, welcomes=hashes)
+    body = msgpack.encode(RoomKey(room=room, by=invitation.id, envelope=envelope))
+    return [entry_of(invitation), EntryDraft(EntryKind.ROOM_WELCOME, body)]
 
 
-def copy_of(record: events.RoomRecord) -> EntryDraft:
-    return EntryDraft(EntryKind(record.kind), record.body)
+def latest_statement(node: Node) -> RoomStatement:
+    *_, statement = node.access.known(ROOM).statements.values()
+    return statement
 
 
-@pytest.mark.parametrize("is_removed", [False, True])
-def test_second_invitation_cannot_impose_rules_on_a_member(is_removed: bool) -> None:
-    ann, bob, cat, *_ = family()
-    if is_removed:
-        ann.perform("kick", "bob")
-    else:
-        cat.perform("join")
+@pytest.mark.parametrize("script", ["cat join", "ann mode +o bob; sync; ann kick bob"])
+def test_second_invitation_cannot_impose_rules_on_a_member(script: str) -> None:
+    """Bob is an ordinary member, or an operator who has been removed."""
+    ann, bob, cat, *_ = family(script)
     invitations = invitation_with_ban(bob, cat, 1) + invitation_with_ban(bob, ann, 1)
     cat.receive([bob.forge(*invitations)])
     sync(ann, cat)
@@ -668,7 +675,7 @@ def test_second_invitation_cannot_impose_rules_on_a_member(is_removed: bool) -> 
 
 
 def test_rules_from_a_future_dated_invitation_can_be_changed() -> None:
-    ann, bob, _, dan, _ = family()
+    ann, bob, _, dan, _ = family("ann mode +o bob; sync")
     dan.receive([bob.forge(*invitation_with_ban(bob, dan, MAX_HLC))])
     sync(ann, dan)
     with pytest.raises(RefusedError, match="banned"):
@@ -677,59 +684,121 @@ def test_rules_from_a_future_dated_invitation_can_be_changed() -> None:
 
 
 def test_invalid_second_invitation_does_not_silence_a_member() -> None:
-    ann, bob, _, dan, _ = family("cat invite dan; sync; dan join")
+    ann, bob, _, dan, _ = family("ann mode +o bob; ann invite dan; sync; dan join")
     ann.perform("kick", "bob")
-    dan.receive([bob.forge(bob.change(Act.INVITE, dan.key))])
+    dan.receive([bob.forge(bob.change(dan, MEMBER))])
     play("dan say hello; sync", ann, dan)
     assert ann.texts() == ["hello"]
 
 
-def test_leaving_member_cannot_evict_their_invitees_with_backdated_changes() -> None:
-    ann, bob, *_ = family("bob invite dan; sync")
-    real = list(map(copy_of, bob.access.known(ROOM).records.values()))
-    for _ in range(2):
-        junk = [
-            bob.change(Act.REMOVE, os.urandom(32))
-            for _ in range(MAX_RETAINED_CHANGES // 2)
-        ]
-        ann.receive([bob.forge(*junk, *real)])
-    ann.start()
-    ann.receive([bob.forge(bob.change(Act.LEAVE, bob.seat))])
-    assert ann.members() == "ann cat dan"
+@pytest.mark.parametrize("role", ["-o", "+o"])
+@pytest.mark.parametrize("leaves_first", [False, True])
+def test_kicked_member_cannot_return(role: str, leaves_first: bool) -> None:
+    """
+    Bob prepares ways back, and uses all of them after each of two removals.
+
+    He invites himself and a puppet, lets the puppet leave so that it is in no list,
+    and has both invite him again. His padded leaves are meant to use up any quota.
+    """
+    ann, bob, cat, _, puppet = family(f"ann mode {role} bob; sync")
+    own_grant = bob.access.known(ROOM).roster.members[bob.owner]
+    hidden = bob.statement(puppet, MEMBER)
+    spans = {bob.key: (HeldSpan(1, 1, 1, bytes(40)),) * MAX_RETAINED_SPANS}
+
+    def leave(node: Node, grant: RoomStatement, hlc: int) -> EntryDraft:
+        terms = {"invitation": grant.invitation, "is_leave": True, "spans": spans}
+        key = node.signing_key
+        return entry_of(sign_under(key, grant, node.key, None, hlc=hlc, **terms))
+
+    ann.receive([bob.forge(entry_of(hidden), bob.change(bob, MEMBER))])
+    for hlc in range(30):
+        ann.receive([puppet.forge(leave(puppet, hidden, hlc))])
+        if leaves_first:
+            ann.receive([bob.forge(leave(bob, own_grant, hlc))])
+    if ann.access.known(ROOM).roster.role_of(bob.owner) is not None:
+        ann.perform("kick", "bob")
+
+    for admission in (1, 2):
+        removal = ann.access.known(ROOM).roster.decisions[bob.owner]
+        fields = {"admission": admission, "replaces": (removal.id,)}
+        for node, grant in ((bob, own_grant), (puppet, hidden)):
+            key = node.signing_key
+            back = sign_under(key, grant, bob.key, MEMBER, grant_fields=fields)
+            ann.receive([node.forge(entry_of(back))])
+        play("ann say secret; sync", ann, bob, cat, puppet)
+
+        assert ann.members() == cat.members() == "ann cat"
+        assert bob.texts() == puppet.texts() == []
+        ann.start()
+    assert cat.texts() == ["secret", "secret"]
 
 
-def test_change_too_large_to_republish_does_not_crash_the_node() -> None:
-    ann, bob, _, dan, _ = family()
-    long = backdated(bob.change(Act.INVITE, dan.key, rank=bytes(1000)))
-    padding = bytes(1000 + MAX_ENTRY_BYTES - len(long.encode()))
-    ann.receive([bob.forge(bob.change(Act.INVITE, dan.key, rank=padding))])
+def test_operator_cannot_make_others_leave_by_naming_their_invitation() -> None:
+    ann, bob, _, _, puppet = family("ann mode +o bob; sync")
+    anns = ann.access.known(ROOM).roster.members[ann.owner].invitation
+    grant = bob.statement(puppet, MEMBER, invitation=anns)
+    leave = sign_under(
+        puppet.signing_key, grant, puppet.key, None, invitation=anns, is_leave=True
+    )
+
+    ann.receive([bob.forge(entry_of(grant), entry_of(leave))])
+
+    assert ann.members() == "ann bob cat"
+
+
+def test_operator_cannot_hide_the_founders_messages_with_a_removal() -> None:
+    ann, bob, cat, *_ = family("ann mode +o bob; ann say hello; sync")
+    cat.receive([bob.forge(bob.change(ann, None))])
+    assert cat.texts() == ["hello"]
+
+
+def test_operator_cannot_make_their_own_removal_too_large() -> None:
+    """Bob's flood also must not displace the invitation that he made before it."""
+    ann, bob, cat, *_ = family("ann mode +o bob; sync; bob invite dan; sync")
+    holder = bob.access.known(ROOM).roster.members[bob.owner]
+    for _ in range(3):
+        strangers = [AuthorKey(os.urandom(32)) for _ in range(MAX_KEPT_GRANTS // 2)]
+        junk = [sign_under(bob.signing_key, holder, key, None) for key in strangers]
+        ann.receive([bob.forge(*map(entry_of, junk))])
+
+    ann.perform("kick", "bob")
+    cat.receive(reversed(ann.batches()))
+
+    assert ann.members() == cat.members() == "ann cat dan"
+
+
+def test_change_too_large_to_republish_is_ignored() -> None:
+    ann, bob, *_ = family("ann mode +o bob; sync")
+    hashes = (bytes(32),) * (MAX_CHANGE_BYTES // 34)
+    ann.receive([bob.forge(entry_of(invite_stranger(bob, welcomes=hashes)))])
     ann.trim()
     ann.perform("say", "still here")
+    assert ann.members() == "ann bob cat"
 
 
 def test_removed_member_cannot_hide_the_removal_from_new_members() -> None:
+    """Bob publishes a copy of it, which the new member will never receive."""
     ann, bob, cat, *_ = family("ann kick bob")
-    *_, removal = ann.chat.private_rooms.by_name[ROOM.name].records.values()
+    removal = latest_statement(ann)
     ann.trim()
-    # Bob uses up his quota, so that no more of his changes are accepted.
-    for _ in range(MAX_MEMBER_BYTES // 240_000 + 1):
-        junk = [
-            bob.change(Act.OP, os.urandom(32), rank=bytes(30_000)) for _ in range(8)
-        ]
-        ann.receive([bob.forge(*junk)])
-    ann.receive([bob.forge(copy_of(removal))])
+    ann.receive([bob.forge(entry_of(removal))])
     new = Node("new")
-    play("sync; ann invite new; sync", ann, new)
+    play("sync; ann invite new", ann, new)
+
+    new.receive(batch for batch in ann.batches() if batch.feed.author == ann.key)
+
     assert member_ids(new) == {ann.owner, cat.owner, new.owner}
 
 
-def test_node_republishes_changes_only_for_rooms_that_it_has_joined() -> None:
+def test_node_writes_nothing_in_a_room_that_it_has_not_joined() -> None:
     """Strangers must not be able to use up a node's quota of membership changes."""
-    ann, bob, cat, *_ = family("ann mode +o bob; cat leave")
-    bob.receive([*ann.batches(), *cat.batches()])
-    assert not bob.chat.private_rooms.local_change_bytes
-    bob.perform("join")
-    assert bob.chat.private_rooms.local_change_bytes
+    ann, _, _, dan, _ = family()
+    carl = dan.add_account("carl")
+    play("sync; ann invite carl; sync", ann, dan)
+
+    dan.remove_account(carl)
+
+    assert not dan.chat.private_rooms.local_change_bytes
 
 
 def test_messages_are_not_sent_to_a_strangers_room_with_the_same_name() -> None:
@@ -749,10 +818,11 @@ def test_member_list_survives_a_database_rebuild(
     ann, bob, *_ = family("ann kick cat")
     ann.trim()
     if is_corrupt:
+        body = entry_of(invite_stranger(ann)).body
         ann.database.execute(
             "INSERT INTO room_records SELECT randomblob(9), author, epoch, seq, kind,"
-            " room, payer, 0, ? FROM room_records LIMIT 1",
-            (bytes(64) + ann.change(Act.INVITE, bytes(32)).body[64:],),
+            " room, 0, ? FROM room_records LIMIT 1",
+            (body[:100] + bytes(8) + body[108:],),
         )
     with closing(sqlite3.connect(tmp_path / "db")) as file:
         ann.database.backup(file)
@@ -784,30 +854,32 @@ def count_executed_lines(work: Callable[[], object]) -> int:
     return count
 
 
-def ranks_and_removals(ann: Node, bob: Node, number: int) -> list[EntryDraft]:
-    return [ann.change(act, ann.seat, hlc=number) for act in (Act.OP, Act.REMOVE)]
+def roles_and_removals(ann: Node, bob: Node, number: int) -> list[EntryDraft]:
+    return [
+        ann.change(bob, role, hlc=number, grant_fields={"admission": number})
+        for role in (ADMIN, None)
+    ]
 
 
 def keys_and_spans(ann: Node, bob: Node, number: int) -> list[EntryDraft]:
-    seat = ann.change(Act.INVITE, ann.key)
-    id = room_members.change_id(seat.body)
+    grant = ann.statement(ann, MEMBER, hlc=number)
     ann.chat.room_actions.handle_write_failed()
-    key = replace(msgpack.decode(ann.encrypted("")[0].body, type=RoomKey), by=id)
-    spans = (HeldSpan(ann.author.feed.epoch, 1, 1, b"tip"),) * 5
-    removal = ann.change(Act.REMOVE, id, hlc=number, spans=spans)
-    return [seat, EntryDraft(EntryKind.ROOM_KEY, msgpack.encode(key)), removal]
+    key = replace(msgpack.decode(ann.encrypted("")[0].body, type=RoomKey), by=grant.id)
+    spans = {ann.key: (HeldSpan(ann.author.feed.epoch, 1, 1, b"tip"),) * 5}
+    leave = sign_under(
+        ann.signing_key,
+        grant,
+        ann.key,
+        None,
+        invitation=grant.id,
+        is_leave=True,
+        spans=spans,
+    )
+    key_entry = EntryDraft(EntryKind.ROOM_KEY, msgpack.encode(key))
+    return [entry_of(grant), key_entry, entry_of(leave)]
 
 
-def invite_and_leave(ann: Node, bob: Node, number: int) -> list[EntryDraft]:
-    own_invite = ann.change(Act.INVITE, ann.key, hlc=number)
-    other = ann.change(Act.INVITE, bob.key, hlc=number)
-    id = room_members.change_id(own_invite.body)
-    return [own_invite, other, ann.change(Act.LEAVE, id, by=id)]
-
-
-@pytest.mark.parametrize(
-    "attack", [ranks_and_removals, keys_and_spans, invite_and_leave]
-)
+@pytest.mark.parametrize("attack", [roles_and_removals, keys_and_spans])
 def test_startup_work_grows_linearly_with_the_number_of_changes(
     attack: Callable[[Node, Node, int], list[EntryDraft]],
 ) -> None:
@@ -821,13 +893,17 @@ def test_startup_work_grows_linearly_with_the_number_of_changes(
     assert work[1] < 2.1 * work[0]
 
 
-def test_large_removal_is_not_scanned_once_per_key() -> None:
-    ann, bob, *_ = family()
-    seat, key, _ = keys_and_spans(ann, bob, 1)
-    spans = (HeldSpan(ann.author.feed.epoch, 1, 1, b""),) * 2000
-    removal = ann.change(Act.REMOVE, room_members.change_id(seat.body), spans=spans)
-    bob.receive([ann.forge(seat, removal, *[key] * 100)])
-    assert count_executed_lines(bob.start) < 100 * len(spans)
+def test_batch_of_statements_is_verified_over_several_turns() -> None:
+    ann, bob, *_ = family("bob join")
+    known = bob.access.known(ROOM)
+    before = len(known.statements)
+    batch = ann.forge(*(entry_of(invite_stranger(ann)) for _ in range(200)))
+
+    bob.chat.private_rooms.add_records(records_in(batch))
+    assert len(known.statements) == before + CHECKS_PER_TURN
+
+    bob.receive([batch])
+    assert len(known.statements) == before + 200
 
 
 # --- Memory ---------------------------------------------------------------------------
@@ -837,22 +913,27 @@ def bytes_in_memory(node: Node) -> int:
     return sum(usage.used for usage in node.chat.private_rooms.memory_usage())
 
 
-def bulky_change(signer: Node, room: bytes, act: Act, to: bytes) -> EntryDraft:
-    """Sign a change that takes about a megabyte once it is decoded."""
-    spans = (HeldSpan(1, 1, 1, b""),) * 5000
-    hlc = next(TICKS)
-    change = RoomChange(
-        room=room, author=signer.key, act=act, hlc=hlc, to=to, spans=spans
-    )
-    return signer.sign_change(change)
+def bulky_change(signer: Node, holder: RoomStatement) -> EntryDraft:
+    """Sign a removal that takes about a fifth of a megabyte in memory."""
+    spans = {signer.key: (HeldSpan(1, 1, 1, bytes(50)),) * MAX_RETAINED_SPANS}
+    stranger = AuthorKey(os.urandom(32))
+    return entry_of(sign_under(signer.signing_key, holder, stranger, None, spans=spans))
+
+
+def flood(target: Node, signer: Node, holder: RoomStatement, count: int) -> None:
+    target.receive(signer.forge(bulky_change(signer, holder)) for _ in range(count))
+
+
+def grant_of(node: Node, room: PrivateRoom = ROOM) -> RoomStatement:
+    return node.access.known(room).roster.members[node.owner]
 
 
 def test_records_of_strangers_rooms_stay_on_disk_even_after_a_restart() -> None:
     ann, *_, eve = family()
     before = bytes_in_memory(ann)
-    room = eve.key + bytes(16)
+    creation = create_room(eve.signing_key, b"nonce")
 
-    ann.receive([eve.forge(bulky_change(eve, room, Act.REMOVE, bytes(32)))])
+    ann.receive([eve.forge(entry_of(creation), bulky_change(eve, creation))])
     assert bytes_in_memory(ann) == before
 
     ann.start()
@@ -869,32 +950,32 @@ def test_invitation_loads_removals_that_were_left_on_disk() -> None:
     assert dan.members() == ann.members() == "ann cat dan"
 
 
-@pytest.mark.parametrize("attacker", ["bob", "eve"])
-def test_flood_in_a_room_does_not_stop_the_founder_from_removing_members(
+@pytest.mark.parametrize("attacker", ["bob", "cat", "eve"])
+def test_flood_in_a_room_does_not_stop_its_operators_from_removing_members(
     attacker: str,
 ) -> None:
-    """Bob is a member of the room, and Eve is not. Both flood it with changes."""
-    ann, bob, cat, _, eve = family("cat join; sync")
-    flooder = bob if attacker == "bob" else eve
-    room = ann.view().id
-    for _ in range(12):
-        flood = flooder.forge(bulky_change(flooder, room, Act.REMOVE, bytes(32)))
-        ann.receive([flood])
-        cat.receive([flood])
+    """Bob is an operator, Cat is an ordinary member, and Eve is not in the room."""
+    nodes = family("ann invite dan; ann mode +oo bob dan; sync; dan join; sync")
+    ann, bob, cat, dan, _ = nodes
+    (flooder,) = (node for node in nodes if node.handle == attacker)
+    flood(dan, flooder, grant_of(cat if flooder is cat else bob), count=15)
 
-    play("ann kick bob; ann say hello; sync", ann, cat)
-    cat.start()
+    play("sync; ann kick bob; dan kick cat; sync; ann say hello; sync", ann, dan)
+    dan.start()
 
-    assert cat.members() == "ann cat"
-    assert cat.texts() == ["hello"]
-    assert bytes_in_memory(cat) < MAX_MEMBER_BYTES
+    assert dan.members() == "ann dan"
+    assert dan.texts() == ["hello"]
+    assert bytes_in_memory(dan) < 1.2 * ADMIN_BYTES
 
 
 def test_flood_of_invitations_displaces_only_the_flooders_rooms() -> None:
     ann, bob, *_, eve = family()
-    for number in range(12):
-        room = eve.key + number.to_bytes(16)
-        bob.receive([eve.forge(bulky_change(eve, room, Act.INVITE, bob.key))])
+    for number in range(6):
+        room = PrivateRoom(RoomName(f"&spam{number}"))
+        play("eve found; eve invite bob", eve, room=room)
+        bob.receive(eve.batches())
+        flooder = Node("eve")
+        flood(bob, flooder, grant_of(eve, room), count=4)
 
     for _ in range(2):
         _, invitations, *_ = bob.chat.private_rooms.memory_usage()
@@ -907,9 +988,11 @@ def test_flood_of_invitations_displaces_only_the_flooders_rooms() -> None:
 def test_room_that_its_founder_makes_too_large_is_unloaded_but_keeps_its_name() -> None:
     """A partly loaded room could lack a removal, so nothing may be sent to it."""
     ann, bob, *_, eve = family("bob join; sync")
-    room = ann.view().id
-    for _ in range(9):
-        bob.receive([ann.forge(bulky_change(ann, room, Act.REMOVE, bytes(32)))])
+    for number in range(10):
+        puppet = Node(f"puppet{number}")
+        promotion = ann.statement(puppet, ADMIN)
+        bob.receive([ann.forge(entry_of(promotion))])
+        flood(bob, puppet, promotion, count=4)
 
     play("eve found; eve invite bob; sync", bob, eve)
 
@@ -919,28 +1002,15 @@ def test_room_that_its_founder_makes_too_large_is_unloaded_but_keeps_its_name() 
 
 def test_joined_rooms_together_can_be_larger_than_the_limit_for_one_room() -> None:
     ann, bob, *_ = family("bob join; sync")
-    ann.perform("found", room=WORK)
-    ann.perform("invite", "bob", room=WORK)
-    sync(ann, bob)
-    bob.perform("join", room=WORK)
+    rooms = [ROOM, WORK, PrivateRoom(RoomName("&choir"))]
+    for room in rooms[1:]:
+        play("ann found; ann invite bob; sync; bob join", ann, bob, room=room)
 
-    for room in ann.chat.private_rooms.by_name.values():
-        for _ in range(5):
-            bob.receive([ann.forge(bulky_change(ann, room.id, Act.REMOVE, bytes(32)))])
+    for room in rooms:
+        flood(bob, ann, grant_of(ann, room), count=16)
 
     assert bytes_in_memory(bob) > MAX_ROOM_BYTES
-    assert len(bob.chat.private_rooms.by_name) == 2
-
-
-def test_outsiders_copy_does_not_replace_a_change_that_was_left_on_disk() -> None:
-    nodes = family("ann kick bob; sync")
-    ann, *_, dan, eve = nodes
-    *_, removal = ann.chat.private_rooms.by_name[ROOM.name].records.values()
-    dan.receive([eve.forge(copy_of(removal))])
-
-    play("ann invite dan; sync", *nodes[:-1])
-
-    assert removal in dan.chat.private_rooms.by_name[ROOM.name].records.values()
+    assert len(bob.chat.private_rooms.by_name) == 3
 
 
 # --- More keys than fit in memory -----------------------------------------------------
@@ -952,12 +1022,12 @@ def publish_keys_of_many_restarts(author: Node, *readers: Node) -> None:
     for reader in readers:
         author.perform("invite", reader.handle, room=WORK)
     sync(author, *readers)
-    room, seat = author.access.require_member(WORK, author.owner)
+    room, grant = author.access.require_member(WORK, author.owner)
     cipher = author.chat.private_rooms.cipher
     key_bytes = 30_000
     nodes = [reader.key for reader in readers]
     _, envelope = cipher.make_envelope(room.id, nodes, b"", pad=key_bytes)
-    body = msgpack.encode(RoomKey(room=room.id, by=seat.id, envelope=envelope))
+    body = msgpack.encode(RoomKey(room=room.id, by=grant.id, envelope=envelope))
     for _ in range(MAX_KEY_BYTES // key_bytes // 2 + 1):
         restarted = Author(author.signing_key, next(TICKS))
         batch = restarted.compose([backdated(EntryDraft(EntryKind.ROOM_KEY, body))])

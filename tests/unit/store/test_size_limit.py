@@ -18,7 +18,7 @@ from gossipchat.chat.encryption import Envelope, RoomKey
 from gossipchat.chat.entries import AuthorIntroduction, EntryKind
 from gossipchat.chat.events import Persist, RememberRoom
 from gossipchat.chat.private_rooms import records_in
-from gossipchat.chat.room_members import Act, RoomChange, encode_change
+from gossipchat.chat.room_roster import RoomChange
 from gossipchat.effects import Rename
 from gossipchat.errors import ConfigError, StoreError
 from gossipchat.log.batch import Batch
@@ -51,7 +51,7 @@ from tests.unit.store.builders import (
 LIMIT = MIN_MAX_BYTES
 BUDGET = DiskBudget.of(LIMIT)
 DAY = 24 * 3600
-OUR_ROOM = b"r" * 48
+OUR_ROOM = b"r" * 32
 """A private room to which a local user has been invited."""
 
 Flood = Callable[[Ed25519PrivateKey, Random], Persist]
@@ -80,15 +80,9 @@ def raw_entry(kind: str, body: bytes) -> Entry:
 
 
 def change_entry(signer: Author, room: bytes, padding: bytes = b"") -> Entry:
-    change = RoomChange(
-        room=room,
-        author=signer.feed.author,
-        act=Act.REMOVE,
-        hlc=1,
-        to=bytes(32),
-        rank=padding,
-    )
-    return raw_entry(EntryKind.ROOM_CHANGE, encode_change(signer, change))
+    """Build a change. The store does not look at the statement in it."""
+    change = RoomChange(room=room, statement=signer.feed.author + bytes(150) + padding)
+    return raw_entry(EntryKind.ROOM_CHANGE, msgpack.encode(change))
 
 
 def words(rng: Random, size: int) -> str:
@@ -106,7 +100,7 @@ def flood_of(build: Callable[[Author, Random], Entry], entries: int) -> Flood:
 
 def room_key(_: Author, rng: Random) -> Entry:
     envelope = Envelope(pen=bytes(32), keys={}, sum=bytes(32), box=bytes(20_000))
-    key = RoomKey(room=rng.randbytes(48), by=bytes(32), envelope=envelope)
+    key = RoomKey(room=rng.randbytes(32), by=bytes(32), envelope=envelope)
     return raw_entry(EntryKind.ROOM_KEY, msgpack.encode(key))
 
 
@@ -146,7 +140,7 @@ FLOODS: dict[str, Flood] = {
         lambda _, rng: make_entry(f"+b:{rng.randbytes(400).hex()}", kind="mode"), 16
     ),
     "changes in other rooms": flood_of(
-        lambda signer, rng: change_entry(signer, rng.randbytes(48), bytes(20_000)), 1
+        lambda signer, rng: change_entry(signer, rng.randbytes(32), bytes(20_000)), 1
     ),
     "changes in our room": flood_of(
         lambda signer, rng: change_entry(signer, OUR_ROOM, rng.randbytes(2000)), 8
@@ -484,7 +478,7 @@ def test_statements_outlive_their_authors_flood_and_everyone_elses(
     """Ann loses all her batches, and 50 signers fill their shares with statements."""
     store.remember(RememberRoom(OUR_ROOM, RoomName("&family")))
     removal = change_entry(store.ann, OUR_ROOM)
-    foreign = change_entry(store.ann, b"f" * 48)
+    foreign = change_entry(store.ann, b"f" * 32)
     ban = make_entry("+b:eve!*@*", kind="mode")
     store.enforce(max_bytes=LIMIT)
     flood_with(store, FLOODS["rules"], identities=50, writes=300)
@@ -493,7 +487,7 @@ def test_statements_outlive_their_authors_flood_and_everyone_elses(
     store.persist(request_for(store.ann.compose([removal, foreign, ban])))
     rng = Random(1)
     for _ in range(150):
-        flood = change_entry(store.ann, rng.randbytes(48), bytes(20_000))
+        flood = change_entry(store.ann, rng.randbytes(32), bytes(20_000))
         store.persist(request_for(store.ann.compose([flood])))
 
     bodies = store.read(lambda r: [row.body for row in read_room_records(r.database)])
@@ -564,8 +558,9 @@ def test_republishing_a_removal_and_then_flooding_does_not_delete_it(
     filler = [change_entry(bob, OUR_ROOM, rng.randbytes(4)) for _ in range(30)]
 
     store.persist(request_for(bob.compose([*filler, removal])))
+    store.persist(request_for(store.ann.compose([removal])))
     for _ in range(200):
-        flood = change_entry(bob, rng.randbytes(48), bytes(20_000))
+        flood = change_entry(bob, rng.randbytes(32), bytes(20_000))
         store.persist(request_for(bob.compose([flood])))
 
     bodies = store.read(lambda r: [row.body for row in read_room_records(r.database)])

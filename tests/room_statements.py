@@ -1,0 +1,94 @@
+"""Sign statements for private rooms as a modified node could, without any checks."""
+
+from typing import Any
+
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+from msgspec import msgpack
+
+from gossipchat.chat.entries import EntryDraft, EntryKind
+from gossipchat.chat.room_roster import (
+    AccountHost,
+    RoomChange,
+    RoomStatement,
+    RoomTerms,
+    new_room,
+)
+from gossipchat.identity.people import People
+from gossipchat.identity.person import OWNER, PersonId, person_id
+from gossipchat.identity.roster.statements import (
+    RosterGrant,
+    RosterStatement,
+    StatementId,
+    Team,
+    TeamRank,
+    public_key_of,
+)
+from gossipchat.types import AuthorKey
+
+
+def sign_statement(
+    key: Ed25519PrivateKey, room: bytes, terms: RoomTerms, **fields: Any
+) -> RoomStatement:
+    """Sign a ``RosterGrant`` with the given fields."""
+    grant = RosterGrant(terms=msgpack.encode(terms), **fields)
+    team = Team(id=room, root_keys=frozenset(), signers={})
+    signed = RosterStatement.sign(team, key, grant)
+    return RoomStatement(signed=signed, grant=grant, terms=terms)
+
+
+def create_room(key: Ed25519PrivateKey, nonce: bytes) -> RoomStatement:
+    """Sign the first statement of a room in a shared-key cluster."""
+    device = public_key_of(key)
+    creator = person_id(device, OWNER)
+    return sign_statement(
+        key,
+        new_room(People(device), creator, nonce).id,
+        RoomTerms(host=AccountHost(device, OWNER), nonce=nonce),
+        authority=None,
+        rank=TeamRank.ROOT,
+        person=creator,
+        role=TeamRank.OWNER,
+    )
+
+
+def sign_under(
+    key: Ed25519PrivateKey,
+    holder: RoomStatement,
+    device: AuthorKey,
+    role: TeamRank | None,
+    *,
+    person: PersonId | None = None,
+    grant_fields: dict[str, Any] | None = None,
+    **terms: Any,
+) -> RoomStatement:
+    """
+    Sign a grant about the owner of a device, on the authority of another grant.
+
+    Args:
+        key: The signer's key.
+        holder: The grant that the signer claims to hold.
+        device: The device of the person whom the grant is about.
+        role: That person's new role, or None for a removal or a leave.
+        person: The person's ID, if it is not derived from the device.
+        grant_fields: Fields of the ``RosterGrant`` that override the defaults.
+        terms: Fields of the ``RoomTerms``.
+    """
+    fields = {
+        "authority": StatementId(holder.id),
+        "rank": max(holder.grant.role or TeamRank.ADMIN, TeamRank.ADMIN),
+        "person": person or person_id(device, OWNER),
+        "role": role,
+    }
+    return sign_statement(
+        key,
+        holder.signed.team_id,
+        RoomTerms(host=AccountHost(device, OWNER), **terms),
+        **fields | (grant_fields or {}),
+    )
+
+
+def entry_of(statement: RoomStatement) -> EntryDraft:
+    """Return the entry that publishes a statement."""
+    signed = statement.signed
+    change = RoomChange(room=signed.team_id, statement=signed.encoded)
+    return EntryDraft(EntryKind.ROOM_CHANGE, msgpack.encode(change))
