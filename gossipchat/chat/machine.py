@@ -36,7 +36,7 @@ from gossipchat.chat.names import Names
 from gossipchat.chat.outgoing import LocalFeed
 from gossipchat.chat.presence import PresenceTable
 from gossipchat.chat.presence_types import SessionsChanged
-from gossipchat.chat.private_rooms import PrivateRooms, records_in
+from gossipchat.chat.private_rooms import PrivateRooms
 from gossipchat.chat.receipts import MAX_TALLIES, Receipts
 from gossipchat.chat.room_actions import RoomActions
 from gossipchat.chat.state import ChatState, ChatTimer, LogView
@@ -324,6 +324,10 @@ class Chat:
         stored, rejections = self._local_feed.sign()
         if stored is None:
             return [*rejections]
+        if stored.records:
+            stored = replace(
+                stored, records=self.private_rooms.to_store(stored.records)
+            )
         if shared := self.handovers.items_in(stored.batch):
             stored = replace(stored, shared=shared)
         return [*self._write([stored], is_local=True), *rejections]
@@ -335,7 +339,7 @@ class Chat:
         result += self._local_feed.handle_write_done(stored.batch)
         result += shown
         if stored.records:
-            self.private_rooms.add_records(records_in(stored.batch), is_local=True)
+            self.private_rooms.add_records(stored.records, is_local=True)
             result += self._apply_room_changes()
         result += self._sign()
         last_entries = list(_last_entry_by_audience(stored).items())

@@ -230,7 +230,7 @@ class PrivateRooms:
             records: Records from ``records_in``.
             is_local: Whether this process wrote the records.
         """
-        to_store = tuple(filter(None, map(self._stored_form, records)))
+        to_store = self.to_store(records)
         for record in to_store:
             if record.kind == EntryKind.ROOM_WELCOME:
                 self._notice_welcome(record, is_local=is_local)
@@ -239,6 +239,10 @@ class PrivateRooms:
             self._checks_left = inf
         self.add_stored(to_store)
         return to_store
+
+    def to_store(self, records: Iterable[RoomRecord]) -> tuple[RoomRecord, ...]:
+        """Return records without the parts that are of no use to this node."""
+        return tuple(filter(None, map(self._stored_form, records)))
 
     def add_stored(self, records: Iterable[RoomRecord]) -> None:
         """Add records in their stored form, if their rooms are in memory."""
@@ -255,7 +259,6 @@ class PrivateRooms:
             self._charge_room(room)
 
     def _stored_form(self, record: RoomRecord) -> RoomRecord | None:
-        """Return the part of a record that is of use to this node, if there is any."""
         if record.kind == EntryKind.ROOM_CHANGE:
             return record if try_decode(record.body, RoomChange) else None
         room_key = try_decode(record.body, RoomKey)

@@ -59,7 +59,7 @@ MAX_LOCAL_CHANGE_BYTES = 8 * MIB
 """Limit on the statements that this node signs, which every node has to store."""
 
 ADDITION_SHARE = 0.7
-REMOVAL_SHARE = 1.0
+REMOVAL_SHARE = 0.9
 """How much of that limit, and of a signer's allowance in a room, can be in use before
 each type of change is refused. A node at its limit can thus still remove members."""
 

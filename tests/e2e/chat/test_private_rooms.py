@@ -244,7 +244,9 @@ def test_chat_commands_work_in_a_private_room(lab: Lab) -> None:
     )
     assert bert.run_in_process("say", ROOM, "but").returncode != 0
 
-    bert.run_json("invite-to", ROOM, "cleo")
+    assert "only operators" in bert.run_in_process("invite-to", ROOM, "cleo").stderr
+    anna.run_json("invite-to", ROOM, "cleo")
+    lab.wait_for(lambda: "cleo" in member_ranks(bert), "bert knows of the invitation")
     lab.wait_for(lambda: member_ranks(cleo), "cleo has the original room")
     (new_room,) = bert.run_json("room", ROOM, "--recreate", "cleo")
     assert (new_room["room"][:8], new_room["topic"]) == ("&family~", "Sunday")
@@ -347,7 +349,8 @@ def test_irc_exposes_a_private_room_only_to_the_invited_account(lab: Lab) -> Non
     # Parting keeps Dora's membership, but being kicked ends it.
     dora.send("PART &family")
     assert " JOIN " in dora.send("JOIN &family")[0]
-    dora.send("INVITE emil &family")
+    dora.wait_for(" 482 ", "INVITE emil &family")
+    anna.wait_for(" 341 ", "INVITE emil &family")
     emil.wait_for("353 emil @ &family", "JOIN &family")
     anna.send("MODE &family +m")
     dora.wait_for("MODE &family +m")
@@ -461,10 +464,10 @@ def test_every_frontend_retracts_voided_actions_and_offers_to_redo_them(
         lab, 4, *WEB_UI_OPTIONS, "--irc", "tcp:0"
     )
     create_room(anna, bert, cleo)
+    anna.run_json("mode", ROOM, "+oo", "bert", "cleo")
+    ranks = {"anna": "founder", "bert": "operator", "cleo": "operator"}
     lab.wait_for_each(
-        [bert, cleo],
-        lambda node: len(member_ranks(node)) == 3,
-        "the invitations arrive",
+        [bert, cleo], lambda node: member_ranks(node) == ranks, "the promotions arrive"
     )
     for node in nodes[1:]:
         node.kill()

@@ -6,7 +6,13 @@ import pytest
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
-from gossipchat.chat.bodies import Invitation, Kick, ModeChange, ModeChanges, Say
+from gossipchat.chat.bodies import (
+    Invitation,
+    Kick,
+    ModeChange,
+    ModeChanges,
+    Say,
+)
 from gossipchat.chat.conversation import PrivateRoom
 from gossipchat.chat.message import ChatMessage
 from gossipchat.chat.replies import ParentState
@@ -44,6 +50,10 @@ class SharedNode:
 
     def invite(self, by: PersonView, who: PersonView, *, history: bool) -> None:
         self.wait(by.send(self.room, Invitation(person=who.id, shares_history=history)))
+
+    def promote(self, who: PersonView) -> None:
+        change = ModeChange(mode="o", is_set=True, person=who.id)
+        self.wait(self.alice.send(self.room, ModeChanges(changes=(change,))))
 
     def texts_for(self, view: PersonView) -> set[str]:
         """Return the texts that a person gets from any of the ways to read."""
@@ -123,6 +133,7 @@ def test_account_invited_again_cannot_read_what_was_sent_in_its_absence() -> Non
 def test_account_cannot_pass_on_the_keys_of_history_that_it_cannot_read() -> None:
     shared = SharedNode()
     shared.invite(shared.alice, shared.eve, history=False)
+    shared.promote(shared.eve)
 
     with pytest.raises(RefusedError, match="cannot share the history"):
         shared.invite(shared.eve, shared.node.remote("bob").view, history=True)
@@ -132,6 +143,7 @@ def test_history_cannot_be_obtained_through_an_inviter_who_lacks_it() -> None:
     shared = SharedNode()
     bob = shared.node.remote("bob").view
     shared.invite(shared.alice, bob, history=False)
+    shared.promote(bob)
     shared.wait(shared.alice.send(shared.room, Say(text="new word")))
 
     shared.invite(bob, shared.eve, history=True)

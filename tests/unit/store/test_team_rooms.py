@@ -1,0 +1,228 @@
+"""Tests for private rooms in a team, whose people gain and lose devices."""
+
+import pytest
+
+from gossipchat.chat.room_view import RoomState
+from gossipchat.errors import RefusedError
+from gossipchat.identity.roster.changes import TipsByDevice
+from gossipchat.identity.roster.statements import TeamRank
+from tests.room_statements import entry_of
+from tests.teams import TeamBuilder
+from tests.unit.store.room_nodes import ROOM, Node, play, sync
+
+
+class Office:
+    """
+    A team that Boss owns, and Ann's private room, to which Bob and Cat are invited.
+
+    Attributes:
+        nodes: The devices that take part in ``play`` and learn of roster changes.
+    """
+
+    def __init__(self, script: str = "") -> None:
+        self.team = TeamBuilder.of("boss", "ann", "bob", "cat", "dan", admins=["cat"])
+        names = ("ann", "bob", "cat", "dan")
+        self.nodes = {name: Node(name, team=self.team) for name in names}
+        self.play(f"sync; ann found; ann invite bob; ann invite cat; sync; {script}")
+
+    def __getitem__(self, name: str) -> Node:
+        return self.nodes[name]
+
+    def play(self, script: str) -> None:
+        play(script, *self.nodes.values())
+
+    def link(self, name: str, to: str) -> Node:
+        self.team.link(name, to=to)
+        self._announce()
+        return self.start(name)
+
+    def start(self, name: str) -> Node:
+        self.nodes[name] = Node(name, team=self.team)
+        return self.nodes[name]
+
+    def remove(self, name: str, *, by_primary: str | None = None) -> Node:
+        """Remove a person or a linked device, keeping what Cat's node has received."""
+        removed = self.nodes.pop(name)
+        tips: TipsByDevice = {removed.key: self["cat"].log.kept_tips(removed.key)}
+        if by_primary is None:
+            self.team.remove(name, tips=tips)
+        else:
+            self.team.unlink(name, by=by_primary, tips=tips)
+        self._announce()
+        return removed
+
+    def _announce(self) -> None:
+        for node in self.nodes.values():
+            node.follow(self.team)
+
+
+def test_linked_device_gets_the_room_with_its_history_and_acts_for_the_person() -> None:
+    office = Office("ann say one; bob say two; sync")
+
+    phone = office.link("phone", to="ann")
+    office.play("sync; sync; phone invite dan; phone kick bob; phone say three; sync")
+    office.play("cat say four; sync")
+    phone.start()
+
+    assert phone.view().state is RoomState.JOINED
+    assert phone.members() == office["cat"].members() == "ann cat dan"
+    assert phone.texts() == office["ann"].texts() == ["one", "two", "three", "four"]
+    assert office["dan"].texts() == ["three", "four"]
+    assert office["bob"].texts() == ["one", "two"]
+
+
+@pytest.mark.parametrize("shares_history", [False, True])
+def test_linked_device_reads_exactly_what_the_person_could(
+    shares_history: bool,
+) -> None:
+    invitation = "ann invite dan" + (" history" if shares_history else "")
+    office = Office(f"ann say before; {invitation}; ann say after; sync")
+
+    phone = office.link("phone", to="dan")
+    office.play("sync; sync")
+
+    assert phone.view().state is RoomState.INVITED
+    assert phone.texts() == (["before", "after"] if shares_history else ["after"])
+
+
+def test_linked_device_is_handed_the_keys_of_members_who_do_not_know_of_it() -> None:
+    office = Office()
+    unaware = office.nodes.pop("bob")
+    phone = office.link("phone", to="ann")
+    office.play("sync; sync")
+
+    unaware.perform("say", "from behind a partition")
+    office["ann"].receive(unaware.batches())
+    office.play("sync")
+
+    assert phone.texts() == ["from behind a partition"]
+
+
+def test_linked_device_gets_nothing_that_only_a_hosted_account_may_read() -> None:
+    """Cat leaves, and is invited back without history while her account stays."""
+    office = Office()
+    office["cat"].add_account("carl")
+    office.play("sync; ann invite carl; sync; cat leave; sync; ann say for carl")
+    office.play("ann invite cat; ann say for both; sync")
+
+    phone = office.link("phone", to="cat")
+    office.play("sync; sync")
+
+    assert office["cat"].texts() == ["for carl", "for both"]
+    assert phone.texts() == ["for both"]
+
+
+def test_device_that_is_linked_after_retention_still_gets_the_room() -> None:
+    office = Office("ann kick cat; bob join; sync")
+    for node in office.nodes.values():
+        node.trim()
+
+    phone = office.link("phone", to="bob")
+    office.play("sync; sync; phone say hello; sync")
+
+    assert phone.members() == "ann bob"
+    assert office["ann"].texts() == ["hello"]
+    assert office["cat"].texts() == []
+
+
+def test_keys_change_when_a_device_is_removed_from_the_team() -> None:
+    """Bob never wraps a key for the phone, but it is handed the one that he uses."""
+    office = Office("bob say one; sync")
+    phone = office.link("phone", to="ann")
+    office.play("sync; sync")
+
+    office.remove("phone", by_primary="ann")
+    office.play("bob say two; ann say three; sync")
+    phone.receive(office["ann"].batches())
+
+    assert office["ann"].texts() == ["one", "two", "three"]
+    assert phone.texts() == ["one"]
+
+
+def test_removal_from_the_team_ends_the_membership_of_a_person_and_accounts() -> None:
+    office = Office()
+    office.team.set_role("bob", TeamRank.ADMIN)
+    for node in office.nodes.values():
+        node.follow(office.team)
+    office["bob"].add_account("granny")
+    office.play("sync; ann invite granny; ann say one; sync")
+
+    bob = office.remove("bob")
+    office.play("ann say two; sync")
+    bob.receive(office["ann"].batches())
+
+    assert office["ann"].members() == "ann cat"
+    assert bob.texts() == ["one"]
+
+
+@pytest.mark.parametrize("arrives_first", [False, True])
+def test_statements_of_a_stolen_device_count_only_if_its_removal_keeps_them(
+    arrives_first: bool,
+) -> None:
+    """The thief's changes reach Bob directly, and Cat as copies from an accomplice."""
+    office = Office("ann mode +o cat")
+    phone = office.link("phone", to="ann")
+    office.play("sync; sync; phone mode +o bob; sync")
+    bob, cat, dan = office["bob"], office["cat"], office["dan"]
+    known = set(phone.access.known(ROOM).statements)
+    play("phone invite dan; phone kick cat", phone)
+    statements = phone.access.known(ROOM).statements
+    copies = dan.forge(*(entry_of(statements[id]) for id in statements.keys() - known))
+
+    def attack() -> None:
+        bob.receive(phone.batches())
+        cat.receive([copies])
+
+    if arrives_first:
+        attack()
+        assert bob.members() == "ann bob dan"
+        assert cat.view().state is RoomState.REMOVED
+    office.remove("phone", by_primary="ann")
+    attack()
+
+    for _ in range(2):
+        for node in (bob, cat):
+            operators = [each for each in node.view().members if each.is_operator]
+            assert node.members() == node.nicks(operators) == "ann bob cat"
+            node.start()
+    play("bob say secret; sync", bob, cat, dan)
+    assert cat.texts() == ["secret"]
+    assert dan.texts() == []
+
+
+@pytest.mark.parametrize("is_trimmed", [False, True])
+def test_operators_can_invite_after_the_founder_has_left_the_team(
+    is_trimmed: bool,
+) -> None:
+    """After retention, the newcomer has only Cat's word for what Ann signed."""
+    office = Office("ann mode +o cat; ann kick bob; sync")
+    office.remove("ann")
+    cat = office["cat"]
+    if is_trimmed:
+        cat.trim()
+    new = Node("dan", team=office.team)
+
+    play("sync; cat invite dan; sync; dan say hello; sync", cat, new)
+    new.start()
+
+    assert new.members() == cat.members() == "cat dan"
+    assert cat.texts() == ["hello"]
+    with pytest.raises(RefusedError, match="only the founder"):
+        cat.perform("mode", "+o dan")
+
+
+def test_room_survives_when_its_founder_creates_a_team() -> None:
+    team = TeamBuilder.of("ann", "bob")
+    ann = Node("ann", team=team)
+    ann.roster = None
+    ann.start()
+    play("ann found; ann say from before", ann)
+
+    ann.roster = team.roster
+    ann.start()
+    bob = Node("bob", team=team)
+    sync(ann, bob)
+    play("ann invite bob history; sync", ann, bob)
+
+    assert bob.members() == "ann bob"
+    assert bob.texts() == ["from before"]
