@@ -29,8 +29,8 @@ from bench.harness.namespaces import SKIPPED_EXIT_STATUS
 from bench.harness.results import format_finite, markdown_table, save_results
 from gossipchat.team.keys import OLD_KEY_LIFETIME
 from tests.e2e.harness import NodeProcess, pause
-from tests.e2e.harness.api import Row
 from tests.e2e.harness.namespaces import NamespaceLab, namespaces_unavailable_reason
+from tests.e2e.harness.output import Row
 from tests.e2e.harness.remote_team import count_reports
 from tests.e2e.harness.teams import key_of, remove, wait_for_common_key
 from tests.teams import TeamBuilder

@@ -1,5 +1,7 @@
 """Tests for the transport's part in a team: hello frames and untrusted links."""
 
+from typing import Any
+
 from gossipchat.admission.events import SeedNotReached, SeedReached
 from gossipchat.net.connections import team_key
 from gossipchat.net.links import MAX_UNTRUSTED_BYTES
@@ -21,9 +23,9 @@ LARGE_FRAME = Batches((bytes(MAX_UNTRUSTED_BYTES // 3),))
 
 class TeamLinkTests(TransportTestCase):
     def start_in(
-        self, team: bytes | None, key: bytes = KEY, **settings: int
+        self, team: bytes | None, key: bytes = KEY, **settings: Any
     ) -> RecordingTransport:
-        transport = self.start_transport(key, label=b"", **settings)
+        transport = self.start_transport(key, **settings)
         transport.team_id = team
         return transport
 

@@ -193,5 +193,5 @@ def test_key_queries_are_refused_locally_and_from_other_members() -> None:
     (response,) = node.receive(serf(query)).serf_sent(wire.QueryResponse)
 
     assert "a team manages its cluster key" in rejection.reason
-    assert b"a team manages its cluster key" in response.payload
+    assert b"a team manages its cluster key" in (response.payload or b"")
     assert not node.effects.of(events.KeyTask)

@@ -70,7 +70,12 @@ def test_frame_encodings_match_the_documented_format() -> None:
     raw_feeds = [[KEY, 7, 1, [2, 5, 9, 9], b"", None], [KEY, 7, 0, [], HASH[:8], 3]]
     wall_ms = 1_800_000_000_000
     cases: list[tuple[Frame, list[object]]] = [
-        (frames.Hello(1, HASH, NodeName("é\udcff")), [0, 1, HASH, "é\udcff", True]),
+        (
+            frames.Hello(1, HASH, NodeName("é\udcff")),
+            [0, 1, HASH, "é\udcff", True, False],
+        ),
+        (frames.Verdict(is_admitted=True), [52, True, False]),
+        (frames.Evidence((b"a",)), [53, [b"a"]]),
         (Have(feeds, fresh=False), [1, raw_feeds, False]),
         (frames.Want(feeds, urgent=True), [2, raw_feeds, True]),
         (frames.Batches((b"a", b"bc")), [3, [b"a", b"bc"], None]),
