@@ -40,6 +40,7 @@ from gossipchat.replication.events import (
     SendFrames,
 )
 from gossipchat.team.events import OfferStatementsRequest
+from gossipchat.team.keys import SETTLE_DELAY
 from gossipchat.team.machine import REMOVED_REASON, TeamMachine
 from gossipchat.types import Address, AuthorKey
 from gossipchat.wire.frames import Evidence, Verdict
@@ -93,6 +94,10 @@ class _KeyCheck(Struct, frozen=True):
     address: Address
     peer: AuthorKey
     deadline: float
+
+
+class _JoinDue(Struct, frozen=True):
+    address: Address
 
 
 class _Applicant(Struct, kw_only=True):
@@ -308,7 +313,11 @@ class LinkAdmission:
             case shared.TimerFired(_KeyCheck() as check):
                 if now < check.deadline and not self._team.shares_key_with(check.peer):
                     return [StartTimer(check, KEY_POLL_INTERVAL)]
-                return self._finish_join(check.address)
+                # The peer may have only just chosen the key, and would still respond
+                # with another one.
+                return [StartTimer(_JoinDue(check.address), SETTLE_DELAY)]
+            case shared.TimerFired(_JoinDue(address)):
+                return self._finish_join(address)
         return []
 
     def _start_join(self, address: Address, *, is_seed: bool) -> list[Effect]:
@@ -324,7 +333,7 @@ class LinkAdmission:
         if self._team.shares_key_with(event.opened.peer):
             # There is a link already. A second one would replace it on every retry.
             ending = EndLink(event.opened.link, "spare")
-            return [ending, *self._finish_join(event.address)]
+            return [ending, StartTimer(_JoinDue(event.address), SETTLE_DELAY)]
         return self._start(event.opened, seed=event.address, now=now)
 
     def _finish_join(self, address: Address) -> list[Effect]:

@@ -161,8 +161,9 @@ def _dial_team_device(
 ) -> list[Effect]:
     if state.devices is None or member is None or member.key is None:
         return []
-    is_removed = state.local.key not in state.devices
-    if is_removed and not state.cooldowns.allows("dial", REMOVED_DIAL_INTERVAL, now):
+    if state.is_removed and not state.cooldowns.allows(
+        "dial", REMOVED_DIAL_INTERVAL, now
+    ):
         return []
     return [WantLink(peer=member.key, address=member.address)]
 

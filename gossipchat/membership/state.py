@@ -415,6 +415,11 @@ class MembershipState:
         """
         return self.leave_phase >= LeavePhase.SENDING_LEAVE
 
+    @property
+    def is_removed(self) -> bool:
+        """Whether this node has been removed from its team."""
+        return self.devices is not None and self.local.key not in self.devices
+
     def ping(self, name: NodeName, waiter: Check | Callback | None = None) -> Ping:
         """
         Build a ping with the next sequence number. The caller must send it.

@@ -283,9 +283,11 @@ def test_join_waits_for_a_shared_key_but_not_forever() -> None:
     connect(bert, Device(team, "anna"), JoinClusterRequest(SEED))
     bert.handle(JoinClusterRequest(SEED))
 
-    bert.fire_timers(after=1)
+    for _ in range(3):
+        bert.fire_timers(after=1)
     assert not bert.of(JoinClusterRequest)
     bert.fire_timers(after=KEY_TIMEOUT)
+    bert.fire_timers(after=1)
 
     assert bert.of(DialSeed) == [DialSeed(SEED)]
     assert bert.of(JoinClusterRequest) == [JoinClusterRequest(SEED)]

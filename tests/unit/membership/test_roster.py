@@ -22,6 +22,7 @@ from tests.unit.membership.builders import (
     Harness,
     address_of,
     alive,
+    dead,
     key_of,
     listed,
     local_node,
@@ -160,6 +161,16 @@ def test_removed_device_keeps_dialing_slowly() -> None:
     dials = node.advance(60).of(WantLink)
 
     assert 10 <= len(dials) <= 1 + 60 / REMOVED_DIAL_INTERVAL
+
+
+def test_removed_device_does_not_blame_its_network_for_being_alone() -> None:
+    node = team_node("bert")
+    change_roster(node, roster_of("bert", includes_us=False))
+
+    effects = node.receive(dead("bert", by=ME))
+
+    assert node.status("bert") is Status.DEAD
+    assert not effects.warnings()
 
 
 def test_unreadable_packet_from_a_device_causes_one_dial_and_no_warning() -> None:

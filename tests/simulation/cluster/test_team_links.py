@@ -1,0 +1,90 @@
+"""Tests for how a simulated team's devices find each other without a common key."""
+
+import pytest
+
+from gossipchat.membership.events import MemberChanged, Status
+from gossipchat.replication.events import Dial
+from simulator.cluster import SimulatedCluster
+from simulator.teams import SimulatedTeam
+
+
+def settled_team(size: int, seed: int = 1) -> SimulatedTeam:
+    team = SimulatedTeam(SimulatedCluster(seed=seed))
+    team.start_all(size, admins=["n1"])
+    assert team.cluster.run_until(team.has_converged, timeout=10)
+    return team
+
+
+def accusations(team: SimulatedTeam) -> list[MemberChanged]:
+    """Return each time that a remaining member saw any member as other than alive."""
+    names = {node.name for node in team.members}
+    return [
+        event
+        for _, observer, event in team.cluster.notifications_of(MemberChanged)
+        if observer in names and event.member.status is not Status.ALIVE
+    ]
+
+
+def test_seed_admits_a_crowd_and_then_returns_to_its_usual_number_of_links() -> None:
+    team = settled_team(20)
+    seed = team.cluster.nodes["n0"].running_peer.replication
+    limit = team.cluster.replication_config.inbound_for(20)
+
+    def inbound_links() -> int:
+        return sum(not link.dialed for link in seed.state.links.values())
+
+    assert inbound_links() > limit
+    assert team.cluster.run_until(lambda: inbound_links() <= limit, timeout=120)
+
+
+def test_members_behind_nat_survive_the_removal_of_one_of_their_relays() -> None:
+    team = settled_team(4)
+    cluster = team.cluster
+    for name in ("home1", "home2"):
+        team.invite(name, site=cluster.add_site(name))
+    cluster.run(10)
+    routing = cluster.nodes["home1"].running_peer.routing
+    victim = next(name for name in routing.relay_names() if name != "n0")
+
+    team.remove(victim)
+
+    assert cluster.run_until(team.has_converged, timeout=2)
+    cluster.run(30)
+    assert len(set(routing.relay_names()) - {victim}) == 2
+    assert accusations(team) == []
+
+
+@pytest.mark.parametrize("is_behind_nat", [False, True])
+def test_laptop_that_slept_through_three_removals_is_back_within_five_seconds(
+    is_behind_nat: bool,
+) -> None:
+    team = settled_team(7)
+    cluster = team.cluster
+    team.invite("laptop", site=cluster.add_site("home") if is_behind_nat else None)
+    cluster.run(10)
+    cluster.sleep("laptop")
+    for name in ("n4", "n5", "n6"):
+        team.remove(name)
+        cluster.run(20)
+
+    cluster.resume("laptop")
+
+    assert cluster.run_until(team.has_converged, timeout=5), [*team.disagreements()]
+
+
+def test_team_dials_its_offline_devices_about_once_per_second() -> None:
+    team = settled_team(12)
+    cluster = team.cluster
+    offline = [cluster.nodes[f"n{number}"] for number in range(6, 12)]
+    for node in offline:
+        cluster.crash(node.name)
+    cluster.run(30)
+    dials: list[Dial] = []
+    cluster.on_effect = lambda node, effect: (
+        dials.append(effect) if isinstance(effect, Dial) else None
+    )
+
+    cluster.run(60)
+
+    assert {dial.peer for dial in dials} >= {node.key for node in offline}
+    assert len(dials) <= 90
