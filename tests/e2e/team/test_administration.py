@@ -1,0 +1,151 @@
+"""Tests of the commands that change a team, on real nodes."""
+
+from collections.abc import Iterable
+from pathlib import Path
+
+import pytest
+
+from gossipchat.identity.roster.statements import TeamRank
+from gossipchat.node.recovery_key import format_recovery_key
+from tests.e2e.harness import Lab, NodeProcess
+from tests.teams import TeamBuilder
+
+pytestmark = pytest.mark.processes
+
+Roster = dict[str, tuple[str, set[str]]]
+"""The role and the device names of each person, by nick."""
+
+
+def roster_on(node: NodeProcess) -> Roster:
+    return {
+        row["nick"]: (row["role"], {device["name"] for device in row["devices"]})
+        for row in node.stream("people")
+    }
+
+
+def wait_for_roster(lab: Lab, nodes: Iterable[NodeProcess], expected: Roster) -> None:
+    lab.wait_for_each(list(nodes), lambda node: roster_on(node) == expected)
+
+
+def succeed(node: NodeProcess, *words: str) -> str:
+    result = node.run_cli(*words)
+    assert result.returncode == 0, result
+    return result.stdout + result.stderr
+
+
+def refusal(node: NodeProcess, *words: str) -> str:
+    result = node.run_in_process(*words)
+    assert result.returncode != 0, result
+    return result.stderr
+
+
+def write_recovery_key(team: TeamBuilder, path: Path) -> str:
+    path.write_text(format_recovery_key(team.recovery_key))
+    return str(path)
+
+
+def test_roles_decide_who_can_remove_and_the_owner_can_hand_over(lab: Lab) -> None:
+    team = TeamBuilder.of("anna", "bert", "cara")
+    team.link("desktop", to="cara")
+    anna, bert, cara, desktop = lab.start_team(team)
+    key = write_recovery_key(team, lab.home / "key")
+    other_key = write_recovery_key(TeamBuilder(seed=1), lab.home / "other-key")
+    roster = {
+        "anna": ("owner", {"anna"}),
+        "bert": ("member", {"bert"}),
+        "cara": ("member", {"cara", "desktop"}),
+    }
+    wait_for_roster(lab, [anna, bert, cara, desktop], roster)
+    number = bert.request("verify", user="cara")["safety_number"]
+    assert desktop.request("verify", user="bert")["own_safety_number"] == number
+
+    assert "only an admin" in refusal(bert, "remove", "cara")
+    assert "leave-team" in refusal(bert, "remove", "bert")
+    assert "primary-device cara desktop" in refusal(cara, "primary-device", "desktop")
+    assert "no device named" in refusal(anna, "remove", "cara", "--device", "phone")
+    assert "another team" in refusal(anna, "owner", "bert", "--recovery-key", other_key)
+
+    succeed(anna, "role", "bert", "admin")
+    roster["bert"] = ("admin", {"bert"})
+    wait_for_roster(lab, [bert], roster)
+    assert "owner cannot be removed" in refusal(bert, "remove", "anna")
+
+    # Cara replaces her laptop.
+    succeed(bert, "primary-device", "cara", "desktop")
+    lab.wait_for(lambda: desktop.stream("team")[0]["is_primary_device"])
+    succeed(desktop, "remove", "cara", "--device", "cara")
+    roster["cara"] = ("member", {"desktop"})
+    wait_for_roster(lab, [anna, bert, desktop], roster)
+    lab.wait_for(lambda: "was removed" in cara.run_in_process("team").stdout)
+    assert bert.request("verify", user="cara")["safety_number"] != number
+
+    succeed(anna, "owner", "bert", "--recovery-key", key)
+    roster |= {"anna": ("admin", {"anna"}), "bert": ("owner", {"bert"})}
+    wait_for_roster(lab, [anna, bert, desktop], roster)
+    assert "Undone" not in succeed(bert, "team")
+
+
+def test_recovery_key_takes_the_team_back_from_a_thief(lab: Lab) -> None:
+    """The thief has used the owner's laptop to remove every other device."""
+    team = TeamBuilder.of("anna", "bert")
+    team.link("desktop", to="anna")
+    laptop, bert, desktop = lab.start_team(team)
+    key = write_recovery_key(team, lab.home / "key")
+    roster = {"anna": ("owner", {"anna", "desktop"}), "bert": ("member", {"bert"})}
+    wait_for_roster(lab, [laptop, bert, desktop], roster)
+    laptop.request("remove", user="bert")
+    lab.wait_for(lambda: "bert" not in roster_on(desktop))
+    laptop.request("remove", user="anna", device="desktop")
+    lab.wait_for_each(
+        [bert, desktop], lambda node: node.stream("team")[0]["is_removed"]
+    )
+
+    review = desktop.request(
+        "owner", user="anna", recovery_key=format_recovery_key(team.recovery_key)
+    )
+    by_thief = [
+        change["id"]
+        for change in review["changes"]
+        if "removed bert" in change["text"] or "removed desktop" in change["text"]
+    ]
+    assert len(by_thief) == 2
+    discard = [f"--discard={change[:12]}" for change in by_thief]
+    succeed(desktop, "owner", "anna", "--recovery-key", key, *discard)
+    succeed(desktop, "remove", "anna", "--device", "anna")
+
+    roster["anna"] = ("owner", {"desktop"})
+    wait_for_roster(lab, [bert, desktop], roster)
+    desktop.say("we are back")
+    lab.wait_for_texts([bert, desktop], "we are back")
+    assert desktop.stream("team")[0]["void_changes"] == []
+    assert "we are back" not in laptop.texts()
+
+
+def test_removal_by_someone_who_was_removed_meanwhile_is_reported_and_repeated(
+    lab: Lab,
+) -> None:
+    team = TeamBuilder.of("anna", "bert", "cara", "dave", admins=["bert"])
+    team.invite("erin", TeamRank.MEMBER, by="bert")
+    anna, bert, dave = lab.start_team(team, "anna", "bert", "dave")
+
+    assert anna.stop() == 0
+    succeed(bert, "remove", "cara")
+    lab.wait_for(lambda: "cara" not in roster_on(dave))
+    assert bert.stop() == 0
+    assert dave.stop() == 0
+    anna.restart()
+    assert "invited erin" in succeed(anna, "remove", "bert")
+    dave.restart()
+
+    lab.wait_for_each([anna, dave], lambda node: node.stream("team")[0]["void_changes"])
+    assert "cara is back in the team" in str(anna.status()["warnings"])
+    (change,) = dave.stream("team")[0]["void_changes"]
+    assert "only an admin" in refusal(dave, "team", "--repeat", change["id"])
+    succeed(dave, "team", "--dismiss", change["id"][:12])
+    assert dave.stream("team")[0]["void_changes"] == []
+
+    succeed(anna, "team", "--repeat", change["id"][:12])
+    lab.wait_for_each(
+        [anna, dave], lambda node: set(roster_on(node)) == {"anna", "dave", "erin"}
+    )
+    assert anna.stream("team")[0]["void_changes"] == []
