@@ -142,10 +142,13 @@ clean:
 
 # The wheels are kept so that the packaging tests can install offline. Dask is large and
 # only one test imports it, so it is not byte-compiled.
-.venv/tested: .venv/installed requirements/test.txt requirements/dask.txt
+.venv/tested: .venv/installed requirements/test.txt requirements/dask.txt \
+		requirements/serfclient.txt
 	$(BIN)/python -m pip wheel -q -w .venv/wheels -r requirements/test.txt
 	$(BIN)/python -m pip install -q --no-index -f .venv/wheels -r requirements/test.txt
 	$(BIN)/python -m pip install -q --no-compile -r requirements/dask.txt
+	$(BIN)/python -m pip install -q --upgrade --no-deps --target .venv/serfclient \
+		-r requirements/serfclient.txt
 	@touch $@
 
 .venv/linted: .venv/tested requirements/lint.txt

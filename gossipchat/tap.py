@@ -17,6 +17,7 @@ import shlex
 import textwrap
 import tomllib
 from collections.abc import Callable, Iterator, Mapping
+from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -30,6 +31,7 @@ from gossipchat.locks import DATA_DIR_LOCK, is_locked
 from gossipchat.net.config import ProxyConfig
 from gossipchat.node import pid_file
 from gossipchat.node.data_dir import read_json
+from gossipchat.node.serf_config import parse_serf_config
 from gossipchat.node.settings import (
     SAVED_OPTIONS_FILE,
     TABLES,
@@ -48,6 +50,8 @@ if TYPE_CHECKING:
 
 MAX_SOCKET_PATH_BYTES = 107
 """Maximum length of a Unix socket's path on Linux, excluding the terminating NUL."""
+
+DEFAULT_RPC_PORT = 7373
 
 REPEATABLE_OPTIONS = {"seed": "seeds", "event-handler": "event_handlers"}
 """The options that can be given several times, and their ``NodeSettings`` fields."""
@@ -85,6 +89,8 @@ HELP_SECTIONS = {
         "tag KEY=VALUE",
         "event-handler [TYPE=]COMMAND",
         "replay",
+        "rpc-addr HOST:PORT",
+        "rpc-auth TOKEN",
     ),
     "Logging and monitoring": (
         "log-level LEVEL",
@@ -216,13 +222,19 @@ class Options(usage.Options):
          " such as https://chat.example.com/. Sign-in links use it."],
         ["metrics", None, None, "Where to serve /metrics, /livez and /readyz, for"
          " example tcp:9746. Default: none."],
+        ["rpc-addr", None, None, "Serve Serf's RPC protocol at this address, such as"
+         " 127.0.0.1:7373, for the serf command and its client libraries."
+         " Default: off."],
+        ["rpc-auth", None, None, "Token that RPC clients must present. Other local"
+         " users can see a command line, so prefer to set it in a configuration file."],
         ["socket-group", None, None, "Give this Unix group full access to the node"
          " through its API socket."],
         ["log-level", None, None, "Least severe level to log: debug, info, warn or"
          " error. Default: info."],
         ["log-format", None, None, "Format of log lines. Default: text."],
-        ["config", None, None, "Read options and tunable settings from a TOML file."
-         " The command line takes precedence."],
+        ["config", None, None, "Read options and tunable settings from a TOML file, or"
+         " a Serf agent's configuration from a .json file. The command line takes"
+         " precedence."],
     ]  # fmt: skip
 
     settings: NodeSettings
@@ -322,7 +334,7 @@ class Options(usage.Options):
         if not config_path:
             return settings
         try:
-            return build_settings(command_line, _read_config_file(Path(config_path)))
+            return _apply_config_file(command_line, Path(config_path))
         except UsageError as exc:
             raise ConfigFileError(f"--config {config_path}: {exc}") from None
 
@@ -454,20 +466,38 @@ def _make_frontends(
         from gossipchat.frontends.metrics import MetricsFrontend
 
         yield MetricsFrontend(node, settings.metrics, settings.data, reactor)
+    if settings.rpc_addr is not None:
+        from gossipchat.frontends.serf_rpc.server import SerfRpcFrontend
+
+        yield SerfRpcFrontend(node, settings.rpc_addr, settings.rpc_auth, reactor)
 
 
 # --- Files ----------------------------------------------------------------------------
 
 
-def _read_config_file(path: Path) -> dict[str, Any]:
-    """Read a TOML file, resolving relative paths against the file's directory."""
+def _apply_config_file(command_line: Mapping[str, Any], path: Path) -> NodeSettings:
+    """Build the settings from the command line and a TOML file or a Serf agent's."""
     try:
-        config = tomllib.loads(path.read_text(encoding="utf-8"))
+        text = path.read_text(encoding="utf-8")
     except OSError as exc:
         raise UsageError(exc.strerror) from None
+    except ValueError:
+        raise UsageError("the file is not valid UTF-8") from None
+    if path.suffix == ".json":
+        agent = parse_serf_config(text)
+        settings = build_settings(command_line, _check_config(agent.options, path))
+        return replace(
+            settings, initial_key=agent.key, unsupported_keys=agent.unsupported
+        )
+    try:
+        config = tomllib.loads(text)
     except ValueError as exc:
         raise UsageError(f"invalid TOML: {exc}") from None
+    return build_settings(command_line, _check_config(config, path))
 
+
+def _check_config(config: dict[str, Any], path: Path) -> dict[str, Any]:
+    """Validate a file's names, and resolve relative paths against its directory."""
     parameters = {str(row[0]) for row in Options.optParameters} - {"config"}
     known_names = sorted({*parameters, *FLAGS, *REPEATABLE_OPTIONS, *ALL_TABLES})
     for name, value in config.items():
@@ -546,7 +576,8 @@ def _parse_value(name: str, value: object) -> object:
             raise UsageError(f"--discover {value}: expected yes or no")
         return value == "yes"
     if not isinstance(value, str):
-        shown = name if name == "proxy" else f"{name} = {value!r}"  # Hide any password.
+        is_secret = name in ("proxy", "rpc-auth")
+        shown = name if is_secret else f"{name} = {value!r}"
         raise UsageError(f"{shown}: expected a string")
     parser = _TEXT_PARSERS.get(name)
     return parser(name, value) if parser else value
@@ -557,6 +588,18 @@ def _parse_address(name: str, text: str) -> HostPort:
         return split_host_port(text)
     except UsageError as exc:
         raise UsageError(f"--{name} {exc}") from None
+
+
+def _parse_rpc_address(name: str, text: str) -> HostPort:
+    host, port = _parse_address(name, text)
+    return host, port if text.endswith(f":{port}") else DEFAULT_RPC_PORT
+
+
+def _parse_token(name: str, text: str) -> str:
+    # An unset shell variable must not silently turn authentication off.
+    if not text:
+        raise UsageError(f"--{name} is empty; expected a token")
+    return text
 
 
 def _parse_path(name: str, text: str) -> Path:
@@ -595,6 +638,8 @@ _TEXT_PARSERS: dict[str, Callable[[str, str], object]] = {
     "listen": _parse_address,
     "advertise": _parse_address,
     "proxy": _parse_proxy,
+    "rpc-addr": _parse_rpc_address,
+    "rpc-auth": _parse_token,
     "data": _parse_path,
     "keyring": _parse_path,
     "irc": _parse_endpoint,

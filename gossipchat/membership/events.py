@@ -14,7 +14,7 @@ from gossipchat import effects
 from gossipchat.identity.roster.events import RosterChanged
 from gossipchat.types import Address, AuthorKey, NodeName
 from gossipchat.wire.frames import MembershipFrame
-from gossipchat.wire.memberlist import Alive, Message, Suspect
+from gossipchat.wire.memberlist import OUR_VSN, Alive, Message, Suspect
 
 # --- Members --------------------------------------------------------------------------
 
@@ -45,6 +45,9 @@ class Member(Struct, frozen=True):
     crash_confirmed: bool = False
     """Whether the member's process is known to have exited. If this is false, a dead
     member may only be unreachable."""
+    versions: tuple[int, ...] = OUR_VSN
+    """The lowest, highest and current version of memberlist's protocol that the member
+    supports, followed by the same for Serf's."""
 
 
 # --- Events ---------------------------------------------------------------------------
@@ -106,6 +109,14 @@ class ForgetMemberRequest(Struct, frozen=True):
     """Remove a dead or departed member from every node's member list."""
 
     name: NodeName
+
+
+class ForceLeaveRequest(Struct, frozen=True):
+    """Announce that a member has left, as ``serf force-leave`` does."""
+
+    name: NodeName
+    prune: bool
+    """Whether to remove the member from the member lists as well."""
 
 
 class PacketRejected(Struct, frozen=True):
@@ -518,6 +529,7 @@ Event = (
     | JoinClusterRequest
     | SyncRequest
     | ForgetMemberRequest
+    | ForceLeaveRequest
     | RosterChanged
     | SerfRequest
 )

@@ -395,16 +395,22 @@ class Membership:
                 return [push_pull.start_push_pull(state, address, Purpose.JOIN, now)]
             case events.SyncRequest(address):
                 return [push_pull.start_push_pull(state, address, Purpose.ROUTINE, now)]
-            case shared.LeaveRequest():
-                return intents.start_leave(state, now)
-            case events.ForgetMemberRequest(name):
-                return self._forget(name)
             case RosterChanged():
                 return handle_roster_changed(state, event, now)
             case events.PacketRejected(source, unknown_key=True):
                 if state.devices is not None:
                     return heal.handle_unknown_key(state, source, now)
                 return diagnosis.record_unknown_key(state, source, now)
+        return self._handle_departure(event, now)
+
+    def _handle_departure(self, event: Event, now: float) -> list[Effect]:
+        match event:
+            case shared.LeaveRequest():
+                return intents.start_leave(self.state, now)
+            case events.ForgetMemberRequest(name):
+                return self._forget(name)
+            case events.ForceLeaveRequest(name, prune):
+                return intents.force_leave(self.state, name, now, prune=prune)
         return []
 
     def _handle_address_event(

@@ -231,6 +231,7 @@ class MemberRecord(Struct, eq=False):
             rtt=self.rtt,
             changed_at=self.changed_at,
             crash_confirmed=self.crash_confirmed,
+            versions=self.vsn,
         )
 
     def as_alive(self) -> Alive:

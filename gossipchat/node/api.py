@@ -41,9 +41,11 @@ from gossipchat.identity.roster.edits import RosterEdit as RosterEdit
 from gossipchat.identity.roster.statements import TeamRank as TeamRank
 from gossipchat.membership.events import KeysResult as KeysResult
 from gossipchat.membership.events import Member as Member
+from gossipchat.membership.events import QueryReceived as QueryReceived
 from gossipchat.membership.events import QueryReply as QueryReply
 from gossipchat.membership.events import Reachability as Reachability
 from gossipchat.membership.events import Status as Status
+from gossipchat.membership.serf.filters import search_regex as search_regex
 from gossipchat.net.addresses import DOCUMENTATION_ADDRESSES as DOCUMENTATION_ADDRESSES
 from gossipchat.net.addresses import source_address_for as source_address_for
 from gossipchat.net.connections import wall_ms as wall_ms
@@ -57,14 +59,19 @@ from gossipchat.node.data_dir import read_json as read_json
 from gossipchat.node.data_dir import replace_file as replace_file
 from gossipchat.node.data_dir import write_json as write_json
 from gossipchat.node.enrollment import Enrollment as Enrollment
+from gossipchat.node.event_handlers import MEMBER_EVENTS as MEMBER_EVENTS
 from gossipchat.node.log_events import LogLine as LogLine
+from gossipchat.node.member import Change as Change
+from gossipchat.node.member import MemberReaped as MemberReaped
 from gossipchat.node.member import UserEvent as UserEvent
 from gossipchat.node.people import OnlineSession as OnlineSession
 from gossipchat.node.people import PeopleService as PeopleService
 from gossipchat.node.person_view import PersonView as PersonView
 from gossipchat.node.person_view import RoomSummary as RoomSummary
 from gossipchat.node.recovery_key import recovery_key_path as recovery_key_path
+from gossipchat.node.settings import is_event_type as is_event_type
 from gossipchat.node.settings import is_loopback as is_loopback
+from gossipchat.node.settings import matches_event as matches_event
 from gossipchat.node.status import NodeStatus as NodeStatus
 from gossipchat.node.team_admin import DescribedChange as DescribedChange
 from gossipchat.node.team_admin import TeamAdmin as TeamAdmin
@@ -75,6 +82,7 @@ from gossipchat.types import EntryId as EntryId
 from gossipchat.types import NodeName as NodeName
 from gossipchat.types import any_room_name as any_room_name
 from gossipchat.types import new_private_room_name as new_private_room_name
+from gossipchat.wire.keyring import parse_key as parse_key
 
 
 def listen_for_frontend(

@@ -58,6 +58,8 @@ class ChatNode(RunningMember):
         people: The people in the cluster, and those who use this node.
         accounts: The passwords and sessions with which those people sign in.
         team_admin: Changes the team's roster. It is None outside a team.
+        observers: Receive the member changes, user events and queries that event
+            handlers do, among other events. The service notifies them.
         frontends: The address of each frontend by name, or ``none`` if it is off.
         web_url: The address for sign-in links, or None if the web UI is off.
         web_access: Opens the web UI to other devices, or None if it is off.
@@ -80,6 +82,7 @@ class ChatNode(RunningMember):
         super().__init__(settings, reactor, on_event, on_crash)
         self.frontends = {"irc": "none", "web": "none"}
         self.web_url: str | None = None
+        self.observers: Watchers[object] = Watchers()
         self.team_admin: TeamAdmin | None = None
         self.web_access: WebAccess | None = None
         self._watching: dict[type, Watchers[Any]] = {

@@ -116,6 +116,14 @@ def read_keyring(path: Path, is_ours: bool) -> keyring.KeyRing:
         ) from None
 
 
+def create_keyring(path: Path, key: bytes) -> None:
+    """Durably write a keyring file with one key, or raise ``StoreError``."""
+    try:
+        replace_file(path, keyring.format_keyring_file([key]).encode(), sync=True)
+    except OSError as exc:
+        raise StoreError(f"cannot write the keyring {path}: {exc.strerror}") from None
+
+
 class KeyringManager(Struct):
     """
     Apply key operations to the keyring, one at a time.

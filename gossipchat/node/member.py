@@ -41,7 +41,7 @@ from gossipchat.membership import events
 from gossipchat.membership.events import KeysResult, Member, QueryReply, Status
 from gossipchat.membership.identity import KIND_TAG
 from gossipchat.membership.serf.queries import MAX_RESPONSE_BYTES
-from gossipchat.membership.serf.serf import estimate_rtt
+from gossipchat.membership.serf.serf import coordinate_of, estimate_rtt
 from gossipchat.memory import MemoryUsage
 from gossipchat.net.addresses import (
     choose_advertise_address,
@@ -89,9 +89,10 @@ from gossipchat.store.startup import StoredState
 from gossipchat.team.admission_mode import AdmissionMode
 from gossipchat.team.machine import TeamMachine
 from gossipchat.types import Address, AuthorKey, NodeName, split_host_port
+from gossipchat.wire.go_codec import MAX_NAME_BYTES
 from gossipchat.wire.keyring import KeyRing
 from gossipchat.wire.memberlist import PushPull
-from gossipchat.wire.serf import QueryResponse, encode_serf
+from gossipchat.wire.serf import Coordinate, QueryResponse, encode_serf
 from gossipchat.wire.streams import KEY_REQUIRED
 
 log = Logger()
@@ -146,6 +147,8 @@ class UserEvent(Struct, frozen=True):
     payload: bytes
     received_ms: int
     """The time at which this member received the event, in Unix milliseconds."""
+    coalesce: bool = True
+    """Whether a Serf agent may skip the event for a newer one with the same name."""
 
 
 class ChangeKind(Enum):
@@ -521,6 +524,26 @@ class RunningMember:
             )
         self.driver.feed(events.ForgetMemberRequest(member.name))
 
+    def force_leave(self, name: str, *, prune: bool) -> None:
+        """
+        Mark a dead member as having left, and with ``prune``, forget it too.
+
+        As in Serf, this has no lasting effect on a live or unknown member.
+
+        Raises:
+            UsageError: The name is empty or too long.
+        """
+        if not 0 < len(name.encode(errors="surrogateescape")) <= MAX_NAME_BYTES:
+            raise UsageError(f"a member's name must have 1 to {MAX_NAME_BYTES} bytes")
+        self.driver.feed(events.ForceLeaveRequest(name=NodeName(name), prune=prune))
+
+    def coordinate_of(self, name: str) -> Coordinate | None:
+        """Return a member's network coordinate, or None if it is not known yet."""
+        try:
+            return coordinate_of(self.peer.membership.state, name)
+        except RefusedError:
+            return None
+
     @public_api
     @deferred
     async def set_tags(
@@ -587,7 +610,11 @@ class RunningMember:
         sent_ms = wall_ms()
         return queued.addCallback(
             lambda ltime: UserEvent(
-                ltime=ltime, name=name, payload=payload, received_ms=sent_ms
+                ltime=ltime,
+                name=name,
+                payload=payload,
+                received_ms=sent_ms,
+                coalesce=coalesce,
             )
         )
 
@@ -609,6 +636,9 @@ class RunningMember:
         on_reply: Callable[[QueryReply], None],
         names: Sequence[str] = (),
         tags: Mapping[str, str] | None = None,
+        *,
+        acks: bool = True,
+        relay_factor: int = 0,
     ) -> Deferred[events.QueryResult]:
         """
         Send a Serf query and collect replies until it times out.
@@ -621,6 +651,8 @@ class RunningMember:
             names: If not empty, only the members with these names are queried.
             tags: If given, only members whose tags match all of these regular
                 expressions (in Go's syntax) are queried.
+            acks: Whether members acknowledge the query as soon as they receive it.
+            relay_factor: The number of other members that also relay each reply.
 
         Returns:
             A Deferred that fires when the timeout has passed.
@@ -632,7 +664,8 @@ class RunningMember:
             timeout=timeout,
             names=tuple(NodeName(member_name) for member_name in names),
             tags=tuple((tags or {}).items()),
-            acks=True,
+            acks=acks,
+            relay_factor=relay_factor,
         )
         return self.driver.request(request, on_reply)
 
@@ -1138,6 +1171,7 @@ class RunningMember:
             name=received.name,
             payload=received.payload,
             received_ms=wall_ms(),
+            coalesce=received.coalesce,
         )
         self._recent_events.append(event)
         self._event_watchers.notify(event)

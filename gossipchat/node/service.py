@@ -25,6 +25,7 @@ from gossipchat.node.auto_listen import (
     save_listen_address,
 )
 from gossipchat.node.chat_node import ChatNode
+from gossipchat.node.data_dir import create_keyring, read_keyring
 from gossipchat.node.data_switch import finish_switch
 from gossipchat.node.enrollment import Enrollment, OwnerServices
 from gossipchat.node.event_handlers import EventHandlers
@@ -131,6 +132,9 @@ class NodeService(Service):
         node.lock_data_dir()
         finish_switch(configured.data)
         is_team = is_in_team(configured.data)
+        if not is_team:
+            self._save_initial_key()
+        self._warn_of_unsupported_keys(configured)
         has_cluster = is_team or configured.open or configured.keyring_file is not None
         is_waiting = self._process.awaits_team and not has_cluster
         if is_waiting:
@@ -153,6 +157,27 @@ class NodeService(Service):
         self._warn_if_open_to_local_users()
         self._open_invites(configured)
         node.left.wait().addCallback(self._exit_soon)
+
+    def _save_initial_key(self) -> None:
+        """Create the keyring from an agent's ``encrypt_key``, unless there is one."""
+        settings = self.node.settings
+        if settings.initial_key is None:
+            return
+        path = settings.keyring_file
+        if path is None:
+            create_keyring(settings.data / "keyring.json", settings.initial_key)
+        elif settings.initial_key not in read_keyring(path, is_ours=False).keys:
+            self._warn_at_startup(
+                f"encrypt_key is ignored, because {path} has other keys; delete that"
+                " file to use encrypt_key instead"
+            )
+
+    def _warn_of_unsupported_keys(self, settings: NodeSettings) -> None:
+        if settings.unsupported_keys:
+            self._warn_at_startup(
+                "these keys of the Serf configuration are not supported, and have no"
+                f" effect: {', '.join(settings.unsupported_keys)}"
+            )
 
     def _open_invites(self, configured: NodeSettings) -> None:
         node = self.node
@@ -338,6 +363,7 @@ class NodeService(Service):
         if self._should_save_address and self._is_other_member_joining(event):
             self._should_save_address = False
             save_listen_address(self.node.settings.data, self.node.bound)
+        self.node.observers.notify(event)
         if self.node.settings.event_handlers:
             self._event_handlers.handle_event(event)
 

@@ -9,7 +9,7 @@ to the dataclass in that package's ``config`` module.
 import ipaddress
 import os
 import re
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, fields, replace
 from importlib import import_module
 from pathlib import Path
@@ -56,6 +56,16 @@ EVENT_TYPES = (
 _TYPE_DESCRIPTIONS = {bool: "true or false", int: "an integer", float: "a number"}
 
 
+def is_event_type(name: str) -> bool:
+    """Return whether a name, such as ``user:deploy``, is valid in an event filter."""
+    return name in EVENT_TYPES or name.startswith(("user:", "query:"))
+
+
+def matches_event(types: Iterable[str], kind: str, name: str) -> bool:
+    """Return whether an event filter selects an event of the given type and name."""
+    return not {"*", kind, f"{kind}:", f"{kind}:{name}"}.isdisjoint(types)
+
+
 class EventHandler(NamedTuple):
     """A shell command, and the types of event that it runs for."""
 
@@ -77,7 +87,7 @@ class EventHandler(NamedTuple):
             command = text
         types = tuple(name.strip() or "*" for name in type_list.split(","))
         for name in types:
-            if name not in EVENT_TYPES and not name.startswith(("user:", "query:")):
+            if not is_event_type(name):
                 raise UsageError(
                     f"--event-handler: unknown event type {name!r}; expected one of"
                     f" user:NAME, query:NAME, {', '.join(EVENT_TYPES)}. If the command"
@@ -89,8 +99,7 @@ class EventHandler(NamedTuple):
 
     def matches(self, kind: str, name: str) -> bool:
         """Return whether this handler runs for an event of the given type and name."""
-        patterns = {"*", kind, f"{kind}:", f"{kind}:{name}"}
-        return not patterns.isdisjoint(self.types)
+        return matches_event(self.types, kind, name)
 
     def __str__(self) -> str:
         return f"{','.join(self.types)}={self.command}"
@@ -120,6 +129,8 @@ class NodeSettings:
     seeds: tuple[HostPort, ...] = ()
     discover: bool | None = None
     keyring: Path | None = None
+    initial_key: bytes | None = field(default=None, repr=False)
+    """A Serf agent's ``encrypt_key``, from which a missing keyring is created."""
     no_chat: bool = False
     open: bool = False
     label: str = ""
@@ -133,11 +144,15 @@ class NodeSettings:
     web: str | None = None
     web_url: str | None = None
     metrics: str = "none"
+    rpc_addr: HostPort | None = None
+    rpc_auth: str | None = field(default=None, repr=False)
     socket_group: str | None = None
     event_handlers: tuple[EventHandler, ...] = ()
     replay: bool = False
     log_level: str = "info"
     log_format: str = "text"
+    unsupported_keys: tuple[str, ...] = field(default=(), compare=False)
+    """The keys of a Serf agent's configuration that have been ignored."""
     irc_config: Mapping[str, object] = field(default_factory=dict)
     """The configuration file's ``[irc]`` table, which the IRC frontend validates."""
     overrides: Mapping[str, Mapping[str, Any]] = field(default_factory=dict)
@@ -220,7 +235,8 @@ class NodeSettings:
     @property
     def lacks_key(self) -> bool:
         """Whether the node would listen on the network without a key or ``--open``."""
-        has_key = self.keyring_file or os.path.lexists(self.data / TEAM_DIRECTORY)
+        is_team = os.path.lexists(self.data / TEAM_DIRECTORY)
+        has_key = self.keyring_file or self.initial_key or is_team
         return not (self.open or is_loopback(self.listen[0]) or has_key)
 
     def require_key(self) -> None:

@@ -50,12 +50,12 @@ def matches_local_node(
     # Charge the maximum up front, because rejecting an expression also takes time.
     serf.filter_budget -= MAX_COST
     value = state.local.tags.get(query_filter.tag, "")
-    is_match, cost = search(query_filter.expression, value)
+    is_match, cost = search_regex(query_filter.expression, value)
     serf.filter_budget += MAX_COST - cost
     return is_match
 
 
-def search(expression: str, value: str) -> tuple[bool, int]:
+def search_regex(expression: str, value: str) -> tuple[bool, int]:
     """
     Search a string with a regular expression in RE2 syntax, as Go does.
 

@@ -53,6 +53,14 @@ def broadcast_prune(state: MembershipState, name: NodeName) -> list[Effect]:
     return _broadcast(state, intent)
 
 
+def force_leave(
+    state: MembershipState, name: NodeName, now: float, *, prune: bool
+) -> list[Effect]:
+    """Apply and gossip a leave intent for a member, which refutes it if it is alive."""
+    intent = LeaveIntent(ltime=state.serf.clock.value, node=name, prune=prune)
+    return handle_intent(state, intent, encode_serf(intent), now)
+
+
 def handle_intent(
     state: MembershipState, intent: Intent, body: bytes | None, now: float
 ) -> list[Effect]:

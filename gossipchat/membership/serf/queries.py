@@ -118,7 +118,7 @@ def start_user_query(
         )
     for _, expression in request.tags:
         # Validate the expression now. If it is invalid, no member would ever respond.
-        filters.search(expression, "")
+        filters.search_regex(expression, "")
 
     # Responses are optional, so only acks can be expected, and only from a known set.
     awaited: dict[NodeName, None] = {}

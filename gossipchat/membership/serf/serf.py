@@ -102,7 +102,26 @@ def estimate_rtt(state: MembershipState, first: str, second: str) -> float:
     Raises:
         RefusedError: A member is unknown, or has not reported a coordinate yet.
     """
-    return distance(_coordinate_of(state, first), _coordinate_of(state, second))
+    return distance(coordinate_of(state, first), coordinate_of(state, second))
+
+
+def coordinate_of(state: MembershipState, name: str) -> wire.Coordinate:
+    """
+    Return a member's network coordinate.
+
+    Raises:
+        RefusedError: The member is unknown, or has not reported a coordinate yet.
+    """
+    member = state.members.get(NodeName(name))
+    if member is None:
+        raise RefusedError(f"no member named {name}")
+    if member is state.local:
+        return state.coordinates.local
+    if member.coordinate is None:
+        raise RefusedError(
+            f"{name} has no coordinate yet; try again after this node has probed it"
+        )
+    return member.coordinate
 
 
 def _dispatch_request(
@@ -129,19 +148,6 @@ def _relay_response(state: MembershipState, relay: wire.Relay) -> list[Effect]:
         return [Count("dropped.relay_too_long")]
     origin = state.local_node.with_default_port(relay.address)
     return [events.SendPacket(to=origin, parts=(response,))]
-
-
-def _coordinate_of(state: MembershipState, name: str) -> wire.Coordinate:
-    member = state.members.get(NodeName(name))
-    if member is None:
-        raise RefusedError(f"no member named {name}")
-    if member is state.local:
-        return state.coordinates.local
-    if member.coordinate is None:
-        raise RefusedError(
-            f"{name} has no coordinate yet; try again after this node has probed it"
-        )
-    return member.coordinate
 
 
 # --- User events ----------------------------------------------------------------------

@@ -53,7 +53,9 @@ class SerfAgent(MemberProcess):
     A running ``serf agent``. Creating one skips the test if Serf is not installed.
     """
 
-    def __init__(self, lab: Lab, name: str, *options: str, address: str = "") -> None:
+    def __init__(
+        self, lab: Lab, name: str, *options: str, address: str = "", token: str = ""
+    ) -> None:
         if shutil.which("serf") is None:
             pytest.skip("serf isn't installed: apt-get install serf")
         super().__init__(lab, name, f"serf-{name}.log")
@@ -61,6 +63,7 @@ class SerfAgent(MemberProcess):
         self.address = address or f"{host}:7946"
         self.rpc = f"{host}:7373"
         self._options = options
+        self._token = token
         self.start()
 
     def command(self) -> tuple[str, ...]:
@@ -73,7 +76,8 @@ class SerfAgent(MemberProcess):
     def run_cli(self, *words: str) -> CommandResult:
         """Run ``serf WORDS`` against this agent."""
         prefix = self.lab.command_prefix(self.name)
-        command = ("serf", words[0], f"-rpc-addr={self.rpc}", *words[1:])
+        flags = (f"-rpc-addr={self.rpc}", f"-rpc-auth={self._token}")
+        command = ("serf", words[0], *flags, *words[1:])
         return self.lab.run(*prefix, *command)
 
     def member_details(self) -> dict[str, Row]:

@@ -8,11 +8,11 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from gossipchat.errors import UsageError
-from gossipchat.membership.serf.filters import search
+from gossipchat.membership.serf.filters import search_regex
 
 
 def matches(expression: str, value: str) -> bool:
-    is_match, _cost = search(expression, value)
+    is_match, _cost = search_regex(expression, value)
     return is_match
 
 
@@ -42,7 +42,7 @@ TOO_EXPENSIVE = [
 )
 def test_invalid_or_expensive_expression_is_rejected(expression: str) -> None:
     with pytest.raises(UsageError):
-        search(expression, "a" * 512)
+        search_regex(expression, "a" * 512)
 
 
 @example("a$", "a\n")
@@ -63,7 +63,7 @@ def test_only_simple_expressions_work_if_re2_is_not_installed(
 
     assert matches("^web$|^db$", "db")
     with pytest.raises(UsageError, match="google-re2"):
-        search("web[0-9]", "web1")
+        search_regex("web[0-9]", "web1")
 
 
 @given(st.text(r"aCp1é\()[]{},*?^", max_size=9), st.text(max_size=20))
@@ -71,4 +71,4 @@ def test_arbitrary_expression_raises_nothing_but_usage_error(
     expression: str, value: str
 ) -> None:
     with suppress(UsageError):
-        search(expression, value)
+        search_regex(expression, value)

@@ -1,0 +1,242 @@
+"""Accept RPC clients, and take each through the handshake and authentication."""
+
+from __future__ import annotations
+
+import hmac
+from collections.abc import Callable
+from typing import Any
+
+from twisted.application.service import Service
+from twisted.internet.defer import Deferred, DeferredList, maybeDeferred
+from twisted.internet.error import CannotListenError
+from twisted.internet.interfaces import IAddress
+from twisted.internet.protocol import Protocol, connectionDone
+from twisted.logger import Logger
+from twisted.python.failure import Failure
+
+from gossipchat.api.pacing import PacedInput, Pacer
+from gossipchat.errors import RefusedError
+from gossipchat.frontends.admission import (
+    ConnectionSlots,
+    FrontendFactory,
+    LoginAbandonedError,
+    LoginQueue,
+    SlotLimits,
+)
+from gossipchat.frontends.serf_rpc import protocol
+from gossipchat.frontends.serf_rpc.commands import COMMANDS, RpcSession
+from gossipchat.frontends.serf_rpc.output import RpcOutput
+from gossipchat.frontends.serf_rpc.protocol import RpcRequest, encode_response
+from gossipchat.node.api import ChatNode, is_loopback
+from gossipchat.types import Address
+
+log = Logger()
+
+RPC_LIMITS = SlotLimits(anonymous=32, authenticated=64, deadline=10.0)
+
+CLOSE_GRACE_PERIOD = 1.0
+"""Seconds that clients have to read their remaining output when the service stops."""
+
+BODY_TYPES: dict[str, type[protocol.RpcBody]] = {
+    "handshake": protocol.HandshakeBody,
+    "auth": protocol.AuthBody,
+    **{name: row.body_type for name, row in COMMANDS.items() if row.body_type},
+}
+
+
+class SerfRpcFrontend(Service):
+    """
+    Serve Serf's RPC protocol while the service is running.
+
+    Args:
+        node: The local node.
+        address: The host and port to listen on.
+        token: The token that clients must present, or None to admit everyone.
+        reactor: The reactor.
+    """
+
+    def __init__(
+        self, node: ChatNode, address: tuple[str, int], token: str | None, reactor: Any
+    ) -> None:
+        self.node = node
+        self.token = token
+        self.reactor = reactor
+        self.slots = ConnectionSlots(RPC_LIMITS, reactor)
+        self.logins = LoginQueue(reactor)
+        self.pacer = Pacer(reactor)
+        self.connections: set[RpcConnection] = set()
+        self._address = address
+
+    def startService(self) -> None:
+        """
+        Start listening.
+
+        Raises:
+            RefusedError: The address is unavailable.
+        """
+        super().startService()  # type: ignore[no-untyped-call]
+        host, port = self._address
+        factory = _RpcFactory(lambda: RpcConnection(self))
+        try:
+            self._port = self.reactor.listenTCP(port, factory, interface=host)
+        except CannotListenError as exc:
+            reason = getattr(exc.socketError, "strerror", None) or exc.socketError
+            raise RefusedError(f"--rpc-addr {Address(host, port)}: {reason}") from None
+        bound = self._port.getHost()
+        self.node.frontends["rpc"] = str(Address(bound.host, bound.port))
+        if self.token is None and not is_loopback(bound.host):
+            log.warn(
+                "anyone who can reach the RPC port can control this node and read its"
+                " keys; set --rpc-auth, or listen on 127.0.0.1"
+            )
+
+    def stopService(self) -> Deferred[Any]:
+        """Stop listening, and close the connections once they have their responses."""
+        super().stopService()  # type: ignore[no-untyped-call]
+        self.logins.cancel()
+        timeout = self.reactor.callLater(CLOSE_GRACE_PERIOD, self.slots.abort_all)
+        closing = [maybeDeferred(self._port.stopListening)]
+        closing += [connection.close() for connection in list(self.connections)]
+
+        def finish(_: object) -> None:
+            if timeout.active():
+                timeout.cancel()
+            self.pacer.cancel()
+
+        return DeferredList(closing).addCallback(finish)
+
+
+class RpcConnection(Protocol):
+    """One client. As in a Serf agent, its requests are handled one at a time."""
+
+    transport: Any
+
+    def __init__(self, server: SerfRpcFrontend) -> None:
+        self._server = server
+        self._decoder = protocol.RpcDecoder(BODY_TYPES)
+        self._has_handshake = False
+        self._is_closing = False
+        self._closed: Deferred[None] = Deferred()
+
+    def connectionMade(self) -> None:
+        """Take a slot among the clients that have not authenticated yet."""
+        server = self._server
+        server.connections.add(self)
+        self._input = PacedInput(self.transport, server.pacer, self._parse)
+        self._output = RpcOutput(self.transport, server.pacer)
+        self._session = RpcSession(
+            server.node, self._output, server.pacer, server.reactor.seconds
+        )
+        self._slot = server.slots.admit(self.transport)
+
+    def dataReceived(self, data: bytes) -> None:
+        """Handle the requests in the data, as time permits."""
+        if not self._is_closing:
+            self._input.feed(data)
+
+    def connectionLost(self, reason: Failure = connectionDone) -> None:
+        """Stop the client's streams, and free its slot."""
+        self._stop_serving()
+        self._output.stopProducing()
+        self._slot.release()
+        self._server.connections.discard(self)
+        self._closed.callback(None)
+
+    def close(self) -> Deferred[None]:
+        """Close the connection after the queued output, and wait until it is closed."""
+        if not self._is_closing:
+            self._stop_serving()
+            self._slot.abort_soon()
+            self._output.respond([]).addCallback(self._disconnect)
+        return self._closed
+
+    def _disconnect(self, _: None) -> None:
+        self.transport.unregisterProducer()
+        self.transport.loseConnection()
+
+    def _stop_serving(self) -> None:
+        self._is_closing = True
+        self._input.discard()
+        self._session.close()
+
+    def _parse(self, data: bytes) -> None:
+        self._input.pause()
+        Deferred.fromCoroutine(self._serve(data)).addErrback(self._abort)
+
+    async def _serve(self, data: bytes) -> None:
+        try:
+            for request in self._decoder.feed(data):
+                await self._handle(request)
+                if self._is_closing:
+                    break
+        except protocol.MalformedRpcError as exc:
+            log.debug("closing an RPC connection: {reason}", reason=str(exc))
+            self.close()
+        self._input.resume()
+
+    async def _handle(self, request: RpcRequest) -> None:
+        is_fatal = False
+        if request.command == "handshake":
+            error = self._handshake(request.body)
+        elif not self._has_handshake:
+            error = "Handshake required"
+            is_fatal = True
+        elif request.command == "auth":
+            error = await self._authenticate(request.body)
+        elif not self._slot.is_authenticated:
+            error = "Authentication required"
+        elif request.command in COMMANDS:
+            await self._output.respond(await self._session.run(request))
+            return
+        else:
+            # There is no telling whether a body follows.
+            error = "Unsupported command"
+            is_fatal = True
+        await self._output.respond([encode_response(request.seq, error=error)])
+        if is_fatal:
+            self.close()
+
+    def _handshake(self, body: protocol.HandshakeBody) -> str:
+        """Return an error message, or an empty string on success."""
+        if body.version != protocol.RPC_VERSION:
+            return "Unsupported IPC version"
+        if self._has_handshake:
+            return "Handshake already performed"
+        error = self._admit() if self._server.token is None else ""
+        self._has_handshake = not error
+        return error
+
+    async def _authenticate(self, body: protocol.AuthBody) -> str:
+        """Return an error message, or an empty string on success."""
+
+        async def check() -> bool:
+            expected = protocol.to_bytes(self._server.token or "")
+            return hmac.compare_digest(protocol.to_bytes(body.auth_key), expected)
+
+        if not await self._server.logins.attempt(self._slot, "rpc", check):
+            return "Invalid authentication token"
+        return self._admit()
+
+    def _admit(self) -> str:
+        if self._slot.authenticate():
+            return ""
+        return (
+            f"the node has reached its limit of {RPC_LIMITS.authenticated} RPC clients"
+        )
+
+    def _abort(self, failure: Failure) -> None:
+        if not failure.check(LoginAbandonedError):  # type: ignore[no-untyped-call]
+            log.failure("unexpected error in an RPC request", failure)
+        self._slot.abort()
+
+
+class _RpcFactory(FrontendFactory):
+    def __init__(self, create_protocol: Callable[[], Protocol]) -> None:
+        self._create_protocol = create_protocol
+
+    def buildProtocol(self, addr: IAddress | None) -> Protocol:
+        return self._create_protocol()
+
+    def logPrefix(self) -> str:
+        """Return the name that Twisted uses in its "starting on" log message."""
+        return "Serf RPC server"

@@ -1,0 +1,47 @@
+"""Tests of the output queue, with a client that does not read."""
+
+from twisted.internet.task import Clock
+from twisted.internet.testing import StringTransport
+
+from gossipchat.api.pacing import Pacer
+from gossipchat.frontends.serf_rpc.output import MAX_QUEUED_RECORD_BYTES, RpcOutput
+
+
+def stalled_output() -> tuple[RpcOutput, StringTransport]:
+    transport = StringTransport()
+    output = RpcOutput(transport, Pacer(Clock(), timer=lambda: 0.0))
+    output.pauseProducing()
+    return output, transport
+
+
+def test_records_wait_behind_a_response_that_is_written_in_pieces() -> None:
+    output, transport = stalled_output()
+    written = output.respond([b"first ", b"second "])
+    output.send_record(b"record")
+    assert not written.called
+
+    output.resumeProducing()
+
+    assert written.called
+    assert transport.value() == b"first second record"
+
+
+def test_records_beyond_the_limit_are_dropped_until_the_client_reads() -> None:
+    output, transport = stalled_output()
+    for _ in range(MAX_QUEUED_RECORD_BYTES // 1024 + 100):
+        output.send_record(bytes(1024))
+
+    output.resumeProducing()
+    output.send_record(b"later")
+
+    assert transport.value() == bytes(MAX_QUEUED_RECORD_BYTES) + b"later"
+
+
+def test_closing_releases_a_waiting_request_without_writing() -> None:
+    output, transport = stalled_output()
+    written = output.respond([b"response"])
+
+    output.stopProducing()
+
+    assert written.called
+    assert transport.value() == b""
