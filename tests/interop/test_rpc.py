@@ -11,8 +11,8 @@ import os
 import re
 import socket
 import sys
-from pathlib import Path
 from collections.abc import Callable, Iterator
+from pathlib import Path
 from typing import Any
 
 import msgpack

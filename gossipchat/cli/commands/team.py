@@ -56,22 +56,12 @@ def review_options(command: Command) -> Command:
 
 
 def recovery_key_option(*, required: bool) -> Callable[[Command], Command]:
-    """Add ``--recovery-key FILE``, whose value becomes the contents of the file."""
-
-    def read(
-        context: click.Context, parameter: object, path: Path | None
-    ) -> str | None:
-        if path is None:
-            return None
-        with path.open(errors="replace") as file:
-            return file.read(MAX_KEY_FILE_BYTES)
-
+    """Add ``--recovery-key FILE``."""
     return click.option(
         "--recovery-key",
         metavar="FILE",
-        type=click.Path(exists=True, dir_okay=False, path_type=Path),
+        type=click.Path(dir_okay=False, path_type=Path),
         required=required,
-        callback=read,
         help="The team's recovery key, which a change to the owner needs.",
     )
 
@@ -121,7 +111,7 @@ def remove(
     session: NodeSession,
     nick: str,
     device: str | None,
-    recovery_key: str | None,
+    recovery_key: Path | None,
     yes: bool,
     discard: tuple[str, ...],
 ) -> None:
@@ -132,7 +122,11 @@ def remove(
     key. The messages that this node has received from them stay visible. If a removed
     device has changed the team, you are asked which of its changes to keep.
     """
-    request = schema.RemoveRequest(user=nick, device=device, recovery_key=recovery_key)
+    request = schema.RemoveRequest(
+        user=nick,
+        device=device,
+        recovery_key=_read_key(recovery_key) if recovery_key else None,
+    )
     what = nick if device is None else f"{nick}'s device {device}"
     _change(session, request, _ReviewOptions(yes, discard), f"Removed {what}.")
 
@@ -163,7 +157,7 @@ def role(
 def primary_device(
     session: NodeSession,
     names: tuple[str, ...],
-    recovery_key: str | None,
+    recovery_key: Path | None,
     yes: bool,
     discard: tuple[str, ...],
 ) -> None:
@@ -179,7 +173,7 @@ def primary_device(
     request = schema.PrimaryDeviceRequest(
         user=names[0] if len(names) == 2 else None,
         device=names[-1],
-        recovery_key=recovery_key,
+        recovery_key=_read_key(recovery_key) if recovery_key else None,
     )
     outcome = f"{request.device} is now the primary device."
     _change(session, request, _ReviewOptions(yes, discard), outcome)
@@ -193,7 +187,7 @@ def primary_device(
 def owner(
     session: NodeSession,
     nick: str,
-    recovery_key: str,
+    recovery_key: Path,
     yes: bool,
     discard: tuple[str, ...],
 ) -> None:
@@ -207,8 +201,16 @@ def owner(
     devices, which becomes the primary device, and then remove the laptop. If they have
     no other device, name someone else, who can invite them again.
     """
-    request = schema.OwnerRequest(user=nick, recovery_key=recovery_key)
+    request = schema.OwnerRequest(user=nick, recovery_key=_read_key(recovery_key))
     _change(session, request, _ReviewOptions(yes, discard), f"{nick} is now the owner.")
+
+
+def _read_key(path: Path) -> str:
+    try:
+        with path.open(errors="replace") as file:
+            return file.read(MAX_KEY_FILE_BYTES)
+    except OSError as exc:
+        raise UsageError(f"--recovery-key {path}: {exc.strerror}") from None
 
 
 def _change(
