@@ -62,6 +62,7 @@ from gossipchat.node.settings import NodeSettings
 from gossipchat.node.status import ClockWarnings
 from gossipchat.routing.events import Route, RouteKind
 from gossipchat.store.config import StoreConfig
+from gossipchat.store.startup import StoredState
 from gossipchat.types import Address, AuthorKey, EntryId, NodeName, room_name
 from gossipchat.wire.datagrams import DatagramMessage, SendDatagram
 from gossipchat.wire.keyring import KeyRing, format_key
@@ -202,14 +203,8 @@ class FakeNode(ChatNode):
         self.store = InlineStore(self.settings.data / "messages.db")
         weakref.finalize(self, _discard, self.store, self.settings.data)
         stored = self.store.open(self.wall_ms, self.key)
-        author = Author(identity_of(self.name), EPOCH)
-        introduction = AuthorIntroduction(self.name)
-        self._log = CompleteLog()
-        chat = Chat(author, introduction, config, stored, os.urandom, log=self._log)
-        chat.people.name_owner(nick)
-        peer = ChatOnlyPeer(chat, self._log, lambda: self.wall_ms, self._transmit)
-        self.peer = cast(Any, peer)
         self.transport = cast(Any, InlineTransport(self.clock))
+        self.peer = self._make_peer(stored, nick, config)
         cast(Any, self.transport).identity = identity_of(self.name)
         self.driver = FakeDriver(
             peer=self.peer,
@@ -221,7 +216,7 @@ class FakeNode(ChatNode):
         )
         self._clock_warnings = ClockWarnings(
             local_name=self.name,
-            name_of=peer.name_of,
+            name_of=self.peer.name_of,
             feed=self.driver.feed,
             on_warning=_ignore,
         )
@@ -230,6 +225,14 @@ class FakeNode(ChatNode):
         self.store.on_erased = _ignore
         self.store.enforce(StoreConfig(), on_floor=_ignore)
         self.driver.feed(Started())
+
+    def _make_peer(self, stored: StoredState, nick: str, config: ChatConfig) -> Any:
+        author = Author(identity_of(self.name), EPOCH)
+        introduction = AuthorIntroduction(self.name)
+        self._log = CompleteLog()
+        chat = Chat(author, introduction, config, stored, os.urandom, log=self._log)
+        chat.people.name_owner(nick)
+        return ChatOnlyPeer(chat, self._log, lambda: self.wall_ms, self._transmit)
 
     def _handle_event(self, event: object) -> None:
         if isinstance(event, ChatMessage):

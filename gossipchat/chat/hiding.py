@@ -28,6 +28,7 @@ from gossipchat.chat.events import (
 from gossipchat.chat.state import ChatState
 from gossipchat.effects import KeptEntriesChanged, Notify
 from gossipchat.identity.person import PersonId
+from gossipchat.identity.statements import PersonRecord
 from gossipchat.log.chains import KeptRanges
 from gossipchat.types import AuthorKey, RoomName
 
@@ -164,12 +165,14 @@ class Hiding:
         return {source: self._hidden.kept(source) for source in sources}
 
     def _misnamed(self, device: AuthorKey) -> list[PersonId]:
-        """Return the people whose current name is from a hidden entry of a device."""
-        return [
-            record.id
-            for record in self._state.people.records_signed_by(device)
-            if record.entry is not None and self._hidden.hides(record.entry)
-        ]
+        """Return the people whose name is from a device, but no longer counts."""
+        records = self._state.people.records_signed_by(device)
+        return [record.id for record in records if self._is_invalid(record)]
+
+    def _is_invalid(self, record: PersonRecord) -> bool:
+        if record.entry is not None and self._hidden.hides(record.entry):
+            return True
+        return self._state.people.is_disqualified(record.statement, record.device)
 
     def _finish(self, request: ApplyKept, applied: KeptApplied) -> list[Effect]:
         device = request.device
@@ -209,7 +212,7 @@ class Hiding:
     def _repair_name(self, person: PersonId, names: Iterable[StoredName]) -> None:
         people = self._state.people
         record = people.record(person)
-        if record and record.entry is not None and self._hidden.hides(record.entry):
+        if record is not None and self._is_invalid(record):
             people.retract(person)
         for name in names:
             if not self._hidden.hides(name.entry):

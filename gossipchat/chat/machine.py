@@ -107,6 +107,7 @@ class Chat:
         self._log = log
         self.people = state.people
         self.rules = state.rules
+        self.hidden = state.hidden
         self.presence = PresenceTable(state)
         cipher = NodeCipher(author, random_bytes)
         self.handovers = Handovers(state, cipher, stored.shared, self._append_entries)

@@ -43,6 +43,7 @@ from gossipchat.identity.person import (
 from gossipchat.identity.roster.evaluation import TeamRoster
 from gossipchat.identity.roster_index import RosterIndex
 from gossipchat.identity.statements import (
+    MAX_FORMER_DEVICE_NUMBER,
     MAX_STATEMENT_NUMBER,
     NameStatement,
     PersistPeople,
@@ -266,6 +267,11 @@ class People:
     def is_admitted(self, device: AuthorKey) -> bool:
         """Return whether a device is on the roster. Outside a team, every device is."""
         return self._team is None or device in self._team.roster.devices
+
+    def is_disqualified(self, statement: NameStatement, device: AuthorKey) -> bool:
+        """Return whether a former device's statement would block later renames."""
+        is_too_high = statement.number > MAX_FORMER_DEVICE_NUMBER
+        return is_too_high and not self.is_admitted(device)
 
     def is_team_admin(self, id: PersonId) -> bool:
         """Return whether a person is an admin or the owner of the team."""
@@ -500,6 +506,8 @@ class People:
         id = self.sender_of(device, statement.account, statement.person)
         if id is None or (self._team is None and statement.person is not None):
             return
+        if self.is_disqualified(statement, device):
+            return
         known = self._records.get(id)
         if known is None or self._supersedes(statement, known.statement):
             record = self._updated_record(known, device, statement)
@@ -539,7 +547,7 @@ class People:
 
     def retract(self, id: PersonId) -> None:
         """
-        Discard a person's current statement, because a removal has hidden its entry.
+        Discard a person's current statement, because a removal has invalidated it.
 
         A person on the roster gets their handle from there again, and anyone else is
         forgotten. The caller then applies the statements that still count.

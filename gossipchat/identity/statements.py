@@ -21,6 +21,10 @@ from gossipchat.types import AuthorKey, EntryId
 
 MAX_STATEMENT_NUMBER = 2**53
 
+MAX_FORMER_DEVICE_NUMBER = MAX_STATEMENT_NUMBER // 2
+"""The highest statement number that counts once its device has left a team's roster. A
+removal can keep a thief's statement, and the person must still be able to rename."""
+
 
 class NameStatement(Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The body of a ``person`` entry, in which a node names one of its people."""

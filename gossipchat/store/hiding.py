@@ -24,6 +24,7 @@ from gossipchat.chat.message import ChatMessage
 from gossipchat.chat.private_rooms import records_in
 from gossipchat.errors import DecodeError
 from gossipchat.identity.person import OWNER
+from gossipchat.identity.statements import MAX_FORMER_DEVICE_NUMBER
 from gossipchat.log.batch import Batch
 from gossipchat.log.chains import KeptRanges, is_kept
 from gossipchat.log.entry import MAX_SEQ
@@ -173,6 +174,8 @@ def read_names(
         for name in _names_by(database, device, kept):
             statement = name.statement
             key = (statement.account, statement.person)
+            if kept is not None and statement.number > MAX_FORMER_DEVICE_NUMBER:
+                continue
             if key not in latest:
                 if statement.account == OWNER or len(latest) < MAX_NAMES_PER_DEVICE:
                     latest[key] = name

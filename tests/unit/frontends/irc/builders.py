@@ -109,12 +109,14 @@ class Server:
     """
     An IRC network on a fake node. Time passes only when ``advance`` is called.
 
-    The keyword arguments are ``IrcSettings``. Guests are admitted by default.
+    The other keyword arguments are ``IrcSettings``. Guests are admitted by default.
     """
 
-    def __init__(self, *, guests: bool = True, **settings: Any) -> None:
-        self.reactor = InlineReactor()
-        self.node = AsyncNode(self.reactor)
+    def __init__(
+        self, *, guests: bool = True, node: FakeNode | None = None, **settings: Any
+    ) -> None:
+        self.reactor: InlineReactor = node.clock if node else InlineReactor()
+        self.node = cast(AsyncNode, node or AsyncNode(self.reactor))
         self.network = Network(
             node=self.node,
             settings=IrcSettings(server_name="irc.test", guests=guests, **settings),

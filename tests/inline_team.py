@@ -1,0 +1,316 @@
+"""
+A team of fake nodes with real replication, chat and stores, but without membership.
+
+The test decides which nodes are linked and when each of them learns of a change to the
+roster. Everything runs in the calling thread, on clocks that ``run`` advances.
+"""
+
+from __future__ import annotations
+
+import os
+from collections import Counter, deque
+from collections.abc import Iterable, Sequence
+from itertools import combinations, count
+from random import Random
+from typing import Any
+
+from msgspec import msgpack
+
+from gossipchat import effects
+from gossipchat.chat import events as chat_events
+from gossipchat.chat.bodies import Say, SendableBody
+from gossipchat.chat.config import ChatConfig
+from gossipchat.chat.entries import AuthorIntroduction, EntryKind, MessagePayload
+from gossipchat.chat.machine import Chat
+from gossipchat.identity.roster.evaluation import TeamRoster
+from gossipchat.identity.roster.events import RosterChanged
+from gossipchat.log.batch import Batch
+from gossipchat.log.entry import Entry
+from gossipchat.log.feed import Author
+from gossipchat.peer import CHAT, REPLICATION, ROUTES
+from gossipchat.replication.config import ReplicationConfig
+from gossipchat.replication.events import FrameReceived, LinkEnded, LinkOpened
+from gossipchat.replication.machine import Replication
+from gossipchat.store.startup import StoredState
+from gossipchat.types import Address, AuthorKey
+from gossipchat.wire.frames import Batches, Frame
+from tests.fakes import CHAT_CONFIG, FakeNode
+from tests.teams import TeamBuilder
+from tests.unit.api.builders import InMemoryClient
+
+TICK = 0.05
+"""Seconds by which the clocks advance between two rounds of delivering frames."""
+
+MAX_FRAMES_PER_TICK = 20_000
+"""Number of frames above which the nodes are considered to be in an endless loop."""
+
+STRANGER = AuthorKey(b"s" * 32)
+"""The peer that ``InlineTeam.inject`` sends from."""
+
+
+class LogPeer:
+    """Replication and chat, connected as in ``Peer``."""
+
+    team = None
+
+    def __init__(self, replication: Replication, chat: Chat, node: TeamNode) -> None:
+        self.replication = replication
+        self.chat = chat
+        self._node = node
+
+    def handle(self, event: Any, moment: effects.Moment) -> list[Any]:
+        moment = effects.Moment(moment.now, self._node.wall_ms)
+        if isinstance(event, effects.TimerFired):
+            machine, key = event.key  # type: ignore[misc]
+            return self._deliver(effects.TimerFired(key), moment, machine)
+        if isinstance(event, effects.Started | RosterChanged):
+            return self._deliver(event, moment, REPLICATION, CHAT)
+        is_for_chat = isinstance(event, chat_events.Event)
+        return self._deliver(event, moment, CHAT if is_for_chat else REPLICATION)
+
+    def name_of(self, key: AuthorKey) -> None:
+        return None
+
+    def _deliver(self, event: Any, moment: effects.Moment, *machines: str) -> list[Any]:
+        result: list[Any] = []
+        produced: Sequence[Any]
+        for machine in machines:
+            if machine == CHAT:
+                produced = self.chat.handle(event, moment)
+            else:
+                produced = self.replication.handle(event, moment.now)
+            for effect in produced:
+                if type(effect) in ROUTES:
+                    result += self._deliver(effect, moment, ROUTES[type(effect)])
+                elif isinstance(effect, effects.StartTimer):
+                    key = (machine, effect.key)
+                    result.append(effects.StartTimer(key, effect.delay))
+                elif isinstance(effect, effects.Rename):
+                    result += [effect, *self._deliver(effect, moment, CHAT)]
+                else:
+                    result.append(effect)
+        return result
+
+
+class TeamNode(FakeNode):
+    """
+    One device of an ``InlineTeam``. It also acts as its own transport for links.
+
+    Attributes:
+        roster: The roster that the node knows.
+        closed_links: The reason for each link that the node has closed.
+    """
+
+    def __init__(self, team: InlineTeam, name: str, nick: str | None) -> None:
+        self._inline_team = team
+        self._nick = nick
+        self.roster = team.builder.roster
+        self.closed_links: list[str] = []
+        super().__init__(name, config=team.config)
+
+    @property
+    def api(self) -> InMemoryClient:
+        """A new client that acts as the node's owner."""
+        return InMemoryClient(self)
+
+    def say(self, text: str, room: str = "#lobby") -> str:
+        """Send a message as the owner, and return its ID."""
+        self.wall_ms += 1
+        return str(self.api.call("say", room=room, text=text)["id"])
+
+    def texts(self, room: str = "#lobby") -> list[str]:
+        """Return the texts in a room's history."""
+        messages = self.api.items_of("history", room=room, limit=1000)
+        return [message["text"] for message in messages]
+
+    def learn(self, roster: TeamRoster) -> None:
+        """Give the node a new roster."""
+        change = RosterChanged(roster=roster, previous=self.roster)
+        self.roster = roster
+        self.driver.feed(change)
+
+    def restart(self, nick: str | None = None) -> None:
+        """Start again from the database and the roster, without any links."""
+        self._inline_team.disconnect(self.name)
+        self._nick = nick
+        self.driver.stop()
+        self.store.close()
+        for call in self.clock.getDelayedCalls():
+            call.cancel()
+        self._views.clear()
+        self._start_chat("", self._inline_team.config)
+
+    def send(self, link: int, frames: Iterable[Frame]) -> bool:
+        self._inline_team.transmit(self.name, link, frames)
+        return True
+
+    def end(self, link: int, reason: str) -> None:
+        self.closed_links.append(reason)
+
+    def _start_chat(self, nick: str, config: ChatConfig) -> None:
+        self.key = self._inline_team.builder.device(self.name)
+        super()._start_chat(nick, config)
+        self.store.on_erased = self.driver.feed
+
+    def _make_peer(self, stored: StoredState, nick: str, config: ChatConfig) -> Any:
+        team = self._inline_team
+        transport: Any = self.transport
+        transport.links = self
+        self.author = Author(team.builder.identities[self.name], next(team.epochs))
+        replication = Replication(
+            self.key,
+            ReplicationConfig(),
+            Random(self.name),
+            stored.feeds,
+            self.author,
+            roster=self.roster,
+        )
+        chat = Chat(
+            self.author,
+            AuthorIntroduction(f"{self.name}-host"),
+            config,
+            stored,
+            os.urandom,
+            log=replication,
+            roster=self.roster,
+            person=team.builder.person(self.name),
+        )
+        chat.people.name_owner(self._nick or "default", is_default=self._nick is None)
+        return LogPeer(replication, chat, self)
+
+
+class InlineTeam:
+    """
+    The running devices of a team, by name.
+
+    Attributes:
+        builder: The keys and statements.
+        frame_counts: The number of frames of each type that have been sent.
+    """
+
+    def __init__(self, builder: TeamBuilder, config: ChatConfig = CHAT_CONFIG) -> None:
+        """Start all devices, and link each of them to all others."""
+        self.builder = builder
+        self.config = config
+        self.epochs = count(1)
+        self.nodes: dict[str, TeamNode] = {}
+        self.frame_counts: Counter[type] = Counter()
+        self._link_numbers = count(1)
+        self._links: dict[int, tuple[str, str]] = {}
+        self._in_transit: deque[tuple[str, int, Frame]] = deque()
+        for name in builder.identities:
+            self.start(name)
+        self.connect(*self.nodes)
+
+    def __getitem__(self, name: str) -> TeamNode:
+        return self.nodes[name]
+
+    def start(self, name: str, nick: str | None = None) -> TeamNode:
+        """Start a device with the builder's current roster and an empty database."""
+        self.nodes[name] = TeamNode(self, name, nick)
+        return self.nodes[name]
+
+    def connect(self, *names: str) -> None:
+        """Link each pair of the devices, and let them exchange their logs."""
+        for pair in combinations(sorted(names), 2):
+            if pair in self._links.values():
+                continue
+            link = next(self._link_numbers)
+            self._links[link] = pair
+            for local, remote in (pair, pair[::-1]):
+                key = self.builder.device(remote)
+                member = effects.MemberIdentified(
+                    name=f"{remote}-host",  # type: ignore[arg-type]
+                    key=key,
+                    address=Address("127.0.0.1", 7946),
+                )
+                self[local].driver.feed(member)
+                self[local].driver.feed(LinkOpened(link, key, dialed=local < remote))
+        self.run()
+
+    def disconnect(self, name: str) -> None:
+        """Close all links of a device."""
+        for link, pair in list(self._links.items()):
+            if name in pair:
+                del self._links[link]
+                for end in pair:
+                    self[end].driver.feed(LinkEnded(link, reason=None))
+
+    def remove(self, name: str, *, by: str = "anna") -> None:
+        """Sign the removal of a person, keeping what the signer has of their logs."""
+        self.builder.remove(name, by=by, view=self[by].roster, tips=self.tips_on(by))
+
+    def tips_on(self, name: str) -> dict[AuthorKey, Any]:
+        """Return the tips of all logs that a device has."""
+        replication = self[name].peer.replication
+        return {key: replication.kept_tips(key) for key in self[name].roster.devices}
+
+    def announce(self, *names: str) -> None:
+        """Give the builder's current roster to some devices."""
+        roster = self.builder.roster
+        for name in names:
+            self[name].learn(roster)
+        self.run()
+
+    def inject(self, name: str, *batches: Batch) -> None:
+        """Push batches to a device, over a link that exists only for that."""
+        link = next(self._link_numbers)
+        driver = self[name].driver
+        driver.feed(LinkOpened(link, STRANGER, dialed=False))
+        for batch in batches:
+            driver.feed(FrameReceived(link, Batches((batch.encoded,))))
+        driver.feed(LinkEnded(link, reason=None))
+        self.run()
+
+    def thief(self, name: str) -> Author:
+        """Return a second writer that continues a device's feed where it is now."""
+        original = self[name].author
+        thief = Author(self.builder.identities[name], original.feed.epoch)
+        thief.next_seq = original.next_seq
+        thief.tip = original.tip
+        return thief
+
+    def transmit(self, sender: str, link: int, frames: Iterable[Frame]) -> None:
+        for frame in frames:
+            self.frame_counts[type(frame)] += 1
+            self._in_transit.append((sender, link, frame))
+
+    def run(self, seconds: float = 1.5) -> None:
+        """Deliver frames and fire timers, and check that no input has caused a bug."""
+        tick = max(TICK, seconds / 200)
+        for _ in range(round(seconds / tick)):
+            self._deliver_frames()
+            for node in self.nodes.values():
+                node.wall_ms += round(tick * 1000)
+                node.clock.advance(tick)
+        self._deliver_frames()
+        latest_ms = max(node.wall_ms for node in self.nodes.values())
+        for node in self.nodes.values():
+            node.wall_ms = latest_ms
+            assert not node.driver.counts["messages.failed"]
+
+    def _deliver_frames(self) -> None:
+        for _ in range(MAX_FRAMES_PER_TICK):
+            if not self._in_transit:
+                return
+            sender, link, frame = self._in_transit.popleft()
+            for name in self._links.get(link, ()):
+                if name != sender:
+                    self[name].driver.feed(FrameReceived(link, frame))
+        raise AssertionError("the nodes do not stop sending frames")
+
+
+def forge(
+    writer: Author, content: str | SendableBody, wall_ms: int, **fields: Any
+) -> Batch:
+    """Sign a batch with one message in #lobby, without any of a node's checks."""
+    body = Say(text=content) if isinstance(content, str) else content
+    payload = MessagePayload(body=body, room="#lobby", **fields)
+    return forge_entry(writer, EntryKind.MESSAGE, msgpack.encode(payload), wall_ms)
+
+
+def forge_entry(writer: Author, kind: EntryKind, body: bytes, wall_ms: int) -> Batch:
+    """Sign a batch with one arbitrary entry."""
+    hlc = (wall_ms << 16) + writer.next_seq
+    entry = Entry(hlc=hlc, wall_ms=wall_ms, after=(), kind=kind, body=body)
+    return writer.compose([entry])

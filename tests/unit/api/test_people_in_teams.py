@@ -1,0 +1,101 @@
+"""Tests for how a team's roles and devices appear in the API, and for moderation."""
+
+import pytest
+from msgspec import convert
+
+from gossipchat.api import schema
+from gossipchat.client.formatting import people_table
+from tests.inline_team import InlineTeam
+from tests.teams import TeamBuilder
+
+
+@pytest.fixture
+def team() -> InlineTeam:
+    """Anna is the owner, Bert and Carl are members, and Bert has linked a phone."""
+    builder = TeamBuilder.of("anna", "bert", "carl")
+    builder.link("phone", to="bert")
+    return InlineTeam(builder)
+
+
+def test_people_have_roles_and_named_devices_even_if_those_were_never_online(
+    team: InlineTeam,
+) -> None:
+    team["phone"].say("from my phone")
+    team.run()
+    team.builder.invite("dora")
+    team.announce("anna")
+    dora = team.start("dora")
+    team.connect("anna", "dora")
+    dora.restart()
+
+    people = convert(dora.api.items_of("people"), list[schema.PersonInfo])
+
+    assert [" ".join(line.split()) for line in people_table(people)] == [
+        "NICK NAME STATUS ROLE DEVICES",
+        "anna offline owner anna-host",
+        "bert offline member bert-host (primary), phone-host",
+        "carl offline member carl-host",
+        "dora offline member dora-host you",
+    ]
+    assert [each["nick"] for each in dora.api.items_of("tail")] == ["bert"]
+    shown = str(dora.api.call("input", room="#lobby", text="/who bert"))
+    assert "Role: member" in shown
+    assert "Devices: bert-host (primary), phone-host" in shown
+
+
+def test_direct_message_to_a_removed_person_is_refused(team: InlineTeam) -> None:
+    team.remove("carl")
+    team.announce("anna")
+
+    error = team["anna"].api.error("say", room="@carl", text="are you there?")
+
+    assert error == "carl has been removed from the team"
+
+
+def test_admin_moderates_a_public_room_that_is_closed_to_them(team: InlineTeam) -> None:
+    carl = team["carl"].api
+    carl.call("mode", room="#den", text="+oimb carl anna")
+    insult = team["carl"].say("an insult", room="#den")
+    team.run()
+    assert "invite-only" in team["bert"].api.error("say", room="#den", text="stop it")
+    anna = team["anna"].api
+
+    anna.call("say", room="#den", text="stop it")
+    anna.call("redact", target=insult)
+    anna.call("mode", room="#den", text="-oim carl")
+    team.run()
+
+    assert team["bert"].texts("#den") == ["", "stop it"]
+    assert "operators" not in team["bert"].api.call("mode", room="#den")
+
+
+def test_member_cannot_claim_a_room_whose_operator_is_offline(team: InlineTeam) -> None:
+    team["carl"].api.call("mode", room="#den", text="+o carl")
+    team.run()
+    bert = team["bert"].api
+
+    assert "not an operator" in bert.error("mode", room="#den", text="+o bert")
+
+    team.remove("carl")
+    team.announce("bert")
+    assert "bert" in bert.call("mode", room="#den", text="+o bert")["operators"]
+
+
+def test_member_hides_earlier_messages_only_if_an_admin_appointed_them(
+    team: InlineTeam,
+) -> None:
+    earlier = team["anna"].say("before anyone claimed the lobby")
+    team.run()
+    team["carl"].api.call("mode", room="#lobby", text="+oo carl bert")
+    team.run()
+    later = team["anna"].say("afterward")
+    team.run()
+
+    for name in ("bert", "carl"):
+        assert "ask one of" in team[name].api.error("redact", target=earlier)
+    team["carl"].api.call("redact", target=later)
+
+    team["anna"].api.call("mode", room="#lobby", text="-o bert")
+    team["anna"].api.call("mode", room="#lobby", text="+o bert")
+    team.run()
+    team["bert"].api.call("redact", target=earlier)

@@ -1,0 +1,295 @@
+"""Tests for the table of people in a team, where it follows the roster."""
+
+from itertools import count
+
+import pytest
+from msgspec.structs import replace
+
+from gossipchat.errors import ChangedKeyError, RefusedError
+from gossipchat.identity.people import People
+from gossipchat.identity.person import (
+    OWNER,
+    AccountId,
+    PersonId,
+    PersonKind,
+    Role,
+    person_id,
+)
+from gossipchat.identity.roster.changes import sign_grant
+from gossipchat.identity.roster.statements import TeamRank
+from gossipchat.identity.statements import NameStatement, PersonRecord
+from gossipchat.types import EntryId
+from tests.teams import TeamBuilder
+
+ACCOUNT_ID = AccountId("1a")
+
+
+class Device:
+    """The table of people on one device of a team, with a fake disk."""
+
+    def __init__(self, team: TeamBuilder, name: str, nick: str | None = None) -> None:
+        self._team = team
+        self._name = name
+        self._disk: dict[PersonId, PersonRecord] = {}
+        self._seqs = count(1)
+        self._start(nick)
+
+    @property
+    def nicks(self) -> list[str]:
+        return [person.nick for person in self.people.all()]
+
+    def restart(self, nick: str | None = None) -> None:
+        write = self.people.take_changes().write
+        for record in write.records if write else ():
+            self._disk[record.id] = record
+        self._start(nick)
+
+    def follow(self) -> None:
+        self.people.follow(self._team.roster)
+
+    def hear(self, device: str, statement: NameStatement) -> None:
+        entry = EntryId(self._team.device(device), 1, next(self._seqs))
+        self.people.apply(statement, entry)
+
+    def _start(self, nick: str | None) -> None:
+        team = self._team
+        self.people = People(
+            team.device(self._name),
+            self._disk.values(),
+            roster=team.roster,
+            person=team.person(self._name),
+        )
+        self.people.name_owner(nick or "default", is_default=nick is None)
+
+
+@pytest.fixture
+def team() -> TeamBuilder:
+    """Anna is the owner, Carl is an admin, and Bert has linked a phone."""
+    team = TeamBuilder.of("anna", "bert", "carl", admins=["carl"])
+    team.link("phone", to="bert")
+    return team
+
+
+def invite_as(team: TeamBuilder, device: str, handle: str) -> PersonId:
+    """Admit a person under a handle that differs from their device's name."""
+    before = team.roster
+    team.invite(device)
+    team.statements[-1] = sign_grant(
+        before,
+        team.identities["anna"],
+        signer=team.person("anna"),
+        person=team.person(device),
+        role=TeamRank.MEMBER,
+        keep=(),
+        devices=[team.proofs[device]],
+        handle=handle,
+    )
+    return team.person(device)
+
+
+def test_people_on_the_roster_are_listed_before_any_entry_arrives(
+    team: TeamBuilder,
+) -> None:
+    anna, bert, carl = Device(team, "anna").people.all()
+
+    assert [(each.nick, each.role) for each in (anna, bert, carl)] == [
+        ("anna", Role.OWNER),
+        ("bert", Role.MEMBER),
+        ("carl", Role.ADMIN),
+    ]
+    assert bert.devices == (team.device("bert"), team.device("phone"))
+    assert bert.primary_device == team.device("bert")
+
+
+def test_changes_of_role_and_devices_are_reported(team: TeamBuilder) -> None:
+    anna = Device(team, "anna")
+    anna.people.take_changes()
+
+    team.unlink("phone", by="bert")
+    team.set_role("bert", TeamRank.ADMIN)
+    anna.follow()
+
+    (bert,) = anna.people.take_changes().people
+    assert (bert.role, bert.devices) == (Role.ADMIN, (team.device("bert"),))
+    assert anna.people.former_devices_of(bert.id) == (team.device("phone"),)
+
+
+def test_highest_statement_from_any_of_a_persons_devices_names_them(
+    team: TeamBuilder,
+) -> None:
+    anna = Device(team, "anna")
+    bert = team.person("bert")
+
+    anna.hear("phone", NameStatement(person=bert, number=2, handle="robert"))
+    anna.hear("bert", NameStatement(number=1, handle="bertie"))
+    assert anna.nicks == ["anna", "carl", "robert"]
+
+    anna.hear("bert", NameStatement(number=3, handle="bert"))
+    assert anna.nicks == ["anna", "bert", "carl"]
+    assert not anna.people.get(bert).has_changed_key
+
+
+@pytest.mark.parametrize("nick", [None, "myphone"])
+def test_freshly_linked_device_does_not_rename_its_person(
+    team: TeamBuilder, nick: str | None
+) -> None:
+    phone = Device(team, "phone", nick)
+    assert phone.people.take_changes().statements == []
+
+    phone.hear("bert", NameStatement(number=1, handle="robert"))
+    phone.restart(nick)
+
+    assert phone.people.get(phone.people.owner).nick == "robert"
+    assert phone.people.take_changes().statements == []
+
+
+def test_linked_device_renames_its_person_when_its_nick_option_changes(
+    team: TeamBuilder,
+) -> None:
+    phone = Device(team, "phone")
+    phone.hear("bert", NameStatement(number=4, handle="robert"))
+
+    phone.restart("bob")
+
+    (statement,) = phone.people.take_changes().statements
+    assert (statement.handle, statement.number) == ("bob", 5)
+    assert statement.person == team.person("bert")
+
+
+def test_rename_on_another_device_is_not_undone(team: TeamBuilder) -> None:
+    laptop = Device(team, "bert")
+    laptop.people.rename(laptop.people.owner, "robert")
+    laptop.people.take_changes()
+
+    person = team.person("bert")
+    laptop.hear("phone", NameStatement(person=person, number=2, handle="bob"))
+
+    assert laptop.people.get(person).nick == "bob"
+    assert laptop.people.take_changes().statements == []
+
+
+def test_entry_counts_only_for_a_person_whom_its_device_belongs_to(
+    team: TeamBuilder,
+) -> None:
+    anna = Device(team, "anna")
+    sender_of = anna.people.sender_of
+    bert = team.person("bert")
+    phone = team.device("phone")
+
+    assert sender_of(phone, OWNER, bert) == bert
+    assert sender_of(phone, ACCOUNT_ID, bert) == person_id(phone, ACCOUNT_ID)
+    assert sender_of(phone, OWNER, None) is None
+    assert sender_of(team.device("carl"), OWNER, bert) is None
+
+    anna.hear("carl", NameStatement(person=bert, number=9, handle="fool"))
+    assert anna.nicks == ["anna", "bert", "carl"]
+
+    team.unlink("phone", by="bert")
+    anna.follow()
+    assert sender_of(phone, OWNER, bert) == bert
+
+
+def test_person_field_gives_no_power_outside_a_team(team: TeamBuilder) -> None:
+    people = People(team.device("anna"))
+    bert = team.person("bert")
+    carl = team.device("carl")
+
+    people.apply(NameStatement(person=bert, number=9, handle="x"), EntryId(carl, 1, 1))
+
+    assert bert not in people
+    assert people.sender_of(carl, OWNER, bert) == team.person("carl")
+
+
+def test_only_the_handle_from_the_roster_has_the_highest_rank(
+    team: TeamBuilder,
+) -> None:
+    """Carl's statement claims that he joined as dora, before the real Dora arrives."""
+    anna = Device(team, "anna")
+    anna.hear("carl", NameStatement(number=1, handle="dora", is_renamed=False))
+
+    team.invite("dora")
+    anna.follow()
+
+    dora = anna.people.get(team.person("dora"))
+    assert (dora.nick, dora.has_changed_key) == ("dora", False)
+    assert anna.people.get(team.person("carl")).nick.startswith("dora~")
+
+
+def test_person_cannot_mark_themselves_as_removed(team: TeamBuilder) -> None:
+    anna = Device(team, "anna")
+
+    anna.hear("carl", NameStatement(number=1, handle="carl", is_removed=True))
+
+    assert "carl" in anna.nicks
+
+
+@pytest.mark.parametrize(
+    ("handle", "nick"), [("bert~1a2b", "bert1a2b"), ("\x1b[2J a", "[2Ja"), ("", "user")]
+)
+def test_invalid_handle_in_the_roster_is_repaired(
+    team: TeamBuilder, handle: str, nick: str
+) -> None:
+    person = invite_as(team, "dora", handle)
+
+    assert Device(team, "anna").people.get(person).nick == nick
+
+
+@pytest.mark.parametrize("is_newcomer", [False, True])
+def test_handle_of_a_removed_person_goes_to_the_next_one_who_is_invited_with_it(
+    team: TeamBuilder, is_newcomer: bool
+) -> None:
+    anna = Device(team, "anna")
+    team.remove("bert")
+    anna.follow()
+    assert anna.nicks == ["anna", "carl"]
+    assert anna.people.get(team.person("bert")).nick == "bert"
+
+    successor = invite_as(team, "laptop", "bert")
+    anna.follow()
+    people = Device(team, "carl").people if is_newcomer else anna.people
+
+    assert people.resolve("bert").id == successor
+    people.require_trusted(successor)
+    removed = people.get(team.person("bert"))
+    assert (removed.is_removed, removed.devices, removed.role) == (True, (), None)
+    assert removed.nick.startswith("bert~")
+
+
+def test_member_who_renames_to_a_removed_persons_handle_has_a_changed_key(
+    team: TeamBuilder,
+) -> None:
+    team.remove("bert")
+    anna = Device(team, "anna")
+
+    anna.hear("carl", NameStatement(number=1, handle="bert"))
+
+    with pytest.raises(ChangedKeyError):
+        anna.people.require_trusted(team.person("carl"))
+
+
+def test_bot_is_removed_with_its_device_and_returns_with_it(team: TeamBuilder) -> None:
+    anna = Device(team, "anna")
+    statement = NameStatement(
+        account=ACCOUNT_ID, number=1, handle="cron", kind=PersonKind.BOT
+    )
+    anna.hear("phone", replace(statement, person=team.person("bert")))
+    bot = anna.people.resolve("cron")
+
+    team.unlink("phone", by="bert")
+    anna.follow()
+    assert anna.people.get(bot.id) == replace(bot, is_removed=True, devices=())
+    assert "cron" not in anna.nicks
+
+    team.statements.pop()
+    anna.follow()
+    assert anna.people.get(bot.id) == bot
+
+
+@pytest.mark.parametrize("kind", [PersonKind.ACCOUNT, PersonKind.GUEST])
+def test_only_admins_host_other_people(team: TeamBuilder, kind: PersonKind) -> None:
+    bert = Device(team, "bert").people
+    bert.create(AccountId("b0"), PersonKind.BOT, "cron")
+
+    with pytest.raises(RefusedError, match="only the team's admins"):
+        bert.create(ACCOUNT_ID, kind, "dora")
+    assert Device(team, "carl").people.create(ACCOUNT_ID, kind, "dora").nick == "dora"

@@ -1,0 +1,571 @@
+"""Tests for the history of removed devices: what is fetched, and what is hidden."""
+
+from copy import copy
+from dataclasses import replace as replace_field
+from random import Random
+
+import pytest
+
+from gossipchat.chat.entries import EntryKind
+from gossipchat.chat.events import MessagesHidden, RoomRecord
+from gossipchat.chat.private_rooms import records_in
+from gossipchat.identity.person import PersonKind
+from gossipchat.identity.roster.statements import KeptTip
+from gossipchat.identity.statements import NameStatement
+from gossipchat.log.feed import MAX_BRANCHES, MAX_SEGMENTS, Author, Segment
+from gossipchat.replication.events import CorruptionFound
+from gossipchat.replication.inventory import KEPT_ENTRIES_PER_REQUEST
+from gossipchat.store.hiding import MAX_ROWS_PER_STEP
+from gossipchat.wire.frames import Batches, Digest, Want
+from tests.fakes import CHAT_CONFIG
+from tests.inline_team import InlineTeam, TeamNode, forge, forge_entry
+from tests.teams import TeamBuilder
+from tests.unit.api.builders import items
+from tests.unit.frontends.irc.builders import Server
+from tests.unit.tui.screen_driver import ScreenDriver
+
+
+@pytest.fixture
+def team() -> InlineTeam:
+    """Anna is the owner and Dora is an admin. Carl has said hello."""
+    team = InlineTeam(TeamBuilder.of("anna", "bert", "carl", "dora", admins=["dora"]))
+    team["carl"].say("hello")
+    team.run()
+    return team
+
+
+def remove_carl_unnoticed(team: InlineTeam) -> None:
+    """Remove Carl on Anna's node, which is partitioned from the others."""
+    team.disconnect("anna")
+    team.remove("carl")
+    team.announce("anna")
+
+
+def heal(team: InlineTeam) -> None:
+    """Tell everyone but Carl of his removal, and connect them."""
+    team.disconnect("carl")
+    team.announce("bert", "dora")
+    team.connect("anna", "bert", "dora")
+
+
+def admit_newcomer(team: InlineTeam, *, via: str) -> TeamNode:
+    team.builder.invite("erik")
+    team.announce(via)
+    newcomer = team.start("erik")
+    team.connect(via, "erik")
+    return newcomer
+
+
+def digest_of(node: TeamNode) -> bytes:
+    return node.peer.replication.state.inventory.digest()
+
+
+def nicks(node: TeamNode) -> list[str]:
+    return [person.nick for person in node.people.all()]
+
+
+# --- Replication ----------------------------------------------------------------------
+
+
+def test_newcomer_gets_the_kept_history_of_a_removed_device_and_nothing_later(
+    team: InlineTeam,
+) -> None:
+    """The history spans two feeds and several requests, and Bert has more than it."""
+    kept = [f"kept {number}" for number in range(3 * KEPT_ENTRIES_PER_REQUEST)]
+    team["carl"].restart()
+    team.connect(*team.nodes)
+    for text in kept:
+        team["carl"].say(text)
+    team.run()
+    remove_carl_unnoticed(team)
+    team["carl"].say("too late")
+    team["carl"].restart()
+    team.connect("bert", "carl")
+    team["carl"].say("in a new feed")
+    team.run()
+    assert team["bert"].texts()[-2:] == ["too late", "in a new feed"]
+    heal(team)
+    team["bert"].restart()
+
+    erik = admit_newcomer(team, via="bert")
+
+    assert erik.texts() == ["hello", *kept]
+    assert erik.api.items_of("history", room="#lobby")[0]["nick"] == "carl"
+    # Each batch was sent once, although the chain is verified backward.
+    assert erik.driver.counts["batches.duplicate"] == 0
+    assert erik.driver.counts["dropped.not_kept"] == 0
+
+
+def test_node_that_knows_of_a_removal_stores_nothing_that_the_key_signs(
+    team: InlineTeam,
+) -> None:
+    continuation = team.thief("carl")
+    rewrite = Author(team.builder.identities["carl"], continuation.feed.epoch)
+    new_feed = Author(team.builder.identities["carl"], 999)
+    remove_carl_unnoticed(team)
+    anna = team["anna"]
+    entries = anna.peer.replication.entries
+
+    for writer in (continuation, rewrite, new_feed):
+        team.inject("anna", *(forge(writer, "forged", anna.wall_ms) for _ in range(5)))
+
+    assert anna.peer.replication.entries == entries
+    assert anna.texts() == ["hello"]
+    assert anna.closed_links == []
+
+
+def test_thief_cannot_displace_the_history_that_a_newcomer_is_fetching(
+    team: InlineTeam,
+) -> None:
+    epoch = team["carl"].author.feed.epoch
+    remove_carl_unnoticed(team)
+    team.builder.invite("erik")
+    team.announce("anna")
+    erik = team.start("erik")
+
+    for attempt in range(2 * MAX_BRANCHES):
+        rewrite = Author(team.builder.identities["carl"], epoch)
+        forged = [forge(rewrite, f"forged {attempt}", erik.wall_ms) for _ in range(4)]
+        team.inject("erik", *forged)
+    team.connect("anna", "erik")
+
+    assert erik.texts() == ["hello"]
+    assert erik.peer.replication.blocked_authors == []
+
+
+@pytest.mark.parametrize("forks", [1, 2 * MAX_BRANCHES])
+@pytest.mark.parametrize("has_real_entries", [True, False])
+def test_forks_that_arrived_before_the_removal_are_hidden_and_poison_nothing(
+    team: InlineTeam, forks: int, has_real_entries: bool
+) -> None:
+    """
+    A thief shows Bert other entries with the sequence numbers of Carl's kept messages.
+
+    With many forks, Bert's node stops accepting and forwarding anything by Carl.
+    """
+    fork_point = team.thief("carl")
+    if not has_real_entries:
+        team.disconnect("bert")
+    for text in ("real 1", "real 2", "real 3"):
+        team["carl"].say(text)
+    team.run()
+    team.disconnect("bert")
+    remove_carl_unnoticed(team)
+    bert = team["bert"]
+    for number in range(forks):
+        thief = copy(fork_point)
+        team.inject("bert", *(forge(thief, f"forged {number}", 1) for _ in range(2)))
+    assert "forged 0" in bert.texts()
+    assert bool(bert.peer.replication.blocked_authors) == (forks > MAX_BRANCHES)
+
+    heal(team)
+
+    expected = ["hello", "real 1", "real 2", "real 3"]
+    assert bert.texts() == expected
+    assert digest_of(bert) == digest_of(team["anna"])
+    bert.restart()
+    assert bert.texts() == expected
+    assert admit_newcomer(team, via="bert").texts() == expected
+
+
+def test_scattered_batches_from_a_thief_leave_room_for_the_kept_history(
+    team: InlineTeam,
+) -> None:
+    thief = team.thief("carl")
+    team.disconnect("bert")
+    kept = [f"kept {number}" for number in range(KEPT_ENTRIES_PER_REQUEST + 5)]
+    for text in kept:
+        team["carl"].say(text)
+    team.run()
+    remove_carl_unnoticed(team)
+    for _ in range(MAX_SEGMENTS):
+        thief.next_seq += 1000
+        team.inject("bert", forge(thief, "scattered", 1))
+
+    heal(team)
+
+    assert team["bert"].texts() == ["hello", *kept]
+
+
+def test_nodes_with_different_amounts_of_hidden_entries_stop_exchanging_frames(
+    team: InlineTeam,
+) -> None:
+    remove_carl_unnoticed(team)
+    team["carl"].say("seen by Bert and Dora")
+    team.run()
+    team.disconnect("dora")
+    team["carl"].say("seen by Bert")
+    team.run()
+    heal(team)
+    team.run(60)
+
+    team.frame_counts.clear()
+    team.run(120)
+
+    assert len({digest_of(team[name]) for name in ("anna", "bert", "dora")}) == 1
+    assert not any(team.frame_counts[kind] for kind in (Digest, Want, Batches))
+
+
+def test_tip_that_nobody_can_supply_causes_no_endless_requests(
+    team: InlineTeam,
+) -> None:
+    """What the nodes have shown stays, because nothing contradicts it."""
+    carl = team["carl"]
+    tip = KeptTip(carl.author.feed.epoch, seq=carl.author.next_seq + 5, hash=bytes(32))
+    team.builder.remove("carl", tips={carl.key: [tip]})
+    team.announce("anna")
+    heal(team)
+
+    team.frame_counts.clear()
+    team.run(120)
+
+    assert team.frame_counts[Want] == 0
+    assert team["bert"].texts() == ["hello"]
+
+
+def test_entries_that_outrun_their_grant_are_fetched_as_soon_as_it_arrives(
+    team: InlineTeam,
+) -> None:
+    erik = admit_newcomer(team, via="anna")
+    erik.say("I am new")
+    erik.people.go_online(erik.people.owner)
+    team.run(3)
+    bert = team["bert"]
+    assert bert.texts() == ["hello"]
+
+    bert.learn(team.builder.roster)
+    team.run(0.1)
+
+    assert bert.texts() == ["hello", "I am new"]
+    assert bert.peer.replication.registers_of(erik.key)
+    assert bert.closed_links == []
+
+
+def test_corrupt_batch_in_the_kept_history_is_fetched_again(team: InlineTeam) -> None:
+    thief = team.thief("carl")
+    batches = [forge(thief, text, 1) for text in ("one", "two", "three")]
+    team.inject("anna", *batches)
+    remove_carl_unnoticed(team)
+    heal(team)
+    bert = team["bert"]
+
+    bert.driver.feed(CorruptionFound(thief.feed, Segment.of(batches[1])))
+    team.run()
+
+    (feed,) = bert.peer.replication.feeds_of(thief.feed)
+    assert not feed.corrupt
+
+
+@pytest.mark.parametrize("seed", range(8))
+def test_nodes_agree_on_the_kept_history_whatever_a_thief_showed_them(
+    seed: int,
+) -> None:
+    """Each node gets random parts of the real chain and of forks before the removal."""
+    rng = Random(seed)
+    team = InlineTeam(TeamBuilder.of("anna", "bert", "carl", "dora"))
+    for name in team.nodes:
+        team.disconnect(name)
+    writer = team.thief("carl")
+    real = []
+    forged = []
+    for number in range(40):
+        if rng.random() < 0.15:
+            thief = copy(writer)
+            forged += [forge(thief, "forged", 1) for _ in range(rng.randint(1, 30))]
+        real.append(forge(writer, f"real {number}", 2))
+    kept_count = rng.randint(20, 35)
+    team.inject("anna", *real[:kept_count])
+    team.remove("carl")
+    for name in ("bert", "dora"):
+        shown = rng.sample(real + forged, rng.randint(0, len(real + forged)))
+        team.inject(name, *shown)
+
+    team.announce("anna", "bert", "dora")
+    team.connect("anna", "bert")
+    team.connect("bert", "dora")
+    team.run(5)
+
+    for name in ("anna", "bert", "dora"):
+        assert team[name].texts() == [f"real {number}" for number in range(kept_count)]
+        assert digest_of(team[name]) == digest_of(team["anna"])
+
+
+# --- Hiding ---------------------------------------------------------------------------
+
+
+def vandalize(team: InlineTeam) -> None:
+    """Use Carl's device for everything that a removal has to undo."""
+    carl = team["carl"]
+    api = carl.api
+    hello, welcome = (each["id"] for each in api.items_of("history", room="#lobby"))
+    ransom = carl.say("bert: pay the ransom")
+    api.call("edit", target=hello, text="goodbye")
+    api.call("react", target=hello, text="💩")
+    api.call("topic", room="#lobby", text="hacked")
+    api.call("mode", room="#lobby", text="-t+b dora")
+    api.call("redact", target=welcome)
+    api.call("say", room="@bert", text="a private ransom")
+    api.call("nick", nick="evil", name="Evil")
+    carl.say("a new ransom", room="#hideout")
+    carl.people.create(PersonKind.BOT, "ransombot")
+    carl.people.go_online(carl.people.owner)
+    team.run()
+    team["bert"].api.call("reply", target=ransom, text="no")
+    team.run()
+
+
+def visible_state(node: TeamNode, team: InlineTeam) -> dict[str, object]:
+    """Describe everything about a node that Carl's vandalism affects."""
+    api = node.api
+    history = api.items_of("history", room="#lobby")
+    listed = {each["name"]: each for each in api.items_of("conversations")}
+    modes = api.call("mode", room="#lobby")
+    carl = node.people.get(team.builder.person("carl"))
+    return {
+        "texts": [each["text"] for each in history],
+        "reactions": [each["reactions"] for each in history if "reactions" in each],
+        "quotes": [each["quote"]["state"] for each in history if "quote" in each],
+        "in tail": sum("ransom" in each["text"] for each in api.items_of("tail")),
+        "found": len(api.items_of("search", words="ransom")),
+        "conversations": sorted(listed),
+        "topic": listed["#lobby"]["topic"],
+        "mentions": listed["#lobby"]["mentions"],
+        "modes": (modes["modes"], len(modes.get("banned", ()))),
+        "name": (carl.nick, carl.name),
+        "has bot": node.people.find("ransombot") is not None,
+    }
+
+
+UNDONE = {
+    "texts": ["hello", "welcome", "no"],
+    "reactions": [],
+    "quotes": ["unavailable"],
+    "in tail": 0,
+    "found": 0,
+    "conversations": ["#lobby"],
+    "topic": "",
+    "mentions": 0,
+    "modes": ("+t", 0),
+    "name": ("carlo", "Carl Jones"),
+    "has bot": False,
+}
+
+
+@pytest.fixture
+def vandalized(team: InlineTeam) -> InlineTeam:
+    """Dora has removed Carl in a partition, and the others have seen his vandalism."""
+    team["carl"].api.call("nick", nick="carlo", name="Carl Jones")
+    team.run()
+    team["anna"].say("welcome")
+    team["anna"].api.call("mode", room="#lobby", text="+to carlo")
+    team.run()
+    team.disconnect("dora")
+    team.remove("carl", by="dora")
+    team.announce("dora")
+    vandalize(team)
+    team.disconnect("carl")
+    return team
+
+
+def test_removal_hides_later_entries_everywhere_and_after_a_restart(
+    vandalized: InlineTeam,
+) -> None:
+    team = vandalized
+    bert = team["bert"]
+    before = visible_state(bert, team)
+    assert all(before[aspect] != UNDONE[aspect] for aspect in UNDONE)
+    assert bert.people.presence(team.builder.person("carl")) is not None
+
+    team.announce("bert")
+
+    assert visible_state(bert, team) == UNDONE
+    assert bert.people.presence(team.builder.person("carl")) is None
+    bert.restart()
+    assert visible_state(bert, team) == UNDONE
+    assert (
+        visible_state(admit_newcomer(team, via="bert"), team)["name"] == UNDONE["name"]
+    )
+
+
+def test_node_that_stopped_before_hiding_anything_does_so_at_its_next_start(
+    vandalized: InlineTeam,
+) -> None:
+    bert = vandalized["bert"]
+    bert.roster = vandalized.builder.roster
+
+    bert.restart()
+
+    assert visible_state(bert, vandalized) == UNDONE
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+def test_hidden_entries_return_when_the_removal_becomes_void(
+    vandalized: InlineTeam, restarts: bool
+) -> None:
+    """Anna removes Dora without having seen Dora's removal of Carl."""
+    team = vandalized
+    bert = team["bert"]
+    before = visible_state(bert, team)
+    team.announce("bert")
+    erik = admit_newcomer(team, via="bert")
+
+    team.remove("dora", by="anna")
+    if restarts:
+        bert.roster = team.builder.roster
+        bert.restart()
+        team.connect("bert", "erik")
+    team.announce("bert", "erik")
+
+    assert visible_state(bert, team) == before
+    assert erik.texts() == bert.texts()
+
+
+def test_people_whose_invitation_became_void_are_hidden_entirely(
+    team: InlineTeam,
+) -> None:
+    team.disconnect("anna")
+    team.builder.invite("erik", by="dora")
+    team.announce("bert")
+    team.start("erik").say("let me in")
+    team.connect("bert", "erik")
+    bert = team["bert"]
+    assert "erik" in nicks(bert)
+
+    team.remove("dora")
+    team.announce("bert")
+
+    assert bert.texts() == ["hello"]
+    assert nicks(bert) == ["anna", "bert", "carl"]
+
+
+def test_message_that_depends_on_a_hidden_one_appears_without_delay() -> None:
+    config = replace_field(CHAT_CONFIG, causal_wait=30.0)
+    team = InlineTeam(TeamBuilder.of("anna", "bert", "carl", "dora"), config)
+    remove_carl_unnoticed(team)
+    question = team["carl"].say("question")
+    team.run()
+    team["bert"].api.call("reply", target=question, text="answer")
+
+    heal(team)
+
+    (answer,) = team["anna"].api.items_of("history", room="#lobby")
+    assert (answer["text"], answer["quote"]["state"]) == ("answer", "unavailable")
+    assert "gap" not in answer
+
+
+def test_message_that_is_waiting_when_its_removal_arrives_is_never_shown() -> None:
+    config = replace_field(CHAT_CONFIG, causal_wait=5.0)
+    team = InlineTeam(TeamBuilder.of("anna", "bert", "carl", "dora"), config)
+    thief = team.thief("carl")
+    remove_carl_unnoticed(team)
+    team.disconnect("bert")
+    bert = team["bert"]
+    forge(thief, "withheld", bert.wall_ms)
+    team.inject("bert", forge(thief, "waiting", bert.wall_ms))
+
+    team.announce("bert")
+    team.run(10)
+
+    assert bert.peer.replication.holds(thief.feed.entry(thief.next_seq - 1))
+    assert not bert.stored_messages
+    assert bert.texts() == []
+
+
+def test_flood_is_hidden_in_small_steps(team: InlineTeam) -> None:
+    thief = team.thief("carl")
+    remove_carl_unnoticed(team)
+    team.disconnect("bert")
+    count = 2 * MAX_ROWS_PER_STEP + 10
+    team.inject("bert", *(forge(thief, "spam", 1) for _ in range(count)))
+    steps: list[MessagesHidden] = []
+    team["bert"].watch(MessagesHidden, steps.append)
+
+    team.announce("bert")
+
+    sizes = [len(step.messages) for step in steps]
+    assert sum(sizes) == count
+    assert max(sizes) <= MAX_ROWS_PER_STEP
+    assert team["bert"].texts() == ["hello"]
+
+
+def test_forged_room_record_is_told_apart_from_the_kept_one_with_its_id(
+    team: InlineTeam,
+) -> None:
+    writers = [team.thief("carl"), team.thief("carl")]
+    real, forged = (
+        forge_entry(writer, EntryKind.ROOM_KEY, bytes([number]) * 200, 1)
+        for number, writer in enumerate(writers)
+    )
+    team.inject("anna", real)
+    remove_carl_unnoticed(team)
+    team.inject("bert", forged)
+
+    heal(team)
+
+    def hides(records: tuple[RoomRecord, ...]) -> list[bool]:
+        hidden = team["bert"].peer.chat.hidden
+        return [hidden.hides_record(record) for record in records]
+
+    assert hides(records_in(real) + records_in(forged)) == [False, True]
+
+
+@pytest.mark.parametrize(("number", "is_kept"), [(9, False), (2**53, True)])
+def test_name_from_a_stolen_linked_device_is_undone_for_the_other_devices(
+    number: int, is_kept: bool
+) -> None:
+    """No rename could beat the highest number, so it is undone even if it is kept."""
+    builder = TeamBuilder.of("anna", "bert")
+    builder.link("phone", to="bert")
+    team = InlineTeam(builder)
+    bert = builder.person("bert")
+    team["bert"].api.call("nick", nick="robert")
+    team.run()
+    tips = team.tips_on("bert")
+    statement = NameStatement(person=bert, number=number, handle="evil")
+    thief = team.thief("phone")
+    team.inject("anna", forge_entry(thief, EntryKind.PERSON, statement.encode(), 1))
+    team["bert"].say("this must not repeat the thief's statement")
+    team.run()
+    assert nicks(team["bert"]) == ["anna", "evil"]
+
+    team.disconnect("phone")
+    builder.unlink("phone", by="bert", tips=team.tips_on("bert") if is_kept else tips)
+    team.announce("anna", "bert")
+
+    assert nicks(team["anna"]) == nicks(team["bert"]) == ["anna", "robert"]
+
+
+def test_receipts_stop_counting_a_removed_device(team: InlineTeam) -> None:
+    anna = team["anna"]
+    client = anna.api
+    client.request(1, "receipts")
+    remove_carl_unnoticed(team)
+
+    anna.say("who is left?")
+
+    assert [receipt["members"] for receipt in items(client.receive())] == [3]
+
+
+# --- Live clients ---------------------------------------------------------------------
+
+
+def test_terminal_and_irc_clients_drop_a_message_when_it_becomes_hidden(
+    team: InlineTeam,
+) -> None:
+    remove_carl_unnoticed(team)
+    bert = team["bert"]
+    screen = ScreenDriver(bert)
+    irc = Server(node=bert).sign_in("bert", "draft/message-redaction")
+    irc.send("JOIN #lobby")
+    ransom = team["carl"].say("pay the ransom")
+    team.run()
+    screen.refresh()
+    assert "<carl> pay the ransom" in screen.body
+    irc.send()
+
+    team.announce("bert")
+    screen.refresh()
+
+    assert "<carl> pay the ransom" not in screen.body
+    assert "<carl> hello" in screen.body
+    assert any(f"REDACT #lobby {ransom} " in line for line in irc.send())
