@@ -94,8 +94,9 @@ ROUTING = "routing"
 TEAM = "team"
 ADMISSION = "admission"
 
-ROSTER_FOLLOWERS = (REPLICATION, CHAT, MEMBERSHIP, ROUTING, ADMISSION)
-"""The state machines that handle ``RosterChanged``, in the order of delivery."""
+ROSTER_FOLLOWERS = (CHAT, REPLICATION, MEMBERSHIP, ROUTING, ADMISSION)
+"""The state machines that handle ``RosterChanged``, in the order of delivery. Chat
+must know the new roster before replication reports which entries it keeps."""
 
 ROUTES: dict[type, str] = {
     # Effects of chat.

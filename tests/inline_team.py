@@ -27,7 +27,7 @@ from gossipchat.identity.roster.events import RosterChanged
 from gossipchat.log.batch import Batch
 from gossipchat.log.entry import Entry
 from gossipchat.log.feed import Author
-from gossipchat.peer import CHAT, REPLICATION, ROUTES
+from gossipchat.peer import CHAT, REPLICATION, ROSTER_FOLLOWERS, ROUTES
 from gossipchat.replication.config import ReplicationConfig
 from gossipchat.replication.events import FrameReceived, LinkEnded, LinkOpened
 from gossipchat.replication.machine import Replication
@@ -63,8 +63,13 @@ class LogPeer:
         if isinstance(event, effects.TimerFired):
             machine, key = event.key  # type: ignore[misc]
             return self._deliver(effects.TimerFired(key), moment, machine)
-        if isinstance(event, effects.Started | RosterChanged):
+        if isinstance(event, effects.Started):
             return self._deliver(event, moment, REPLICATION, CHAT)
+        if isinstance(event, RosterChanged):
+            followers = [
+                name for name in ROSTER_FOLLOWERS if name in (CHAT, REPLICATION)
+            ]
+            return self._deliver(event, moment, *followers)
         is_for_chat = isinstance(event, chat_events.Event)
         return self._deliver(event, moment, CHAT if is_for_chat else REPLICATION)
 

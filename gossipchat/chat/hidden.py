@@ -73,10 +73,15 @@ class HiddenEntries:
             self._from_roster[device] = ranges
         return self._from_roster[device]
 
-    def follow(self, roster: TeamRoster) -> None:
-        """Switch to a new version of the roster."""
+    def follow(self, roster: TeamRoster) -> list[AuthorKey]:
+        """Switch to a new roster, and return the devices that it affects."""
+        previous = self._limits
         self._limits = DeviceLimits(roster, self._local_key)
-        self._from_roster.clear()
+        changed = [] if previous is None else self._limits.changed_since(previous)
+        for device in changed:
+            self._from_roster.pop(device, None)
+            self.forget_report(device)
+        return changed
 
     def set_kept(self, device: AuthorKey, kept: KeptRanges | None) -> bool:
         """Record a report from replication, and return whether it changes anything."""
@@ -85,7 +90,7 @@ class HiddenEntries:
         return is_new
 
     def forget_report(self, device: AuthorKey) -> None:
-        """Rely on the roster again, because a fork has changed the IDs of entries."""
+        """Rely on the roster again, until replication has made its next report."""
         self._reported.pop(device, None)
 
     def is_reported(self, device: AuthorKey) -> bool:

@@ -28,6 +28,7 @@ from gossipchat.chat.events import (
 from gossipchat.chat.state import ChatState
 from gossipchat.effects import KeptEntriesChanged, Notify
 from gossipchat.identity.person import PersonId
+from gossipchat.identity.roster.evaluation import TeamRoster
 from gossipchat.identity.statements import PersonRecord
 from gossipchat.log.chains import KeptRanges
 from gossipchat.types import AuthorKey, RoomName
@@ -85,17 +86,21 @@ class Hiding:
                 effects += self.handle_report(KeptEntriesChanged(device, None))
         return effects
 
+    def follow(self, roster: TeamRoster) -> None:
+        """Switch to a new roster. Replication then reports on each affected device."""
+        changed = self._hidden.follow(roster)
+        self._needs_names.update(self._restricted.keys() & changed)
+
     def handle_report(self, report: KeptEntriesChanged) -> list[Effect]:
         """Handle replication's report on which of a device's entries count."""
         device = report.device
-        previous = self._hidden.kept(device)
         if not self._hidden.set_kept(device, report.kept):
             return []
         if report.kept is not None:
             self._restricted[device] = None
         elif device not in self._restricted:
             return self._on_change(device)
-        if report.kept is None or (previous is not None and report.kept != previous):
+        else:
             self._needs_names.add(device)
         return [*self._on_change(device), *self.recheck(device)]
 

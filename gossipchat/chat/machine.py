@@ -243,7 +243,7 @@ class Chat:
 
     def _handle_roster_changed(self, change: RosterChanged) -> list[Effect]:
         self.people.follow(change.roster)
-        self._state.hidden.follow(change.roster)
+        self._hiding.follow(change.roster)
         self.receipts.forget_removed()
         handovers = self.handovers.handle_roster_changed()
         self.private_rooms.handle_signers_changed()

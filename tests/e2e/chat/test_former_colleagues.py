@@ -1,0 +1,42 @@
+"""Tests for the messages of a removed person, on real nodes."""
+
+import pytest
+
+from tests.e2e.harness import Lab
+from tests.e2e.harness.invites import invite
+from tests.e2e.harness.teams import remove
+from tests.teams import TeamBuilder
+
+pytestmark = pytest.mark.processes
+
+
+def test_newcomer_reads_a_removed_persons_history_but_not_what_came_after(
+    lab: Lab,
+) -> None:
+    """Anna's node is down while Carl writes to Bert, and removes Carl on its own."""
+    team = TeamBuilder.of("anna", "bert", "carl")
+    anna, bert, carl = lab.start_team(team)
+    carl.request("nick", name="Carl Jones")
+    carl.say("the handbook is in the wiki")
+    lab.wait_for(lambda: anna.texts() == ["the handbook is in the wiki"])
+    anna.stop()
+    carl.say("pay the ransom")
+    carl.request("nick", name="Thief")
+    lab.wait_for(lambda: [row["name"] for row in bert.history()] == ["Thief", "Thief"])
+    carl.stop()
+    bert.stop()
+    anna.restart()
+    remove(anna, team, "carl")
+
+    bert.restart()
+    lab.wait_for(lambda: [row["name"] for row in bert.history()] == ["Carl Jones"])
+    assert "ransom" not in bert.run_in_process("export").stdout
+    successor = invite(anna, "laptop", "--nick", "carl")
+
+    lab.wait_for(lambda: [row["name"] for row in successor.history()] == ["Carl Jones"])
+    (message,) = successor.history()
+    assert message["text"] == "the handbook is in the wiki"
+    assert message["nick"].startswith("carl~")
+    lab.wait_for(lambda: len(bert.stream("people")) == 3)
+    bert.say("welcome", room="@carl")
+    lab.wait_for(lambda: successor.texts("@bert") == ["welcome"])
