@@ -174,7 +174,9 @@ class ForkedFeed:
         moved = span(part.first, part.last)
         for neighbor in self._state.neighbors:
             # What the neighbor has under the old ID may belong to a different branch.
-            neighbor.unlearn(source.id, moved)
+            # A restricted device's entries are always offered under the signed ID.
+            if not self._inventory.is_restricted(self._signed.author):
+                neighbor.unlearn(source.id, moved)
             queued = neighbor.outbox.queued(source.id).intersection(moved)
             neighbor.outbox.remove(source.id, moved)
             neighbor.outbox.push(target.id, queued)

@@ -48,7 +48,7 @@ RANGES_PER_HINT = 16
 """One unverified claim about a branch is remembered for this many of the ranges that
 ``max_link_ranges`` allows. Forks are rare."""
 
-KEPT_ENTRIES_PER_REQUEST = 64
+KEPT_ENTRIES_PER_REQUEST = 48
 """Number of a former device's entries that are requested at a time. They are verified
 and inserted together, in one reactor turn."""
 

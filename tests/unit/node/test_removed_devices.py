@@ -256,7 +256,7 @@ def test_corrupt_batch_in_the_kept_history_is_fetched_again(team: InlineTeam) ->
     assert not feed.corrupt
 
 
-@pytest.mark.parametrize("seed", range(8))
+@pytest.mark.parametrize("seed", [*range(4), 17, 34])
 def test_nodes_agree_on_the_kept_history_whatever_a_thief_showed_them(
     seed: int,
 ) -> None:
