@@ -26,6 +26,7 @@ from twisted.internet.interfaces import IReactorTime
 from gossipchat.chat.conversation import (
     Conversation,
     DirectConversation,
+    NotifyLevel,
     PrivateRoom,
     parse_conversation,
 )
@@ -67,13 +68,14 @@ class _Setting(StrEnum):
 
     MUTE = "mute"
     OPEN = "open"
+    NOTIFY = "notify"
 
 
 class _OpenState(Struct, frozen=True, array_like=True):
     """The value of ``_Setting.OPEN``."""
 
-    is_open: bool
-    closed_hlc: Annotated[int, Meta(ge=0)] | None
+    is_open: bool = False
+    closed_hlc: Annotated[int, Meta(ge=0)] | None = None
 
 
 class SharedPreferences:
@@ -129,7 +131,7 @@ class SharedPreferences:
         """Compare the preferences that chat has stored, or all of them."""
         names = change.names
         if names is None:
-            names = self._handovers.preference_names()
+            names = tuple(self._handovers.preference_names())
             if self._handovers.siblings:
                 self._schedule(map(self._subject_of, self._preferences.targets()), 0)
         subjects = (name.decode(errors="replace").partition(" ")[2] for name in names)
@@ -166,6 +168,7 @@ class SharedPreferences:
         self._reconcile(_Setting.MUTE, subject, target)
         if isinstance(target, Conversation):
             self._reconcile(_Setting.OPEN, subject, target)
+            self._reconcile(_Setting.NOTIFY, subject, target)
             self._apply_read_positions(subject, target)
             # The status reports a failing disk, and the next change tries again.
             with suppress(GossipChatError):
@@ -196,6 +199,8 @@ class SharedPreferences:
         if setting is _Setting.MUTE or not isinstance(target, Conversation):
             return _MUTED if self._preferences.is_muted(target) else _DEFAULT
         bookmark = self._preferences.bookmark(target)
+        if setting is _Setting.NOTIFY:
+            return msgpack.encode(bookmark.notify) if bookmark.notify else _DEFAULT
         if not bookmark.is_open and bookmark.closed_hlc is None:
             return _DEFAULT
         return msgpack.encode(_OpenState(bookmark.is_open, bookmark.closed_hlc))
@@ -207,13 +212,17 @@ class SharedPreferences:
                     target, is_muted=value == _MUTED, must_save=False
                 )
             return
-        state = try_decode(value, _OpenState) or _OpenState(False, None)
-        bookmark = replace(
-            self._preferences.bookmark(target),
-            is_open=state.is_open,
-            closed_at=None,
-            closed_hlc=state.closed_hlc,
-        )
+        bookmark = self._preferences.bookmark(target)
+        if setting is _Setting.NOTIFY:
+            bookmark = replace(bookmark, notify=try_decode(value, NotifyLevel))
+        else:
+            state = try_decode(value, _OpenState) or _OpenState()
+            bookmark = replace(
+                bookmark,
+                is_open=state.is_open,
+                closed_at=None,
+                closed_hlc=state.closed_hlc,
+            )
         self._preferences.set_bookmark(target, bookmark)
 
     def _share(self, name: str, value: bytes) -> None:

@@ -1,17 +1,20 @@
 """Tests that a person's linked devices behave as one, with the real chat and store."""
 
+import sqlite3
 from collections.abc import Iterator
+from contextlib import closing
+from random import Random
 
 import pytest
 from msgspec import msgpack
 from twisted.trial.unittest import SynchronousTestCase
 
 from gossipchat.chat.bodies import Redaction, Say
-from gossipchat.chat.conversation import PublicRoom
+from gossipchat.chat.conversation import NotifyLevel, PublicRoom
 from gossipchat.chat.encryption import Envelope
 from gossipchat.chat.entries import EntryKind, MessagePayload
 from gossipchat.chat.events import SharePreferences
-from gossipchat.chat.handovers import PREFERENCE_BURST, PREFERENCE_INTERVAL
+from gossipchat.chat.handovers import PREFERENCE_BURST, PREFERENCE_INTERVAL, RETRY_DELAY
 from gossipchat.chat.presence_types import Presence
 from gossipchat.chat.shared_items import MAX_ITEMS_PER_ENTRY
 from gossipchat.errors import RefusedError
@@ -41,6 +44,14 @@ def is_handover(batch: Batch) -> bool:
 
 def warnings_of(device: Device) -> list[str]:
     return [text for source in device.warning_sources for text in source()]
+
+
+def exchange_through(carrier: Device, devices: list[Device]) -> None:
+    """Let some devices exchange everything, without ever talking to each other."""
+    for _ in range(3):
+        carrier.pull(*devices)
+        for device in devices:
+            device.pull(carrier)
 
 
 def keys_known_to(device: Device, sender: Device, id: EntryId) -> list[bytes]:
@@ -132,6 +143,23 @@ def test_handover_resumes_after_a_crash_and_never_repeats_a_key(team: Devices) -
         device.restart()
         device.pull(other)
     assert (laptop.handovers_written(), phone.handovers_written()) == written
+
+
+def test_handover_is_repeated_after_its_write_has_failed(team: Devices) -> None:
+    laptop = team.laptop
+    direct = laptop.direct(team.bert)
+    laptop.say(direct, "hello")
+    phone = team.link("phone")
+    with closing(sqlite3.connect(laptop.store.path)) as intruder:
+        intruder.execute("ALTER TABLE shared_items RENAME TO elsewhere")
+        laptop.settle(1)
+        assert laptop.handovers_written() == 0
+        intruder.execute("ALTER TABLE elsewhere RENAME TO shared_items")
+
+    laptop.settle(RETRY_DELAY)
+    phone.pull(laptop)
+
+    assert phone.texts(direct) == ["hello"]
 
 
 def test_second_device_passes_keys_on_to_a_third(team: Devices) -> None:
@@ -310,6 +338,7 @@ def test_new_device_gets_read_markers_mutes_and_open_and_closed_conversations(
     result_of(laptop.owner.mark_read(direct))
     result_of(laptop.owner.close(direct))
     result_of(laptop.owner.open(LOBBY))
+    result_of(laptop.owner.set_notifications(LOBBY, NotifyLevel.ALL))
     result_of(laptop.owner.mute(OPS))
 
     phone = team.link("phone")
@@ -319,6 +348,7 @@ def test_new_device_gets_read_markers_mutes_and_open_and_closed_conversations(
 
     assert (phone.state(direct).unread, phone.state(direct).is_joined) == (0, False)
     assert phone.state(LOBBY).is_open
+    assert phone.state(LOBBY).notify is NotifyLevel.ALL
     assert phone.state(OPS).is_muted
     bert.say(direct, "again")
     phone.pull(bert)
@@ -395,6 +425,67 @@ def test_removed_device_cannot_keep_future_messages_marked_as_read(
     laptop.pull(team.bert)
 
     assert laptop.state(LOBBY).unread == 1
+
+
+# --- Everything together --------------------------------------------------------------
+
+
+@pytest.mark.parametrize(
+    "seed", [0, *(pytest.param(seed, marks=pytest.mark.soak) for seed in range(1, 50))]
+)
+def test_devices_converge_after_random_crashes_and_partial_exchanges(
+    team: Devices, seed: int
+) -> None:
+    """Devices are linked along the way, and each node hears of that at its own pace."""
+    rng = Random(seed)
+    direct = team.laptop.direct(team.bert)
+    sent = []
+    for step in range(80):
+        if step in (10, 30, 50):
+            team.link(f"device-{step}", unaware=team.all[1:])
+        device = rng.choice(team.all)
+        action = rng.choice(["say", "pull", "pull", "change", "restart", "wait"])
+        if action == "say":
+            sent.append(str(step))
+            device.say(direct, sent[-1])
+        elif action == "pull":
+            # Nodes exchange the roster before they exchange entries.
+            device.learn_roster()
+            batches = rng.choice(team.all).batches()
+            device.receive(rng.sample(batches, k=rng.randint(0, len(batches))))
+        elif action == "change":
+            view = device.owner
+            toggle_mute = view.unmute if OPS in view.muted() else view.mute
+            result_of(toggle_mute(OPS))
+            result_of(rng.choice([view.open, view.close])(LOBBY))
+        elif action == "restart":
+            device.restart()
+        else:
+            device.settle(rng.random() * 2)
+
+    annas = [device for device in team.all if device is not team.bert]
+    team.spread_roster()
+    exchange_through(team.bert, annas)
+    result_of(rng.choice(annas).owner.mark_read(direct))
+    exchange_through(team.bert, annas)
+
+    written = [device.handovers_written() for device in annas]
+    for device in annas:
+        assert device.texts(direct) == sent
+        assert device.state(direct).unread == 0
+        assert not warnings_of(device)
+        device.restart()
+    exchange_through(team.bert, annas)
+    assert [device.handovers_written() for device in annas] == written
+    views = [
+        {
+            state.name: (state.is_open, state.is_muted)
+            for state in result_of(device.owner.conversations())
+            if state.is_open or state.is_muted
+        }
+        for device in annas
+    ]
+    assert views == [views[0]] * len(annas)
 
 
 # --- Presence -------------------------------------------------------------------------

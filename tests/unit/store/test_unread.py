@@ -1,14 +1,22 @@
 """Tests for counting unread messages and mentions."""
 
+from functools import partial
 from random import Random
 
 import pytest
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from msgspec.structs import replace
 
 from gossipchat.chat.bodies import Edit, Say, Written
 from gossipchat.chat.conversation import DirectConversation
 from gossipchat.identity.person import AccountId, person_id
 from gossipchat.log.entry import Entry
+from gossipchat.store.read_positions import (
+    MAX_AUTHORS,
+    ReadPosition,
+    advance_position,
+    positions_parameter,
+)
 from gossipchat.store.reader import Reader
 from gossipchat.store.unread import (
     MAX_COUNT,
@@ -23,6 +31,7 @@ from tests.unit.store.builders import (
     BOB,
     BOB_ID,
     LOBBY,
+    WALL,
     BlockingStore,
     make_author,
     make_entry,
@@ -65,6 +74,29 @@ def test_only_unread_messages_from_other_unmuted_people_count(
 
     assert unread.messages == (4, 3, 2)
     assert unread.mentions == (3,)
+
+
+def test_read_position_covers_more_authors_than_it_lists(store: BlockingStore) -> None:
+    """Another device has read all but two messages. The count is resumed each time."""
+    authors = [
+        make_author(Ed25519PrivateKey.generate()) for _ in range(2 * MAX_AUTHORS)
+    ]
+    for number, author in enumerate([*authors, authors[0], authors[-1]]):
+        store.write(make_entry(body=MENTION, wall_ms=WALL + number), by=author)
+    unread = count(store)
+    position = ReadPosition()
+
+    for marker in (3, MAX_AUTHORS + 5, len(authors)):
+        advance = partial(
+            advance_position, conversation=LOBBY, previous=position, marker=marker
+        )
+        position = store.read(advance)
+        query = replace(QUERY, read_positions=positions_parameter([position]))
+        unread = count(store, query, previous=unread)
+
+        expected = tuple(range(len(authors) + 2, marker, -1))
+        assert unread.messages == unread.mentions == expected
+        assert len(position.authors) <= MAX_AUTHORS
 
 
 def test_every_direct_message_is_a_mention(store: BlockingStore) -> None:

@@ -1,0 +1,107 @@
+"""Tests for the items that a person's devices hand to each other."""
+
+import os
+from functools import reduce
+from itertools import permutations
+
+import pytest
+from msgspec.structs import replace
+
+from gossipchat.chat.encryption import NodeCipher
+from gossipchat.chat.shared_items import (
+    MAX_VERSION_LEAD_MS,
+    HeldItem,
+    ItemKind,
+    SharedItem,
+    deletion_secret_item,
+    message_key_item,
+    read_handover,
+    room_key_item,
+    write_handover,
+)
+from gossipchat.identity.people import People
+from gossipchat.log.entry import Entry
+from gossipchat.log.feed import Author
+from gossipchat.types import AuthorKey, EntryId
+from tests.teams import TeamBuilder
+
+NOW_MS = 1_700_000_000_000
+DEVICE = AuthorKey(bytes(32))
+KEY = bytes(range(32))
+MUTE = SharedItem(ItemKind.PREFERENCE, b"mute #ops", b"1", version=NOW_MS)
+KEYS = [
+    message_key_item(EntryId(DEVICE, 1, 2), KEY),
+    room_key_item(b"room", KEY),
+    deletion_secret_item(DEVICE, KEY),
+]
+
+
+@pytest.fixture
+def team() -> TeamBuilder:
+    builder = TeamBuilder.of("anna", "bert")
+    builder.link("phone", to="anna")
+    return builder
+
+
+def device(team: TeamBuilder, name: str) -> tuple[People, NodeCipher]:
+    people = People(team.device(name), roster=team.roster, person=team.person(name))
+    return people, NodeCipher(Author(team.identities[name], epoch=1), os.urandom)
+
+
+def read(team: TeamBuilder, reader: str, author: str, body: bytes) -> list[SharedItem]:
+    entry = Entry(hlc=1, wall_ms=NOW_MS, after=(), kind="handover", body=body)
+    held = read_handover(*device(team, reader), team.device(author), entry, NOW_MS)
+    return [each.item for each in held]
+
+
+def test_only_the_persons_own_devices_can_read_or_write_a_handover(
+    team: TeamBuilder,
+) -> None:
+    anna, annas_cipher = device(team, "anna")
+    _, berts_cipher = device(team, "bert")
+    genuine = write_handover(anna, annas_cipher, [MUTE, *KEYS]).body
+    forged = write_handover(anna, berts_cipher, [MUTE, *KEYS]).body
+
+    assert read(team, "phone", "anna", genuine) == [MUTE, *KEYS]
+    assert read(team, "bert", "anna", genuine) == []
+    assert read(team, "phone", "bert", forged) == []
+
+
+def test_removed_device_supplies_keys_but_no_preferences(team: TeamBuilder) -> None:
+    body = write_handover(*device(team, "phone"), [MUTE, *KEYS]).body
+    team.unlink("phone", by="anna")
+
+    assert read(team, "anna", "phone", body) == KEYS
+
+
+def test_keys_cannot_be_overwritten_and_preferences_cannot_be_frozen(
+    team: TeamBuilder,
+) -> None:
+    invalid = [
+        *(replace(item, value=b"\xff" * 32) for item in KEYS),
+        *(replace(item, version=1) for item in KEYS),
+        replace(KEYS[0], name=b"short"),
+        message_key_item(EntryId(DEVICE, 1, 2**64 - 1), KEY),
+        replace(MUTE, version=NOW_MS + MAX_VERSION_LEAD_MS + 1),
+    ]
+    body = write_handover(*device(team, "phone"), [*invalid, MUTE]).body
+
+    assert read(team, "anna", "phone", body) == [MUTE]
+
+
+def test_merged_item_does_not_depend_on_the_order_of_arrival() -> None:
+    first, second, third = (AuthorKey(bytes([number]) * 32) for number in range(3))
+    arrivals = [
+        HeldItem(replace(MUTE, value=b"2", version=NOW_MS - 1), frozenset([third])),
+        HeldItem(replace(MUTE, value=b""), frozenset([third])),
+        HeldItem(MUTE, frozenset([first])),
+        HeldItem(MUTE, frozenset([second])),
+    ]
+
+    results = {reduce(HeldItem.merge, order) for order in permutations(arrivals)}
+
+    assert results == {HeldItem(MUTE, frozenset([first, second]))}
+
+
+def test_key_does_not_appear_when_an_item_is_logged() -> None:
+    assert repr(KEY)[2:-1] not in repr(HeldItem(KEYS[0], frozenset()))
