@@ -12,7 +12,7 @@ import time
 from collections import Counter, deque
 from collections.abc import Callable, Hashable
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, get_args
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -26,6 +26,7 @@ from gossipchat.admission.events import DialSeed, TrustLink
 from gossipchat.chat import events as chat
 from gossipchat.effects import Count, HandlingFailed, Moment, Notify, StartTimer
 from gossipchat.errors import GossipChatError, RateLimitError, RefusedError
+from gossipchat.files import events as files
 from gossipchat.identity.statements import PersistPeople
 from gossipchat.membership import events as membership
 from gossipchat.membership.events import QueryReply
@@ -121,6 +122,8 @@ class Driver:
     Attributes:
         counts: The totals of all ``Count`` effects, and the driver's own counters.
         commit_durations: The times from submitting a write until it was on disk.
+        on_file_effect: Carries out the effects on stored files, and responds through
+            ``feed_from_thread``. It must be set before the first event about a file.
     """
 
     def __init__(
@@ -135,6 +138,7 @@ class Driver:
     ) -> None:
         self.counts: Counter[str] = Counter()
         self.commit_durations = DurationHistogram()
+        self.on_file_effect: Callable[[files.DiskEffect], None] | None = None
         self._peer = peer
         self._transport = transport
         self._reactor = transport.reactor
@@ -321,6 +325,8 @@ class Driver:
             membership.ForgetMember: self._remember,
             membership.PersistCounter: self._remember,
             membership.KeyTask: self._perform_key_task,
+            # Files
+            **dict.fromkeys(get_args(files.DiskEffect), self._perform_on_file),
             # Team
             team_events.VerifyStatements: self._perform_for_team,
             team_events.PersistTeam: self._perform_for_team,
@@ -533,6 +539,14 @@ class Driver:
 
     def _perform_key_task(self, task: membership.KeyTask) -> None:
         self._keys.perform(task).addCallback(self.feed)
+
+    # --- Effects: files ---------------------------------------------------------------
+
+    def _perform_on_file(self, effect: files.DiskEffect) -> None:
+        if self.on_file_effect is not None:
+            self.on_file_effect(effect)
+        elif isinstance(effect, files.OpenDownload):
+            self.feed(files.DownloadFailed(effect.file, "this node stores no files"))
 
     # --- Effects: team ----------------------------------------------------------------
 

@@ -18,6 +18,7 @@ LAYERS = (
     ("types", "errors", "memory"),
     ("wire", "log"),
     ("effects", "identity"),
+    ("files",),
     ("membership", "replication", "chat", "team"),
     ("routing", "admission"),
     ("peer",),

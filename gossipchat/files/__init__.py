@@ -1,0 +1,1 @@
+"""Attachments: their encrypted format, and their transfer between members."""

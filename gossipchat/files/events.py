@@ -1,0 +1,275 @@
+"""
+The events and effects of the transfer state machine.
+
+The state machine knows only the files that this node stores or is fetching. The store
+knows which files exist and decides which of them fit on the disk.
+
+A download is ``OpenDownload``, any number of ``WriteBlocks``, and then either
+``FinishDownload`` or ``CloseDownload``. The store must carry out the effects for one
+file in order. It may respond to any of the first three with ``DownloadFailed``, which
+closes the download. No effect follows ``FileRemoved``, and late responses are ignored.
+"""
+
+from enum import Enum
+
+from msgspec import Struct
+
+from gossipchat import effects as shared
+from gossipchat.files.format import FileRef
+from gossipchat.types import Address, AuthorKey
+from gossipchat.wire.frames import Frame
+
+# --- Events from the node -------------------------------------------------------------
+
+
+class FileStored(Struct, frozen=True):
+    """A complete file is on disk: it was just uploaded, or was found at startup."""
+
+    file: FileRef
+    is_kept: bool
+    """True for our own file or a replica, and False for a cached download."""
+    replicas: tuple[AuthorKey, ...] = ()
+    """The members in the last ``ReplicasChanged`` before the restart."""
+
+
+class FileWanted(Struct, frozen=True):
+    """
+    A user wants a file. The node keeps trying until it succeeds or the disk fails.
+
+    Repeating this event retries immediately. It is ignored if the file is stored.
+    """
+
+    file: FileRef
+
+
+class FileUnwanted(Struct, frozen=True):
+    """A user has canceled a download. A replica is still fetched."""
+
+    file: FileRef
+
+
+class FileRemoved(Struct, frozen=True):
+    """The store has removed a complete or partial file. Any download of it ends."""
+
+    file: FileRef
+    is_evicted: bool = False
+    """Whether the file still exists elsewhere, so that it needs another replica."""
+
+
+class FileDamaged(Struct, frozen=True):
+    """
+    A local reader found a corrupt block, so the file has to be repaired.
+
+    The repair is a download for which the store opens the damaged file in place. The
+    intact blocks are still served in the meantime.
+    """
+
+    file: FileRef
+
+
+# --- Effects for the store, and its responses -----------------------------------------
+
+
+class OpenDownload(Struct, frozen=True):
+    """
+    Make room for a file, and respond with ``DownloadOpened``.
+
+    The file may already be on disk, partly or completely. Any member can ask this node
+    for a replica, so the store must refuse one that is not recorded in the uploader's
+    log, or that it has evicted before.
+    """
+
+    file: FileRef
+    is_replica: bool
+
+
+class DownloadOpened(Struct, frozen=True):
+    """The store is ready for a file's blocks."""
+
+    file: FileRef
+    missing: bytes
+    """The result of ``find_missing_chunks``."""
+
+
+class WriteBlocks(Struct, frozen=True):
+    """Write verified blocks without syncing, and respond with ``BlocksWritten``."""
+
+    file: FileRef
+    blocks: tuple[tuple[int, bytes], ...]
+    """The number and the contents of each block. See ``FileRef.locate``."""
+
+
+class BlocksWritten(Struct, frozen=True):
+    """The blocks of one ``WriteBlocks`` effect have been written."""
+
+    file: FileRef
+    count: int
+
+
+class FinishDownload(Struct, frozen=True):
+    """Sync a file, record it as complete, and respond with ``DownloadFinished``."""
+
+    file: FileRef
+    is_replica: bool
+    """Whether to keep the file as a replica. This overrides ``OpenDownload``."""
+
+
+class DownloadFinished(Struct, frozen=True):
+    """A downloaded file would now survive a power failure."""
+
+    file: FileRef
+
+
+class CloseDownload(Struct, frozen=True):
+    """Stop a download, but keep its blocks for a later attempt. Needs no response."""
+
+    file: FileRef
+
+
+class DownloadFailed(Struct, frozen=True):
+    """The store has refused a file, or could not write it."""
+
+    file: FileRef
+    reason: str
+    """An explanation that can be shown to the user."""
+    is_unknown: bool = False
+    """Whether the only problem is that the uploader's record has not arrived yet."""
+
+
+class ReadBlocks(Struct, frozen=True):
+    """Read blocks with ``read_block``, and always respond with ``BlocksRead``."""
+
+    file: FileRef
+    numbers: tuple[int, ...]
+    peer: AuthorKey
+
+
+class BlocksRead(Struct, frozen=True):
+    """The response to ``ReadBlocks``."""
+
+    request: ReadBlocks
+    blocks: tuple[bytes | None, ...]
+    """One item for each number. None stands for a block that is corrupt or cannot be
+    read, and has the same consequences as ``FileDamaged``."""
+
+
+# --- Notifications, which are wrapped in Notify ---------------------------------------
+
+
+class DownloadStage(Enum):
+    """What a download is doing."""
+
+    SEARCHING = "searching"
+    """Waiting for its turn, or looking for a member that has the file."""
+    RECEIVING = "receiving"
+    UNAVAILABLE = "unavailable"
+    """No reachable member has the file. The node will try again."""
+    COMPLETE = "complete"
+    FAILED = "failed"
+    CANCELED = "canceled"
+
+
+class DownloadProgress(Struct, frozen=True):
+    """A download has changed its stage, or advanced (at most four times a second)."""
+
+    file: FileRef
+    stage: DownloadStage
+    received_bytes: int = 0
+    """Bytes of plaintext, including those from earlier attempts."""
+    reason: str = ""
+    """For ``FAILED``, the reason in ``DownloadFailed``."""
+
+
+class ReplicasChanged(Struct, frozen=True):
+    """
+    The other members that keep a file have changed. The store should persist them.
+
+    This occurs only for our own files and for replicas.
+    """
+
+    file: FileRef
+    replicas: tuple[AuthorKey, ...]
+    """The members, other than this node and the uploader, that have synced the file."""
+
+    @property
+    def is_safe(self) -> bool:
+        """Whether our own file would survive the loss of this node and one other."""
+        return len(self.replicas) >= REPLICA_COUNT
+
+
+REPLICA_COUNT = 2
+"""Number of members that keep a file in addition to its uploader."""
+
+# --- Transfer connections -------------------------------------------------------------
+
+
+class DialTransfer(Struct, frozen=True):
+    """Connect to a member, and report ``TransferOpened`` or ``TransferDialFailed``."""
+
+    peer: AuthorKey
+    address: Address
+
+
+class TrustTransfer(Struct, frozen=True):
+    """Lift the limits for unauthenticated peers from a connection."""
+
+    connection: int
+
+
+class SendTransferFrame(Struct, frozen=True):
+    """Write a frame to a connection immediately."""
+
+    connection: int
+    frame: Frame
+
+
+class EndTransfer(Struct, frozen=True):
+    """Close a connection. No ``TransferEnded`` follows."""
+
+    connection: int
+    reason: str
+
+
+class TransferOpened(Struct, frozen=True):
+    """A transfer connection has completed the same handshake as a link."""
+
+    connection: int
+    peer: AuthorKey
+    dialed: bool
+
+
+class TransferDialFailed(Struct, frozen=True):
+    """A ``DialTransfer`` effect has failed."""
+
+    peer: AuthorKey
+
+
+class TransferFrameReceived(Struct, frozen=True):
+    """A frame has arrived on a transfer connection."""
+
+    connection: int
+    frame: Frame
+
+
+class TransferEnded(Struct, frozen=True):
+    """A transfer connection has been closed by the peer, or has broken."""
+
+    connection: int
+
+
+# --- Unions ---------------------------------------------------------------------------
+
+NodeEvent = FileStored | FileWanted | FileUnwanted | FileRemoved | FileDamaged
+DiskEvent = (
+    DownloadOpened | BlocksWritten | DownloadFinished | DownloadFailed | BlocksRead
+)
+ConnectionEvent = (
+    TransferOpened | TransferDialFailed | TransferFrameReceived | TransferEnded
+)
+Event = NodeEvent | DiskEvent | ConnectionEvent
+
+DiskEffect = OpenDownload | WriteBlocks | FinishDownload | CloseDownload | ReadBlocks
+ConnectionEffect = DialTransfer | TrustTransfer | SendTransferFrame | EndTransfer
+Effect = (
+    DiskEffect | ConnectionEffect | shared.StartTimer | shared.Notify | shared.Count
+)

@@ -1,0 +1,235 @@
+"""
+The encrypted, content-addressed form in which a file is stored and transferred.
+
+A stored file is a sequence of numbered *blocks*::
+
+    chunk 0 | chunk 1 | ... | last chunk | page 0 | ... | last page
+
+A *chunk* is 64 KiB of the file, encrypted with ChaCha20-Poly1305. The *pages* make up
+the index. Each lists the SHA-256 hashes of up to 1,024 chunks, after a header that has
+one hash for each page's list. The file's *digest* is the hash of that header.
+
+A page can therefore be verified with only the digest, and a chunk with only its page.
+Neither needs the key, so any member can store and serve any file.
+"""
+
+from collections.abc import Callable
+from hashlib import sha256
+from typing import NamedTuple, NewType
+
+from cryptography.exceptions import InvalidTag
+from cryptography.hazmat.primitives.ciphers.aead import ChaCha20Poly1305
+
+from gossipchat.errors import DecodeError, UsageError
+from gossipchat.types import AuthorKey
+
+CHUNK_BYTES = 65_536
+"""Bytes of plaintext in every chunk except the last."""
+
+TAG_BYTES = 16
+HASH_BYTES = 32
+FILE_KEY_BYTES = 32
+
+MAX_BLOCK_BYTES = CHUNK_BYTES + TAG_BYTES
+
+CHUNKS_PER_PAGE = 1024
+
+MAX_FILE_BYTES = 4 << 30
+
+MAX_REPLICATED_BYTES = 100 << 20
+"""Size of the largest file that is copied to other members without being requested."""
+
+FileId = NewType("FileId", bytes)
+"""The 32-byte hash of a ``FileRef``."""
+
+ReadAt = Callable[[int, int], bytes]
+"""Reads a stored file, given a length and an offset, like ``partial(os.pread, fd)``."""
+
+_CHUNK_PURPOSE = b"gossipchat file chunk 1"
+
+
+class FileRef(NamedTuple):
+    """
+    Everything that is needed to fetch and verify a file, but not to decrypt it.
+
+    The ID is derived from all three fields. A member who copies the size and digest of
+    someone else's file into its own log therefore names a different file, and can
+    neither delete the original nor change whose quota it counts toward.
+    """
+
+    uploader: AuthorKey
+    """The device in whose log the file is recorded."""
+    size: int
+    """Bytes of plaintext, from 0 to ``MAX_FILE_BYTES``."""
+    digest: bytes
+
+    @property
+    def id(self) -> FileId:
+        """The ID of the file."""
+        fields = self.uploader + self.size.to_bytes(8) + self.digest
+        return FileId(sha256(b"gossipchat file 1\0" + fields).digest())
+
+    @property
+    def chunk_count(self) -> int:
+        """The number of chunks. An empty file has one."""
+        return max(1, -(-self.size // CHUNK_BYTES))
+
+    @property
+    def page_count(self) -> int:
+        """The number of pages in the index."""
+        return -(-self.chunk_count // CHUNKS_PER_PAGE)
+
+    @property
+    def block_count(self) -> int:
+        """The number of chunks and pages together."""
+        return self.chunk_count + self.page_count
+
+    @property
+    def stored_bytes(self) -> int:
+        """The size of the stored file, including its index."""
+        return sum(self.locate(self.block_count - 1))
+
+    def page_of(self, chunk: int) -> int:
+        """Return the block number of the page that lists a chunk."""
+        return self.chunk_count + chunk // CHUNKS_PER_PAGE
+
+    def chunks_of(self, page: int) -> range:
+        """Return the chunks that are listed in the page with a block number."""
+        first = (page - self.chunk_count) * CHUNKS_PER_PAGE
+        return range(first, min(first + CHUNKS_PER_PAGE, self.chunk_count))
+
+    def locate(self, block: int) -> tuple[int, int]:
+        """Return the offset and the length of a block in the stored file."""
+        chunk_count = self.chunk_count
+        if block < chunk_count:
+            plaintext_bytes = min(CHUNK_BYTES, self.size - block * CHUNK_BYTES)
+            return block * MAX_BLOCK_BYTES, plaintext_bytes + TAG_BYTES
+        index_offset = self.size + chunk_count * TAG_BYTES
+        full_page_bytes = (self.page_count + CHUNKS_PER_PAGE) * HASH_BYTES
+        offset = index_offset + (block - chunk_count) * full_page_bytes
+        return offset, (self.page_count + len(self.chunks_of(block))) * HASH_BYTES
+
+
+class FileEncryptor:
+    """
+    Encrypt a file piece by piece. The outputs, in order, are the stored file.
+
+    Args:
+        uploader: This node's key.
+        key: ``FILE_KEY_BYTES`` random bytes. A key must never be used for a second
+            file, because the nonces are the chunk numbers.
+    """
+
+    def __init__(self, uploader: AuthorKey, key: bytes) -> None:
+        self._uploader = uploader
+        self._cipher = ChaCha20Poly1305(key)
+        self._buffer = bytearray()
+        self._hashes = bytearray()
+        self._size = 0
+
+    def update(self, plaintext: bytes) -> bytes:
+        """
+        Add any amount of plaintext, and return the chunks that it completes.
+
+        Raises:
+            UsageError: The file exceeds ``MAX_FILE_BYTES``.
+        """
+        if self._size + len(plaintext) > MAX_FILE_BYTES:
+            raise UsageError("the file is too large: the limit is 4 GiB")
+        self._size += len(plaintext)
+        self._buffer += plaintext
+        chunks = []
+        while len(self._buffer) >= CHUNK_BYTES:
+            chunks.append(self._encrypt_next_chunk())
+        return b"".join(chunks)
+
+    def finish(self) -> tuple[bytes, FileRef]:
+        """Return the rest of the stored file, and the reference to the file."""
+        has_short_chunk = bool(self._buffer) or self._size == 0
+        last_chunk = self._encrypt_next_chunk() if has_short_chunk else b""
+        step = CHUNKS_PER_PAGE * HASH_BYTES
+        hashes = bytes(self._hashes)
+        lists = [hashes[start : start + step] for start in range(0, len(hashes), step)]
+        header = b"".join(sha256(listed).digest() for listed in lists)
+        index = b"".join(header + listed for listed in lists)
+        file = FileRef(self._uploader, self._size, digest=sha256(header).digest())
+        return last_chunk + index, file
+
+    def _encrypt_next_chunk(self) -> bytes:
+        nonce = _nonce(len(self._hashes) // HASH_BYTES)
+        plaintext = bytes(self._buffer[:CHUNK_BYTES])
+        del self._buffer[:CHUNK_BYTES]
+        chunk = self._cipher.encrypt(nonce, plaintext, _CHUNK_PURPOSE)
+        self._hashes += sha256(chunk).digest()
+        return chunk
+
+
+def decrypt_chunk(key: bytes, number: int, chunk: bytes) -> bytes:
+    """
+    Return the plaintext of a chunk.
+
+    Raises:
+        DecodeError: The chunk is corrupt, or the key belongs to another file.
+    """
+    try:
+        return ChaCha20Poly1305(key).decrypt(_nonce(number), chunk, _CHUNK_PURPOSE)
+    except (InvalidTag, ValueError):
+        raise DecodeError("file", f"chunk {number}", "one that its key fits") from None
+
+
+def is_valid_page(file: FileRef, number: int, page: bytes) -> bool:
+    """Check the page with the given block number against the file's digest."""
+    _, length = file.locate(number)
+    header_bytes = file.page_count * HASH_BYTES
+    if len(page) != length or sha256(page[:header_bytes]).digest() != file.digest:
+        return False
+    start = (number - file.chunk_count) * HASH_BYTES
+    return sha256(page[header_bytes:]).digest() == page[start : start + HASH_BYTES]
+
+
+def is_valid_chunk(file: FileRef, number: int, chunk: bytes, page: bytes) -> bool:
+    """Check a chunk against its page, which must already have been verified."""
+    start = _hash_offset(file, number)
+    return _matches(file, number, chunk, page[start : start + HASH_BYTES])
+
+
+def read_block(file: FileRef, number: int, read_at: ReadAt) -> bytes | None:
+    """Read a block of a stored file, and return None if it is missing or corrupt."""
+    offset, length = file.locate(number)
+    block = read_at(length, offset)
+    if number >= file.chunk_count:
+        return block if is_valid_page(file, number, block) else None
+    # The page was verified when it was stored. If this hash has been damaged since,
+    # it no longer matches the chunk either.
+    page_offset, _ = file.locate(file.page_of(number))
+    expected = read_at(HASH_BYTES, page_offset + _hash_offset(file, number))
+    return block if _matches(file, number, block, expected) else None
+
+
+def find_missing_chunks(file: FileRef, read_at: ReadAt) -> bytes:
+    """
+    Verify a partial or damaged file. This reads all of it, so it can take seconds.
+
+    Returns:
+        One byte for each chunk: 1 if the chunk or its page has to be fetched, else 0.
+    """
+    missing = bytearray(b"\1" * file.chunk_count)
+    for page in range(file.chunk_count, file.block_count):
+        if read_block(file, page, read_at) is None:
+            continue
+        for chunk in file.chunks_of(page):
+            missing[chunk] = read_block(file, chunk, read_at) is None
+    return bytes(missing)
+
+
+def _matches(file: FileRef, number: int, chunk: bytes, expected_hash: bytes) -> bool:
+    _, length = file.locate(number)
+    return len(chunk) == length and sha256(chunk).digest() == expected_hash
+
+
+def _hash_offset(file: FileRef, chunk: int) -> int:
+    return (file.page_count + chunk % CHUNKS_PER_PAGE) * HASH_BYTES
+
+
+def _nonce(chunk: int) -> bytes:
+    return chunk.to_bytes(12)
