@@ -17,6 +17,7 @@ from typing import Any
 from gossipchat.errors import RefusedError
 from gossipchat.identity.roster.events import RosterChanged
 from gossipchat.identity.roster.statements import TeamRank
+from gossipchat.membership.events import MemberChanged
 from gossipchat.types import EntryId, FeedId
 from simulator import scenarios
 from simulator.cluster import SimulatedCluster, SimulatedNode
@@ -56,7 +57,12 @@ class TeamChecker(InvariantChecker):
 
     def notified(self, node: SimulatedNode, event: object) -> None:
         """Check that a node never has a link to a device that is off its roster."""
-        super().notified(node, event)
+        # A removed device stops responding, and gets no responses either.
+        is_expected_verdict = isinstance(event, MemberChanged) and bool(
+            self.removed & {node.hostname, event.member.name}
+        )
+        if not is_expected_verdict:
+            super().notified(node, event)
         team = node.team
         allowed = () if team.is_removed else team.roster.devices
         if any(key not in allowed for key in node.running_peer.replication.links()):
