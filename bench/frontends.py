@@ -7,7 +7,7 @@ The scenarios are:
                  browser, while other people are sending messages
     web-memory   the browser tab's memory over an hour's worth of messages
     terminal     time to first message, and memory while scrolling through the history
-    faults       how far the web UI's status line lags behind `gossipchat members`
+    faults       how far the web UI's status pill lags behind `gossipchat members`
 
 The node, the browser and tmux are real. The other members are sockets in this process
 that only respond to pings. The output is one JSON object, with times in milliseconds.
@@ -47,7 +47,7 @@ MAX_IN_FLIGHT = 50
 TIMEOUT = 300.0
 
 MAX_RENDERED_MESSAGES = 600
-"""The most messages that the web UI keeps in the DOM."""
+"""More messages than the web UI keeps in the DOM."""
 
 _text_before_number, _text_after_number = TEXT.split("{}")
 HISTORY_MESSAGE = re.compile(
@@ -61,7 +61,7 @@ window.keyLatencies = [];
 addEventListener("keydown", ({ timeStamp }) =>
   afterPaint(() => keyLatencies.push(performance.now() - timeStamp)));
 new MutationObserver((_, observer) => {
-  if (!document.querySelector(".line")) return;
+  if (!document.querySelector(".message-text")) return;
   observer.disconnect();
   afterPaint(() => (window.firstMessageTime = performance.now()));
 }).observe(document, { childList: true, subtree: true });
@@ -72,7 +72,7 @@ SCROLL_JS = """
 const [done] = arguments;
 const times = [];
 requestAnimationFrame(function step(time) {
-  document.querySelector(".log").scrollTop -= 120;
+  document.querySelector(".message-list").scrollTop -= 120;
   times.push(time);
   if (time < times[0] + 5000) requestAnimationFrame(step);
   else done(times.slice(1).map((end, index) => end - times[index]));
@@ -94,16 +94,16 @@ def measure_web(lab: Lab, node: NodeProcess) -> Report:
             _send_messages(node, MESSAGES_PER_SECOND, interval=1 / MESSAGES_PER_SECOND)
 
         with _repeat_in_background(send_for_one_second):
-            key_latencies = _time_typing(browser, "the quick brown fox " * 5)
+            key_latencies = _time_typing(browser, "the quick brown @user1 " * 5)
             frame_times = browser.driver.execute_async_script(SCROLL_JS)
-            browser.click(".find")
-            browser.type(".finder input", f"{_text_before_number}777")
-            search_time = _time_until(lambda: browser.texts(".finder small"))
+            browser.click(".search-button")
+            browser.type(".search-dialog input", f"{_text_before_number}777")
+            search_time = _time_until(lambda: browser.texts(".search-results .excerpt"))
 
         errors = browser.console_errors()
         assert not errors, errors
         return {
-            "status_text": browser.status_text,
+            "status_text": browser.texts(".status-pill")[0],
             "first_message": _summarize(load_times),
             "key_latency": _summarize(key_latencies),
             "frame_time_while_scrolling": _summarize(frame_times),
@@ -151,9 +151,8 @@ def measure_faults(lab: Lab, node: NodeProcess) -> Report:
         def ui_lag(action: Callable[[], None], status: str) -> int:
             action()
             _time_until(lambda: node.status_of("bob") == status)
-            # The status line names only the members that are missing.
-            is_missing = status == "dead"
-            return _time_until(lambda: ("bob" in browser.status_text) == is_missing)
+            expected = "2 of 3" if status == "dead" else "3 of 3"
+            return _time_until(lambda: expected in browser.texts(".status-pill")[0])
 
         return {
             "killed": ui_lag(bob.kill, "dead"),
@@ -207,7 +206,7 @@ def _sample_tab_memory(browser: Browser) -> tuple[float, int]:
     """Wait for the tab to catch up, then return its heap size and DOM node count."""
     marker = f"marker sent at {time.time()}"
     browser.node.say(marker)
-    _time_until(lambda: browser.texts(".line:last-child .text") == [marker])
+    _time_until(lambda: browser.messages[-1:] == [marker])
     devtools = browser.driver.execute_cdp_cmd
     devtools("HeapProfiler.collectGarbage", {})
     heap_bytes = devtools("Runtime.getHeapUsage", {})["usedSize"]

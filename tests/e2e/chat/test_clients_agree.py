@@ -11,6 +11,7 @@ from tests.e2e.harness.browser import Browser, open_browsers
 from tests.e2e.harness.irc import Irc, connect_as_owner
 from tests.e2e.harness.namespaces import OPEN, NamespaceLab
 from tests.e2e.harness.terminal import Tmux
+from tests.e2e.web.chat_page import badges
 
 pytestmark = [
     pytest.mark.processes,
@@ -47,23 +48,20 @@ class Clients:
             self._browser.driver.switch_to.window(handle)
             yield self._browser
 
-    def expect_unread(self, name: str, count: int, *, is_alerting: bool) -> None:
+    def expect_unread(self, name: str, count: int, *, mentions: int) -> None:
         """Wait until the tabs and the terminal show this count for a conversation."""
-        buttons = ".rooms button:has(b.hot)" if is_alerting else ".rooms button"
-        expected = [name.lstrip("#@"), str(count)]
+        # A room's badge counts its mentions, if there are any.
+        badge = f"@ {mentions}" if name.startswith("#") else str(count)
         for tab in self.tabs():
             tab.wait_for(
-                lambda: any(
-                    text.lstrip("#@").split() == expected
-                    for text in self._browser.texts(buttons)
-                ),
-                f"{name} has {count} unread",
+                lambda: badges(self._browser).get(name[1:]) == badge,
+                f"{name} has the badge {badge}",
             )
-        self.terminal.wait_for(f"{name} {count}{'!' if is_alerting else ' '}")
+        self.terminal.wait_for(f"{name} {count}!")
 
     def expect_nothing_unread(self) -> None:
         for tab in self.tabs():
-            tab.wait_for(lambda: not self._browser.texts(".rooms b"), "no badges")
+            tab.wait_for(lambda: not badges(self._browser), "no badges")
         self._node.lab.wait_for(
             lambda: not any("#ops 3" in row for row in self.terminal.rows),
             "the terminal has no count",
@@ -75,7 +73,7 @@ class Clients:
             tab.wait_for(
                 lambda: any(
                     nick in line and text in line
-                    for line in self._browser.texts(".line")
+                    for line in self._browser.texts(".message")
                 ),
                 f"{nick} said {text!r}",
             )
@@ -114,8 +112,8 @@ def test_person_keeps_everything_after_a_rename_a_partition_and_a_restart(
 
     with ExitStack() as stack:
         clients = Clients(anna, stack)
-        clients.expect_unread("#ops", 1, is_alerting=True)
-        clients.expect_unread("@bert", 1, is_alerting=True)
+        clients.expect_unread("#ops", 1, mentions=1)
+        clients.expect_unread("@bert", 1, mentions=1)
 
         wired.partition(["laptop"], ["desk"])
         anna.wait_for_status("desk", "dead")
@@ -157,9 +155,9 @@ def test_person_keeps_everything_after_a_rename_a_partition_and_a_restart(
 def expect_everything(clients: Clients) -> None:
     clients.expect_in_lobby("annie", "my first message")
     clients.expect_in_lobby("robert", "hello from the other side")
-    clients.expect_unread("#ops", 3, is_alerting=True)
-    clients.expect_unread("@robert", 2, is_alerting=True)
+    clients.expect_unread("#ops", 3, mentions=2)
+    clients.expect_unread("@robert", 2, mentions=2)
     clients.expect_hidden("more noise")
     assert any("@annie" in line for line in clients.irc.send("NAMES #ops"))
     for tab in clients.tabs():
-        tab.wait_for_text("annie", ".self")
+        tab.wait_for_text("annie", ".profile-button")

@@ -10,6 +10,7 @@ from tests.e2e.harness import Lab
 from tests.e2e.harness.browser import WEB_UI_OPTIONS, Browser, open_browsers
 from tests.e2e.harness.irc import WITH_GUESTS, Irc
 from tests.e2e.harness.terminal import PtyProcess, Tmux
+from tests.e2e.web.chat_page import message_action, open_conversation
 
 pytestmark = [
     pytest.mark.processes,
@@ -27,34 +28,24 @@ REPLIES = (
 
 
 def start_reply_to_first_message(web: Browser) -> None:
-    web.driver.execute_script("document.querySelector('.line .more').click()")
-    web.click_button("Reply")
-    web.wait_for_text("Replying to anna", "form")
+    message_action(web, "hunter2", "Reply")
+    web.wait_for_text("Replying to", ".draft-mode")
 
 
 def reply_on_the_web(web: Browser) -> None:
     """Cancel one reply, and leave the next one in #lobby for a while before sending."""
     start_reply_to_first_message(web)
     web.click_button("Cancel")
-    web.wait_for(lambda: "Replying" not in web.texts("form")[0], "it is canceled")
+    web.wait_for(lambda: not web.texts(".draft-mode"), "it is canceled")
     start_reply_to_first_message(web)
     web.composer.send_keys(REPLIES[0])
 
     open_conversation(web, "anna")
-    assert "Replying" not in web.texts("form")[0]
+    assert not web.texts(".draft-mode")
     web.say("not a reply")
     open_conversation(web, "lobby")
-    web.wait_for_text("Replying to anna", "form")
+    web.wait_for_text("Replying to", ".draft-mode")
     web.composer.send_keys(Keys.ENTER)
-
-
-def open_conversation(web: Browser, name: str) -> None:
-    script = """
-        const items = [...document.querySelectorAll(".rooms button, .rooms a")];
-        items.find((item) => item.innerText.includes(arguments[0])).click();
-    """
-    web.driver.execute_script(script, name)
-    web.wait_for_text(name, ".chat h1")
 
 
 def test_every_client_sends_replies_and_forgets_a_deleted_parent(lab: Lab) -> None:
@@ -72,7 +63,7 @@ def test_every_client_sends_replies_and_forgets_a_deleted_parent(lab: Lab) -> No
         basic.send("JOIN #lobby")
         parent = anna.say("is it **hunter2**?")
 
-        web.wait_for_text("hunter2", ".line")
+        web.wait_for_text("hunter2", ".message")
         reply_on_the_web(web)
         screen.wait_for("in reply to anna: is it hunter2?")
         screen.press("M-r")
@@ -87,9 +78,9 @@ def test_every_client_sends_replies_and_forgets_a_deleted_parent(lab: Lab) -> No
         for text in REPLIES:
             basic.wait_for(f":[re anna: is it hunter2?] {text}")
         tagged.wait_for(f"+reply={parent}")
-        web.wait_for(lambda: len(web.texts(".parent")) == 5, "all replies are shown")
-        web.click(".parent")
-        web.wait_for_text("is it hunter2?", ".found .text")
+        web.wait_for(lambda: len(web.texts(".quote")) == 5, "all replies are shown")
+        web.driver.execute_script("document.querySelector('.quote').click()")
+        web.wait_for_text("is it hunter2?", ".message:focus .message-text")
         replies = anna.history()[1:]
         assert [(row["reply_to"], row["is_mention"]) for row in replies] == [
             (parent, True)
@@ -98,7 +89,7 @@ def test_every_client_sends_replies_and_forgets_a_deleted_parent(lab: Lab) -> No
 
         anna.request("redact", target=parent)
 
-        web.wait_for_text("a deleted message from anna", ".parent")
+        web.wait_for_text("a deleted message from anna", ".quote")
         screen.wait_for("in reply to a deleted message from anna")
         assert "hunter2" not in web.texts("body")[0]
         assert "hunter2" not in web.driver.execute_script(

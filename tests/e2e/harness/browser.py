@@ -152,7 +152,7 @@ class Browser:
     @property
     def messages(self) -> list[str]:
         """The text of each message in the open conversation, from top to bottom."""
-        return self.texts(".line .text")
+        return self.texts(".message .message-text")
 
     @property
     def status_text(self) -> str:

@@ -30,7 +30,9 @@ export const desktopNotifications = preference(
 );
 export const isSoundOn = preference("sound", /** @type {boolean} */ (false));
 
-export const supportsNotifications = "Notification" in globalThis;
+/** Android has the interface, but shows notifications only for service workers. */
+export const supportsNotifications =
+  "Notification" in globalThis && !navigator.userAgent.includes("Android");
 
 /** Whether a message has arrived that the user would have been notified about. */
 const hasReasonToOffer = signal(false);
@@ -126,7 +128,7 @@ function showNotification(message) {
     };
     shown.set(message.conversation, notification);
   } catch {
-    // Android shows notifications only for service workers. The badges still work there.
+    // Other mobile browsers may refuse as well. The badges still work there.
   }
 }
 

@@ -10,7 +10,7 @@ import { request } from "../api/client.js";
 import { RequestError } from "../api/connection.js";
 import { currentConversation } from "../state/navigation.js";
 import { loadAll, store } from "../state/storage.js";
-import { errorText, showToast } from "../ui/toast.js";
+import { errorText, showBackgroundError, showToast } from "../ui/toast.js";
 import { signal } from "../vendor/preact.js";
 import { applyInputResult } from "./commands.js";
 import { draftOf } from "./draft.js";
@@ -155,7 +155,13 @@ function handleAccepted(entry, result, arrivedIds) {
   if (result.switch_to && result.switch_to.id !== entry.conversation) {
     holdBack(entry.conversation, `It was typed before ${result.switch_to.name} opened.`);
   }
-  if (isOpen(entry)) applyInputResult(result, draftOf(entry.conversation));
+  if (!isOpen(entry)) return;
+  // Someone who writes in a room that they were only previewing wants to see the answers.
+  const isJoined = currentConversation.value?.is_joined;
+  if (result.sent && !result.switch_to && !isJoined) {
+    request("join", { room: entry.conversation, accept: false }).catch(showBackgroundError);
+  }
+  applyInputResult(result, draftOf(entry.conversation));
 }
 
 /**

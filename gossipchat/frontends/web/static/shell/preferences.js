@@ -23,7 +23,9 @@ export const openPreferences = () => openDialog(Preferences);
 /** @param {{onClose: () => void}} props */
 function Preferences({ onClose }) {
   const areNotificationsOn =
-    desktopNotifications.value === "on" && Notification.permission === "granted";
+    supportsNotifications &&
+    desktopNotifications.value === "on" &&
+    Notification.permission === "granted";
 
   /** @param {Event} event */
   function toggleNotifications(event) {

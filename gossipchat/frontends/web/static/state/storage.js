@@ -49,8 +49,7 @@ export function onStoredByOtherTab(callback) {
   });
 }
 
-// Drafts are private, so they must not outlive the session. A browser that was signed
-// out while it was closed never learns whose drafts it has, so everything is removed.
+// Drafts are private, so they must not outlive the session.
 effect(() => {
   if (refusal.value === "signed_out") localStorage.clear();
 });

@@ -1,0 +1,502 @@
+"""Chat in a real browser, in a team of two real nodes. Each test has its own room."""
+
+from collections.abc import Iterator
+from itertools import count
+from select import select
+from typing import Any, NamedTuple
+
+import pytest
+from selenium.webdriver.common.keys import Keys
+
+from tests.e2e.harness import Lab, NodeProcess
+from tests.e2e.harness.browser import WEB_UI_OPTIONS, Browser, open_browsers
+from tests.e2e.web.chat_page import (
+    activate,
+    badges,
+    draft,
+    fill,
+    focused_label,
+    keys,
+    message_action,
+    open_conversation,
+    tab_to,
+    wait_for_messages,
+)
+from tests.teams import TeamBuilder
+
+pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("browser")]
+
+TRACEBACK = "sum(x for x in *lines*)\n    ^^^^\nTypeError: 'NoneType' is not iterable"
+
+RECORD_NOTIFICATIONS = """
+    window.notifications = [];
+    window.Notification = class extends Notification {
+        constructor(...args) {
+            super(...args);
+            notifications.push(this);
+        }
+    };
+"""
+
+_room_numbers = count()
+
+
+class Scene(NamedTuple):
+    """Anna's browser, the two nodes, and the room that the browser shows."""
+
+    ui: Browser
+    anna: NodeProcess
+    ben: NodeProcess
+    room: str
+
+
+@pytest.fixture(scope="module")
+def nodes(shared: Lab) -> list[NodeProcess]:
+    options = (*WEB_UI_OPTIONS, *shared.no_rate_limit())
+    return shared.start_team(TeamBuilder.of("anna", "ben"), options=options)
+
+
+@pytest.fixture(scope="module")
+def browser(nodes: list[NodeProcess]) -> Iterator[Browser]:
+    with open_browsers(nodes[0]) as (ui,):
+        yield ui
+
+
+@pytest.fixture
+def scene(nodes: list[NodeProcess], browser: Browser) -> Iterator[Scene]:
+    anna, ben = nodes
+    room = f"room{next(_room_numbers)}"
+    for conversation in anna.stream("conversations"):
+        anna.request("part", room=conversation["id"])
+        anna.request("read", room=conversation["id"], n=conversation["newest"])
+    for joined in ("lobby", room):
+        anna.request("join", room=joined)
+    browser.driver.execute_script("""
+        const others = Object.keys(localStorage).filter((key) => key !== "token");
+        for (const key of others) localStorage.removeItem(key);
+    """)
+    browser.emulate_desktop()
+    browser.open()
+    open_conversation(browser, room)
+    yield Scene(browser, anna, ben, room)
+    assert not browser.console_errors()
+
+
+def test_messages_are_grouped_and_formatted_and_code_can_be_copied(
+    scene: Scene,
+) -> None:
+    ui, _, ben, room = scene
+    ui.say("what **broke**?")
+    ui.node.lab.wait_for(lambda: ben.texts(room), "Ben has the question")
+    ben.say(f"This:\n```\n{TRACEBACK}\n```", room)
+    ben.say("> quoted\n\n1. `one`\n2. \x02two\x02", room)
+    ben.say(
+        "请看https://a.example/x。 [https://bank.example](https://evil.example/)", room
+    )
+    ben.say("```\n" + "line\n" * 100 + "the end\n```", room)
+
+    ui.wait_for(lambda: len(ui.messages) == 5, "all messages")
+    assert ui.texts(".message-header .name") == ["anna", "ben"]
+    assert len(ui.texts(".message > .avatar")) == 2
+    assert ui.texts(".message-text strong") == ["broke", "two"]
+    assert ui.texts(".message-text :is(blockquote, li)") == ["quoted", "one", "two"]
+    assert ui.texts(".code-block pre")[0] == TRACEBACK
+    links = ui.driver.execute_script("return [...document.links].map(String)")
+    assert links[0] == "https://a.example/x"
+    assert "https://evil.example/" in ui.messages[3]
+
+    assert "the end" not in ui.messages[4]
+    activate(ui, "Show all")
+    ui.wait_for_text("the end", ".code-block")
+
+    grant(ui, "clipboardReadWrite", "clipboardSanitizedWrite")
+    activate(ui, "Copy code")
+    read_clipboard = "navigator.clipboard.readText().then(arguments[0])"
+    ui.wait_for(
+        lambda: ui.driver.execute_async_script(read_clipboard) == TRACEBACK, "the copy"
+    )
+
+
+def test_reply_react_edit_and_delete_work_with_the_keyboard_alone(scene: Scene) -> None:
+    ui, _, ben, room = scene
+    question = ben.say("lunch?", room)
+    ben.say("anyone?", room)
+    wait_for_messages(ui, "lunch?", "anyone?")
+
+    keys(ui, Keys.TAB, holding=Keys.SHIFT)
+    keys(ui, Keys.UP)
+    tab_to(ui, "Add reaction")
+    keys(ui, Keys.ENTER, "pizza")
+    ui.wait_for(lambda: ui.texts(".emoji-grid [role=option]") == ["🍕"], "one result")
+    keys(ui, Keys.ENTER)
+    ui.wait_for_text("🍕", ".reaction[aria-pressed=true]")
+    assert focused_label(ui) == "Add reaction"
+
+    tab_to(ui, "Reply")
+    keys(ui, Keys.ENTER, "yes pleas", Keys.ENTER)
+    ui.wait_for_text("lunch?", ".quote")
+    keys(ui, Keys.UP, "e", Keys.ENTER)
+    wait_for_messages(ui, "lunch?", "anyone?", "yes please")
+    assert ui.texts(".message-note") == ["(edited)"]
+    ui.node.lab.wait_for(lambda: "yes please" in ben.texts(room), "Ben has the edit")
+    first, _, reply = ben.history(room)
+    assert reply["reply_to"] == question
+    assert first["reactions"][0]["emoji"] == "🍕"
+
+    keys(ui, Keys.TAB, holding=Keys.SHIFT)
+    tab_to(ui, "More actions")
+    keys(ui, Keys.ENTER, Keys.END, Keys.ENTER)
+    tab_to(ui, "Delete")
+    keys(ui, Keys.ENTER)
+    wait_for_messages(ui, "lunch?", "anyone?", "This message was deleted.")
+
+    ui.wait_for(lambda: focused_label(ui) == f"Message #{room}", "the composer")
+    keys(ui, Keys.TAB, holding=Keys.SHIFT)
+    keys(ui, Keys.UP, Keys.UP)
+    tab_to(ui, "🍕")
+    keys(ui, Keys.ENTER)
+    ui.wait_for(lambda: not ui.texts(".reaction"), "the reaction is withdrawn")
+
+
+def test_people_rooms_and_commands_are_completed(scene: Scene) -> None:
+    ui, anna, ben, room = scene
+    ben.say("hi", "release")
+    ui.node.lab.wait_for(lambda: anna.texts("release"), "Anna knows the room")
+
+    keys(ui, "ask @b")
+    ui.wait_for_text("ben", ".suggestions [aria-selected=true]")
+    keys(ui, Keys.TAB, "in #rel")
+    ui.wait_for_text("release", ".suggestions [aria-selected=true]")
+    keys(ui, Keys.ENTER)
+    assert draft(ui) == "ask @ben in #release "
+    keys(ui, "or ben@b")
+    assert not ui.texts(".suggestions")
+    keys(ui, Keys.ENTER, "/topi", Keys.TAB, "plans", Keys.ENTER)
+
+    ui.wait_for_text("plans", ".topic")
+    assert ui.texts(".mention") == ["@ben"]
+    keys(ui, "thanks @ben", Keys.ENTER)
+    ui.wait_for(
+        lambda: anna.texts(room)[-1] == "thanks @ben", "a complete nick is sent"
+    )
+
+
+def test_typing_is_shown_to_the_conversation_and_never_stored(scene: Scene) -> None:
+    ui, anna, ben, room = scene
+    with ben.connect() as client, ben.connect() as watcher:
+        client.request("join", room=room)
+        client.request("login")
+
+        def type_until_shown() -> bool:
+            client.request("typing", room=room)
+            return "ben" in ui.texts(".typing")[0]
+
+        ui.wait_for(type_until_shown, "Ben is typing")
+        ui.wait_for(lambda: ui.texts(".typing") == [""], "the indicator expires")
+        assert anna.stream("history", room=room, all=True) == []
+
+        watcher.send("watch_typing")
+        fill(ui, "/msg anna a command is not announced")
+        open_conversation(ui, "ben")
+
+        def type_until_reported() -> bool:
+            keys(ui, "x")
+            return bool(select([watcher], [], [], 0)[0])
+
+        ui.wait_for(type_until_reported, "Anna is typing")
+        assert watcher.receive()[0]["item"]["conversation"].startswith("@")
+
+
+def test_badges_and_the_list_of_mentions_follow_edits_and_deletions(
+    scene: Scene,
+) -> None:
+    ui, anna, ben, room = scene
+    anna.request("join", room="quiet")
+
+    def wait_for_badges(**expected: str) -> None:
+        ui.wait_for(lambda: badges(ui) == expected, f"the badges {expected}")
+
+    ben.say("nothing urgent", "quiet")
+    deleted = ben.say("@anna one", "ops")
+    edited = ben.say("@anna two", "ops")
+    ben.say("@anna three", "ops")
+    ben.say("psst", "@anna")
+    wait_for_badges(quiet="1", ops="@ 3", ben="1")
+    assert ui.driver.title == f"(4) #{room} · gossipchat"
+
+    activate(ui, "Mentions", ".sidebar")
+    ui.wait_for_text("@anna one", ".excerpt")
+    ben.request("redact", target=deleted)
+    ben.request("edit", target=edited, text="never mind")
+    wait_for_badges(quiet="1", ops="@ 1", ben="1")
+    ui.wait_for(
+        lambda: not {"@anna one", "@anna two"} & set(ui.texts(".excerpt")),
+        "both have left the list",
+    )
+
+    ui.click(".mention-list button")
+    ui.wait_for_text("@anna three", ".message.mentions-you:focus")
+    wait_for_badges(quiet="1", ben="1")
+    assert ui.texts(".divider.unread") == ["New"]
+    keys(ui, "a", holding=Keys.ALT)
+    wait_for_badges(quiet="1")
+    keys(ui, "a", holding=Keys.ALT)
+    wait_for_badges()
+
+
+def test_long_history_scrolls_without_gaps_and_search_jumps_into_it(
+    scene: Scene,
+) -> None:
+    ui, anna, _, room = scene
+    open_conversation(ui, "lobby")
+    texts = [f"message {n}" for n in range(600)]
+    texts[123] += " needle"
+    anna.say_many(texts, room)
+    open_conversation(ui, room)
+    ui.wait_for(lambda: ui.messages[-1] == "message 599", "the latest message")
+    find_list = "const list = document.querySelector('.message-list');"
+
+    # A narrower window rewraps the messages, which is not the user scrolling up.
+    ui.emulate_phone()
+    ui.emulate_desktop()
+    assert not ui.texts(".jump-to-latest")
+
+    position = "return marked.getBoundingClientRect().top"
+    loaded = len(ui.messages)
+    before = ui.driver.execute_script(f"""
+        {find_list} list.scrollTop = 0;
+        window.marked = list.querySelectorAll(".message")[1]; {position}
+    """)
+    ui.wait_for(lambda: len(ui.messages) > loaded, "older messages")
+    assert ui.driver.execute_script(position) == pytest.approx(before, abs=2)
+
+    def scroll_and_check(scroll_top: str) -> list[int]:
+        ui.driver.execute_script(f"{find_list} list.scrollTop = {scroll_top}")
+        numbers = [int(text.split()[1]) for text in ui.messages]
+        assert numbers == list(range(numbers[0], numbers[0] + len(numbers)))
+        return numbers
+
+    ui.wait_for(lambda: scroll_and_check("0")[0] == 0, "the oldest message")
+    assert len(ui.messages) < 400
+    ui.wait_for(lambda: scroll_and_check("1e9")[-1] == 599, "the newest message")
+
+    keys(ui, "k", holding=Keys.CONTROL)
+    keys(ui, "needl")
+    ui.wait_for(lambda: ui.texts(".search-results mark") == ["needle"], "a highlight")
+    keys(ui, Keys.ENTER)
+    ui.wait_for_text("message 123 needle", ".message:focus")
+    assert {"message 122", "message 124"} <= set(ui.messages)
+    assert 0 < ui.driver.switch_to.active_element.rect["y"] < 700
+
+    activate(ui, "Jump to latest")
+    ui.wait_for(lambda: ui.messages[-1] == "message 599", "the latest message again")
+
+
+def test_muting_hides_a_flood_and_renaming_updates_loaded_messages(
+    scene: Scene,
+) -> None:
+    """The flood is longer than the part of the history that the page holds."""
+    ui, anna, _, room = scene
+    anna.say("before", room)
+    with anna.connect() as mallory:
+        mallory.request("login", nick="mallory")
+        anna.say_many(["spam"] * 200, room, "--nick", "mallory")
+        anna.say("after @mallory", room)
+        ui.wait_for_text("after", ".message-text")
+
+        message_action(ui, "spam", "More actions", "Mute mallory")
+        wait_for_messages(ui, "before", "after @mallory")
+        mallory.request("nick", nick="mal")
+        wait_for_messages(ui, "before", "after @mal")
+
+
+def test_rooms_are_created_explicitly_and_joined_from_the_browser(scene: Scene) -> None:
+    ui, anna, ben, _ = scene
+    ben.request("create_room", room="garden", topic="Tomatoes")
+
+    keys(ui, "k", holding=Keys.CONTROL)
+    keys(ui, "#nowhere")
+    ui.wait_for_text("No results", ".search-status")
+    keys(ui, Keys.ENTER, Keys.ESCAPE)
+
+    tab_to(ui, "Create a room", backward=True)
+    keys(ui, Keys.ENTER, "Launch Plan", Keys.TAB, "Friday", Keys.ENTER)
+    ui.wait_for_text("launch-plan", "main h1")
+    ui.wait_for_text("Friday", ".topic")
+    ui.wait_for(lambda: not ui.texts("dialog"), "the dialog is closed")
+
+    tab_to(ui, "Browse rooms", backward=True)
+    keys(ui, Keys.ENTER, "tomato")
+    ui.wait_for(lambda: len(ui.texts(".room-browser li")) == 1, "the room is found")
+    tab_to(ui, "garden")
+    keys(ui, Keys.ENTER, "hello", Keys.ENTER)
+    ui.node.lab.wait_for(lambda: "hello" in anna.texts("garden"), "the message")
+    assert conversation_of(anna, "#garden")["is_joined"]
+
+    tab_to(ui, "Conversation options", backward=True)
+    keys(ui, Keys.ENTER, Keys.DOWN, Keys.ENTER)
+    ui.wait_for(lambda: "garden" not in ui.texts(".sidebar")[0], "the room is left")
+    assert "#nowhere" not in [row["room"] for row in anna.stream("rooms")]
+
+
+def test_notifications_are_offered_after_a_mention_and_follow_each_rooms_level(
+    scene: Scene,
+) -> None:
+    ui, anna, ben, room = scene
+    ui.driver.execute_script(RECORD_NOTIFICATIONS)
+    grant(ui, "notifications")
+
+    def choose(level: str, label: str) -> None:
+        open_conversation(ui, room)
+        activate(ui, "Notifications")
+        activate(ui, label, "[role=menu]")
+        ui.wait_for(lambda: conversation_of(anna, f"#{room}")["notify"] == level, level)
+        open_conversation(ui, "lobby")
+
+    def notified_after(*texts: str) -> list[str]:
+        """Send messages and then a direct one, which always causes a notification."""
+        for text in texts:
+            ben.say(text, room)
+        ben.say("done", "@anna")
+        bodies = "return notifications.map(({ body }) => body)"
+        ui.wait_for(lambda: "done" in ui.driver.execute_script(bodies), "the last one")
+        return list(ui.driver.execute_script(bodies.replace(".map", ".splice(0).map")))
+
+    ben.say("no reason to ask yet", room)
+    wait_for_messages(ui, "no reason to ask yet")
+    assert not ui.texts(".notification-offer")
+    ben.say("@anna now there is", room)
+    activate(ui, "Turn on")
+    ui.wait_for(lambda: not ui.texts(".notification-offer"), "the offer is accepted")
+
+    assert notified_after("@anna you are reading this") == ["done"]
+    open_conversation(ui, "lobby")
+    assert notified_after("chatter", "@anna look") == ["@anna look", "done"]
+    choose("all", "All messages")
+    assert notified_after("chatter") == ["chatter", "done"]
+    choose("none", "Nothing")
+    assert notified_after("@anna look") == ["done"]
+
+
+def test_enter_that_confirms_an_input_methods_text_does_nothing_else(
+    scene: Scene,
+) -> None:
+    ui, anna, ben, room = scene
+    ben.say("かいぎ", room)
+    wait_for_messages(ui, "かいぎ")
+
+    ui.compose("かいぎ")
+    assert draft(ui) == "かいぎ"
+    keys(ui, "@")
+    ui.wait_for_text("ben", ".suggestions")
+    ui.compose("b")
+    assert draft(ui) == "かいぎ@b"
+    fill(ui, "")
+
+    openers = ("Search", "New message", "Browse rooms", "Create a room", "Emoji")
+    for opener in openers:
+        activate(ui, opener)
+        fields = ui.driver.find_elements("css selector", "input[type=text]")
+        assert fields
+        for field in fields:
+            field.click()
+            if opener == "Emoji":
+                ui.wait_for(lambda: ui.texts(".emoji-grid div"), "the emoji")
+            ui.compose("b")
+            assert field.get_property("value") == "b", opener
+        keys(ui, Keys.ESCAPE)
+        ui.wait_for(lambda: not ui.texts("input[type=text]"), f"{opener} is closed")
+
+    assert ui.texts("main h1") == [room]
+    assert draft(ui) == ""
+    assert anna.texts(room) == ["かいぎ"]
+    assert "#b" not in [row["room"] for row in anna.stream("rooms")]
+
+
+def test_phone_shows_one_screen_at_a_time_and_reads_only_what_it_shows(
+    scene: Scene,
+) -> None:
+    ui, anna, ben, room = scene
+    ui.emulate_phone()
+    activate(ui, "Back")
+    assert not ui.composer.is_displayed()
+
+    ben.say("@anna are you there?", room)
+    ui.wait_for(lambda: badges(ui) == {room: "@ 1"}, "the message stays unread")
+    ui.assert_accessible()
+    open_conversation(ui, room)
+    ui.wait_for(lambda: conversation_of(anna, f"#{room}")["unread"] == 0, "it is read")
+
+    ui.click(".message-text")
+    ui.click("[aria-label=Reply]")
+    keys(ui, "yes")
+    ui.click(".send")
+    ui.wait_for_text("are you there?", ".quote")
+    ui.driver.back()
+    ui.wait_for(
+        lambda: not ui.composer.is_displayed(), "the back gesture shows the list"
+    )
+
+
+def test_conversation_and_its_dialogs_have_no_accessibility_violations(
+    scene: Scene,
+) -> None:
+    ui, anna, ben, room = scene
+    anna.request("topic", room=room, text="See https://example.com")
+    first = anna.say("first **draft**", room)
+    anna.request("edit", target=first, text="second **draft**")
+    anna.request("react", target=first, text="👍")
+    anna.request("redact", target=anna.say("oops", room))
+    ui.node.lab.wait_for(lambda: "second **draft**" in ben.texts(room), "Ben has it")
+    colors = " ".join(f"\x03{number:02}c{number}" for number in range(16))
+    ben.say(f"{colors}\x03 @ben\n```\n{TRACEBACK}\n```\n> quoted", room)
+    ben.request("reply", target=first, text="@anna see https://example.com/draft")
+    ben.say("unread", "lobby")
+    ben.say("psst", "@anna")
+    ui.wait_for(lambda: len(badges(ui)) == 2, "both badges")
+
+    message_action(ui, "second", "Reply")
+    keys(ui, "@")
+    ui.wait_for_text("ben", ".suggestions")
+    ui.assert_accessible_in_all_layouts()
+    fill(ui, "")
+
+    activate(ui, "Search")
+    keys(ui, "draft")
+    ui.wait_for(lambda: ui.texts(".search-results mark"), "matching messages")
+    ui.assert_accessible_in_all_layouts()
+    keys(ui, Keys.ESCAPE)
+
+    message_action(ui, "second", "Add reaction")
+    ui.wait_for(lambda: ui.texts(".emoji-grid div"), "the emoji")
+    assert_accessible_in_both_themes(ui)
+    keys(ui, Keys.ESCAPE)
+    for labels in (
+        ("Notifications",),
+        ("Browse rooms",),
+        ("Create a room",),
+        ("Profile menu", "Preferences"),
+        ("Profile menu", "Shortcuts and commands"),
+    ):
+        for label in labels:
+            activate(ui, label)
+        assert_accessible_in_both_themes(ui)
+        keys(ui, Keys.ESCAPE)
+
+    activate(ui, "Mentions", ".sidebar")
+    ui.wait_for(lambda: ui.texts(".excerpt"), "the mentions")
+    ui.assert_accessible_in_all_layouts()
+
+
+def assert_accessible_in_both_themes(ui: Browser) -> None:
+    for theme in ("dark", "light"):
+        ui.set_theme(theme)
+        ui.assert_accessible()
+
+
+def grant(ui: Browser, *permissions: str) -> None:
+    ui.driver.execute_cdp_cmd("Browser.grantPermissions", {"permissions": permissions})
+
+
+def conversation_of(node: NodeProcess, name: str) -> dict[str, Any]:
+    return next(row for row in node.stream("conversations") if row["name"] == name)

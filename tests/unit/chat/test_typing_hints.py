@@ -1,0 +1,75 @@
+"""Tests for sending, authenticating and limiting typing hints."""
+
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+
+from gossipchat.chat.conversation import DirectConversation
+from gossipchat.chat.events import LocalTyping, PersonTyping
+from gossipchat.chat.typing_hints import MAX_AGE_MS, MIN_HINT_INTERVAL
+from gossipchat.effects import Notify
+from gossipchat.types import AuthorKey
+from gossipchat.wire.datagrams import DatagramMessage, SendDatagram, TypingDatagram
+from tests.unit.chat.builders import ANN, BOB, CARL, FakeChatNode, of_type, owner_of
+
+ANN_AND_BOB = DirectConversation.between(owner_of(ANN), owner_of(BOB))
+ANN_IS_TYPING = [Notify(PersonTyping(owner_of(ANN), ANN_AND_BOB))]
+
+
+def acquainted_nodes(*keys: Ed25519PrivateKey) -> list[FakeChatNode]:
+    nodes = [FakeChatNode(key, name=f"node{n}").start() for n, key in enumerate(keys)]
+    for node in nodes:
+        node.catch_up(*(other for other in nodes if other is not node))
+    return nodes
+
+
+def hint_to_bob(ann: FakeChatNode) -> SendDatagram:
+    (sent,) = of_type(SendDatagram, ann.feed(LocalTyping(ann.owner, ANN_AND_BOB)))
+    return sent
+
+
+def test_direct_hint_goes_only_to_the_other_person_and_is_not_stored() -> None:
+    ann, bob, _ = acquainted_nodes(ANN, BOB, CARL)
+
+    effects = ann.feed(LocalTyping(ann.owner, ANN_AND_BOB))
+
+    (sent,) = of_type(SendDatagram, effects)
+    assert effects == [*ANN_IS_TYPING, sent]
+    assert sent.to == bob.key
+    assert bob.feed(DatagramMessage(ann.key, sent.datagram)) == ANN_IS_TYPING
+
+
+def test_hint_cannot_be_read_redirected_reflected_or_altered() -> None:
+    """Carl relays Ann's hint, and has the cluster key."""
+    ann, bob, carl = acquainted_nodes(ANN, BOB, CARL)
+    hint = hint_to_bob(ann).datagram
+    assert isinstance(hint, TypingDatagram)
+    ann.feed(after=MIN_HINT_INTERVAL)
+
+    assert ann.owner.encode() not in hint.box
+    assert carl.feed(DatagramMessage(ann.key, hint)) == []
+    assert bob.feed(DatagramMessage(carl.key, hint)) == []
+    assert ann.feed(DatagramMessage(bob.key, hint)) == []
+    assert bob.feed(DatagramMessage(AuthorKey(bytes(32)), hint)) == []
+    for box in (b"", hint.box[:-1], hint.box[::-1]):
+        assert bob.feed(DatagramMessage(ann.key, TypingDatagram(box=box))) == []
+
+
+def test_modified_node_cannot_send_a_hint_for_someone_else() -> None:
+    """Carl's node skips its own checks by believing that Ann has an account there."""
+    ann, bob, carl = acquainted_nodes(ANN, BOB, CARL)
+    carl.chat.people.owner = ann.owner
+
+    effects = carl.feed(LocalTyping(ann.owner, ANN_AND_BOB))
+
+    (forged,) = (sent for sent in of_type(SendDatagram, effects) if sent.to == bob.key)
+    assert bob.feed(DatagramMessage(carl.key, forged.datagram)) == []
+
+
+def test_hints_are_rate_limited_on_both_nodes_and_expire() -> None:
+    ann, bob = acquainted_nodes(ANN, BOB)
+    received = DatagramMessage(ann.key, hint_to_bob(ann).datagram)
+
+    assert ann.feed(LocalTyping(ann.owner, ANN_AND_BOB)) == []
+    assert bob.feed(*[received] * 100) == ANN_IS_TYPING
+
+    bob.feed(after=MAX_AGE_MS / 1000 + 1)
+    assert bob.feed(received) == []
