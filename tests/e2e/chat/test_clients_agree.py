@@ -160,4 +160,4 @@ def expect_everything(clients: Clients) -> None:
     clients.expect_hidden("more noise")
     assert any("@annie" in line for line in clients.irc.send("NAMES #ops"))
     for tab in clients.tabs():
-        tab.wait_for_text("annie", ".profile-button")
+        tab.wait_for_text("annie", ".profile-card")

@@ -91,6 +91,9 @@ class Browser:
             options.add_argument(argument)
         options.set_capability("goog:loggingPrefs", {"browser": "ALL"})
         self.driver = webdriver.Chrome(options, Service(DRIVER))
+        # A page that is loaded again does not get the focus until it is clicked.
+        focus = {"enabled": True}
+        self.driver.execute_cdp_cmd("Emulation.setFocusEmulationEnabled", focus)
 
     def open(self) -> None:
         """Open the web UI's bare URL with an existing session, and wait for it."""

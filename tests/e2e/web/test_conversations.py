@@ -89,7 +89,7 @@ def test_messages_are_grouped_and_formatted_and_code_can_be_copied(
     ui.say("what **broke**?")
     ui.node.lab.wait_for(lambda: ben.texts(room), "Ben has the question")
     ben.say(f"This:\n```\n{TRACEBACK}\n```", room)
-    ben.say("> quoted\n\n1. `one`\n2. \x02two\x02", room)
+    ben.say("> quoted\n\n1. `one`\n2. **two**", room)
     ben.say(
         "请看https://a.example/x。 [https://bank.example](https://evil.example/)", room
     )

@@ -87,7 +87,7 @@ def take_back_refused_text(ui: Browser) -> None:
 def test_keys_after_a_switch_go_to_the_new_conversation_even_if_the_node_is_paused(
     ui: Browser, room: str
 ) -> None:
-    ui.wait_for_text("anna", ".profile-button")
+    ui.wait_for_text("anna", ".profile-card")
     ui.node.freeze()
     try:
         keys(ui, "k", holding=Keys.CONTROL)

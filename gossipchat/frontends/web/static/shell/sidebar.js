@@ -9,6 +9,7 @@ import { openPeople, ProfileMenuItems, presenceOf, TeamMenu } from "../slots.js"
 import {
   currentConversation,
   currentScreen,
+  isPhone,
   openConversation,
   readingConversationId,
   showMentions,
@@ -34,7 +35,9 @@ const MAX_BADGE_COUNT = 99;
 const SEARCH_SHORTCUT = /Mac|iPhone|iPad/.test(navigator.userAgent) ? "⌘ K" : "Ctrl K";
 
 export function Sidebar() {
-  return html`<nav class="sidebar" aria-label="Rooms and direct messages">
+  const role = isPhone.value ? "main" : "navigation";
+  return html`<section class="sidebar" role=${role} aria-label="Rooms and direct messages">
+    <h1 class="visually-hidden phone-only">Chats</h1>
     <div class="sidebar-header">
       <${Logo} />
       <div class="row grow"><${TeamMenu} /></div>
@@ -57,7 +60,7 @@ export function Sidebar() {
       <${Section} title="Direct messages" action="New direct message" onAction=${openNewMessage} items=${listedDirectConversations.value} />
     </div>
     <${ProfileMenu} />
-  </nav>`;
+  </section>`;
 }
 
 /** The number of unread mentions and direct messages, for the phone's tab bar. */
@@ -131,17 +134,18 @@ function ProfileMenu() {
   if (!person) return null;
   const presence = person.away ? "away" : "online";
   const toggleAway = () => request("away", { text: person.away ? null : "Away" }).catch(showError);
-  const content = html`<${Avatar} person=${person} presence=${presence} />
+  return html`<div class="profile-card">
+    <${Avatar} person=${person} presence=${presence} />
     <span class="grow desktop-only">
       <b class="truncate">${displayName(person)}</b>
       <span class="small dim truncate">${PRESENCE_LABELS[presence]}</span>
     </span>
-    <${Icon} name="selector" class="dim desktop-only" />`;
-  return html`<${Menu} label="Profile menu" class="profile-button" content=${content}>
-    <${MenuItem} icon="clock" onSelect=${toggleAway}>${person.away ? "Set yourself as active" : "Set yourself as away"}<//>
-    <${MenuItem} icon="sliders" onSelect=${openPreferences}>Preferences<//>
-    <${MenuItem} icon="help" onSelect=${() => openHelp(commands.value)}>Shortcuts and commands<//>
-    <hr />
-    <${ProfileMenuItems} />
-  <//>`;
+    <${Menu} label="Profile menu" icon="selector" class="profile-button">
+      <${MenuItem} icon="clock" onSelect=${toggleAway}>${person.away ? "Set yourself as active" : "Set yourself as away"}<//>
+      <${MenuItem} icon="sliders" onSelect=${openPreferences}>Preferences<//>
+      <${MenuItem} icon="help" onSelect=${() => openHelp(commands.value)}>Shortcuts and commands<//>
+      <hr />
+      <${ProfileMenuItems} />
+    <//>
+  </div>`;
 }

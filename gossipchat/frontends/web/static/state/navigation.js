@@ -15,7 +15,7 @@ import { store } from "./storage.js";
 /** @import { Message } from "../api/schema.js" */
 
 const phoneQuery = matchMedia("(width <= 720px)");
-const isPhone = signal(phoneQuery.matches);
+export const isPhone = signal(phoneQuery.matches);
 phoneQuery.addEventListener("change", () => (isPhone.value = phoneQuery.matches));
 
 /** Whether this tab is visible and has the focus. */
