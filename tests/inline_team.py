@@ -12,7 +12,7 @@ from collections import Counter, deque
 from collections.abc import Iterable, Sequence
 from itertools import combinations, count
 from random import Random
-from typing import Any
+from typing import Any, cast
 
 from msgspec import msgpack
 
@@ -61,7 +61,7 @@ class LogPeer:
     def handle(self, event: Any, moment: effects.Moment) -> list[Any]:
         moment = effects.Moment(moment.now, self._node.wall_ms)
         if isinstance(event, effects.TimerFired):
-            machine, key = event.key  # type: ignore[misc]
+            machine, key = cast(tuple[str, Any], event.key)
             return self._deliver(effects.TimerFired(key), moment, machine)
         if isinstance(event, effects.Started):
             return self._deliver(event, moment, REPLICATION, CHAT)

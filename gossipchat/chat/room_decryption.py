@@ -7,9 +7,7 @@ These functions change nothing, so the store can call them from its own thread.
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import NamedTuple
 
-from msgspec.structs import replace
-
-from gossipchat.chat.bodies import Archive, Hide, Kick, ModeChanges, Void
+from gossipchat.chat.bodies import Archive, Hide, Kick, ModeChanges
 from gossipchat.chat.conversation import PrivateRoom
 from gossipchat.chat.decoding import build_message, decode_payload, postponed
 from gossipchat.chat.encryption import MessageCipher, key_seq
@@ -108,14 +106,10 @@ def decrypt_entry(
             sender=sender,
             sender_of=sender_of,
         )
-        return _voided(message) if is_void else message
+        return message.as_void() if is_void else message
     return None
 
 
 def _may_send(key: ReadableKey, sender: PersonId, payload: MessagePayload) -> bool:
     needs_admin = isinstance(payload.body, OperatorBody)
     return sender == key.person and (key.was_admin or not needs_admin)
-
-
-def _voided(message: ChatMessage) -> ChatMessage:
-    return replace(message, body=Void(), formatting=None, tags="", token=None)

@@ -30,7 +30,11 @@ def test_newcomer_reads_a_removed_persons_history_but_not_what_came_after(
 
     bert.restart()
     lab.wait_for(lambda: [row["name"] for row in bert.history()] == ["Carl Jones"])
-    assert "ransom" not in bert.run_in_process("export").stdout
+    export_path = lab.home / "export.json"
+    bert.run_in_process("export", "lobby", "--output", str(export_path))
+    exported = export_path.read_text(encoding="utf-8")
+    assert "handbook" in exported
+    assert "ransom" not in exported
     successor = invite(anna, "laptop", "--nick", "carl")
 
     lab.wait_for(lambda: [row["name"] for row in successor.history()] == ["Carl Jones"])

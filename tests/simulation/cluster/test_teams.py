@@ -221,3 +221,29 @@ def test_member_who_keeps_supplying_lower_keys_causes_no_false_positive(
 
     assert members_reported_as(cluster, DEAD, since=attacked_at) == set()
     assert_settles(team, within=1)
+
+
+def test_message_that_a_removed_device_sent_in_a_partition_ends_up_hidden() -> None:
+    team = start_team(1, size=6, admins=())
+    cluster = team.cluster
+    cluster.say("n5", "kept")
+    cluster.run(1)
+    cluster.partition(["n0", "n1", "n2"], ["n3", "n4", "n5"])
+    team.remove("n5")
+    cluster.say("n5", "too late")
+    cluster.run(1)
+    cluster.say("n4", "an answer")
+    cluster.run(5)
+    assert len(cluster.nodes["n3"].history()) == 3
+
+    cluster.heal()
+    team.invite("n6")
+
+    def shows_only_what_counts() -> bool:
+        return all(
+            sorted(text for _, text in node.history()) == ["an answer", "kept"]
+            for node in team.members
+        )
+
+    assert cluster.run_until(shows_only_what_counts, timeout=15)
+    assert len(team.members) == 6

@@ -471,6 +471,25 @@ def test_message_that_is_waiting_when_its_removal_arrives_is_never_shown() -> No
     assert bert.texts() == []
 
 
+def test_message_in_a_private_room_is_hidden_too(team: InlineTeam) -> None:
+    bert = team["bert"]
+    bert.api.call("create_room", room="&plans", private=True)
+    bert.api.call("invite_to", room="&plans", user="carl")
+    team.run()
+    team["carl"].api.call("join", room="&plans")
+    team["carl"].say("kept", room="&plans")
+    team.run()
+    remove_carl_unnoticed(team)
+    team["carl"].say("too late", room="&plans")
+    team.run()
+    assert bert.texts("&plans") == ["kept", "too late"]
+
+    heal(team)
+    assert bert.texts("&plans") == ["kept"]
+    bert.restart()
+    assert bert.texts("&plans") == ["kept"]
+
+
 def test_flood_is_hidden_in_small_steps(team: InlineTeam) -> None:
     thief = team.thief("carl")
     remove_carl_unnoticed(team)
