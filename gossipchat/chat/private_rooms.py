@@ -18,6 +18,7 @@ The membership rules are in ``room_roster``, the ciphers in ``encryption``, the 
 of local people in ``room_actions``, and their access rights in ``room_access``.
 """
 
+from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from hashlib import sha256
 from itertools import chain, islice
@@ -87,6 +88,10 @@ KEYS_PER_LOAD = 8
 CHECKS_PER_TURN = 32
 """Number of signatures that are verified, or welcomes that are decrypted, for the
 records of one event. Any further records are read back from disk in pages."""
+
+CHECKS_PER_ADMIN = 4
+"""Number of further signatures that are verified for each admin's device, so that
+nobody else's flood can delay a removal."""
 
 STATEMENTS_PER_TURN = 500
 """Number of evaluated statements after which other rooms wait for the next turn."""
@@ -176,6 +181,7 @@ class PrivateRooms:
         """For each room with new records, whether its members may have changed."""
         self._effects: list[events.Effect] = []
         self._checks_left = inf
+        self._admin_checks = Counter[AuthorKey]()
         self._rereads = RereadQueue(self._readable_keys, state.people.sender_of)
 
         self._restore(stored)
@@ -289,12 +295,11 @@ class PrivateRooms:
             return
         statement = room.by_encoding.get(change.statement)
         if statement is None or statement.id in room.hidden:
-            statement = statement or self._verify(room, change)
+            statement = statement or self._verify(room, change, record.id.author)
             if statement is None:
                 return
-            if not self._counts(room, statement, record) or not room.has_space_for(
-                statement
-            ):
+            counts = self._counts(room, statement, record)
+            if not counts or not room.has_space_for(statement):
                 room.has_skipped = True
                 return
             room.admit(statement, record)
@@ -310,12 +315,19 @@ class PrivateRooms:
         if publisher == self._local_key:
             room.local_copies[statement.id] = record.id
 
-    def _verify(self, room: KnownRoom, change: RoomChange) -> RoomStatement | None:
+    def _verify(
+        self, room: KnownRoom, change: RoomChange, publisher: AuthorKey
+    ) -> RoomStatement | None:
         signer = change.statement[: len(self._local_key)]
         if room.statements and signer not in room.devices:
             room.has_skipped = True
             return None
-        return RoomStatement.parse(change) if self._spend_check(room) else None
+        is_admin = publisher in room.roster.admin_devices
+        if is_admin and self._admin_checks[publisher] < CHECKS_PER_ADMIN:
+            self._admin_checks[publisher] += 1
+        elif not self._spend_check(room):
+            return None
+        return RoomStatement.parse(change)
 
     def _spend_check(self, room: KnownRoom) -> bool:
         """Return whether a costly check fits in this turn. If not, schedule a load."""
@@ -454,6 +466,7 @@ class PrivateRooms:
             # Even a small room costs about as much as a few dozen statements.
             statements_left -= 25 + (len(room.statements) if has_changes else 0)
         self._checks_left = CHECKS_PER_TURN
+        self._admin_checks.clear()
         effects = self._effects
         self._effects = []
         return effects

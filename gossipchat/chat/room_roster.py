@@ -221,6 +221,7 @@ class RoomRoster:
         leaves: The leaves, by the membership that they end.
         members: The grant of each person who has not left and still has a device.
         readers: The devices of the members.
+        admin_devices: The devices of the owner and of the admins, unless they left.
         local_grants: The latest grant of each local person who was ever invited.
     """
 
@@ -258,6 +259,13 @@ class RoomRoster:
             for grant in self.members.values()
             for device in grant.devices(people)
         )
+        self.admin_devices = frozenset(
+            device
+            for grant in self.members.values()
+            if grant.grant.role is not TeamRank.MEMBER
+            for device in grant.devices(people)
+        )
+        self._removals: dict[PersonId, dict[MembershipId, RoomStatement]] = {}
         self._past_admins = {
             item.person
             for item in grants
@@ -273,13 +281,7 @@ class RoomRoster:
         self.local_grants = {
             item.person: self.members.get(item.person, item) for item in local
         }
-        self._earliest_starts: dict[PersonId, int] = {}
-        for item in local:
-            # Shared keys can be older than the membership of whoever shared them.
-            start = item.terms.history_start
-            start = start if item.terms.invitation or start == item.terms.hlc else 0
-            earlier = self._earliest_starts.get(item.person, start)
-            self._earliest_starts[item.person] = min(start, earlier)
+        self._earliest_starts = _earliest_starts(local)
 
     def role_of(self, person: PersonId) -> TeamRank | None:
         """Return the role of someone on the roster, even if they have left."""
@@ -339,7 +341,8 @@ class RoomRoster:
         ending = self._ending_of(decision)
         if grant.invitation != decision.invitation:
             # Being invited back does not reveal what was sent after the removal.
-            ending = self._earlier_ending(decision, grant.membership) or ending
+            removal = self._replaced_removals(person).get(grant.membership)
+            ending = removal or self.leaves.get(grant.membership) or ending
         return Standing(
             person=person,
             was_admin=person in self._past_admins,
@@ -359,23 +362,27 @@ class RoomRoster:
             return decision
         return self.leaves.get(decision.membership)
 
-    def _earlier_ending(
-        self, decision: RoomStatement, membership: MembershipId
-    ) -> RoomStatement | None:
-        """Return the removal or leave that ended one of a person's past memberships."""
-        # Only the removals that were knowingly replaced are considered. Any other may
-        # have been signed by someone who did not outrank the person.
-        pending = [decision]
+    def _replaced_removals(self, person: PersonId) -> dict[MembershipId, RoomStatement]:
+        """
+        Return the removals that led up to the decision about a person.
+
+        Any other removal may have been signed by someone who did not outrank them.
+        """
+        if person in self._removals:
+            return self._removals[person]
+        removals = self._removals[person] = {}
+        pending = [self.decisions[person]]
         seen = set()
         while pending:
             statement = pending.pop()
-            if statement.grant.role is None and statement.membership == membership:
-                return statement
+            if statement.grant.role is None:
+                removals.setdefault(statement.membership, statement)
             for id in statement.grant.replaces:
-                if id not in seen and id in self.roster.counting:
+                is_relevant = id in self.roster.counting and id not in seen
+                if is_relevant and self.statements[id].person == person:
                     seen.add(id)
                     pending.append(self.statements[id])
-        return self.leaves.get(membership)
+        return removals
 
 
 def _signers_of(
@@ -385,6 +392,18 @@ def _signers_of(
     for grant in {(item.person, item.terms.host): item for item in grants}.values():
         signers[grant.person].update(grant.all_devices(people))
     return dict(signers)
+
+
+def _earliest_starts(grants: list[RoomStatement]) -> dict[PersonId, int]:
+    """Return for each person the earliest time from which they may have had keys."""
+    starts: dict[PersonId, int] = {}
+    for grant in grants:
+        terms = grant.terms
+        # Shared keys can be older than the membership of whoever shared them.
+        has_shared_keys = not terms.invitation and terms.history_start != terms.hlc
+        start = 0 if has_shared_keys else terms.history_start
+        starts[grant.person] = min(start, starts.get(grant.person, start))
+    return starts
 
 
 def _require_proof(spans: SpansByDevice) -> dict[bytes, tuple[HeldSpan, ...]]:

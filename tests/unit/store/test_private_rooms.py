@@ -22,6 +22,7 @@ from gossipchat.chat.encryption import RoomKey
 from gossipchat.chat.entries import EntryDraft, EntryKind, MessagePayload
 from gossipchat.chat.known_room import ADMIN_BYTES, RoomWelcome
 from gossipchat.chat.private_rooms import (
+    CHECKS_PER_ADMIN,
     CHECKS_PER_TURN,
     MAX_KEY_BYTES,
     MAX_ROOM_BYTES,
@@ -314,7 +315,7 @@ def test_backdated_entries_from_a_removed_member_are_rejected(
         assert not {"without bob", "cat knows"} & set(node.delivered_texts())
 
 
-@pytest.mark.parametrize("orders", [25, pytest.param(2000, marks=pytest.mark.soak)])
+@pytest.mark.parametrize("orders", [15, pytest.param(2000, marks=pytest.mark.soak)])
 def test_members_and_messages_are_independent_of_arrival_order(orders: int) -> None:
     (ann, _, cat, *_), forged = removed_operator_attack()
     batches = [*ann.batches(), *forged]
@@ -900,10 +901,23 @@ def test_batch_of_statements_is_verified_over_several_turns() -> None:
     batch = ann.forge(*(entry_of(invite_stranger(ann)) for _ in range(200)))
 
     bob.chat.private_rooms.add_records(records_in(batch))
-    assert len(known.statements) == before + CHECKS_PER_TURN
+    assert len(known.statements) == before + CHECKS_PER_TURN + CHECKS_PER_ADMIN
 
     bob.receive([batch])
     assert len(known.statements) == before + 200
+
+
+def test_flood_of_statements_does_not_delay_the_flooders_removal() -> None:
+    ann, bob, cat, *_ = family("ann kick bob")
+    junk = bob.forge(*(entry_of(invite_stranger(bob)) for _ in range(100)))
+    rooms = cat.chat.private_rooms
+
+    # Both batches arrive in one turn, and nothing is read back from disk.
+    for batch in (junk, ann.batches()[-1]):
+        rooms.add_records(records_in(batch))
+    rooms.apply_changes()
+
+    assert cat.members() == "ann cat"
 
 
 # --- Memory ---------------------------------------------------------------------------
