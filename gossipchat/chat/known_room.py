@@ -1,6 +1,7 @@
 """Everything that this node has in memory about one private room."""
 
 from collections import Counter
+from collections.abc import Iterator
 from typing import Annotated
 
 from msgspec import Meta, Struct
@@ -13,9 +14,11 @@ from gossipchat.chat.room_roster import (
     MembershipId,
     RoomRoster,
     RoomStatement,
+    evaluate_room,
 )
 from gossipchat.identity.people import People
-from gossipchat.identity.roster.statements import TeamRank
+from gossipchat.identity.roster.evaluation import evaluate
+from gossipchat.identity.roster.statements import Team, TeamRank
 from gossipchat.memory import MIB
 from gossipchat.types import AuthorKey, EntryId, RoomName
 
@@ -33,6 +36,10 @@ ROOM_BYTES = 6000
 
 RECORD_OVERHEAD_BYTES = 1200
 """Approximate memory that a record uses in addition to its body."""
+
+MIN_STATEMENT_BYTES = 3072
+"""The least that a statement is charged. This limits the number of statements, and with
+it the time that an evaluation takes."""
 
 SPAN_BYTES = 200
 HASH_BYTES = 80
@@ -101,9 +108,9 @@ class KnownRoom:
         """Whether the team's roster has changed since ``hide`` was last called."""
         self.evaluated: frozenset[bytes] = frozenset()
         """The statements that had been admitted when ``roster`` was computed."""
-        self.roster = RoomRoster(id, {}, people, local_key)
-        self.version = object()
-        """Is replaced whenever the members are computed."""
+        empty = evaluate(Team(id=id, root_keys=frozenset()), ())
+        self.roster = RoomRoster(empty, {}, people, local_key)
+        """The members. Each evaluation replaces this with a new instance."""
 
         self.keys: dict[tuple[bytes, AuthorKey], dict[RoomRecord, RoomKey]] = {}
         """The published keys, by grant ID and author."""
@@ -186,14 +193,19 @@ class KnownRoom:
             if id not in ids:
                 self._index(statement)
 
-    def evaluate(self) -> None:
-        """Compute the members again."""
+    def evaluate(self) -> Iterator[None]:
+        """Compute the members again, yielding wherever the work can be paused."""
+        admitted = frozenset(self.statements)
         statements = {
             id: item for id, item in self.statements.items() if id not in self.hidden
         }
-        self.evaluated = frozenset(self.statements)
-        self.version = object()
-        self.roster = RoomRoster(self.id, statements, self._people, self._local_key)
+        for roster in evaluate_room(self.id, statements, self._people):
+            yield
+            if roster is not None:
+                self.roster = RoomRoster(
+                    roster, statements, self._people, self._local_key
+                )
+        self.evaluated = admitted
 
     def has_joined(self, grant: RoomStatement) -> bool:
         """Return whether an invitation was accepted. Joining publishes a key."""
@@ -219,9 +231,10 @@ class KnownRoom:
 
 def _size_of(statement: RoomStatement) -> int:
     hash_count = len(statement.grant.kept) + len(statement.terms.welcomes)
-    return (
+    size = (
         RECORD_OVERHEAD_BYTES
         + 4 * len(statement.signed.encoded)
         + SPAN_BYTES * statement.terms.span_count
         + HASH_BYTES * hash_count
     )
+    return max(size, MIN_STATEMENT_BYTES)

@@ -93,8 +93,9 @@ CHECKS_PER_ADMIN = 4
 """Number of further signatures that are verified for each admin's device, so that
 nobody else's flood can delay a removal."""
 
-STATEMENTS_PER_TURN = 500
-"""Number of evaluated statements after which other rooms wait for the next turn."""
+STATEMENT_STEPS_PER_TURN = 1500
+"""Amount of evaluation after which the rest waits for the next turn. An evaluation has
+about eight steps, each of which takes a few microseconds per statement."""
 
 LOAD_PASSES = 4
 """Number of passes over a room's records at startup: one for each rank that signs
@@ -179,6 +180,8 @@ class PrivateRooms:
         self._requested_keys = BoundedDict[FeedId, list[int]]()
         self._dirty_rooms: dict[KnownRoom, bool] = {}
         """For each room with new records, whether its members may have changed."""
+        self._updates: dict[KnownRoom, Iterator[None]] = {}
+        """The remaining steps for each room whose update has begun."""
         self._effects: list[events.Effect] = []
         self._checks_left = inf
         self._admin_checks = Counter[AuthorKey]()
@@ -454,17 +457,19 @@ class PrivateRooms:
     @property
     def has_changes(self) -> bool:
         """Whether ``apply_changes`` has more to do."""
-        return bool(self._dirty_rooms or self._effects)
+        return bool(self._dirty_rooms or self._updates or self._effects)
 
     def apply_changes(self) -> list[events.Effect]:
-        """Update as many of the rooms that have new records as fit in one turn."""
+        """Update the rooms that have new records, as far as one turn allows."""
         self._checks_left = CHECKS_PER_TURN
-        statements_left = STATEMENTS_PER_TURN
-        while self._dirty_rooms and statements_left > 0 and self._checks_left > 0:
-            room, has_changes = next(iter(self._dirty_rooms.items()))
-            self.refresh(room)
-            # Even a small room costs about as much as a few dozen statements.
-            statements_left -= 25 + (len(room.statements) if has_changes else 0)
+        work_left = STATEMENT_STEPS_PER_TURN
+        while work_left > 0 and self._checks_left > 0:
+            room = next(chain(self._updates, self._dirty_rooms), None)
+            if room is None:
+                break
+            self._advance(room)
+            # Even for a tiny room, a step costs as much as several statements.
+            work_left -= 10 + len(room.statements)
         self._checks_left = CHECKS_PER_TURN
         self._admin_checks.clear()
         effects = self._effects
@@ -472,16 +477,26 @@ class PrivateRooms:
         return effects
 
     def refresh(self, room: KnownRoom) -> None:
-        """Update a room now, if it is waiting for ``apply_changes``."""
-        has_changes = self._dirty_rooms.pop(room, None)
-        if has_changes is None:
-            return
+        """Compute a room's members now, if they are waiting for ``apply_changes``."""
+        while room in self._updates or self._dirty_rooms.get(room):
+            self._advance(room)
+
+    def _advance(self, room: KnownRoom) -> None:
+        """Do the next step of a room's update."""
+        if room not in self._updates:
+            self._updates[room] = self._update(room, self._dirty_rooms.pop(room))
+        try:
+            next(self._updates[room])
+        except StopIteration:
+            self._updates.pop(room, None)
+
+    def _update(self, room: KnownRoom, has_changes: bool) -> Iterator[None]:
         if room.has_stale_signers:
-            self._check_signers(room)
+            yield from self._check_signers(room)
         if room.is_loading:
             return
         if has_changes:
-            self._update_members(room)
+            yield from self._update_members(room)
         self._open_welcomes(room)
         self._offer_keys(room, room.key_records if has_changes else room.unoffered)
         room.unoffered.clear()
@@ -489,7 +504,7 @@ class PrivateRooms:
             self._effects.append(Notify(events.PrivateRoomChanged(room.name)))
         self._charge_room(room)
 
-    def _check_signers(self, room: KnownRoom) -> None:
+    def _check_signers(self, room: KnownRoom) -> Iterator[None]:
         """Hide the statements that a removal from the team did not keep."""
         room.has_stale_signers = False
         hidden = {
@@ -503,11 +518,12 @@ class PrivateRooms:
             self._schedule_load(room)
         room.hide(hidden)
         self._load_skipped(room)
+        yield
 
-    def _update_members(self, room: KnownRoom) -> None:
+    def _update_members(self, room: KnownRoom) -> Iterator[None]:
         previous = room.roster
         was_evaluated = room.evaluated
-        room.evaluate()
+        yield from room.evaluate()
         changed = {
             id
             for id, _ in room.keys
@@ -575,6 +591,7 @@ class PrivateRooms:
         del self._rooms[room.id]
         self._loads.pop(room, None)
         self._dirty_rooms.pop(room, None)
+        self._updates.pop(room, None)
         if room.name is not None:
             del self.by_name[room.name]
             self._effects.append(Notify(events.PrivateRoomChanged(room.name)))
@@ -589,8 +606,9 @@ class PrivateRooms:
         self._loads.setdefault(room, 0)
 
     def is_settled(self, room: KnownRoom) -> bool:
-        """Return whether all of a room's stored records have been considered."""
-        return room not in self._loads
+        """Return whether all of a room's stored records have been applied."""
+        is_updating = room in self._updates or self._dirty_rooms.get(room)
+        return room not in self._loads and not is_updating
 
     def next_load(self) -> events.LoadRoom | None:
         """Return the next read of stored records, unless one is in progress."""
@@ -852,7 +870,7 @@ class PrivateRooms:
     @property
     def is_up_to_date(self) -> bool:
         """Whether no stored message is waiting to be decoded again."""
-        return self._rereads.is_idle and not self._loads and not self._dirty_rooms
+        return self._rereads.is_idle and not self._loads and not self.has_changes
 
     def next_reread(self, wall_ms: int, reference_ms: int) -> Reread | None:
         """Return the next reread step, unless one is in progress."""

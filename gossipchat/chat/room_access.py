@@ -104,7 +104,7 @@ class RoomAccess:
 
     def member_nodes(self, room: PrivateRoom) -> frozenset[AuthorKey]:
         """Return the nodes of a room's members."""
-        return self.known(room).roster.readers
+        return frozenset(self.known(room).roster.readers)
 
     # --- Rules and the topic ----------------------------------------------------------
 

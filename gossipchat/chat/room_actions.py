@@ -6,6 +6,7 @@ Decisions are made when a request is signed, not when it is queued. At that poin
 and whether the current key was shared with exactly the current members.
 """
 
+import weakref
 from collections.abc import Hashable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from hashlib import sha256
@@ -37,6 +38,7 @@ from gossipchat.chat.room_roster import (
     MAX_RETAINED_SPANS,
     AccountHost,
     RoomChange,
+    RoomRoster,
     RoomStatement,
     RoomTerms,
     new_room,
@@ -92,8 +94,8 @@ once the entry's ID is known."""
 
 class _SenderKey(NamedTuple):
     cipher: MessageCipher
-    version: object
-    """The ``KnownRoom.version`` that the key was created for."""
+    roster: weakref.ref[RoomRoster]
+    """The evaluation of the room that the key was created for."""
 
 
 def changes_members(request: SendRequest) -> bool:
@@ -162,7 +164,7 @@ class RoomActions:
             room=known.id, by=grant.id, envelope=envelope, hlc=self._state.tick()
         )
         self._keys[known.id, sender] = _SenderKey(
-            cipher=MessageCipher(secret, id, room_key), version=known.version
+            cipher=MessageCipher(secret, id, room_key), roster=weakref.ref(known.roster)
         )
         return EntryDraft(kind=EntryKind.ROOM_KEY, body=msgpack.encode(room_key))
 
@@ -183,7 +185,7 @@ class RoomActions:
         key = self._keys.get((known.id, sender))
         return (
             key is not None
-            and key.version is known.version
+            and key.roster() is known.roster
             and key.cipher.id.feed == feed
             and not self._is_trimmed(key.cipher.id)
         )

@@ -13,7 +13,6 @@ member, but stays on the roster, where a higher rank can still remove them.
 
 from __future__ import annotations
 
-from collections import defaultdict
 from collections.abc import Iterator, Mapping
 from hashlib import sha256
 from typing import Annotated, NamedTuple
@@ -27,7 +26,7 @@ from gossipchat.chat.retained_messages import HeldSpan, SpansByDevice
 from gossipchat.errors import DecodeError
 from gossipchat.identity.people import People
 from gossipchat.identity.person import OWNER, CheckedAccountId, PersonId, person_id
-from gossipchat.identity.roster.evaluation import evaluate
+from gossipchat.identity.roster.evaluation import TeamRoster, evaluate_in_steps
 from gossipchat.identity.roster.statements import (
     RosterGrant,
     RosterStatement,
@@ -205,18 +204,34 @@ def new_room(people: People, creator: PersonId, nonce: bytes) -> Team:
     return team.room(creator, nonce, signers={})
 
 
+def evaluate_room(
+    room_id: bytes, statements: Mapping[bytes, RoomStatement], people: People
+) -> Iterator[TeamRoster | None]:
+    """Run ``evaluate_in_steps`` on a room's grants, with everyone's devices."""
+    grants = [item for item in statements.values() if not item.terms.is_leave]
+    signers: dict[PersonId, set[AuthorKey]] = {}
+    root_keys: set[AuthorKey] = set()
+    for item in grants:
+        devices = signers.setdefault(item.person, set())
+        devices.update(item.all_devices(people))
+        if item.grant.rank is TeamRank.ROOT:
+            root_keys = devices
+    room = Team(id=room_id, root_keys=frozenset(root_keys), signers=signers)
+    return evaluate_in_steps(room, (item.signed for item in grants))
+
+
 class RoomRoster:
     """
     The members of a room. They depend only on the set of statements and on ``people``.
 
     Args:
-        room_id: The room's ID.
+        roster: The last value that ``evaluate_room`` yields for the statements.
         statements: The statements that ``KnownRoom.admit`` has accepted, by ID.
         people: Supplies the devices.
         local_key: The key of this node.
 
     Attributes:
-        roster: The result of the roster code. It includes the people who have left.
+        roster: The roster, which includes the people who have left.
         decisions: For each current or removed person, the statement that is in force.
         leaves: The leaves, by the membership that they end.
         members: The grant of each person who has not left and still has a device.
@@ -227,7 +242,7 @@ class RoomRoster:
 
     def __init__(
         self,
-        room_id: bytes,
+        roster: TeamRoster,
         statements: Mapping[bytes, RoomStatement],
         people: People,
         local_key: AuthorKey,
@@ -238,33 +253,22 @@ class RoomRoster:
         self.leaves = {
             item.membership: item for item in statements.values() if item.terms.is_leave
         }
-        signers = _signers_of(grants, people)
-        creators = [item.person for item in grants if item.grant.rank is TeamRank.ROOT]
-        root_keys = frozenset(signers[creators[0]] if creators else ())
-        self.roster = evaluate(
-            Team(id=room_id, root_keys=root_keys, signers=signers),
-            (item.signed for item in grants),
-        )
+        self.roster = roster
+        signers = roster.team.signers or {}
         self.decisions = {
             person: statements[in_force[-1].id]
             for person, in_force in self.roster.in_force.items()
         }
-        self.members = {
-            person: grant
-            for person, grant in self.decisions.items()
-            if self._ending_of(grant) is None and grant.devices(people)
-        }
-        self.readers = frozenset(
-            device
-            for grant in self.members.values()
-            for device in grant.devices(people)
-        )
-        self.admin_devices = frozenset(
-            device
-            for grant in self.members.values()
-            if grant.grant.role is not TeamRank.MEMBER
-            for device in grant.devices(people)
-        )
+        self.members: dict[PersonId, RoomStatement] = {}
+        self.readers: set[AuthorKey] = set()
+        self.admin_devices: set[AuthorKey] = set()
+        for person, grant in self.decisions.items():
+            devices = () if self._ending_of(grant) else grant.devices(people)
+            if devices:
+                self.members[person] = grant
+                self.readers.update(devices)
+            if grant.grant.role is not TeamRank.MEMBER:
+                self.admin_devices.update(devices)
         self._removals: dict[PersonId, dict[MembershipId, RoomStatement]] = {}
         self._past_admins = {
             item.person
@@ -275,7 +279,7 @@ class RoomRoster:
         local = [
             item
             for item in grants
-            if item.grant.role is not None and local_key in signers[item.person]
+            if item.grant.role is not None and local_key in signers.get(item.person, ())
         ]
         local.sort(key=lambda item: (item.terms.hlc, item.id))
         self.local_grants = {
@@ -383,15 +387,6 @@ class RoomRoster:
                     seen.add(id)
                     pending.append(self.statements[id])
         return removals
-
-
-def _signers_of(
-    grants: list[RoomStatement], people: People
-) -> dict[PersonId, set[AuthorKey]]:
-    signers: dict[PersonId, set[AuthorKey]] = defaultdict(set)
-    for grant in {(item.person, item.terms.host): item for item in grants}.values():
-        signers[grant.person].update(grant.all_devices(people))
-    return dict(signers)
 
 
 def _earliest_starts(grants: list[RoomStatement]) -> dict[PersonId, int]:

@@ -6,7 +6,7 @@ earlier pass decided, so there is no recursion and no fixed point to search for.
 """
 
 from collections import Counter, defaultdict
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from enum import Enum, auto
 from hashlib import sha256
 from typing import NamedTuple
@@ -112,6 +112,14 @@ def evaluate(team: Team, statements: Iterable[RosterStatement]) -> TeamRoster:
 
     This verifies no signatures, and takes O(n log n) time in the size of the input.
     """
+    steps = evaluate_in_steps(team, statements)
+    return next(roster for roster in steps if roster is not None)
+
+
+def evaluate_in_steps(
+    team: Team, statements: Iterable[RosterStatement]
+) -> Iterator[TeamRoster | None]:
+    """Yield None wherever the caller can pause ``evaluate``, and finally the roster."""
     return _Evaluation(team, statements).run()
 
 
@@ -156,10 +164,12 @@ class _Evaluation:
         self.kept: set[StatementId] = set()
         self.removed_at: dict[AuthorKey, int] = {}
 
-    def run(self) -> TeamRoster:
+    def run(self) -> Iterator[TeamRoster | None]:
         self._apply_root_grants()
-        self._apply_grants(TeamRank.OWNER)
-        self._apply_grants(TeamRank.ADMIN)
+        for rank in (TeamRank.OWNER, TeamRank.ADMIN):
+            yield None
+            self._apply_grants(rank)
+        yield None
 
         people = {}
         devices: dict[AuthorKey, PersonId] = {}
@@ -168,8 +178,10 @@ class _Evaluation:
             people[person] = self._apply_device_lists(person, taken=devices)
             devices.update((proof.device, person) for proof in people[person].devices)
 
+        yield None
         retained = self._retained()
-        return TeamRoster(
+        yield None
+        yield TeamRoster(
             team=self.team,
             name=self.name,
             people=people,
@@ -312,6 +324,8 @@ class _Evaluation:
 
     def _signed_under(self, grant: _Grant) -> list[RosterStatement]:
         """Return the statements that a grant's holder has made with it."""
+        if grant.id not in self.by_authority:
+            return []
         # Filter first, or anyone could use up the limits by naming the grant.
         return select_within_limits(
             statement

@@ -13,7 +13,9 @@ from tests.e2e.harness import Lab, NodeProcess
 from tests.e2e.harness.browser import WEB_UI_OPTIONS, open_browsers
 from tests.e2e.harness.irc import Irc, connect_as_owner, sasl
 from tests.e2e.harness.namespaces import OPEN, NamespaceLab
+from tests.e2e.harness.teams import remove
 from tests.e2e.harness.terminal import Tmux
+from tests.teams import TeamBuilder
 
 pytestmark = pytest.mark.processes
 
@@ -256,6 +258,30 @@ def test_chat_commands_work_in_a_private_room(lab: Lab) -> None:
     )
     assert new_room["room"] not in repr(anna.run_json("rooms"))
     assert new_room["room"] in repr(bert.run_in_process("say", ROOM, "by habit"))
+
+
+def test_private_room_follows_a_teams_devices(lab: Lab) -> None:
+    """Bert links a phone after the room was created, and Cleo is then removed."""
+    team = TeamBuilder.of("anna", "bert", "cleo")
+    anna, bert, cleo = lab.start_team(team)
+    create_room(bert, anna, cleo)
+    bert.say("before the phone", ROOM)
+    lab.wait_for(lambda: member_ranks(cleo), "cleo is invited")
+    cleo.say("from cleo", ROOM)
+    wait_for_room_texts(lab, [anna, bert], "before the phone", "from cleo")
+
+    team.link("phone", to="bert")
+    team.install("phone", lab.home / "phone")
+    phone = lab.start("phone", seeds=[anna])
+    wait_for_room_texts(lab, [phone], "before the phone", "from cleo")
+    remove(anna, team, "cleo")
+    lab.wait_for(lambda: "cleo" not in member_ranks(phone), "cleo is out of the room")
+    phone.run_json("mode", ROOM, "+o", "anna")
+    phone.say("from the phone", ROOM)
+
+    texts = ("before the phone", "from cleo", "from the phone")
+    wait_for_room_texts(lab, [anna, bert, phone], *texts)
+    assert member_ranks(anna) == {"anna": "operator", "bert": "founder"}
 
 
 def test_archived_room_leaves_everyones_list_until_it_is_restored(lab: Lab) -> None:

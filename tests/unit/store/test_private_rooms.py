@@ -49,7 +49,7 @@ from gossipchat.store import startup
 from gossipchat.store.repair import move_aside, verify_batches
 from gossipchat.store.search import search, update_index
 from gossipchat.store.tables import LogTables, read_rule_changes
-from gossipchat.types import AuthorKey, RoomName
+from gossipchat.types import AuthorKey, RoomName, batched
 from tests.room_statements import create_room, entry_of, sign_statement, sign_under
 from tests.unit.store.room_nodes import ROOM, TICKS, WALL, Node, backdated, play, sync
 
@@ -905,6 +905,25 @@ def test_batch_of_statements_is_verified_over_several_turns() -> None:
 
     bob.receive([batch])
     assert len(known.statements) == before + 200
+
+
+def test_large_room_is_evaluated_over_several_turns_but_before_any_message() -> None:
+    ann, bob, cat, *_ = family("bob say hello; sync")
+    strangers = [AuthorKey(os.urandom(32)) for _ in range(400)]
+    removals = [
+        sign_under(ann.signing_key, grant_of(ann), key, None) for key in strangers
+    ]
+    bob.receive(ann.forge(*map(entry_of, part)) for part in batched(removals, 200))
+    rooms = bob.chat.private_rooms
+
+    rooms.add_records(records_in(ann.forge(ann.change(cat, None))))
+    rooms.apply_changes()
+    assert rooms.has_changes
+    assert bob.members() == "ann bob cat"
+
+    key, _ = bob.encrypted("not for cat")
+    readers = msgpack.decode(key.body, type=RoomKey).envelope.keys
+    assert readers.keys() == {ann.key, bob.key}
 
 
 def test_flood_of_statements_does_not_delay_the_flooders_removal() -> None:
