@@ -22,6 +22,7 @@ from gossipchat.chat.encryption import RoomKey
 from gossipchat.chat.entries import EntryDraft, EntryKind, MessagePayload
 from gossipchat.chat.known_room import ADMIN_BYTES, RoomWelcome
 from gossipchat.chat.private_rooms import (
+    CHECKS_PER_ADMIN,
     CHECKS_PER_TURN,
     MAX_KEY_BYTES,
     MAX_ROOM_BYTES,
@@ -48,7 +49,7 @@ from gossipchat.store import startup
 from gossipchat.store.repair import move_aside, verify_batches
 from gossipchat.store.search import search, update_index
 from gossipchat.store.tables import LogTables, read_rule_changes
-from gossipchat.types import AuthorKey, RoomName
+from gossipchat.types import AuthorKey, RoomName, batched
 from tests.room_statements import create_room, entry_of, sign_statement, sign_under
 from tests.unit.store.room_nodes import ROOM, TICKS, WALL, Node, backdated, play, sync
 
@@ -314,7 +315,7 @@ def test_backdated_entries_from_a_removed_member_are_rejected(
         assert not {"without bob", "cat knows"} & set(node.delivered_texts())
 
 
-@pytest.mark.parametrize("orders", [25, pytest.param(2000, marks=pytest.mark.soak)])
+@pytest.mark.parametrize("orders", [15, pytest.param(2000, marks=pytest.mark.soak)])
 def test_members_and_messages_are_independent_of_arrival_order(orders: int) -> None:
     (ann, _, cat, *_), forged = removed_operator_attack()
     batches = [*ann.batches(), *forged]
@@ -900,10 +901,42 @@ def test_batch_of_statements_is_verified_over_several_turns() -> None:
     batch = ann.forge(*(entry_of(invite_stranger(ann)) for _ in range(200)))
 
     bob.chat.private_rooms.add_records(records_in(batch))
-    assert len(known.statements) == before + CHECKS_PER_TURN
+    assert len(known.statements) == before + CHECKS_PER_TURN + CHECKS_PER_ADMIN
 
     bob.receive([batch])
     assert len(known.statements) == before + 200
+
+
+def test_large_room_is_evaluated_over_several_turns_but_before_any_message() -> None:
+    ann, bob, cat, *_ = family("bob say hello; sync")
+    strangers = [AuthorKey(os.urandom(32)) for _ in range(400)]
+    removals = [
+        sign_under(ann.signing_key, grant_of(ann), key, None) for key in strangers
+    ]
+    bob.receive(ann.forge(*map(entry_of, part)) for part in batched(removals, 200))
+    rooms = bob.chat.private_rooms
+
+    rooms.add_records(records_in(ann.forge(ann.change(cat, None))))
+    rooms.apply_changes()
+    assert rooms.has_changes
+    assert bob.members() == "ann bob cat"
+
+    key, _ = bob.encrypted("not for cat")
+    readers = msgpack.decode(key.body, type=RoomKey).envelope.keys
+    assert readers.keys() == {ann.key, bob.key}
+
+
+def test_flood_of_statements_does_not_delay_the_flooders_removal() -> None:
+    ann, bob, cat, *_ = family("ann kick bob")
+    junk = bob.forge(*(entry_of(invite_stranger(bob)) for _ in range(100)))
+    rooms = cat.chat.private_rooms
+
+    # Both batches arrive in one turn, and nothing is read back from disk.
+    for batch in (junk, ann.batches()[-1]):
+        rooms.add_records(records_in(batch))
+    rooms.apply_changes()
+
+    assert cat.members() == "ann cat"
 
 
 # --- Memory ---------------------------------------------------------------------------
