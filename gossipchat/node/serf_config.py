@@ -33,6 +33,11 @@ DURATION_KEYS = {
 BUILT_IN_KEYS = {"snapshot_path", "rejoin_after_leave", "leave_on_terminate"}
 """The keys that turn on something that a node always does."""
 
+_TYPE_DESCRIPTIONS: dict[type, str] = {
+    list: "an array",
+    dict: "an object",
+    str: "a string",
+}
 _SECONDS_PER_UNIT = {"ns": 1e-9, "us": 1e-6, "ms": 1e-3, "s": 1, "m": 60, "h": 3600}
 _DURATION_PART = re.compile(r"(\d+(?:\.\d*)?)(ns|us|ms|s|m|h)")
 
@@ -95,7 +100,7 @@ def parse_serf_config(text: str) -> SerfConfig:
 def _take(agent: dict[str, Any], name: str, expected: type) -> Any:
     value = agent.pop(name, expected())
     if not isinstance(value, expected):
-        description = {list: "an array", dict: "an object", str: "a string"}[expected]
+        description = _TYPE_DESCRIPTIONS[expected]
         raise UsageError(f"{name} must be {description}")
     return value
 

@@ -225,7 +225,7 @@ class RpcConnection(Protocol):
         )
 
     def _abort(self, failure: Failure) -> None:
-        if not failure.check(LoginAbandonedError):  # type: ignore[no-untyped-call]
+        if not failure.check(LoginAbandonedError):
             log.failure("unexpected error in an RPC request", failure)
         self._slot.abort()
 

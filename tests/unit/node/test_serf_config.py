@@ -3,6 +3,7 @@
 import json
 import socket
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -16,9 +17,10 @@ KEY = bytes(range(16))
 def settings_from(directory: Path, config: object, *arguments: str) -> NodeSettings:
     path = directory / "agent.json"
     path.write_text(json.dumps(config))
-    options = Options()
+    options: Any = Options()
     options.parseOptions(["--config", str(path), "--data", str(directory), *arguments])
-    return options.settings
+    settings: NodeSettings = options.settings
+    return settings
 
 
 def test_keys_of_an_agent_become_the_nodes_settings(tmp_path: Path) -> None:
