@@ -355,6 +355,30 @@ def test_new_device_gets_read_markers_mutes_and_open_and_closed_conversations(
     assert (phone.state(direct).unread, phone.state(direct).is_joined) == (1, True)
 
 
+def test_private_room_has_the_same_state_and_can_be_amended_on_a_new_device(
+    team: Devices,
+) -> None:
+    """The preferences arrive first, while the new device cannot name the room yet."""
+    laptop = team.laptop
+    room = result_of(laptop.owner.create_private_room("plans"))
+    message = laptop.say(room, "hunter2")
+    result_of(laptop.owner.mute(room))
+    phone = team.link("phone")
+    laptop.settle()
+    phone.receive(filter(is_handover, laptop.batches()))
+    phone.settle()
+
+    phone.pull(laptop)
+
+    assert phone.state(room).is_muted
+    result_of(phone.owner.edit(message, "hunter3"))
+    laptop.pull(phone)
+    assert laptop.texts(room) == ["hunter3"]
+    result_of(phone.owner.delete(message))
+    laptop.pull(phone)
+    assert laptop.entry(message).is_erased
+
+
 def test_latest_change_wins_on_both_devices_and_survives_a_crash(team: Devices) -> None:
     laptop = team.laptop
     bert = team.bert.people.owner
