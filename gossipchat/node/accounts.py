@@ -366,6 +366,9 @@ class Accounts:
     # --- Helpers ----------------------------------------------------------------------
 
     def _can_sign_in(self, person: PersonId) -> bool:
+        if person == self._people.owner:
+            # Even after a removal from the team, to learn of it and to leave.
+            return True
         described = self._people.get(person)
         return (
             self._people.local_account(person) is not None
