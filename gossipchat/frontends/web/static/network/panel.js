@@ -1,15 +1,14 @@
 /** The network panel: every device, how it is reached, and whether it has a given message. */
 
-import { conversations, privateRooms } from "../state/conversations.js";
-import { closeNetworkPanel, inspectedMessage } from "../state/navigation.js";
-import { people } from "../state/people.js";
+import { conversations } from "../state/conversations.js";
+import { closeNetworkPanel, inspectedMessage, isPhone } from "../state/navigation.js";
 import { IconButton } from "../ui/button.js";
 import { formatCount, formatTime, safeName, safeText } from "../ui/format.js";
 import { Icon } from "../ui/icons.js";
 import { isComposing, TextField } from "../ui/text-field.js";
 import { html, useEffect, useLayoutEffect, useRef, useState } from "../vendor/preact.js";
 import { DEVICE_STATE_LABELS, isConnected } from "./devices.js";
-import { receiptOf, useReceiptPolling } from "./receipts.js";
+import { receiptOf, recipientsOf, useReceiptPolling } from "./receipts.js";
 import { DeviceCircle, DeviceLabel, Ring, routeLabel } from "./ring.js";
 import { connectedCount, devices, nodeStatus, partition, refreshMembers } from "./state.js";
 
@@ -44,7 +43,7 @@ export function NetworkPanel() {
     const opener = document.activeElement;
     heading.current?.focus();
     return () => {
-      const hasFocus = heading.current?.closest("aside")?.contains(document.activeElement);
+      const hasFocus = heading.current?.closest("section")?.contains(document.activeElement);
       if (hasFocus && opener instanceof HTMLElement) opener.focus();
     };
   }, []);
@@ -57,9 +56,15 @@ export function NetworkPanel() {
   }
 
   const total = formatCount(devices.value.length, "device");
-  return html`<aside class="sheet side-panel network" aria-label="Network" onKeyDown=${closeOnEscape}>
+  // On a phone, the panel is the whole page.
+  return html`<section
+    class="sheet side-panel network"
+    role=${isPhone.value ? "main" : "complementary"}
+    aria-label="Network"
+    onKeyDown=${closeOnEscape}
+  >
     <div class="sheet-header">
-      <h2 ref=${heading} tabindex="-1">Network</h2>
+      <h2 ref=${heading} tabindex="-1" aria-level=${isPhone.value ? 1 : 2}>Network</h2>
       <span class="grow dim truncate">${connectedCount.value} of ${total} connected</span>
       <${IconButton} icon="close" label="Close" onClick=${closeNetworkPanel} />
     </div>
@@ -68,7 +73,7 @@ export function NetworkPanel() {
       ${devices.value.length > 0 && html`<${Overview} message=${message} />`}
       <${Warnings} />
     </div>
-  </aside>`;
+  </section>`;
 }
 
 /** @param {{message: Message}} props */
@@ -105,19 +110,6 @@ function Overview({ message }) {
 }
 
 /**
- * Return the devices that a message's receipt counts.
- *
- * @param {Message} message
- */
-function recipientsOf(message) {
-  const room = privateRooms.get(message.conversation);
-  if (!room) return devices.value;
-  const readers = room.members.flatMap(({ id }) => people.get(id)?.devices ?? []);
-  const ids = new Set(readers.map(({ id }) => id));
-  return devices.value.filter(({ key, isLocal }) => isLocal || ids.has(key));
-}
-
-/**
  * @param {Device[]} shown
  * @param {ReceiptInfo | undefined} receipt
  */
@@ -141,7 +133,7 @@ function AbsentDevices({ title, devices, holders }) {
     </li>`,
   );
   return html`<div class="absent-devices ${devices[0].state}">
-    <h3>${title}</h3>
+    <p class="title">${title}</p>
     <ul class="plain-list">${items}</ul>
     ${hiddenCount > 0 && html`<p class="small dim">and ${hiddenCount} more</p>`}
   </div>`;

@@ -1,8 +1,10 @@
 /** Track which devices have stored a message. */
 
 import { follow, onConnect, request } from "../api/client.js";
-import { conversations } from "../state/conversations.js";
+import { conversations, privateRooms } from "../state/conversations.js";
 import { LiveMap } from "../state/live-map.js";
+import { people } from "../state/people.js";
+import { isTeam } from "../team/state.js";
 import { useEffect } from "../vendor/preact.js";
 import { connectedCount, devices } from "./state.js";
 
@@ -30,12 +32,26 @@ export function hasOwnReceipt(message) {
 }
 
 /**
+ * Return the devices that a message's receipt counts.
+ *
+ * @param {Message} message
+ */
+export function recipientsOf(message) {
+  const room = privateRooms.get(message.conversation);
+  if (!room) return devices.value;
+  const readers = room.members.flatMap(({ id }) => people.get(id)?.devices ?? []);
+  const ids = new Set(readers.map(({ id }) => id));
+  return devices.value.filter(({ key, isLocal }) => isLocal || ids.has(key));
+}
+
+/**
  * Return the best known receipt for a message. A device that has a message also has the earlier
  * ones in the same feed, so the receipts of later messages count too.
  *
  * @param {Message} message
  */
-export function receiptOf({ id, conversation }) {
+export function receiptOf(message) {
+  const { id, conversation } = message;
   const isPrivate = conversations.get(conversation)?.kind === "private";
   const feed = id.slice(0, id.lastIndexOf("/") + 1);
   const sequence = Number(id.slice(feed.length));
@@ -46,7 +62,11 @@ export function receiptOf({ id, conversation }) {
     if (!isLater || !countsSameDevices) continue;
     if (!best || receipt.have.length > best.have.length || isComplete(receipt)) best = receipt;
   }
-  return best;
+  if (!best || !isTeam.value || best.members > best.of) return best;
+  // The node counts only its current members. A teammate who has quit the app is not one of
+  // them, but the message is not delivered until they have it too.
+  const total = Math.max(best.of, recipientsOf(message).length);
+  return { ...best, of: total, members: total };
 }
 
 /**

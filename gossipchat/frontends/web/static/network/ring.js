@@ -77,7 +77,7 @@ export function DeviceLabel({ device }) {
   if (!person) return html`<bdi class="owner">${safeName(name)}</bdi>`;
   const you = isLocal && person.is_self ? " (you)" : "";
   return html`<bdi class="owner">${safeName(person.nick)}${you}</bdi>${" "}
-    <bdi class="dim">${safeName(name)}</bdi>`;
+    ${name !== person.nick && html`<bdi class="dim">${safeName(name)}</bdi>`}`;
 }
 
 /**

@@ -40,7 +40,7 @@ export function useAction() {
     run(action);
   };
 
-  return { run, onSubmit, error, isBusy };
+  return { run, onSubmit, error, isBusy, clearError: () => setError(null) };
 }
 
 /**

@@ -84,7 +84,7 @@ function Welcome() {
     start: html`<${Start} key=${self.value?.id} onChoose=${setStep} />`,
     create: html`<${CreateTeam} onBack=${back} />`,
     join: html`<h1>Join your team</h1>
-      <p class="lead">Ask an admin to open <b>People</b> and create an invite code for you.</p>
+      <p class="lead">An admin can create a code for you under <b>People</b>.</p>
       <${JoinForm} action="Join team" cancelLabel="Back" onCancel=${back} />`,
     link: html`<h1>Link this device</h1>
       <p class="lead">
@@ -110,7 +110,7 @@ function Welcome() {
 /** @param {{onChoose: (step: Step) => void}} props */
 function Start({ onChoose }) {
   const [name, setName] = useState(self.value?.name ?? "");
-  const { run, error } = useAction();
+  const { run, error, clearError } = useAction();
   const container = useInitialFocus();
   const nick = suggestNick(name);
 
@@ -132,6 +132,12 @@ function Start({ onChoose }) {
     container.current?.querySelector("button")?.focus();
   }
 
+  /** @param {string} value */
+  function changeName(value) {
+    setName(value);
+    clearError();
+  }
+
   const person = { id: self.value?.id ?? "", nick: nick || "?" };
   const mention = nick && nick !== name.trim() ? `, and mention you as @${nick}` : "";
   return html`<div ref=${container}>
@@ -145,7 +151,7 @@ function Start({ onChoose }) {
       prefix=${html`<${Avatar} person=${person} size=${30} />`}
       hint="This is how your team will see you${mention}. You can change it later."
       value=${name}
-      onValue=${setName}
+      onValue=${changeName}
       onKeyDown=${moveOnAfterEnter}
       error=${error}
     />

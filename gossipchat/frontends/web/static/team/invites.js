@@ -58,7 +58,7 @@ export function Invites({ isForDevice = false, createsAtOnce = false }) {
   const outcome = invite && !isOpen && describeOutcome(invite);
   const offer = html`<div class="ticket empty">
     <span class="tile"><${Icon} name=${outcome ? "check" : "ticket"} /></span>
-    <p class="dim" role="status">${outcome || "A code works once, and expires after a while."}</p>
+    <p class="dim" role="status">${outcome || "Each code works only once."}</p>
     <${Button} variant="primary" onClick=${create}>Create ${outcome ? "another" : "invite"} code<//>
   </div>`;
   return html`

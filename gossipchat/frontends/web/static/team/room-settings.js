@@ -200,7 +200,7 @@ function PublicMembers({ room, change, modes, isOperator }) {
     const isAdmin = operators.includes(person.nick);
     const ban = () =>
       change(async () => {
-        await setMode(`+b ${person.id}`);
+        await setMode(`+b ${person.nick}`);
         await request("kick", { room, user: person.id });
       });
     const actions = html`${operatorItem({ room, change }, person.id, isAdmin)}
