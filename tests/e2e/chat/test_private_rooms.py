@@ -7,10 +7,10 @@ from collections.abc import Sequence
 from contextlib import closing
 
 import pytest
-from selenium.webdriver.common.keys import Keys
 
 from tests.e2e.harness import Lab, NodeProcess
 from tests.e2e.harness.browser import WEB_UI_OPTIONS, open_browsers
+from tests.e2e.harness.controls import click, close_dialogs
 from tests.e2e.harness.irc import Irc, connect_as_owner, sasl
 from tests.e2e.harness.namespaces import OPEN, NamespaceLab
 from tests.e2e.harness.teams import remove
@@ -397,17 +397,14 @@ def test_irc_exposes_a_private_room_only_to_the_invited_account(lab: Lab) -> Non
 def test_web_ui_and_terminal_users_can_share_private_rooms(lab: Lab) -> None:
     anna, bert, _ = start_people(lab, 3, *WEB_UI_OPTIONS)
     with open_browsers(anna) as (page,), closing(Tmux(lab, bert, (100, 30))) as screen:
-        page.click("button.private")
-        page.type("input[name=room]", "family" + Keys.ENTER)
-        page.type("input[name=who]", "bert" + Keys.ENTER)
+        page.say("/private family")
+        click(page, "1 member. Show members and settings", "Invite bert")
         screen.wait_for("anna invited you to a private room. Accept with /join &family")
-        page.press(Keys.ESCAPE)
-        page.wait_for(
-            lambda: page.texts(".lock") == ["🔒 2 members"], "the member count is shown"
-        )
+        close_dialogs(page)
+        page.wait_for_text("2", ".room-members")
         page.say("cake")
         page.wait_for(
-            lambda: page.texts(".say [title='Delivered to 2 of 2 members']"),
+            lambda: page.texts(".delivery[title='Delivered to 2 of 2 devices']"),
             "the message is delivered",
         )
         screen.type("/msg &family psst")
@@ -435,24 +432,17 @@ def test_web_ui_and_terminal_users_can_share_private_rooms(lab: Lab) -> None:
         screen.wait_for("&family <anna> apple pie")
         screen.press("Enter")
         page.open()
-        page.wait_for(
-            lambda: "apple pie" in page.messages and page.texts(".lock"),
-            "the history is loaded",
-        )
-        page.click("header .find")
-        page.type("input[type=search]", "apple")
-        page.wait_for(
-            lambda: "apple pie" in page.texts("#choices")[0],
-            "the search result is shown",
-        )
-        page.press(Keys.ENTER)
-        page.wait_for(lambda: not page.texts("dialog"), "the search dialog is closed")
+        page.wait_for(lambda: "apple pie" in page.messages, "the history is loaded")
+        page.click(".search-button")
+        page.type("dialog input", "apple")
+        page.wait_for_text("apple pie", ".search-results")
+        close_dialogs(page)
 
-        page.click(".lock")
-        page.type(".remove", Keys.ENTER)
+        page.click(".room-members")
+        click(page, "Options for bert", "Remove from room")
         screen.press("End")
         screen.wait_for("You were removed from &family")
-        page.click("dialog form[method] button")
+        close_dialogs(page)
 
         # Swap roles: Bert creates a room in the terminal and invites Anna.
         screen.type("/private club")
@@ -460,21 +450,15 @@ def test_web_ui_and_terminal_users_can_share_private_rooms(lab: Lab) -> None:
         screen.type("before anna")
         screen.wait_for("<bert> before anna")
         screen.type("/invite anna history")
-        page.wait_for(
-            lambda: "invited" in page.texts(".rooms")[0], "the invitation is shown"
-        )
-        page.say("/go &club")
-        page.wait_for(
-            lambda: "bert has invited you" in page.texts(".standing")[0],
-            "the inviter is shown",
-        )
+        click(page, "club")
+        page.wait_for_text("bert invited you", ".invitation")
         page.wait_for(
             lambda: "before anna" in page.messages, "earlier messages are shown"
         )
-        page.click(".standing .send")
-        page.wait_for(lambda: not page.texts(".standing"), "anna has joined")
+        click(page, "Join")
+        page.wait_for(lambda: not page.texts(".invitation"), "anna has joined")
         screen.type("/leave-private &club")
-        page.wait_for(lambda: page.texts(".lock") == ["🔒 1 member"], "bert has left")
+        page.wait_for_text("1", ".room-members")
         assert not page.console_errors()
 
 
@@ -525,18 +509,12 @@ def test_every_frontend_retracts_voided_actions_and_offers_to_redo_them(
             cleo.run_in_process("room", ROOM)
         )
         page.wait_for(lambda: "too late" not in page.messages, "the message is hidden")
-        page.wait_for(
-            lambda: "1 change undone" in page.texts(".lock")[0],
-            "the voided change is shown",
-        )
-        page.click(".lock")
-        page.type("dialog li .link", Keys.ENTER)
+        page.wait_for_text("1 change to this room", ".banner")
+        click(page, "Review", "Repeat")
         lab.wait_for(lambda: "dan" in member_ranks(anna), "dan is invited again")
 
-        page.click("dialog summary")
-        ids = {person["nick"]: person["id"] for person in cleo.run_json("people")}
-        page.click(f"input[value='{ids['dan']}']")
-        page.click("dialog details .act")
+        page.wait_for_text("dan", ".room-member-list")
+        click(page, "Move to a new room", "dan", "Leave and create room")
         lab.wait_for(
             lambda: "&family~" in repr(dan.run_json("rooms")), "the room is recreated"
         )

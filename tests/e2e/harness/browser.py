@@ -101,7 +101,11 @@ class Browser:
         self.wait_until_loaded()
 
     def sign_in(
-        self, node: NodeProcess | None = None, account: str | None = None
+        self,
+        node: NodeProcess | None = None,
+        account: str | None = None,
+        *,
+        wait: bool = True,
     ) -> None:
         """
         Open a sign-in link, as ``gossipchat web`` does.
@@ -110,12 +114,14 @@ class Browser:
             node: The node to use from now on. Starting Chromium is slow, so tests share
                 a browser. The node must be in the browser's network namespace.
             account: The account to sign in to, instead of the node's owner.
+            wait: Whether to wait for the chat.
         """
         self.node = node or self.node
         secret = urlsplit(sign_in_link(self.node, account)).fragment
         self.driver.get("about:blank")
         self.driver.get(f"{self.url}#{secret}")
-        self.wait_until_loaded()
+        if wait:
+            self.wait_until_loaded()
 
     def wait_until_loaded(self) -> None:
         """Wait for the chat. On a node that is alone, skip the welcome page."""

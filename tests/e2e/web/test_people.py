@@ -1,0 +1,362 @@
+"""The web UI's screens for people, devices, accounts and rooms, on real nodes."""
+
+from collections.abc import Iterator
+
+import pytest
+from selenium.webdriver.common.keys import Keys
+
+from gossipchat.identity.roster.statements import TeamRank
+from gossipchat.node.recovery_key import format_recovery_key
+from gossipchat.wire.memberlist import OUR_VSN
+from tests.e2e.harness import Lab, NodeProcess
+from tests.e2e.harness.browser import WEB_UI_OPTIONS, Browser, open_browsers
+from tests.e2e.harness.controls import (
+    activate,
+    click,
+    close_dialogs,
+    fill,
+    has_control,
+    text_of,
+)
+from tests.interop.fake_member import FakeMember
+from tests.teams import TeamBuilder
+
+pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("browser")]
+
+MARKUP = "<img src=x onerror=alert(1)>"
+BIDI_OVERRIDE = "\u202e"
+
+
+@pytest.fixture(scope="module")
+def browser(shared: Lab) -> Iterator[Browser]:
+    """One browser for the module. Each test signs it in to nodes of its own."""
+    with open_browsers(NodeProcess(shared, "browser", ()), sign_in=False) as (browser,):
+        yield browser
+
+
+@pytest.fixture
+def ui(browser: Browser, lab: Lab) -> Iterator[Browser]:
+    browser.emulate_desktop()
+    yield browser
+    browser.driver.get("about:blank")
+    assert not browser.console_errors()
+
+
+def roster_of(node: NodeProcess) -> dict[str, str]:
+    """Return the role of everyone who is on the roster, by nick."""
+    people = node.stream("people")
+    return {person["nick"]: person["role"] for person in people if person["role"]}
+
+
+def row_of(ui: Browser, nick: str) -> str:
+    """Return a person's row on the People screen, or an empty string."""
+    rows = [" ".join(row.split()) for row in ui.texts(".person-row")]
+    return next((row for row in rows if row.startswith(nick)), "")
+
+
+def wait_for_row(ui: Browser, nick: str, words: str) -> None:
+    ui.wait_for(lambda: words in row_of(ui, nick), f"{nick}'s row shows {words!r}")
+
+
+def test_owner_changes_roles_and_removes_people_with_the_keyboard_alone(
+    lab: Lab, ui: Browser
+) -> None:
+    """Bert is an admin who has invited Cara and Mallory. Only Cara is kept."""
+    team = TeamBuilder.of("anna", "bert", "dan", admins=["bert"])
+    team.invite("cara", by="bert")
+    team.invite("mallory", by="bert")
+    anna, bert = lab.start_team(team, "anna", "bert", options=WEB_UI_OPTIONS)
+    bert_number = bert.request("verify", user="anna")["own_safety_number"]
+    ui.sign_in(anna)
+
+    activate(ui, "People")
+    wait_for_row(ui, "anna", "Online Owner")
+    wait_for_row(ui, "dan", "Offline Member")
+    ui.assert_accessible_in_all_layouts()
+    activate(ui, "Options for bert", "Verify safety number")
+    assert text_of(ui, ".safety-number p") == bert_number
+    ui.assert_accessible_in_all_layouts()
+    ui.press(Keys.ESCAPE)
+
+    activate(ui, "Options for dan", "Make admin", "Make admin")
+    wait_for_row(ui, "dan", "Admin")
+
+    activate(ui, "Options for bert", "Remove from team", "Remove")
+    ui.wait_for(lambda: len(ui.texts(".review label")) == 2, "Bert's two invitations")
+    assert "bert" in roster_of(anna)
+    ui.assert_accessible_in_all_layouts()
+    (unwanted,) = [text for text in ui.texts(".review label") if "mallory" in text]
+    activate(ui, unwanted.strip(), "Confirm and remove")
+    ui.wait_for(lambda: len(ui.texts(".person-row")) == 3, "two people are gone")
+    assert roster_of(anna) == {"anna": "owner", "dan": "admin", "cara": "member"}
+    fill(ui, "Search people", "CAR")
+    ui.wait_for(lambda: len(ui.texts(".person-row")) == 1, "one match")
+
+    ui.sign_in(bert, wait=False)
+    ui.wait_for_text("This device was removed from Lab")
+    ui.assert_accessible_in_all_layouts()
+    click(ui, "Read earlier messages")
+    ui.wait_for_text("It can’t send or receive messages.", ".removed-banner")
+
+
+def test_devices_and_ownership_are_managed_from_a_persons_profile(
+    lab: Lab, ui: Browser
+) -> None:
+    team = TeamBuilder.of("anna", "bert")
+    team.link("tablet", to="bert")
+    (anna,) = lab.start_team(team, "anna", options=WEB_UI_OPTIONS)
+    ui.sign_in(anna)
+
+    def bert() -> dict[str, bool]:
+        (person,) = [row for row in anna.stream("people") if row["nick"] == "bert"]
+        return {device["id"]: device["is_primary"] for device in person["devices"]}
+
+    laptop, tablet = (team.device(name).hex() for name in ("bert", "tablet"))
+    click(ui, "People", "Options for bert", "Profile and devices")
+    ui.wait_for(lambda: len(ui.texts(".person-devices li")) == 2, "two devices")
+    ui.assert_accessible_in_all_layouts()
+    ui.click(".person-devices li:not(:has(.tag)) button")
+    click(ui, "Make primary", "Make primary")
+    confirm_any_review(ui, "Confirm and make primary")
+    assert bert() == {laptop: False, tablet: True}
+    ui.wait_for(lambda: ui.texts(".person-devices .tag") == ["Primary"], "the tag")
+    ui.click(".person-devices li:not(:has(.tag)) button")
+    click(ui, "Remove device", "Remove")
+    confirm_any_review(ui, "Confirm and remove")
+    assert bert() == {tablet: True}
+    ui.wait_for(lambda: len(ui.texts(".person-devices li")) == 1, "one device")
+    click(ui, "Close")
+
+    click(ui, "Options for bert", "Make owner")
+    fill(ui, "Recovery key", "not the key")
+    click(ui, "Make owner")
+    ui.wait_for_text("recovery key", "[role=alert]")
+    ui.assert_accessible_in_all_layouts()
+    fill(ui, "Recovery key", format_recovery_key(team.recovery_key).splitlines()[-1])
+    click(ui, "Make owner")
+    confirm_any_review(ui, "Confirm and make owner")
+    wait_for_row(ui, "bert", "Owner")
+    wait_for_row(ui, "anna", "Admin")
+    click(ui, "Options for bert")
+    assert has_control(ui, "Send a message")
+    assert not has_control(ui, "Remove from team")
+
+
+def confirm_any_review(ui: Browser, label: str) -> None:
+    """Wait until a roster change is done, keeping any earlier changes that it lists."""
+
+    def is_done() -> bool:
+        return not ui.texts(".roster-change")
+
+    ui.wait_for(lambda: is_done() or has_control(ui, label), "the node's response")
+    if not is_done():
+        click(ui, label)
+    ui.wait_for(is_done, "the change is done")
+
+
+def test_undone_removals_and_requests_to_leave_are_reported(
+    lab: Lab, ui: Browser
+) -> None:
+    """Bert removed Cara and Dan while Anna was removing Bert, so both are back."""
+    team = TeamBuilder.of("anna", "bert", "cara", "dan", admins=["bert"])
+    team.invite("eve", TeamRank.ADMIN)
+    team.invite("finn", by="eve")
+    before_partition = team.roster
+    team.remove("cara", by="bert", view=before_partition)
+    team.remove("dan", by="bert", view=before_partition)
+    team.remove("bert", view=before_partition)
+    anna, eve = lab.start_team(team, "anna", "eve", options=WEB_UI_OPTIONS)
+    ui.sign_in(anna)
+
+    ui.wait_for_text("(1 of 2)", ".void-change")
+    repeated, _, report = text_of(ui, ".void-change").partition(" ")
+    assert report.startswith("is back in the team")
+    ui.assert_accessible_in_all_layouts()
+    click(ui, "Repeat", "Repeat")
+    (dismissed,) = {"cara", "dan"} - {repeated}
+    ui.wait_for_text(f"{dismissed} is back in the team", ".void-change")
+    click(ui, "Dismiss")
+    ui.wait_for(lambda: not ui.texts(".void-change"), "no more reports")
+    assert set(roster_of(anna)) == {"anna", dismissed, "eve", "finn"}
+
+    eve.request("leave_team")
+    ui.wait_for_text("eve has asked to leave the team.")
+    click(ui, "Review and remove", "Remove", "Confirm and remove")
+    ui.wait_for(lambda: not ui.texts(".leave-request"), "the request is handled")
+    assert set(roster_of(anna)) == {"anna", dismissed, "finn"}
+
+
+def test_colleague_with_an_account_is_told_who_hosts_it_and_cannot_administer(
+    lab: Lab, ui: Browser
+) -> None:
+    options = (*WEB_UI_OPTIONS, "--irc", "tcp:0")
+    (anna,) = lab.start_team(TeamBuilder.of("anna", "bert"), "anna", options=options)
+    ui.sign_in(anna)
+    click(ui, "People", "Add a colleague who has only a phone")
+    fill(ui, "Colleague’s name", "Wren 林")
+    ui.press(Keys.ENTER)
+    ui.wait_for_text("Sign-in link for Wren")
+    ui.assert_accessible_in_all_layouts()
+    click(ui, "Cancel")
+    ui.wait_for_text("you can read them")
+    ui.assert_accessible_in_all_layouts()
+
+    ui.sign_in(anna, account="Wren")
+    ui.wait_for_text("anna runs the computer that you’re connected to, and can read")
+    click(ui, "Profile menu", "Edit profile")
+    fill(ui, "Name", "林 Wren")
+    fill(ui, "Nick", "小林")
+    ui.assert_accessible_in_all_layouts()
+    ui.press(Keys.ENTER)
+    ui.wait_for_text("林 Wren", ".sidebar")
+
+    click(ui, "Profile menu", "IRC settings", "Generate a password")
+    assert text_of(ui, ".irc-settings code")
+    irc_port = anna.status()["frontends"]["irc"].rpartition(":")[2]
+    assert ui.texts(".irc-settings dd")[1] == irc_port
+    ui.assert_accessible_in_all_layouts()
+    close_dialogs(ui)
+
+    click(ui, "People")
+    wait_for_row(ui, "林 Wren", "Account via anna")
+    ui.wait_for_text("Only admins can invite people.")
+    assert not has_control(ui, "Link another device")
+    click(ui, "Options for bert")
+    assert not has_control(ui, "Remove from team")
+
+    ui.sign_in(anna)
+    click(ui, "People", "Options for 小林", "Remove account", "Remove account")
+    ui.wait_for(lambda: not row_of(ui, "林 Wren"), "the account is gone")
+    assert not anna.stream("accounts")
+
+
+def test_members_and_settings_of_private_and_public_rooms(
+    lab: Lab, ui: Browser
+) -> None:
+    team = TeamBuilder.of("anna", "bert")
+    anna, bert = lab.start_team(team, options=WEB_UI_OPTIONS)
+    anna.request("create_room", room="leads", private=True)
+    anna.request("create_room", room="ops")
+
+    def berts_rank() -> str | None:
+        members = anna.request("room", room="&leads")["private"]["members"]
+        return next((row["rank"] for row in members if row["nick"] == "bert"), None)
+
+    ui.sign_in(anna)
+    click(ui, "leads", "1 member. Show members and settings")
+    fill(ui, "Add people", "ber")
+    activate(ui, "Let them read earlier messages", "Invite bert")
+    ui.wait_for_text("Invited", ".room-member-list")
+    fill(ui, "Topic", "採用")
+    ui.press(Keys.ENTER)
+    ui.wait_for_text("採用", "main header")
+    ui.assert_accessible_in_all_layouts()
+
+    ui.sign_in(bert)
+    click(ui, "leads")
+    ui.wait_for_text("anna invited you to this private room.")
+    ui.assert_accessible_in_all_layouts()
+    click(ui, "Join", "2 members. Show members and settings")
+    ui.wait_for(
+        lambda: "Invited" not in text_of(ui, ".room-member-list"), "Bert joined"
+    )
+    assert not has_control(ui, "Add people")
+
+    ui.sign_in(anna)
+    click(ui, "leads", "2 members. Show members and settings")
+    activate(ui, "Options for bert", "Make room admin")
+    ui.wait_for_text("Admin", ".room-member-list")
+    assert berts_rank() == "operator"
+    activate(ui, "Options for bert", "Remove from room")
+    lab.wait_for(lambda: berts_rank() is None, "Bert is removed")
+    click(ui, "Leave room", "Leave")
+    ui.wait_for(lambda: not ui.texts("dialog"), "the dialogs are closed")
+
+    with bert.connect() as client:
+        client.request("login")
+        client.request("join", room="#ops")
+        click(ui, "ops", "2 members. Show members and settings")
+        click(ui, "Only room admins can send messages")
+        lab.wait_for(lambda: "m" in bert.request("mode", room="#ops")["modes"], "+m")
+        click(ui, "Options for bert", "Ban from room")
+        ui.wait_for_text("bert", ".bans")
+    ui.assert_accessible_in_all_layouts()
+    click(ui, "Unban")
+    ui.wait_for(lambda: not ui.texts(".bans"), "the ban is lifted")
+    click(ui, "Archive room", "Archive")
+    lab.wait_for(lambda: anna.request("room", room="#ops")["is_archived"], "archived")
+
+
+def assert_harmless(ui: Browser) -> None:
+    """Check that hostile text has created no element and reordered nothing."""
+    assert not ui.texts("img:not(.logo), [onerror]")
+    assert BIDI_OVERRIDE not in ui.driver.execute_script(
+        "return document.body.innerText"
+    )
+    overflowing = """
+        const boxes = document.querySelectorAll(".roster, .dialog-body, .sidebar");
+        return [...boxes].some((box) => box.scrollWidth > box.clientWidth);
+    """
+    assert not ui.driver.execute_script(overflowing)
+
+
+def test_hostile_names_and_messages_stay_text_and_cannot_pose_as_a_colleague(
+    lab: Lab, ui: Browser
+) -> None:
+    device = "<i>laptop"
+    team = TeamBuilder("anna", name=MARKUP)
+    team.invite("bert")
+    team.invite("<b>evil")
+    (anna,) = lab.start_team(team, "anna", options=WEB_UI_OPTIONS)
+    team.install("<b>evil", lab.home / device)
+    evil = lab.start(device, "--tag", f"role={MARKUP}{BIDI_OVERRIDE}", seeds=[anna])
+    lab.wait_for_all_alive([anna, evil])
+    ui.sign_in(anna)
+    assert text_of(ui, ".team-menu") == MARKUP
+
+    with evil.connect() as client:
+        client.request("login")
+        client.request("join", room="#lobby")
+        client.request("nick", name="bert")
+        client.request("away", text=MARKUP + BIDI_OVERRIDE + "x" * 100)
+        client.request("topic", room="#lobby", text=MARKUP + BIDI_OVERRIDE)
+        click(ui, "People")
+        ui.wait_for_text("bert\n@<b>evil", ".person-name")
+        ui.wait_for_text(f"Away · {MARKUP}\\u202e", ".person-row")
+        ui.wait_for_text(device, ".chip")
+        assert_harmless(ui)
+
+        client.request("nick", name=MARKUP * 3)
+        click(ui, "Options for <b>evil", "Profile and devices")
+        ui.wait_for_text(MARKUP * 3, ".person-card")
+        assert_harmless(ui)
+        close_dialogs(ui)
+        click(ui, "2 members. Show members and settings")
+        ui.wait_for_text("@<b>evil", ".room-member-list")
+        assert_harmless(ui)
+        close_dialogs(ui)
+
+    ui.click(".status-pill")
+    click(ui, "<b>evil")
+    ui.wait_for_text(f"role = {MARKUP}\\u202e", ".device-details")
+    assert_harmless(ui)
+
+
+def test_shared_key_cluster_has_no_welcome_page_or_invites_and_can_be_large(
+    lab: Lab, ui: Browser
+) -> None:
+    anna = lab.start("anna", "--open", *WEB_UI_OPTIONS)
+    ui.sign_in(anna, wait=False)
+    click(ui, "People")
+    ui.wait_for_text("This cluster has no invites.")
+    assert not has_control(ui, "Link another device")
+    close_dialogs(ui)
+
+    ui.click(".status-pill")
+    with FakeMember() as others:
+        agents = (others.node_state(f"db{number}", OUR_VSN) for number in range(99))
+        others.push_pull(anna.address, *agents)
+        ui.wait_for(lambda: len(ui.texts(".ring .dot")) == 100, "100 dots")
+        assert len(ui.texts(".device-table tbody tr")) == 20
+        fill(ui, "Filter devices", "DB42")
+        ui.wait_for(lambda: ui.texts(".device-table bdi") == ["db42"], "one match")
