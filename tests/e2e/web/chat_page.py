@@ -52,11 +52,12 @@ def open_conversation(ui: Browser, name: str) -> None:
     ui.wait_for_text(name, "main h1")
 
 
-def message_action(ui: Browser, words: str, *labels: str) -> None:
+def message_action(ui: Browser, words: str, button: str, item: str = "") -> None:
     """Select the first message with some words, and use its toolbar and menu."""
     ui.wait_for(lambda: ui.driver.execute_script(_FOCUS_MESSAGE, words), repr(words))
-    for label in labels:
-        activate(ui, label, ".message:focus-within")
+    activate(ui, button, ".message:focus-within")
+    if item:
+        activate(ui, item, "[role=menu]")
 
 
 def badges(ui: Browser) -> dict[str, str]:
