@@ -14,7 +14,12 @@ from gossipchat.chat.bodies import (
     Say,
     Topic,
 )
-from gossipchat.chat.conversation import Conversation, PrivateRoom, PublicRoom
+from gossipchat.chat.conversation import (
+    Conversation,
+    NotifyLevel,
+    PrivateRoom,
+    PublicRoom,
+)
 from gossipchat.chat.message import ChatMessage
 from gossipchat.errors import RefusedError, UsageError
 from gossipchat.identity.person import PersonKind
@@ -335,6 +340,10 @@ def calls_about(
         "mark_read": lambda: view.mark_read(conversation),
         "mark_read_until": lambda: view.mark_read_until(conversation, 1),
         "read_until_ms": lambda: view.read_until_ms(conversation),
+        "report_typing": lambda: view.report_typing(conversation),
+        "set_notifications": lambda: view.set_notifications(
+            conversation, NotifyLevel.ALL
+        ),
         "mute": lambda: view.mute(conversation),
         "unmute": lambda: view.unmute(conversation),
     }
@@ -362,6 +371,8 @@ def other_calls(view: PersonView, target: EntryId) -> dict[str, Call]:
         "conversations": view.conversations,
         "muted": view.muted,
         "watch_messages": lambda: view.watch_messages(print),
+        "mentions": lambda: view.mentions(9),
+        "watch_typing": lambda: view.watch_typing(print),
         "watch_receipts": lambda: view.watch_receipts(print),
         "watch_private_rooms": lambda: view.watch_private_rooms(print),
         "watch_conversations": lambda: view.watch_conversations(print),

@@ -3,7 +3,7 @@
 import pytest
 
 from tests.e2e.harness.browser import Browser, open_browsers, wait_for_all_browsers
-from tests.e2e.harness.namespaces import OPEN, NamespaceLab
+from tests.e2e.harness.namespaces import NamespaceLab
 from tests.e2e.web.chat_page import wait_for_messages
 from tests.teams import TeamBuilder
 
@@ -26,7 +26,7 @@ def test_three_people_chat_through_a_crash_a_pause_and_a_partition(
 ) -> None:
     """Every message appears once and in the same order, and nothing else is posted."""
     team = TeamBuilder.of("anna", "ben", "cleo")
-    anna, ben, cleo = wired.start_team(team, options=OPEN + FIXED_WEB_PORT)
+    anna, ben, cleo = wired.start_team(team, options=FIXED_WEB_PORT)
     with open_browsers(anna, ben, cleo) as browsers:
         anna_ui, ben_ui, cleo_ui = browsers
         for ui in browsers:
