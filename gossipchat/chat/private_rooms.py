@@ -285,7 +285,7 @@ class PrivateRooms:
         welcome = msgpack.decode(record.body, type=RoomKey)
         if welcome.room in self._rooms or not self.cipher.can_open(welcome.envelope):
             return
-        if is_local:
+        if is_local and welcome.room not in self._names:
             # A room that this process has just created has no earlier records.
             self._track(welcome.room, self._local_key)
         else:

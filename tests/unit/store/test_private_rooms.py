@@ -707,9 +707,11 @@ def test_kicked_member_cannot_return(role: str, leaves_first: bool) -> None:
     spans = {bob.key: (HeldSpan(1, 1, 1, bytes(40)),) * MAX_RETAINED_SPANS}
 
     def leave(node: Node, grant: RoomStatement, hlc: int) -> EntryDraft:
-        terms = {"invitation": grant.invitation, "is_leave": True, "spans": spans}
+        terms: dict[str, Any] = {"invitation": grant.invitation, "spans": spans}
         key = node.signing_key
-        return entry_of(sign_under(key, grant, node.key, None, hlc=hlc, **terms))
+        return entry_of(
+            sign_under(key, grant, node.key, None, hlc=hlc, is_leave=True, **terms)
+        )
 
     ann.receive([bob.forge(entry_of(hidden), bob.change(bob, MEMBER))])
     for hlc in range(30):
