@@ -80,6 +80,7 @@ setup(
         "linkify-it-py>=2.2",
         "prometheus_client>=0.26",
         "segno>=1.6",
+        "Pillow>=13",
         "urwid>=5.3,<6",
         *(["google-re2>=1.1.20251105"] if has_re2_wheel() else []),
     ],

@@ -12,6 +12,7 @@ from typing import Annotated, ClassVar
 
 from msgspec import Meta, Struct, field
 
+from gossipchat.chat.attachments import Attachment
 from gossipchat.identity.person import CheckedPersonId
 from gossipchat.types import Reference
 
@@ -63,6 +64,8 @@ class Say(_Written, frozen=True, kw_only=True, tag="say"):
     """An ordinary message."""
 
     kind = MessageKind.SAY
+    attachment: Attachment | None = None
+    """An attached file. The text is then its caption, and may be empty."""
 
 
 class Emote(_Written, frozen=True, kw_only=True, tag="emote"):
@@ -201,6 +204,11 @@ HISTORY_KINDS = (
     MessageKind.TOPIC,
 )
 """The kinds that have text of their own and therefore appear in history."""
+
+
+def attachment_of(body: Body) -> Attachment | None:
+    """Return the file that is attached to a body, if there is one."""
+    return body.attachment if isinstance(body, Say) else None
 
 
 def text_of(body: Body) -> str:

@@ -6,7 +6,7 @@ Make messages erasable, and publish the keys that delete them.
 header, which is never encrypted:
 
 - A message that can be deleted gets a lock of its own.
-- An edit gets the lock of its message.
+- An edit gets the lock of its message, and so does the record of an attached file.
 - A redaction gets the key to that lock.
 - Everything else is permanent.
 
@@ -111,6 +111,12 @@ class Locksmith:
         if isinstance(body, Edit):
             return self._lock(replace(entry, target=target), lock_of(target_key))
         return replace(entry, target=target, deletes=target_key)
+
+    def attach(self, entry: Entry, message: Entry, message_id: EntryId) -> Entry:
+        """Return an entry that is erased together with the given message."""
+        if message.lock is None:
+            raise TypeError("a permanent entry cannot have an attachment")
+        return self._lock(replace(entry, target=message_id), message.lock)
 
     def _key_for(self, request: SendRequest, reference: Reference) -> bytes | None:
         """Return the key that opens a target's lock, or the likeliest if unknown."""
@@ -246,6 +252,8 @@ def hide_erased(
 
 def empty_body(body: Body) -> Body:
     """Return an erasable body without anything that its sender wrote."""
+    if isinstance(body, Say):
+        return Say(text="")
     if isinstance(body, Written):
         return replace(body, text="", mentions={}, reply_to=None)
     if isinstance(body, Edit):

@@ -52,6 +52,8 @@ class EntryKind(StrEnum):
     """The state of a private room, encrypted for a person who is being invited."""
     HANDOVER = "handover"
     """Keys and preferences, encrypted for the devices of the author's own person."""
+    FILE = "file"
+    """A ``FileRecord`` for the attachment of the preceding message."""
 
 
 class EntryDraft(NamedTuple):

@@ -52,11 +52,12 @@ ENTRY_MICROSECONDS = 8
 ENVELOPE_MICROSECONDS = 150
 ITEM_MICROSECONDS = 5
 STATEMENT_MICROSECONDS = 250
+ATTACHMENT_MICROSECONDS = 100
 MARKUP_MICROSECONDS = 150
 MARKUP_MICROSECONDS_PER_CHARACTER = 10
 PLAIN_CHARACTERS_PER_MICROSECOND = 50
 """The estimated costs of decoding an entry, decrypting it, checking an item in a
-handover, applying a name statement and parsing text."""
+handover, applying a name statement, cleaning a file's name and parsing text."""
 
 
 class _PartialBatch(Struct):
@@ -332,6 +333,9 @@ def _markup_microseconds(message: ChatMessage) -> int:
     body = message.body
     if not isinstance(body, MarkedUp):
         return 0
+    cost = 0 if message.attachment is None else ATTACHMENT_MICROSECONDS
     if not may_have_markup(body.text, body.mentions):
-        return len(body.text) // PLAIN_CHARACTERS_PER_MICROSECOND
-    return MARKUP_MICROSECONDS + MARKUP_MICROSECONDS_PER_CHARACTER * len(body.text)
+        return cost + len(body.text) // PLAIN_CHARACTERS_PER_MICROSECOND
+    return (
+        cost + MARKUP_MICROSECONDS + MARKUP_MICROSECONDS_PER_CHARACTER * len(body.text)
+    )

@@ -755,7 +755,7 @@ def _deserves_receipt(batch: Batch, arrived_ms: int) -> bool:
     if entries[-1].wall_ms < arrived_ms - RECENT_MS:
         return False
     # In a private room, only members send receipts, and only on request.
-    unacknowledged = (EntryKind.ROOM_MESSAGE, EntryKind.HANDOVER)
+    unacknowledged = (EntryKind.ROOM_MESSAGE, EntryKind.HANDOVER, EntryKind.FILE)
     return any(entry.kind not in unacknowledged for entry in entries)
 
 
@@ -775,7 +775,8 @@ def _last_entry_by_audience(stored: StoredBatch) -> dict[PrivateRoom | None, Ent
     public_seqs = [
         seq
         for seq, entry in enumerate(batch.entries(), batch.first)
-        if entry.kind not in PRIVATE_ROOM_KINDS and entry.kind != EntryKind.HANDOVER
+        if entry.kind not in PRIVATE_ROOM_KINDS
+        and entry.kind not in (EntryKind.HANDOVER, EntryKind.FILE)
     ]
     if public_seqs:
         last_entries[None] = batch.feed.entry(public_seqs[-1])

@@ -5,6 +5,7 @@ from __future__ import annotations
 from msgspec import Struct
 from msgspec.structs import replace
 
+from gossipchat.chat.attachments import Attachment
 from gossipchat.chat.bodies import (
     Amendment,
     Body,
@@ -14,6 +15,7 @@ from gossipchat.chat.bodies import (
     ModeChanges,
     Void,
     Written,
+    attachment_of,
     text_of,
 )
 from gossipchat.chat.conversation import Conversation
@@ -24,6 +26,7 @@ from gossipchat.types import EntryId, Reference, SortPosition
 
 _REACTION_BYTES = 100
 _PARENT_BYTES = 1000
+_ATTACHMENT_BYTES = 2000
 _ITEM_BYTES = 150
 _BYTES_PER_FORMATTED_CHARACTER = 24
 
@@ -93,6 +96,11 @@ class ChatMessage(Struct, frozen=True, kw_only=True):
         return (Text(self.text),) if self.text else ()
 
     @property
+    def attachment(self) -> Attachment | None:
+        """The attached file, unless the message has none or has been deleted."""
+        return attachment_of(self.body)
+
+    @property
     def target(self) -> Reference | None:
         """The message that an edit, reaction, redaction or ``hide`` applies to."""
         return self.body.target if isinstance(self.body, Amendment) else None
@@ -120,6 +128,8 @@ class ChatMessage(Struct, frozen=True, kw_only=True):
             size += _BYTES_PER_FORMATTED_CHARACTER * len(self.text)
         if self.parent is not None:
             size += _PARENT_BYTES
+        if self.attachment is not None:
+            size += _ATTACHMENT_BYTES
         return size + _REACTION_BYTES * sum(len(people) for _, people in self.reactions)
 
     def as_parent(self) -> ReplyParent:
@@ -128,10 +138,13 @@ class ChatMessage(Struct, frozen=True, kw_only=True):
             return ReplyParent(state=ParentState.DELETED, sender=self.sender)
         if not isinstance(self.body, Written):
             return ReplyParent(state=ParentState.UNAVAILABLE)
+        spans = self.spans
+        if not spans and self.attachment is not None:
+            spans = (Text(self.attachment.name),)
         return ReplyParent(
             state=ParentState.EDITED if self.edited else ParentState.PRESENT,
             sender=self.sender,
-            excerpt=excerpt_of(self.spans),
+            excerpt=excerpt_of(spans),
             is_emote=isinstance(self.body, Emote),
         )
 

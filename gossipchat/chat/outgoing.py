@@ -17,7 +17,8 @@ from math import inf
 from msgspec import Struct, field, msgpack
 from msgspec.structs import replace
 
-from gossipchat.chat.bodies import Written
+from gossipchat.chat.attachments import Attachment
+from gossipchat.chat.bodies import Written, attachment_of
 from gossipchat.chat.conversation import ConversationId, PrivateRoom
 from gossipchat.chat.decoding import MAX_CLOCK_ADVANCE_MS
 from gossipchat.chat.deletions import DeletionSecrets, Locksmith
@@ -109,6 +110,8 @@ class _NextBatch(Struct):
             return False
         # One position is reserved for the introduction.
         free_positions = MAX_BATCH_ENTRIES - 1 - len(self.entries)
+        if _attachment_in(pending) is not None:
+            free_positions -= 1  # Its record follows it.
         if isinstance(pending, ReadyEntry):
             return free_positions >= 1
         # An encrypted message may need a new key before it.
@@ -278,6 +281,9 @@ class LocalFeed:
             try:
                 for entry in self._finish(pending, position=len(batch.entries)):
                     batch.add(entry)
+                if attachment := _attachment_in(pending):
+                    record = msgpack.encode(attachment.record())
+                    batch.add(ready_entry(EntryDraft(EntryKind.FILE, record)))
             except UsageError as exc:
                 if pending.request_id is not None:
                     rejections.append(RequestRejected(pending.request_id, str(exc)))
@@ -358,6 +364,7 @@ class LocalFeed:
         state = self._state
         feed = self._author.feed
         referenced: set[ConversationId] = set()
+        message: Entry | None = None
         for seq, item in enumerate(ready, start=self._author.next_seq):
             after: tuple[EntryId, ...] = ()
             if isinstance(item.content, SendRequest):
@@ -380,6 +387,9 @@ class LocalFeed:
             )
             if isinstance(item.content, SendRequest):
                 entry = self._locksmith.complete(entry, feed.entry(seq), item.content)
+                message = entry
+            elif item.draft.kind is EntryKind.FILE and message is not None:
+                entry = self._locksmith.attach(entry, message, feed.entry(seq - 1))
             yield entry
 
     def _next_timestamp(self, parent: Reference | None) -> int:
@@ -393,12 +403,22 @@ class LocalFeed:
 
 def _parent_of(pending: Pending) -> Reference | None:
     """Return the message that a queued item replies to, if it is a reply."""
+    body = _written_in(pending)
+    return None if body is None else body.reply_to
+
+
+def _attachment_in(pending: Pending) -> Attachment | None:
+    body = _written_in(pending)
+    return None if body is None else attachment_of(body)
+
+
+def _written_in(pending: Pending) -> Written | None:
     match pending:
         case (
             ReadyEntry(content=SendRequest(body=body))
             | UnencryptedMessage(request=SendRequest(body=body))
         ) if isinstance(body, Written):
-            return body.reply_to
+            return body
     return None
 
 

@@ -9,11 +9,13 @@ import unicodedata
 
 from msgspec.structs import replace
 
+from gossipchat.chat.attachments import clean_attachment
 from gossipchat.chat.bodies import (
     Hide,
     Kick,
     MarkedUp,
     Reaction,
+    Say,
     SendableBody,
     Topic,
     text_of,
@@ -36,6 +38,9 @@ def validate_body(body: SendableBody, max_text_bytes: int) -> SendableBody:
     Raises:
         UsageError: The body's text, emoji or reason is invalid or too long.
     """
+    if isinstance(body, Say) and body.attachment is not None:
+        caption = _validate_optional_text(body.text, max_text_bytes, "caption")
+        return replace(body, text=caption)
     if isinstance(body, MarkedUp):
         return replace(body, text=validate_text(body.text, max_text_bytes))
     if isinstance(body, Topic):
@@ -102,7 +107,9 @@ def is_oversized(body: SendableBody) -> bool:
 
 
 def clean_body(body: SendableBody) -> SendableBody:
-    """Return the body of a remote message with its text, emoji or reason cleaned."""
+    """Return the body of a remote message with everything in it safe to show."""
+    if isinstance(body, Say) and body.attachment is not None:
+        body = replace(body, attachment=clean_attachment(body.attachment))
     text = text_of(body)
     cleaned = clean_text(text)
     if cleaned == text:

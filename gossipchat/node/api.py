@@ -13,6 +13,8 @@ from typing import Any
 from twisted.internet.error import CannotListenError
 from twisted.python.failure import Failure
 
+from gossipchat.chat.attachments import Attachment as Attachment
+from gossipchat.chat.attachments import image_type_of as image_type_of
 from gossipchat.chat.events import MessagesHidden as MessagesHidden
 from gossipchat.chat.events import PrivateRoomChanged as PrivateRoomChanged
 from gossipchat.chat.events import Receipt as Receipt
@@ -60,12 +62,17 @@ from gossipchat.node.data_dir import replace_file as replace_file
 from gossipchat.node.data_dir import write_json as write_json
 from gossipchat.node.enrollment import Enrollment as Enrollment
 from gossipchat.node.event_handlers import MEMBER_EVENTS as MEMBER_EVENTS
+from gossipchat.node.file_service import FileState as FileState
+from gossipchat.node.file_service import FileStatus as FileStatus
 from gossipchat.node.log_events import LogLine as LogLine
 from gossipchat.node.member import Change as Change
 from gossipchat.node.member import MemberReaped as MemberReaped
 from gossipchat.node.member import UserEvent as UserEvent
 from gossipchat.node.people import OnlineSession as OnlineSession
 from gossipchat.node.people import PeopleService as PeopleService
+from gossipchat.node.person_files import FileReader as FileReader
+from gossipchat.node.person_files import FileUpdate as FileUpdate
+from gossipchat.node.person_files import PersonFiles as PersonFiles
 from gossipchat.node.person_view import PersonView as PersonView
 from gossipchat.node.person_view import RoomSummary as RoomSummary
 from gossipchat.node.recovery_key import recovery_key_path as recovery_key_path
@@ -75,6 +82,7 @@ from gossipchat.node.settings import matches_event as matches_event
 from gossipchat.node.status import NodeStatus as NodeStatus
 from gossipchat.node.team_admin import DescribedChange as DescribedChange
 from gossipchat.node.team_admin import TeamAdmin as TeamAdmin
+from gossipchat.node.uploads import Upload as Upload
 from gossipchat.node.user_files import MuteTarget as MuteTarget
 from gossipchat.team.inviter import IssuedInvite as IssuedInvite
 from gossipchat.types import AuthorKey as AuthorKey

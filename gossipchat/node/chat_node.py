@@ -21,6 +21,7 @@ from gossipchat.node.accounts import Accounts
 from gossipchat.node.async_utils import Unsubscribe, Watchers
 from gossipchat.node.conversations import ConversationList, RefreshScheduler
 from gossipchat.node.enrollment import Enrollment
+from gossipchat.node.file_service import FileService
 from gossipchat.node.invites import InviteManager
 from gossipchat.node.log_events import LogOutput
 from gossipchat.node.member import RunningMember
@@ -33,6 +34,7 @@ from gossipchat.node.shared_preferences import SharedPreferences
 from gossipchat.node.team_admin import TeamAdmin
 from gossipchat.node.user_files import MuteTarget, PreferenceFiles
 from gossipchat.node.web_access import WebAccess
+from gossipchat.replication.events import BatchesErased
 from gossipchat.store.startup import StoredState
 
 T = TypeVar("T")
@@ -166,6 +168,10 @@ class ChatNode(RunningMember):
         self._closers.append(self.accounts.flush)
         self.room_service = RoomService(self, self._read, self._reactor)
         self.message_service = MessageService(self, self._reactor, self._read)
+        self.file_service = FileService(self, self._reactor, self._read)
+        self.driver.on_file_effect = self.file_service.perform
+        self.store.on_erased = self._batches_erased
+        self._closers.append(self.file_service.close)
         self._preferences = PreferenceFiles(
             self._reactor, self.settings.data, stored.last_n
         )
@@ -183,10 +189,16 @@ class ChatNode(RunningMember):
     def start(self) -> None:
         """Start the protocol, and resume any work that the stored roster asks for."""
         super().start()
+        if self.has_chat:
+            self.file_service.start()
         if self.team_admin is not None:
             self.team_admin.roster_changed()
 
     def _handle_event(self, event: object) -> None:
+        if not (self.has_chat and self.file_service.handle_event(event)):
+            self._handle_chat_event(event)
+
+    def _handle_chat_event(self, event: object) -> None:
         if isinstance(event, ChatMessage):
             self._refreshes.mark_changed(event.conversation)
         elif isinstance(event, RosterChanged) and self.team_admin is not None:
@@ -212,6 +224,11 @@ class ChatNode(RunningMember):
         elif not (self.has_chat and self.people.handle_event(event)):
             super()._handle_event(event)
 
+    def _batches_erased(self, erased: BatchesErased) -> None:
+        """Report a deletion. This runs on the store's writer thread."""
+        self.driver.feed_from_thread(erased)
+        self._reactor.callFromThread(self.file_service.records_changed)
+
     def _share_preferences(self) -> None:
         shared = SharedPreferences(
             self.peer.chat,
@@ -232,6 +249,7 @@ class ChatNode(RunningMember):
             self._refreshes.mark_all_changed()
 
     def _history_trimmed(self) -> None:
+        self.file_service.records_changed()
         self._refreshes.mark_all_changed()
 
     def _person_changed(self, change: PersonChanged) -> None:

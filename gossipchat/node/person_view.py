@@ -19,8 +19,10 @@ from gossipchat.chat.bodies import (
     ModeChanges,
     Reaction,
     Redaction,
+    Say,
     SendableBody,
     Written,
+    attachment_of,
 )
 from gossipchat.chat.conversation import (
     Conversation,
@@ -47,8 +49,10 @@ from gossipchat.identity.person import Person, PersonId
 from gossipchat.node.access import Access
 from gossipchat.node.async_utils import Unsubscribe, deferred
 from gossipchat.node.conversations import ConversationList, ConversationState
+from gossipchat.node.file_service import FileService
 from gossipchat.node.messages import MessageService
 from gossipchat.node.people import PeopleService
+from gossipchat.node.person_files import PersonFiles
 from gossipchat.node.rooms import RoomService
 from gossipchat.node.user_files import Bookmark, MuteTarget, Preferences
 from gossipchat.store.read_positions import newest_hlc
@@ -81,6 +85,7 @@ class ChatServices(Protocol):
     people: PeopleService
     room_service: RoomService
     message_service: MessageService
+    file_service: FileService
 
     def watch(self, kind: type[T], watcher: Callable[[T], None]) -> Unsubscribe:
         """Call a watcher with every chat event of one type."""
@@ -97,6 +102,7 @@ class PersonView:
     Attributes:
         id: The person's ID.
         conversation_list: The list that the node refreshes when messages arrive.
+        files: Sends and reads attachments.
     """
 
     def __init__(
@@ -110,6 +116,13 @@ class PersonView:
         self._messages = node.message_service
         self.conversation_list = ConversationList(
             access, preferences, self._rooms, self._messages
+        )
+        self.files = PersonFiles(
+            node.file_service,
+            self._messages,
+            access,
+            find_message=self._require_message,
+            send_say=self._send_with_attachment,
         )
 
     # --- Names and access -------------------------------------------------------------
@@ -183,6 +196,7 @@ class PersonView:
             raise UsageError(f"a '{body.kind}' message cannot be sent directly")
         if isinstance(body, Written) and body.reply_to is not None:
             raise UsageError("send() does not accept a reply; use reply() instead")
+        _reject_attachment(body)
         return await self._send(conversation, body, token, tags)
 
     @deferred
@@ -206,6 +220,28 @@ class PersonView:
             conversation: The conversation that the text was written for, if known. The
                 reply is refused if the target is in another one.
         """
+        _reject_attachment(body)
+        return await self._reply(target, body, token, tags, conversation)
+
+    async def _send_with_attachment(
+        self,
+        conversation: Conversation,
+        body: Say,
+        reply_to: EntryId | None,
+        token: str | None,
+    ) -> EntryId:
+        if reply_to is None:
+            return await self._send(conversation, body, token, tags="")
+        return await self._reply(reply_to, body, token, "", conversation)
+
+    async def _reply(
+        self,
+        target: EntryId,
+        body: Written,
+        token: str | None,
+        tags: str,
+        conversation: Conversation | None,
+    ) -> EntryId:
         parent = await self._require_message(target)
         if conversation not in (None, parent.conversation):
             raise RefusedError(f"message {target} is in another conversation")
@@ -845,6 +881,12 @@ class PersonView:
     def is_mention(self, message: ChatMessage) -> bool:
         """Return whether a message alerts the person, as a mention or a reply does."""
         return is_mention(message, self.id) and not self.is_muted(message)
+
+
+def _reject_attachment(body: SendableBody) -> None:
+    # A copied attachment would share the file of the message that it came from.
+    if attachment_of(body) is not None:
+        raise UsageError("an attachment can be sent only with files.send()")
 
 
 def _reference_to(message: ChatMessage) -> Reference:

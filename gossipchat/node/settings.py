@@ -37,7 +37,7 @@ TEAM_DIRECTORY = "team"
 HostPort = tuple[str, int]
 """A host name or IP address, and a port."""
 
-TABLES = ("membership", "replication", "chat", "store", "net")
+TABLES = ("membership", "replication", "chat", "store", "files", "net")
 """The configuration file's tables of tunable settings, each named after a package.
 Users can set the fields of that package's config class that declare a minimum value.
 The other fields exist for tests and benchmarks."""

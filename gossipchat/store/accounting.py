@@ -21,6 +21,7 @@ from typing import NamedTuple
 from msgspec import msgpack
 
 from gossipchat.chat.bodies import Say
+from gossipchat.chat.entries import EntryKind
 from gossipchat.chat.events import StoredBatch
 from gossipchat.chat.message import ChatMessage
 
@@ -116,6 +117,7 @@ CHARGED_THROUGH = {
     "entries": "runs",
     "future": "runs",
     "edits": "runs",
+    "file_records": "runs",
     "message_keys": "runs",
     "erasure_queue": "runs",
     "conversations": "runs",
@@ -178,6 +180,8 @@ def batch_cost(stored: StoredBatch) -> int:
     extra_rows = sum(
         entry.target is not None or entry.is_erased for entry in batch.entries()
     )
+    # A file record has up to two more rows, each with two indexes.
+    extra_rows += 2 * sum(entry.kind == EntryKind.FILE for entry in batch.entries())
     rows_cost = ROW_BYTES * (1 + 2 * extra_rows + 2 * len(stored.shared))
     return rows_cost + len(batch.encoded) + messages_cost(stored.messages)
 
@@ -206,8 +210,9 @@ def _message_cost(message: ChatMessage) -> int:
     if message.formatting is not None:
         # The mentions in the spans are repeated in a column and in its index.
         cost += 2 * len(msgpack.encode(message.formatting))
-    if not isinstance(message.body, Say) or message.body.mentions or message.reply_to:
-        cost += len(msgpack.encode(message.body))
+    body = message.body
+    if not isinstance(body, Say) or body.mentions or body.reply_to or body.attachment:
+        cost += len(msgpack.encode(body))
     if message.target is not None or message.reply_to is not None:
         cost += ROW_BYTES
     return cost

@@ -23,7 +23,7 @@ from gossipchat.types import Reference
 APPLICATION_ID = 0x67636874
 """The value of ``PRAGMA application_id``, which is "gcht" in ASCII."""
 
-SCHEMA_VERSION = 24
+SCHEMA_VERSION = 25
 """The value of ``PRAGMA user_version``. Increment it whenever the schema changes. There
 are no migrations: a node refuses to open a database with another version."""
 
@@ -68,6 +68,10 @@ IS_EXCERPT = f"substr(encoded, 1, 1) = x'{EXCERPT_MARKER:02x}'"
 
 IS_RULE_CHANGE = "kind IN ('mode', 'invite', 'kick', 'archive')"
 """An SQL condition on ``entries`` for the messages that change a room's rules."""
+
+MAY_HAVE_ATTACHMENT = f"instr(body, x'aa{b'attachment'.hex()}')"
+"""An SQL condition on ``entries`` for the bodies that have that key. A mention of
+someone with that name matches too."""
 
 # Epochs and hybrid logical times (hlc) are unsigned 64-bit integers, so their columns
 # hold the result of ``to_signed``.
@@ -115,10 +119,23 @@ SCHEMA = f"""
     ) STRICT;
     CREATE INDEX deletions_by_age ON deletions (author);  -- includes the rowid
 
-    -- The arrival number of every edit that still has its body, readable or not.
+    -- The arrival number of every edit and file record that still has its body.
     CREATE TABLE edits (n INTEGER PRIMARY KEY, author BLOB, lock TEXT) STRICT;
     CREATE INDEX edits_by_lock ON edits (author, lock);
     CREATE INDEX excerpts ON runs (feed) WHERE {IS_EXCERPT};
+
+    -- The attached files that are recorded in the stored batches. See file_records.
+    CREATE TABLE file_records (
+        id BLOB NOT NULL UNIQUE ON CONFLICT IGNORE,
+        n INTEGER NOT NULL,  -- the record's arrival number
+        lock BLOB NOT NULL,
+        was_evicted INTEGER NOT NULL,
+        replicas BLOB NOT NULL  -- the keys of the other members that keep the file
+    ) STRICT;
+    CREATE INDEX file_records_by_arrival ON file_records (n);
+    CREATE TRIGGER edit_deleted AFTER DELETE ON edits BEGIN
+        DELETE FROM file_records WHERE n = old.n;
+    END;
 
     -- The rows of runs that may still contain a deleted body.
     CREATE TABLE erasure_queue (position INTEGER PRIMARY KEY, n INTEGER NOT NULL UNIQUE)
@@ -166,6 +183,7 @@ SCHEMA = f"""
     CREATE INDEX entries_by_order ON entries (conversation, hlc);
     CREATE INDEX topics ON entries (conversation, hlc) WHERE kind = 'topic';
     CREATE INDEX rules ON entries (conversation, hlc) WHERE {IS_RULE_CHANGE};
+    CREATE INDEX attachments ON entries (conversation) WHERE {MAY_HAVE_ATTACHMENT};
     CREATE INDEX tokens ON entries (token) WHERE token IS NOT NULL;
     CREATE INDEX entries_by_target ON entries (target) WHERE target IS NOT NULL;
     CREATE INDEX entries_by_mention ON entries (conversation, n, sender, mentions)

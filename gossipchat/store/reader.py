@@ -46,6 +46,7 @@ from gossipchat.log.clock import COUNTER_BITS, MAX_FUTURE_MS
 from gossipchat.log.entry import MAX_SEQ
 from gossipchat.store.database import (
     FILE_SUFFIXES,
+    MAY_HAVE_ATTACHMENT,
     fetch_value,
     kind_in,
     pack_reference,
@@ -257,6 +258,30 @@ class Reader:
         where = f"{' AND '.join(conditions)} {order}"
         page = self._read_page(self.select(where, limit, **parameters))
         return page if from_oldest else page[::-1]
+
+    def attachments(
+        self, scope: Scope, before: int | None, limit: int
+    ) -> list[ChatMessage]:
+        """Return the last messages with files to arrive before an arrival number."""
+        in_scope, parameters = scope_filter(scope)
+        parameters["before"] = min(
+            _MAX_INTEGER if before is None else before, _MAX_INTEGER
+        )
+        where = f"""
+            n IN (
+                SELECT n FROM entries INDEXED BY attachments WHERE {MAY_HAVE_ATTACHMENT}
+            ) AND {in_scope} AND n < :before ORDER BY n DESC
+        """
+        candidates = self.select(where, MAX_SEQ, **parameters)
+        limiter = PageLimiter()
+        page: list[ChatMessage] = []
+        # An operator may have hidden some of the candidates.
+        while step := list(
+            islice(candidates, max(min(limit - len(page), MESSAGES_PER_STEP), 0))
+        ):
+            current = self.apply_amendments(step)
+            page += (limiter.fit(each) for each in current if each.attachment)
+        return page[::-1]
 
     def _read_page(self, entries: Iterator[ChatMessage]) -> list[ChatMessage]:
         limiter = PageLimiter()

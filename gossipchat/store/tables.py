@@ -65,6 +65,12 @@ from gossipchat.store.database import (
     to_unsigned,
 )
 from gossipchat.store.erasure import Eraser, edit_rows
+from gossipchat.store.file_records import (
+    PersistEviction,
+    PersistReplicas,
+    file_record_rows,
+    write_file_fact,
+)
 from gossipchat.store.handovers import SharedItemTables
 from gossipchat.store.people import write_people
 from gossipchat.store.reader import OLDEST_FIRST
@@ -111,6 +117,8 @@ Fact = (
     | PersistCounter
     | PersistPeople
     | RememberRoom
+    | PersistReplicas
+    | PersistEviction
     | events.RereadsFinished
 )
 """A small piece of state that is persisted separately from the log."""
@@ -313,6 +321,8 @@ class LogTables:
         yield "runs", batch_row
         for edit_row in edit_rows(batch, self.next_n):
             yield "edits", edit_row
+        for file_row in file_record_rows(batch, self.next_n):
+            yield "file_records", file_row
         for message in stored.messages:
             if message.due_ms is None:
                 n = self.next_n + message.id.seq - batch.first
@@ -791,6 +801,8 @@ def write_fact(database: sqlite3.Connection, fact: Fact | RoomRecord) -> None:
             )
         case PersistPeople():
             write_people(database, fact)
+        case PersistReplicas() | PersistEviction():
+            write_file_fact(database, fact)
         case events.RereadsFinished():
             set_mark(database, "unsettled", 0)
         case RoomRecord():

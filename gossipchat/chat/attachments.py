@@ -1,0 +1,144 @@
+"""
+Describe a file that is attached to a message.
+
+A file appears twice in its uploader's log. The message has an ``Attachment``, with the
+name and the key, which is encrypted wherever the message is. The next entry is a
+``FileRecord``, which is never encrypted and tells every node that the file exists. The
+record has the message's lock, as an edit does, so one deletion erases both.
+"""
+
+import re
+import unicodedata
+from typing import Annotated
+
+from msgspec import Meta, Struct
+from msgspec.structs import replace
+
+from gossipchat.files.format import MAX_FILE_BYTES, FileRef
+from gossipchat.types import AuthorKey, is_blank
+
+MAX_FILE_NAME_BYTES = 255
+
+MAX_THUMBNAIL_BYTES = 512 * 1024
+"""Clients fetch thumbnails without being asked to, so they have to be small."""
+
+MAX_IMAGE_PIXELS = 64_000_000
+"""Number of pixels above which an image counts as a decompression bomb."""
+
+UNKNOWN_MEDIA_TYPE = "application/octet-stream"
+
+IMAGE_TYPES = ("image/jpeg", "image/png", "image/gif", "image/webp")
+"""The media types that get a thumbnail, and that clients may show inline."""
+
+MAGIC_BYTES = 12
+"""Number of bytes at the start of a file that ``image_type_of`` needs."""
+
+_MAX_EXTENSION_BYTES = 16
+_MEDIA_TYPE = re.compile(r"[a-z0-9][a-z0-9.+-]*/[a-z0-9][a-z0-9.+_-]*")
+
+_UNSAFE_CATEGORIES = ("Cc", "Cf", "Cs", "Zl", "Zp")
+"""Controls, surrogates, line breaks and format characters. The last include the
+right-to-left override, which can disguise a file's extension."""
+
+_Bytes32 = Annotated[bytes, Meta(min_length=32, max_length=32)]
+_FileSize = Annotated[int, Meta(ge=0, le=MAX_FILE_BYTES)]
+_Dimension = Annotated[int, Meta(ge=0, le=MAX_IMAGE_PIXELS)]
+
+
+class Thumbnail(Struct, frozen=True, kw_only=True):
+    """A small version of an image, which is stored as a file of its own."""
+
+    size: Annotated[int, Meta(ge=0, le=MAX_THUMBNAIL_BYTES)]
+    digest: _Bytes32
+    key: _Bytes32
+
+    def __repr__(self) -> str:
+        return f"Thumbnail(size={self.size})"
+
+    def ref(self, uploader: AuthorKey) -> FileRef:
+        """Return the stored file, given the device that signed the message."""
+        return FileRef(uploader=uploader, size=self.size, digest=self.digest)
+
+
+class Attachment(Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """A file in a message. The key must never reach a client or a log."""
+
+    size: _FileSize
+    digest: _Bytes32
+    key: _Bytes32
+    name: Annotated[str, Meta(max_length=MAX_FILE_NAME_BYTES)]
+    media_type: Annotated[str, Meta(max_length=127)] = UNKNOWN_MEDIA_TYPE
+    """The sender's claim. Use ``image_type_of`` to decide how to serve the file."""
+    width: _Dimension = 0
+    height: _Dimension = 0
+    """The size of an upright image in pixels, or 0 for other files."""
+    thumbnail: Thumbnail | None = None
+
+    def __repr__(self) -> str:
+        return f"Attachment(size={self.size})"
+
+    def ref(self, uploader: AuthorKey) -> FileRef:
+        """Return the stored file, given the device that signed the message."""
+        return FileRef(uploader=uploader, size=self.size, digest=self.digest)
+
+    def record(self) -> "FileRecord":
+        """Return the part of the attachment that every node may know."""
+        parts = [self] if self.thumbnail is None else [self, self.thumbnail]
+        return FileRecord(files=tuple((part.size, part.digest) for part in parts))
+
+
+class FileRecord(Struct, frozen=True, kw_only=True):
+    """The body of the unencrypted entry that follows a message with an attachment."""
+
+    files: Annotated[tuple[tuple[_FileSize, _Bytes32], ...], Meta(max_length=2)]
+    """The size and the digest of the file, and of its thumbnail if it has one."""
+
+
+def clean_attachment(attachment: Attachment) -> Attachment:
+    """Return a remote attachment with metadata that is safe to show."""
+    is_valid_type = _MEDIA_TYPE.fullmatch(attachment.media_type)
+    cleaned = replace(
+        attachment,
+        name=clean_file_name(attachment.name),
+        media_type=attachment.media_type if is_valid_type else UNKNOWN_MEDIA_TYPE,
+    )
+    if 0 < attachment.width * attachment.height <= MAX_IMAGE_PIXELS:
+        return cleaned
+    return replace(cleaned, width=0, height=0, thumbnail=None)
+
+
+def clean_file_name(name: str) -> str:
+    """Return a visible name without directories, controls or leading dots."""
+    base = name.replace("\\", "/").rpartition("/")[2]
+    if not base.isprintable():
+        base = "".join(
+            character
+            for character in base
+            if unicodedata.category(character) not in _UNSAFE_CATEGORIES
+        )
+    base = _truncate(base.lstrip(". ").rstrip())
+    return "file" if is_blank(base) else base
+
+
+def image_type_of(start: bytes) -> str | None:
+    """Return which of ``IMAGE_TYPES`` a file has, judging by its first bytes."""
+    if start.startswith(b"\xff\xd8\xff"):
+        return "image/jpeg"
+    if start.startswith(b"\x89PNG\r\n\x1a\n"):
+        return "image/png"
+    if start.startswith((b"GIF87a", b"GIF89a")):
+        return "image/gif"
+    if start.startswith(b"RIFF") and start[8:12] == b"WEBP":
+        return "image/webp"
+    return None
+
+
+def _truncate(name: str) -> str:
+    """Shorten a name to ``MAX_FILE_NAME_BYTES``, keeping its extension."""
+    encoded = name.encode()
+    if len(encoded) <= MAX_FILE_NAME_BYTES:
+        return name
+    dot = encoded.rfind(b".", -_MAX_EXTENSION_BYTES)
+    extension = encoded[dot:] if dot >= 0 else b""
+    stem = encoded[: MAX_FILE_NAME_BYTES - len(extension)]
+    return (stem + extension).decode(errors="ignore")

@@ -1,0 +1,118 @@
+"""
+Index the log entries that record attached files, so that they can be found by file ID.
+
+A record has a target and a lock, so it also has a row in ``edits``. That row is deleted
+when the record is erased or trimmed, and a trigger then deletes the rows of its files.
+"""
+
+import sqlite3
+from collections.abc import Iterator, Mapping
+from enum import Enum
+from typing import NamedTuple
+
+from msgspec import Struct
+
+from gossipchat.chat.attachments import FileRecord
+from gossipchat.chat.entries import EntryKind, try_decode
+from gossipchat.files.format import FileRef
+from gossipchat.log.batch import Batch
+from gossipchat.store.database import fetch_value, to_unsigned
+from gossipchat.types import AuthorKey, EntryId
+
+_KEY_BYTES = 32
+
+
+class RecordedFile(NamedTuple):
+    """What the database knows about a file whose record it has."""
+
+    entry: EntryId
+    lock: bytes
+    replicas: tuple[AuthorKey, ...]
+    was_evicted: bool
+
+
+class NoRecord(Enum):
+    """The reason why the database has no record of a file."""
+
+    DELETED = "deleted"
+    UNKNOWN = "unknown"
+    """The record has not arrived, or retention has removed it."""
+
+
+class PersistReplicas(Struct, frozen=True):
+    """Remember which other members keep a file."""
+
+    file: FileRef
+    replicas: tuple[AuthorKey, ...]
+
+
+class PersistEviction(Struct, frozen=True):
+    """Remember that this node has evicted a file, and must not be its replica again."""
+
+    file: FileRef
+
+
+def file_record_rows(batch: Batch, first_n: int) -> Iterator[tuple[object, ...]]:
+    """Yield a row of ``file_records`` for each file that a batch records."""
+    author = batch.feed.author
+    for n, entry in enumerate(batch.entries(), start=first_n):
+        if entry.kind != EntryKind.FILE or entry.lock is None:
+            continue
+        if entry.target is None or entry.target.author != author:
+            continue
+        record = try_decode(entry.body, FileRecord)
+        for size, digest in record.files if record else ():
+            yield FileRef(author, size, digest).id, n, entry.lock, False, b""
+
+
+def write_file_fact(
+    database: sqlite3.Connection, fact: PersistReplicas | PersistEviction
+) -> None:
+    """Add to a file's record, unless the record has been removed in the meantime."""
+    if isinstance(fact, PersistEviction):
+        statement = "UPDATE file_records SET was_evicted = 1 WHERE id = ?"
+        database.execute(statement, (fact.file.id,))
+    else:
+        statement = "UPDATE file_records SET replicas = ? WHERE id = ?"
+        database.execute(statement, (b"".join(fact.replicas), fact.file.id))
+
+
+def find_records(
+    database: sqlite3.Connection, locks: Mapping[FileRef, bytes]
+) -> dict[FileRef, RecordedFile | NoRecord]:
+    """
+    Look up the records of a few hundred files at most.
+
+    Args:
+        database: The connection to read from.
+        locks: The lock of each file's record, or empty bytes if it is not known. An
+            erased record no longer names its file, so only the lock shows a deletion.
+    """
+    files = {file.id: file for file in locks}
+    rows = database.execute(
+        f"""
+        SELECT file_records.id, epoch, first + file_records.n - runs.n,
+            lock, replicas, was_evicted
+        FROM file_records CROSS JOIN runs
+            ON runs.n = (SELECT max(n) FROM runs WHERE n <= file_records.n)
+        CROSS JOIN feeds ON feeds.id = feed
+        WHERE file_records.id IN ({", ".join("?" * len(files))})
+        """,
+        tuple(files),
+    )
+    found: dict[FileRef, RecordedFile | NoRecord] = {}
+    for file_id, epoch, seq, lock, replicas, was_evicted in rows.fetchall():
+        file = files[file_id]
+        starts = range(0, len(replicas), _KEY_BYTES)
+        found[file] = RecordedFile(
+            entry=EntryId(author=file.uploader, epoch=to_unsigned(epoch), seq=seq),
+            lock=lock,
+            replicas=tuple(replicas[start : start + _KEY_BYTES] for start in starts),
+            was_evicted=bool(was_evicted),
+        )
+    query = "SELECT 1 FROM deletions WHERE author = ? AND lock = ?"
+    for file, lock in locks.items():
+        if file not in found:
+            is_deleted = fetch_value(database, query, file.uploader, lock.hex())
+            found[file] = NoRecord.DELETED if is_deleted else NoRecord.UNKNOWN
+    return found
