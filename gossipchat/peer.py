@@ -23,6 +23,8 @@ In a team, a fifth state machine maintains the roster and the cluster key. The o
 follow the roster through ``RosterChanged``. A sixth, admission, holds back each new
 link until its peer is known to be on the roster.
 
+The state machine for file transfers is created when the node first meets a file.
+
 Elsewhere in the code, a lowercase *peer* is the node at the other end of a link.
 """
 
@@ -37,6 +39,7 @@ from gossipchat.admission import events as admission
 from gossipchat.admission.machine import EvidenceOffer, LinkAdmission
 from gossipchat.chat import events as chat
 from gossipchat.effects import Count, MemberIdentified, Moment, Notify, guarded
+from gossipchat.files import events as files
 from gossipchat.identity.roster.events import RosterChanged
 from gossipchat.membership import events as membership
 from gossipchat.membership.events import Member, PacketReceived, SendPacket, Status
@@ -48,6 +51,7 @@ from gossipchat.replication.events import FrameReceived, FramesReceived
 from gossipchat.replication.machine import Replication
 from gossipchat.routing import events as routing
 from gossipchat.routing.machine import Routing
+from gossipchat.routing.transfers import TransferRoutes
 from gossipchat.team import events as team_events
 from gossipchat.team.machine import TeamMachine
 from gossipchat.types import AuthorKey, NodeName
@@ -66,6 +70,7 @@ from gossipchat.wire.memberlist import encode
 if TYPE_CHECKING:
     # A node that runs without chat does not need to load it.
     from gossipchat.chat.machine import Chat
+    from gossipchat.files.machine import FileTransfers
 
 Event = (
     membership.Event
@@ -73,6 +78,7 @@ Event = (
     | chat.Event
     | team_events.TeamEvent
     | admission.Intercepted
+    | files.Event
 )
 Effect = (
     membership.Effect
@@ -82,6 +88,8 @@ Effect = (
     | team_events.DriverEffect
     | admission.DialSeed
     | admission.TrustLink
+    | files.DiskEffect
+    | files.ConnectionEffect
 )
 
 InternalEffect = routing.Effect | team_events.Effect | admission.Effect
@@ -93,8 +101,9 @@ CHAT = "chat"
 ROUTING = "routing"
 TEAM = "team"
 ADMISSION = "admission"
+FILES = "files"
 
-ROSTER_FOLLOWERS = (CHAT, REPLICATION, MEMBERSHIP, ROUTING, ADMISSION)
+ROSTER_FOLLOWERS = (CHAT, REPLICATION, MEMBERSHIP, ROUTING, ADMISSION, FILES)
 """The state machines that handle ``RosterChanged``, in the order of delivery. Chat
 must know the new roster before replication reports which entries it keeps."""
 
@@ -122,12 +131,14 @@ ROUTES: dict[type, str] = {
     datagrams.ReceiptDatagram: CHAT,
     datagrams.ReceiptQueryDatagram: CHAT,
     datagrams.TypingDatagram: CHAT,
+    datagrams.TransferCall: FILES,
 }
 """The state machine that handles each type of internal message and datagram."""
 
 OUTGOING = frozenset(get_args(routing.Outgoing))
 INCOMING = frozenset(get_args(routing.Incoming))
 INTERCEPTED = frozenset(get_args(admission.Intercepted))
+FILE_EVENTS = frozenset(get_args(files.Event))
 
 NON_REPLICATION_FRAMES = (
     MembershipFrame | RoutingFrame | TeamFrame | AdmissionFrame | InviteFrame
@@ -151,6 +162,7 @@ class Peer:
         chat: Chat | None,
         routing: Routing | None = None,
         team: TeamMachine | None = None,
+        transfer_secret: bytes = bytes(32),
     ) -> None:
         """
         Combine the state machines.
@@ -161,7 +173,10 @@ class Peer:
             chat: The chat state machine, or None for a node that runs without chat.
             routing: The routing state machine, or None to use the network directly.
             team: The team state machine, or None for a node that is not in a team.
+            transfer_secret: Random bytes for the transfer state machine.
         """
+        self._transfer_secret = transfer_secret
+        self._files: FileTransfers | None = None
         self._routing = routing
         self.team = team
         self._admission = LinkAdmission(team) if team else None
@@ -202,10 +217,13 @@ class Peer:
             *self.replication.memory_usage(),
             *chat_usage,
             *(self.team.memory_usage() if self.team else ()),
+            *(self._files.memory_usage() if self._files else ()),
         ]
 
     def handle(self, event: Event, moment: Moment) -> list[Effect]:
         """Handle an event, and return the resulting effects in execution order."""
+        if type(event) in FILE_EVENTS:
+            return self._deliver(event, moment, FILES)
         if self._admission is not None and type(event) in INTERCEPTED:
             return self._deliver(event, moment, ADMISSION)
         return self._handle_admitted(event, moment)
@@ -256,11 +274,27 @@ class Peer:
                 produced = gate.handle(event, moment.now) if gate else []
             elif machine == TEAM:
                 produced = self.team.handle(event, moment.now) if self.team else []
+            elif machine == FILES:
+                produced = self._handle_for_files(event, moment.now)
             else:
                 produced = self._chat.handle(event, moment) if self._chat else []
             for effect in produced:
                 result += self._route(machine, effect, moment)
         return result
+
+    def _handle_for_files(self, event: Any, now: float) -> list[files.Effect]:
+        if self._files is None:
+            if self._routing is None or type(event) in (
+                MemberIdentified,
+                RosterChanged,
+            ):
+                return []
+            # A node that never meets a file does not need to load this.
+            from gossipchat.files.machine import FileTransfers
+
+            members = TransferRoutes(self._routing.state)
+            self._files = FileTransfers(members, self._transfer_secret)
+        return self._files.handle(event, now)
 
     def _route(
         self, source: str, effect: Effect | InternalEffect, moment: Moment
@@ -453,7 +487,7 @@ class Peer:
             result += self._deliver(identified, moment, CHAT)
         else:
             result += self._deliver(effects.MemberForgotten(current.name), moment, CHAT)
-        return result + self._deliver(identified, moment, REPLICATION)
+        return result + self._deliver(identified, moment, REPLICATION, FILES)
 
     def _stop_dialing(self, name: NodeName, moment: Moment) -> list[Effect]:
         """Tell replication about a team device that is forgotten without dying."""

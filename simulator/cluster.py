@@ -44,6 +44,7 @@ from gossipchat.effects import (
     TimerFired,
 )
 from gossipchat.errors import DecodeError, UsageError
+from gossipchat.files.events import ReplicasChanged
 from gossipchat.identity.person import OWNER, PersonId, person_id
 from gossipchat.identity.roster.evaluation import TeamRoster
 from gossipchat.identity.statements import PersistPeople
@@ -76,6 +77,7 @@ from gossipchat.wire.memberlist import Message
 from gossipchat.wire.packets import PacketCodec
 from gossipchat.wire.streams import StreamReader, encode_stream
 from simulator.disk import SimulatedDisk, WriteBackDisk
+from simulator.files import SimulatedFiles
 from simulator.host import Host, Process, Reply, Traffic
 from simulator.links import SimulatedLinks
 from simulator.network import Network, NetworkConditions
@@ -558,6 +560,7 @@ class SimulatedNode(Process):
         public_address: The address that the host has when it is not at a site.
         reachable: The node's ``--reachable`` setting.
         key: The public identity key.
+        files: The node's attachments.
         key_file: The contents of the keyring file, which is loaded at startup.
         team_file: The stored state of the node's team, or None if it has no team.
         clock_offset_ms: How far the host's wall clock is ahead of the true time.
@@ -595,6 +598,7 @@ class SimulatedNode(Process):
         self.host = Host(cluster.network, hostname)
         self.host.on_exit = self._process_exited
         self.disk = cluster.disk_class()
+        self.files = SimulatedFiles(self)
         self.key_file = cluster.keys
         self.team_file: StoredTeam | None = None
         self.clock_offset_ms = 0
@@ -643,6 +647,7 @@ class SimulatedNode(Process):
             team_events.VerifyStatements: self._verify_statements,
             team_events.PersistTeam: self._persist_team,
             team_events.UseKeys: self._use_keys,
+            **self.files.handlers,
         }
 
     def set_identity(self, signing_key: Ed25519PrivateKey) -> None:
@@ -756,11 +761,13 @@ class SimulatedNode(Process):
         self.host.run(self)
         self.cluster.network.set_asleep(self.hostname, is_asleep=False)
         self.cluster.links.power_restored(self)
+        self.cluster.links.power_restored(self.files)
         self.peer = peer
         self.has_left = False
         if self.cluster.observer is not None:
             self.cluster.observer.node_started(self)
         self.handle(Started())
+        self.files.restore()
 
     def _create_team(self) -> TeamMachine | None:
         if self.team_file is None:
@@ -885,6 +892,7 @@ class SimulatedNode(Process):
         self.peer = None
         self._disk_busy_until = 0.0
         self.cluster.links.drop_links_of(self, powered_off=powered_off)
+        self.cluster.links.drop_links_of(self.files, powered_off=powered_off)
 
     def call_later(self, delay: float, callback: Callable[[], object]) -> None:
         """Start a timer that is canceled if the current process exits."""
@@ -977,6 +985,8 @@ class SimulatedNode(Process):
             raise event.exc
         if isinstance(event, membership.LeaveDone):
             self.has_left = True
+        elif isinstance(event, ReplicasChanged):
+            self.files.replicas[event.file] = event.replicas
         cluster = self.cluster
         cluster.notifications.append((cluster.scheduler.now, self.name, event))
         if cluster.observer is not None:
@@ -1173,10 +1183,10 @@ class SimulatedNode(Process):
             target is not None
             and target.is_running
             and target.key == effect.key
-            and self._can_reach(target)
+            and self.can_reach(target)
         )
         result = membership.IdentityChecked(effect.key, effect.address, found=found)
-        self._after_handshake(partial(self.handle, result))
+        self.after_handshake(partial(self.handle, result))
 
     def _dial(self, effect: replication.Dial) -> None:
         """Open a link to a peer, unless a dial to that peer is already in progress."""
@@ -1186,14 +1196,14 @@ class SimulatedNode(Process):
             self._attempt_dial(effect, MAX_DIAL_RETRIES)
 
     def _attempt_dial(self, dial: replication.Dial, retries_left: int) -> None:
-        self._after_handshake(partial(self._finish_dial, dial, retries_left))
+        self.after_handshake(partial(self._finish_dial, dial, retries_left))
 
     def _finish_dial(self, dial: replication.Dial, retries_left: int) -> None:
         peer = dial.peer
         target = self.cluster.node_at(dial.address, self.site)
         if target and self.cluster.network.rejects(self.hostname, target.hostname):
             self._fail_dial(peer, "connection refused")
-        elif target is None or not self._can_reach(target):
+        elif target is None or not self.can_reach(target):
             if retries_left:
                 retry = partial(self._attempt_dial, dial, retries_left - 1)
                 self.call_later(DIAL_RETRY_DELAY, retry)
@@ -1206,14 +1216,14 @@ class SimulatedNode(Process):
             self.cluster.links.connect(self, target)
 
     def _dial_seed(self, dial: DialSeed, retries_left: int = MAX_DIAL_RETRIES) -> None:
-        self._after_handshake(partial(self._finish_seed_dial, dial, retries_left))
+        self.after_handshake(partial(self._finish_seed_dial, dial, retries_left))
 
     def _finish_seed_dial(self, dial: DialSeed, retries_left: int) -> None:
         address = dial.address
         target = self.cluster.node_at(address, self.site)
         if target is self:
             self.handle(SeedNotReached(address=address, reason="self", is_local=True))
-        elif target is None or not self._can_reach(target):
+        elif target is None or not self.can_reach(target):
             if retries_left:
                 retry = partial(self._dial_seed, dial, retries_left - 1)
                 self.call_later(DIAL_RETRY_DELAY, retry)
@@ -1231,12 +1241,13 @@ class SimulatedNode(Process):
     def _clear_pending_dial(self, peer: AuthorKey) -> None:
         self.cluster.pending_dials.discard((self.key, self.host.generation, peer))
 
-    def _after_handshake(self, callback: Callable[[], object]) -> None:
+    def after_handshake(self, callback: Callable[[], object]) -> None:
+        """Run a callback after the time that a TLS handshake takes."""
         self.call_later(
             HANDSHAKE_DELAYS * self.cluster.network.sample_delay(), callback
         )
 
-    def _can_reach(self, target: SimulatedNode) -> bool:
+    def can_reach(self, target: SimulatedNode) -> bool:
         """
         Return whether the target's host would respond to a connection attempt.
 

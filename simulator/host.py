@@ -222,7 +222,13 @@ class Host:
             return
         arrive = partial(target.receive, self, datagram, size)
         route = (self.name, target.name)
-        network.scheduler.call_later(network.sample_delay(*route), arrive)
+        queueing = 0.0
+        bottleneck = network.bottlenecks.get(self.name)
+        if bottleneck is not None:
+            if bottleneck.is_full(network.scheduler.now):
+                return
+            queueing = bottleneck.enqueue(size, network.scheduler.now)
+        network.scheduler.call_later(queueing + network.sample_delay(*route), arrive)
         if network.scheduler.rng.random() < network.conditions.duplication:
             network.scheduler.call_later(network.sample_delay(*route), arrive)
 

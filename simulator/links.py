@@ -65,8 +65,13 @@ send instead, or None to drop the frame."""
 class LinkOwner(Protocol):
     """The node at one end of a link."""
 
-    key: AuthorKey
-    hostname: str
+    @property
+    def key(self) -> AuthorKey:
+        """The node's identity."""
+
+    @property
+    def hostname(self) -> str:
+        """The name of the node's host."""
 
     @property
     def has_log(self) -> bool:
@@ -258,6 +263,9 @@ class SimulatedLinks:
 
     def _reserve_bandwidth(self, end: LinkEnd, size: int) -> float:
         """Return the seconds until ``size`` more bytes will have been transmitted."""
+        bottleneck = self._network.bottlenecks.get(end.owner.hostname)
+        if bottleneck is not None:
+            return bottleneck.enqueue(size, self._scheduler.now)
         hostnames = (end.owner.hostname, end.remote.owner.hostname)
         if self.bandwidth_limits.keys().isdisjoint(hostnames):
             return size / BANDWIDTH

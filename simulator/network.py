@@ -20,6 +20,9 @@ from simulator.sites import Site
 Route = tuple[str, str]
 """One direction between two hosts: the source and target hostnames."""
 
+HEADER_FACTOR = 1.05
+"""Bytes on the wire for each byte of payload, given Ethernet, IP, TCP and TLS."""
+
 
 @dataclass(frozen=True, slots=True)
 class NetworkConditions:
@@ -77,6 +80,26 @@ class Connection:
         return has_expired or router.forgot_at >= self.opened_at
 
 
+@dataclass(slots=True)
+class Bottleneck:
+    """A slow uplink, whose queue is shared by everything that a host sends."""
+
+    bytes_per_second: float
+    max_delay: float
+    """The length of the queue in seconds. Datagrams that do not fit are dropped."""
+    busy_until: float = 0.0
+
+    def enqueue(self, size: int, now: float) -> float:
+        """Return the seconds until ``size`` more bytes will have been transmitted."""
+        duration = size * HEADER_FACTOR / self.bytes_per_second
+        self.busy_until = max(now, self.busy_until) + duration
+        return self.busy_until - now
+
+    def is_full(self, now: float) -> bool:
+        """Return whether the queue has reached its length."""
+        return self.busy_until - now > self.max_delay
+
+
 class Network:
     """
     The connectivity between hosts, and the faults that currently affect it.
@@ -84,6 +107,7 @@ class Network:
     Attributes:
         conditions: The current latency and loss. These can be replaced at any time.
         on_partition: Called after each new partition, so that links can time out.
+        bottlenecks: The slow uplinks by hostname. They delay datagrams and links.
     """
 
     def __init__(
@@ -92,6 +116,7 @@ class Network:
         self.scheduler = scheduler
         self.conditions = conditions or NetworkConditions()
         self.on_partition: Callable[[], None] = lambda: None
+        self.bottlenecks: dict[str, Bottleneck] = {}
         self._blocked: set[Route] = set()
         self._rejected: set[Route] = set()
         self._firewalled: set[Route] = set()

@@ -17,6 +17,7 @@ from msgspec import Struct
 from gossipchat import effects as shared
 from gossipchat.files.format import FileRef
 from gossipchat.types import Address, AuthorKey
+from gossipchat.wire.datagrams import SendDatagram
 from gossipchat.wire.frames import Frame
 
 # --- Events from the node -------------------------------------------------------------
@@ -271,5 +272,10 @@ Event = NodeEvent | DiskEvent | ConnectionEvent
 DiskEffect = OpenDownload | WriteBlocks | FinishDownload | CloseDownload | ReadBlocks
 ConnectionEffect = DialTransfer | TrustTransfer | SendTransferFrame | EndTransfer
 Effect = (
-    DiskEffect | ConnectionEffect | shared.StartTimer | shared.Notify | shared.Count
+    DiskEffect
+    | ConnectionEffect
+    | SendDatagram
+    | shared.StartTimer
+    | shared.Notify
+    | shared.Count
 )

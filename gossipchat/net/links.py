@@ -14,6 +14,8 @@ them. A link goes through three stages:
    ``gossipchat.admission`` has found it on the roster.
 3. **Frames** flow in both directions until one side sends a ``Close`` frame with the
    reason. ``ReadScheduler`` paces reading, and ``Link.send`` paces writing.
+
+Transfer connections have the same stages (see ``gossipchat.net.transfers``).
 """
 
 from __future__ import annotations
@@ -23,7 +25,7 @@ import socket
 import struct
 import sys
 from collections import Counter
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from datetime import UTC, datetime
 from itertools import count
@@ -164,20 +166,26 @@ class LinkManager:
     Attributes:
         open: The authenticated links, by link number. Events and effects refer to a
             link by its number.
+        transfers: The manager that takes over an incoming transfer connection.
     """
 
-    def __init__(self, net: NetContext) -> None:
+    is_for_transfers = False
+
+    def __init__(self, net: NetContext, parent: LinkManager | None = None) -> None:
         self.net = net
-        self.numbers = count(1)
+        self.numbers: Iterator[int] = parent.numbers if parent else count(1)
+        self.transfers = self
         self.open: dict[int, Link] = {}
-        self.scheduler = ReadScheduler(net, self.open.values())
+        self.scheduler = ReadScheduler(net, self.open.values(), self.emit)
         self.routed_backlog: Counter[Link] = Counter()
         self.buffers = Budget[AuthorKey, Link](
             "link_buffers", net.config.max_link_buffer_bytes
         )
         self._dials: dict[AuthorKey, Link] = {}
         self._awaiting_acks: dict[Link, None] = {}
-        self._tls_context = make_tls_context(net.identity)
+        self._tls_context: SSL.Context = (
+            parent.getContext() if parent else make_tls_context(net.identity)
+        )
 
     @property
     def cluster_keys(self) -> tuple[bytes, ...]:
@@ -189,6 +197,10 @@ class LinkManager:
     def getContext(self) -> SSL.Context:  # noqa: N802
         """Return the TLS context that all links share."""
         return self._tls_context
+
+    def emit(self, event: events.Event) -> None:
+        """Report an event about a link."""
+        self.net.emit(event)
 
     def accept(self, source: Address) -> Any:
         """Return the protocol for an incoming connection that starts with TLS."""
@@ -299,7 +311,7 @@ class LinkManager:
 
     def keys_changed(self) -> None:
         """Close the links that were authenticated with a key that has been removed."""
-        for link in self.open.values():
+        for link in dict.fromkeys((*self.open.values(), *self.transfers.open.values())):
             if link.cluster_key not in self.cluster_keys:
                 link.end("key")
 
@@ -320,7 +332,7 @@ class LinkManager:
     def _dial_finished(self, failure: Failure | None, peer: AuthorKey) -> None:
         del self._dials[peer]
         if failure is not None:
-            self.net.emit(events.DialFailed(peer=peer, reason=str(failure.value)))
+            self.emit(events.DialFailed(peer=peer, reason=str(failure.value)))
 
     def _watch_delivery(self, link: Link) -> None:
         if not self._awaiting_acks:
@@ -486,6 +498,7 @@ class Link(TcpConnection):
                 name=NodeName("") if is_team else self.net.name,
                 has_log=self.net.has_log,
                 is_team=is_team,
+                is_transfer=self._manager.is_for_transfers,
             )
         )
 
@@ -538,6 +551,8 @@ class Link(TcpConnection):
 
     def _open(self, hello: Hello) -> None:
         """Put the link into service now that the peer is authenticated."""
+        if hello.is_transfer and not self.dialed:
+            self._manager = self._manager.transfers
         if self.net.team_id is None:
             self.trust()
         if not self.dialed:
@@ -559,11 +574,11 @@ class Link(TcpConnection):
         if self._is_seed:
             self.net.emit(SeedReached(address=self.address, opened=opened))
         else:
-            self.net.emit(opened)
+            self._manager.emit(opened)
         self._manager.cancel_redundant_dial(self)
 
         # The event handler may have closed the link.
-        if not self.is_ended:
+        if not self.is_ended and not self._manager.is_for_transfers:
             # Offset the two sides by half an interval so that they take turns.
             interval = self.net.config.clock_interval
             self._request_clock(next_in=interval if self.dialed else interval / 2)
@@ -620,6 +635,10 @@ class Link(TcpConnection):
             tcp.doWrite()
         return len(data)
 
+    def request_drained_event(self) -> None:
+        """Emit ``Drained`` when the write buffer, which must be full, has drained."""
+        self._is_drained_event_due = True
+
     def pauseProducing(self) -> None:
         """Record that the write buffer is full."""
         self.is_buffer_full = True
@@ -640,7 +659,7 @@ class Link(TcpConnection):
             return
         if self._is_drained_event_due:
             self._is_drained_event_due = False
-            self.net.emit(events.Drained(link=self.number))
+            self._manager.emit(events.Drained(link=self.number))
 
     # --- Reading ----------------------------------------------------------------------
 
@@ -759,7 +778,7 @@ class Link(TcpConnection):
 
     def _emit_ended(self, reason: str | None) -> None:
         if self._manager.open.pop(self.number, None):
-            self.net.emit(events.LinkEnded(link=self.number, reason=reason))
+            self._manager.emit(events.LinkEnded(link=self.number, reason=reason))
 
     # --- Comparing clocks -------------------------------------------------------------
 
@@ -820,9 +839,16 @@ class ReadScheduler:
     Args:
         net: The transport that the links belong to.
         links: A live view of the open links.
+        emit: Receives the events.
     """
 
-    def __init__(self, net: NetContext, links: Iterable[Link]) -> None:
+    def __init__(
+        self,
+        net: NetContext,
+        links: Iterable[Link],
+        emit: Callable[[events.Event], None],
+    ) -> None:
+        self._emit = emit
         self._net = net
         self._links = links
         self._queue: dict[Link, None] = {}
@@ -866,9 +892,9 @@ class ReadScheduler:
         self._decay_batch_rate()
         received = self._read_frames()
         if len(received) == 1:
-            self._net.emit(received[0])
+            self._emit(received[0])
         elif received:
-            self._net.emit(events.FramesReceived(frames=tuple(received)))
+            self._emit(events.FramesReceived(frames=tuple(received)))
 
         if self._queue:
             self._schedule_turn()

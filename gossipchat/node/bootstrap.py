@@ -91,6 +91,7 @@ def make_peer(
         stored_members=stored.members,
         roster=roster,
     )
+    transfer_secret = secrets.token_bytes(32)
     replication_config = settings.config_for("replication")
     if settings.no_chat:
         replication = Replication(
@@ -101,7 +102,7 @@ def make_peer(
             has_log=False,
             roster=roster,
         )
-        return Peer(membership, replication, chat=None, routing=routing, team=team)
+        return Peer(membership, replication, None, routing, team, transfer_secret)
 
     # A member without chat never loads this package.
     from gossipchat.chat.machine import Chat
@@ -133,7 +134,7 @@ def make_peer(
         person=team.person if team else None,
     )
     _name_owner(chat.people, settings, local_node.name, transport.key)
-    return Peer(membership, replication, chat, routing, team)
+    return Peer(membership, replication, chat, routing, team, transfer_secret)
 
 
 def _name_owner(

@@ -74,6 +74,7 @@ UNTRUSTED_EVENTS = (
     membership.PacketRejected,
     replication.FrameReceived,
     replication.FramesReceived,
+    files.TransferFrameReceived,
     # Salvage resumes after a restart, so a bad batch would crash the node every time.
     replication.Salvaged,
 )
@@ -86,6 +87,8 @@ BEST_EFFORT_EFFECTS = (
     replication.SendFrames,
     replication.EndLink,
     SendIfRoom,
+    files.SendTransferFrame,
+    files.EndTransfer,
     chat.Deliver,
     chat.DeliverBroadcasts,
     Notify,
@@ -143,6 +146,7 @@ class Driver:
         self._transport = transport
         self._reactor = transport.reactor
         self._links = transport.links
+        self._transfers = transport.transfers
         self._store = store
         self._keys = keys
         self._team_worker = team_worker
@@ -282,6 +286,9 @@ class Driver:
         elif isinstance(item, replication.FrameReceived | replication.SendFrames):
             self._links.end(item.link, "error")
             self.feed(replication.LinkEnded(link=item.link, reason="error"))
+        elif isinstance(item, files.TransferFrameReceived | files.SendTransferFrame):
+            self._transfers.end(item.connection, "error")
+            self.feed(files.TransferEnded(item.connection))
 
     # --- Effects ----------------------------------------------------------------------
 
@@ -326,6 +333,10 @@ class Driver:
             membership.PersistCounter: self._remember,
             membership.KeyTask: self._perform_key_task,
             # Files
+            files.DialTransfer: self._dial_transfer,
+            files.TrustTransfer: self._trust_transfer,
+            files.SendTransferFrame: self._send_transfer_frame,
+            files.EndTransfer: self._end_transfer,
             **dict.fromkeys(get_args(files.DiskEffect), self._perform_on_file),
             # Team
             team_events.VerifyStatements: self._perform_for_team,
@@ -541,6 +552,18 @@ class Driver:
         self._keys.perform(task).addCallback(self.feed)
 
     # --- Effects: files ---------------------------------------------------------------
+
+    def _dial_transfer(self, dial: files.DialTransfer) -> None:
+        self._transfers.dial(dial.peer, dial.address)
+
+    def _trust_transfer(self, trust: files.TrustTransfer) -> None:
+        self._transfers.trust(trust.connection)
+
+    def _send_transfer_frame(self, send: files.SendTransferFrame) -> None:
+        self._transfers.write(send.connection, send.frame)
+
+    def _end_transfer(self, end: files.EndTransfer) -> None:
+        self._transfers.end(end.connection, end.reason)
 
     def _perform_on_file(self, effect: files.DiskEffect) -> None:
         if self.on_file_effect is not None:

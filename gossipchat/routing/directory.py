@@ -148,6 +148,11 @@ class RouteDirectory:
         """Return the gossipchat node with a key, or None if it is not a member."""
         return self._by_key.get(key)
 
+    def changed_at(self, key: AuthorKey) -> float:
+        """Return when the status of a node last changed, or 0 if it is unknown."""
+        member = self._names_by_key.get(key)
+        return member.changed_at if member else 0.0
+
     def key_of(self, name: NodeName) -> AuthorKey | None:
         """Return the key of the named member, if it is a gossipchat node."""
         member = self._by_name.get(name)

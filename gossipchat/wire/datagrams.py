@@ -94,6 +94,13 @@ class TypingDatagram(ArrayMessage, frozen=True, tag=5):
     """A nonce, followed by the hint, encrypted for the recipient."""
 
 
+class TransferCall(ArrayMessage, frozen=True, tag=6):
+    """Ask a member that the sender cannot dial to open a transfer connection."""
+
+    hop: Key
+    """The node to connect to: the sender, or the relay that it has chosen."""
+
+
 Datagram = (
     DigestDatagram
     | DialBack
@@ -101,6 +108,7 @@ Datagram = (
     | ReceiptQueryDatagram
     | ReachabilityReply
     | TypingDatagram
+    | TransferCall
     | HopMessage
     | UnknownFrame
 )

@@ -13,7 +13,8 @@ limits declared here.
 To add a frame, define a class with an unused tag and add it to ``Frame``. Membership
 handles the frames in ``MembershipFrame``, routing handles those in ``RoutingFrame``,
 the team handles those in ``TeamFrame``, the node those in ``InviteFrame``, and
-replication receives the rest.
+replication receives the rest. ``Segment`` and ``SegmentAck`` belong on transfer
+connections, and are ignored on links.
 """
 
 from enum import IntEnum
@@ -82,6 +83,10 @@ FINGERPRINT_BYTES = 16
 MAX_INVITE_QUERY_BYTES = 1024
 MAX_INVITE_REPLY_BYTES = 1_000_000
 
+MAX_SEGMENT_PARTS = 8
+MAX_SEGMENT_BYTES = 131_072
+"""Maximum total size of the parts in a ``Segment`` frame."""
+
 MAX_ITEMS = 4_096
 """Maximum length of an array, and maximum number of arrays and maps in a frame. One
 megabyte of empty containers would otherwise take 64 MB of memory."""
@@ -121,6 +126,8 @@ class Hello(ArrayMessage, frozen=True, tag=0):
     is_team: bool = False
     """Whether the sender is in a team. If so, the team's ID determines the MAC's key,
     and the link is not used until both sides have sent a positive ``Verdict``."""
+    is_transfer: bool = False
+    """Whether this is a transfer connection, which carries files, instead of a link."""
 
 
 class Close(ArrayMessage, frozen=True, tag=8):
@@ -464,6 +471,29 @@ class InviteReply(ArrayMessage, frozen=True, tag=61):
     ticket: _U32 = 0
 
 
+# --- Transfer connections -------------------------------------------------------------
+
+
+class Segment(ArrayMessage, frozen=True, tag=70):
+    """Messages about files (see ``gossipchat.files.messages``), or pieces of them."""
+
+    token: _Nonce
+    """An unpredictable value, which the receiver repeats in a ``SegmentAck``."""
+    parts: Annotated[tuple[bytes, ...], Meta(max_length=MAX_SEGMENT_PARTS)]
+    is_partial: bool = False
+    """Whether the last part continues in the first part of the next segment."""
+
+    def is_valid(self) -> bool:
+        """Check the total size of the parts."""
+        return sum(map(len, self.parts)) <= MAX_SEGMENT_BYTES
+
+
+class SegmentAck(ArrayMessage, frozen=True, tag=71):
+    """Acknowledge every segment up to the one with this token."""
+
+    token: _Nonce
+
+
 class UnknownFrame(Struct, frozen=True):
     """A placeholder for a frame or datagram whose type this version does not know."""
 
@@ -486,6 +516,8 @@ Frame = (
     | RoutingFrame
     | TeamFrame
     | InviteFrame
+    | Segment
+    | SegmentAck
     | UnknownFrame
 )
 _CLASSES_BY_TAG = {cls.__struct_config__.tag: cls for cls in get_args(Frame)}

@@ -8,6 +8,7 @@ to try new ones. See docs/explanation/simulator.md.
 
 import pytest
 
+from simulator.file_scenarios import FileScenario
 from simulator.nat_scenarios import NAT_SCRIPT, RELAY_SCRIPT, NatScenario
 from simulator.scenarios import (
     FIRST_SCRIPT,
@@ -109,6 +110,11 @@ def test_random_fault_scenario_violates_no_guarantee(seed: int) -> None:
 @seeds(10)
 def test_random_fault_scenario_with_nat_violates_no_guarantee(seed: int) -> None:
     assert_no_violations(NatScenario(seed))
+
+
+@seeds(4)
+def test_random_faults_during_file_transfers_violate_no_guarantee(seed: int) -> None:
+    assert_no_violations(FileScenario(seed))
 
 
 @seeds(8)

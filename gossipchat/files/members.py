@@ -1,0 +1,69 @@
+"""What transfers need to know about the other members, and how members are ranked."""
+
+from collections.abc import Iterator
+from hashlib import sha256
+from heapq import nlargest
+from itertools import islice
+from typing import Protocol
+
+from gossipchat.files.format import FileId, FileRef
+from gossipchat.types import Address, AuthorKey
+
+
+class MemberView(Protocol):
+    """A live view of the member list, which routing provides."""
+
+    @property
+    def local(self) -> AuthorKey:
+        """This node's key."""
+
+    @property
+    def is_relayed(self) -> bool:
+        """Whether this node cannot accept connections."""
+
+    def is_member(self, key: AuthorKey) -> bool:
+        """Return whether a node is in the member list, and on the roster of a team."""
+
+    def is_live(self, key: AuthorKey) -> bool:
+        """Return whether a member is alive or suspect."""
+
+    def absence_of(self, key: AuthorKey, now: float) -> float:
+        """Return the seconds since a member was live, or infinity for a stranger."""
+
+    def storing_members(self) -> Iterator[AuthorKey]:
+        """Iterate over the other live members that can store files."""
+
+    def address_of(self, key: AuthorKey, now: float) -> Address | None:
+        """Return the address at which this node can dial a member, if there is one."""
+
+    def relays_to(self, key: AuthorKey) -> list[AuthorKey]:
+        """Return the relays of a member and of this node, if both are behind NAT."""
+
+
+def rank_members(members: MemberView, file: FileRef, count: int) -> list[AuthorKey]:
+    """
+    Return the live members that are first in line to keep a file, best first.
+
+    This is rendezvous hashing (Thaler and Ravishankar, 1998). Nodes agree on the order
+    without coordinating, and a member that comes or goes does not reorder the others.
+    The uploader and this node are omitted.
+    """
+    file_id = file.id
+    others = (key for key in members.storing_members() if key != file.uploader)
+    return nlargest(count, others, key=lambda key: _score(file_id, key))
+
+
+def ranks_within(members: MemberView, file: FileRef, count: int) -> bool:
+    """Return whether this node is among the first ``count`` in line to keep a file."""
+    file_id = file.id
+    our_score = _score(file_id, members.local)
+    ahead = (
+        key
+        for key in members.storing_members()
+        if key != file.uploader and _score(file_id, key) > our_score
+    )
+    return len(list(islice(ahead, count))) < count
+
+
+def _score(file_id: FileId, key: AuthorKey) -> bytes:
+    return sha256(file_id + key).digest()

@@ -1,0 +1,123 @@
+"""
+The messages that members exchange about files.
+
+They travel in ``Segment`` frames on transfer connections. Each is a msgpack array that
+starts with its type (docs/reference/wire-format.md).
+"""
+
+from enum import IntEnum
+from typing import Annotated
+
+import msgspec
+from msgspec import Meta, Struct
+
+from gossipchat.errors import DecodeError
+from gossipchat.files.format import HASH_BYTES, MAX_BLOCK_BYTES, MAX_FILE_BYTES, FileRef
+from gossipchat.wire.frames import Key
+
+MAX_MESSAGE_BYTES = MAX_BLOCK_BYTES + 256
+
+MAX_BLOCKS_PER_REQUEST = 64
+
+_BlockNumber = Annotated[int, Meta(ge=0)]
+
+
+class Holding(IntEnum):
+    """What a member says about its copy of a file."""
+
+    ABSENT = 0
+    REFUSED = 1
+    """The member has no room for the file, or has evicted it."""
+    FETCHING = 2
+    """The member has agreed to keep the file, and will report when it has synced it."""
+    CACHED = 3
+    """The member can serve the file, but does not promise to keep it."""
+    KEPT = 4
+
+
+class _Message(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
+    pass
+
+
+class _FileMessage(_Message, frozen=True):
+    file: FileRef
+
+    def __post_init__(self) -> None:
+        uploader, size, digest = self.file
+        is_size_valid = 0 <= size <= MAX_FILE_BYTES
+        if len(uploader) != 32 or len(digest) != HASH_BYTES or not is_size_valid:
+            raise ValueError("invalid file reference")
+
+
+class FileQuery(_FileMessage, frozen=True, tag=0):
+    """Ask a member whether it has a file. It responds with a ``FileReport``."""
+
+    keep: bool = False
+    """Whether the member should fetch the file and keep it as a replica."""
+
+
+class FileReport(_FileMessage, frozen=True, tag=1):
+    """The response to a ``FileQuery``, or news about a replica."""
+
+    holding: Holding
+
+
+class BlockRequest(_FileMessage, frozen=True, tag=2):
+    """Request blocks of a file."""
+
+    numbers: Annotated[
+        tuple[_BlockNumber, ...], Meta(max_length=MAX_BLOCKS_PER_REQUEST)
+    ]
+
+
+class FileBlock(_FileMessage, frozen=True, tag=3):
+    """A requested block."""
+
+    number: _BlockNumber
+    data: bytes
+    """The block, or nothing if the sender's copy of it is corrupt."""
+
+
+class PathReady(_Message, frozen=True, tag=4):
+    """Show the receiver a path on which it can reach the sender."""
+
+
+PeerMessage = FileQuery | FileReport | BlockRequest | FileBlock | PathReady
+
+
+class RelayedMessage(_Message, frozen=True, tag=5):
+    """A message between two members behind NAT, on its way to or from their relay."""
+
+    origin: Key
+    target: Key
+    message: PeerMessage
+
+
+class RelayFailure(_Message, frozen=True, tag=6):
+    """A relay has dropped messages for a member."""
+
+    target: Key
+
+
+TransferMessage = PeerMessage | RelayedMessage | RelayFailure
+
+_decoder = msgspec.msgpack.Decoder(TransferMessage)
+
+
+def encode_message(message: TransferMessage) -> bytes:
+    """Encode a message."""
+    return msgspec.msgpack.encode(message)
+
+
+def decode_message(data: bytes) -> TransferMessage:
+    """
+    Decode a message.
+
+    Raises:
+        DecodeError: The message is malformed.
+    """
+    try:
+        message: TransferMessage = _decoder.decode(data)
+    except (msgspec.DecodeError, UnicodeError) as exc:
+        raise DecodeError("transfer", str(exc), "a valid message") from None
+    return message

@@ -1,0 +1,224 @@
+"""
+Keep two replicas of each file, on the members that rank first for it.
+
+The uploader and the replicas all do the same thing: when one of them knows of fewer
+than two replicas, it asks the next live members in the ranking to keep the file. They
+use the same ranking, so they ask the same members, and the file is repaired even after
+its uploader is gone. Surplus replicas, which a partition can cause, are left to expire.
+"""
+
+from collections import deque
+from math import inf
+
+from msgspec import Struct, field
+
+from gossipchat.effects import Notify
+from gossipchat.files.channels import TransferChannels
+from gossipchat.files.events import REPLICA_COUNT, Effect, ReplicasChanged
+from gossipchat.files.format import MAX_REPLICATED_BYTES, FileRef
+from gossipchat.files.members import MemberView, rank_members
+from gossipchat.files.messages import FileQuery, FileReport, Holding
+from gossipchat.types import AuthorKey
+
+HOUR = 3600.0
+
+MAX_ABSENCE = 24 * HOUR
+"""Seconds for which a replica can be unreachable before it is replaced."""
+
+MAX_CANDIDATE_RANK = 6
+"""Number of members that may be asked to keep a file, if those before them refuse."""
+
+MAX_ACCEPTED_RANK = 8
+"""A node refuses a file unless it ranks this high, so that nobody can make every member
+store everything. The margin allows for member lists that differ."""
+
+RESPONSE_PATIENCE = 30.0
+"""Seconds that a member has to agree before another is asked as well."""
+
+FETCH_PATIENCE = 600.0
+SLOWEST_FETCH = 20_000
+"""A member that has agreed gets ``FETCH_PATIENCE`` seconds, plus the time that the file
+takes at this many bytes per second."""
+
+REFUSAL_MEMORY = 6 * HOUR
+"""Seconds for which a member that has refused a file is not asked again."""
+
+CONFIRMATION_INTERVAL = 12 * HOUR
+"""Seconds after which a replica is asked whether it still has the file."""
+
+FIRST_AUDIT_DELAY = 600.0
+AUDIT_INTERVAL = HOUR
+"""Seconds between checks of all files for replicas that are absent or unconfirmed."""
+
+MIN_RETRY_DELAY = 1.0
+MAX_RETRY_DELAY = 120.0
+
+REVIEWS_PER_TICK = 16
+
+
+class _Candidacy(Struct):
+    asked_at: float
+    has_agreed: bool = False
+    has_refused: bool = False
+
+    def expires_at(self, file: FileRef) -> float:
+        if self.has_refused:
+            return self.asked_at + REFUSAL_MEMORY
+        if self.has_agreed:
+            return self.asked_at + FETCH_PATIENCE + file.size / SLOWEST_FETCH
+        return self.asked_at + RESPONSE_PATIENCE
+
+
+class _Placement(Struct):
+    replicas: dict[AuthorKey, float]
+    """When each replica last confirmed that it has the file."""
+    candidates: dict[AuthorKey, _Candidacy] = field(default_factory=dict)
+
+
+class ReplicaPlanner:
+    """
+    Where the other copies of our own files and of our replicas are.
+
+    Args:
+        members: The member list.
+        channels: The paths to other members.
+        effects: The list to which effects are appended.
+    """
+
+    def __init__(
+        self, members: MemberView, channels: TransferChannels, effects: list[Effect]
+    ) -> None:
+        self._members = members
+        self._channels = channels
+        self._effects = effects
+        self._placements: dict[FileRef, _Placement] = {}
+        self._short: dict[FileRef, None] = {}
+        self._to_review: deque[FileRef] = deque()
+        self._retry_delay = MIN_RETRY_DELAY
+        self._retry_at = inf
+        self._audit_at = inf
+
+    @property
+    def due_at(self) -> float:
+        """When ``tick`` next has something to do."""
+        return -inf if self._to_review else min(self._retry_at, self._audit_at)
+
+    def add(self, file: FileRef, replicas: tuple[AuthorKey, ...], now: float) -> None:
+        """Start looking after a file, given the replicas that are already known."""
+        if file in self._placements or file.size > MAX_REPLICATED_BYTES:
+            return
+        self._placements[file] = _Placement(dict.fromkeys(replicas, -inf))
+        self._audit_at = min(self._audit_at, now + FIRST_AUDIT_DELAY)
+        if self._shortfall(file):
+            self._to_review.appendleft(file)
+
+    def remove(self, file: FileRef, *, is_evicted: bool, now: float) -> None:
+        """Stop looking after a file. After an eviction, tell its other keepers."""
+        placement = self._placements.pop(file, None)
+        self._short.pop(file, None)
+        if placement is None or not is_evicted:
+            return
+        for peer in filter(self._members.is_live, (file.uploader, *placement.replicas)):
+            self._channels.send(peer, FileReport(file, Holding.REFUSED), now)
+
+    def retry_soon(self, now: float) -> None:
+        """Review the files that lack replicas, because a member has appeared."""
+        self._retry_delay = MIN_RETRY_DELAY
+        if self._short:
+            self._retry_at = min(self._retry_at, now + MIN_RETRY_DELAY)
+
+    def audit_now(self) -> None:
+        """Review all files, because a device was removed from the team."""
+        if self._placements:
+            self._audit_at = -inf
+
+    def handle_report(self, peer: AuthorKey, report: FileReport, now: float) -> None:
+        """Record what a replica, or a member that we have asked, says about a file."""
+        file = report.file
+        placement = self._placements.get(file)
+        if placement is None:
+            return
+        was_replica = peer in placement.replicas
+        if not was_replica and peer not in placement.candidates:
+            return
+        if report.holding is Holding.KEPT:
+            placement.candidates.pop(peer, None)
+            placement.replicas[peer] = now
+            if not was_replica:
+                self._notify(file)
+            return
+
+        candidacy = placement.candidates.setdefault(peer, _Candidacy(asked_at=now))
+        is_new_refusal = report.holding is Holding.REFUSED and not candidacy.has_refused
+        candidacy.has_refused |= is_new_refusal
+        candidacy.has_agreed |= report.holding is Holding.FETCHING
+        if was_replica:
+            del placement.replicas[peer]
+            self._notify(file)
+        if is_new_refusal or was_replica:
+            self._short[file] = None
+            self.retry_soon(now)
+
+    def tick(self, now: float) -> None:
+        """Review a few of the files that are due."""
+        if not self._to_review and now >= self._audit_at:
+            self._audit_at = now + AUDIT_INTERVAL if self._placements else inf
+            self._to_review.extend(self._placements)
+        elif not self._to_review and now >= self._retry_at:
+            self._retry_at = inf
+            self._retry_delay = min(2 * self._retry_delay, MAX_RETRY_DELAY)
+            self._to_review.extend(self._short)
+        for _ in range(min(REVIEWS_PER_TICK, len(self._to_review))):
+            file = self._to_review.popleft()
+            if file in self._placements:
+                self._review(file, now)
+
+    def _review(self, file: FileRef, now: float) -> None:
+        placement = self._placements[file]
+        for peer, confirmed_at in list(placement.replicas.items()):
+            is_stale = now - confirmed_at >= CONFIRMATION_INTERVAL
+            if self._members.absence_of(peer, now) >= MAX_ABSENCE:
+                del placement.replicas[peer]
+                self._notify(file)
+            elif is_stale and self._members.is_live(peer):
+                self._channels.send(peer, FileQuery(file), now)
+        if not self._shortfall(file):
+            self._short.pop(file, None)
+            placement.candidates.clear()
+            return
+        if file not in self._short:
+            self._short[file] = None
+            self._retry_delay = MIN_RETRY_DELAY
+        self._retry_at = min(self._retry_at, now + self._retry_delay)
+        self._ask_candidates(file, placement, now)
+
+    def _ask_candidates(self, file: FileRef, placement: _Placement, now: float) -> None:
+        ranked = rank_members(self._members, file, MAX_CANDIDATE_RANK)
+        placement.candidates = {
+            peer: candidacy
+            for peer, candidacy in placement.candidates.items()
+            if peer in ranked
+            and not (candidacy.has_refused and now >= candidacy.expires_at(file))
+        }
+        needed = self._shortfall(file)
+        for peer in ranked:
+            if needed == 0:
+                return
+            if peer in placement.replicas:
+                continue
+            candidacy = placement.candidates.setdefault(peer, _Candidacy(asked_at=now))
+            if candidacy.has_refused:
+                continue
+            # An overdue member is still asked, but is no longer counted on.
+            self._channels.send(peer, FileQuery(file, keep=True), now)
+            if now < candidacy.expires_at(file):
+                needed -= 1
+
+    def _shortfall(self, file: FileRef) -> int:
+        is_local_replica = file.uploader != self._members.local
+        count = len(self._placements[file].replicas) + is_local_replica
+        return max(0, REPLICA_COUNT - count)
+
+    def _notify(self, file: FileRef) -> None:
+        replicas = tuple(self._placements[file].replicas)
+        self._effects.append(Notify(ReplicasChanged(file, replicas)))

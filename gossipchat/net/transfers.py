@@ -1,0 +1,78 @@
+"""
+Transfer connections: the short-lived TLS connections that carry files.
+
+A transfer connection has the same port, handshake and limits for strangers as a link,
+and differs by a flag in its hello frame. It has its own manager, so that files cannot
+use up the buffers or the reading budget of the links that carry chat.
+
+The transfer state machine limits what is written (see ``gossipchat.files.pacing``).
+"""
+
+from gossipchat.files import events as files
+from gossipchat.memory import Budget
+from gossipchat.net.connections import NetContext
+from gossipchat.net.links import LinkManager
+from gossipchat.replication import events
+from gossipchat.wire.frames import Frame, SegmentAck
+
+MAX_UNREAD_TOTAL = 8 << 20
+"""Maximum bytes of unprocessed input on all transfer connections together."""
+
+
+class TransferManager(LinkManager):
+    """
+    Open and close transfer connections, and emit the transfer state machine's events.
+
+    Args:
+        net: The transport.
+        links: The manager of the links, which accepts all TLS connections.
+    """
+
+    is_for_transfers = True
+
+    def __init__(self, net: NetContext, links: LinkManager) -> None:
+        super().__init__(net, parent=links)
+        links.transfers = self
+        self.buffers = Budget("transfer_buffers", MAX_UNREAD_TOTAL)
+        self._withheld_acks: dict[int, SegmentAck] = {}
+
+    def write(self, number: int, frame: Frame) -> None:
+        """Write a frame to a connection, unless the connection has ended."""
+        link = self.open.get(number)
+        if link is None or link.is_ended:
+            return
+        if isinstance(frame, SegmentAck) and link.is_buffer_full:
+            # A peer that sends without reading must not make acks pile up. They are
+            # cumulative, so only the latest one is needed.
+            self._withheld_acks[number] = frame
+            link.request_drained_event()
+            return
+        withheld = self._withheld_acks.pop(number, None)
+        if withheld is None:
+            link.write(frame)
+        else:
+            link.write(withheld, frame)
+
+    def end(self, number: int, reason: str) -> None:
+        """Close a connection, without emitting ``TransferEnded``."""
+        self._withheld_acks.pop(number, None)
+        super().end(number, reason)
+
+    def emit(self, event: events.Event) -> None:
+        """Translate an event about a link into one about a transfer connection."""
+        match event:
+            case events.FrameReceived(number, frame):
+                self.net.emit(files.TransferFrameReceived(number, frame))
+            case events.FramesReceived():
+                for received in event.frames:
+                    self.emit(received)
+            case events.Drained(number) if number in self._withheld_acks:
+                self.write(number, self._withheld_acks.pop(number))
+            case events.LinkOpened():
+                opened = files.TransferOpened(event.link, event.peer, event.dialed)
+                self.net.emit(opened)
+            case events.LinkEnded(number):
+                self._withheld_acks.pop(number, None)
+                self.net.emit(files.TransferEnded(number))
+            case events.DialFailed(peer):
+                self.net.emit(files.TransferDialFailed(peer))
