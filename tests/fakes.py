@@ -56,6 +56,7 @@ from gossipchat.node.api import (
 )
 from gossipchat.node.driver import Driver
 from gossipchat.node.enrollment import Enrollment
+from gossipchat.node.file_service import FileService
 from gossipchat.node.invites import InviteManager
 from gossipchat.node.log_events import LogOutput
 from gossipchat.node.settings import NodeSettings
@@ -69,6 +70,7 @@ from gossipchat.wire.keyring import KeyRing, format_key
 from tests.inline_chat import (
     ChatOnlyPeer,
     CompleteLog,
+    InlineExecutor,
     InlineReactor,
     InlineStore,
     InlineTransport,
@@ -225,6 +227,10 @@ class FakeNode(ChatNode):
         self.store.on_erased = _ignore
         self.store.enforce(StoreConfig(), on_floor=_ignore)
         self.driver.feed(Started())
+        self.file_service.start()
+
+    def _make_file_service(self) -> FileService:
+        return FileService(self, self.clock, self._read, InlineExecutor)
 
     def _make_peer(self, stored: StoredState, nick: str, config: ChatConfig) -> Any:
         author = Author(identity_of(self.name), EPOCH)

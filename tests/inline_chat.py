@@ -7,6 +7,7 @@ Stand-ins that let the real chat state machine and store run without threads or 
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from concurrent.futures import Executor, Future
 from queue import SimpleQueue
 from typing import Any
 
@@ -46,6 +47,15 @@ class InlineStore(Store):
         except UsageError as exc:
             result = exc
         job.done(result)
+
+
+class InlineExecutor(Executor):
+    """An executor that makes each call immediately."""
+
+    def submit(self, call: Any, /, *args: Any, **kwargs: Any) -> Future[Any]:
+        future: Future[Any] = Future()
+        future.set_result(call(*args, **kwargs))
+        return future
 
 
 class InlineTransport:

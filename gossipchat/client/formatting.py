@@ -457,6 +457,9 @@ def format_status(status: schema.StatusInfo) -> list[str]:
         ("web UI", frontends["web"]),
         ("IRC", frontends["irc"]),
     ]
+    if status.files.count:
+        used, limit = map(_format_size, (status.files.bytes, status.files.limit))
+        rows.append(("files", f"{status.files.count} stored, {used} of {limit}"))
     if status.team is not None:
         rows.append(("team", _format_team(status.team)))
     if "metrics" in frontends:

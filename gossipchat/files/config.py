@@ -1,6 +1,8 @@
-"""Settings for the attachments that a node stores."""
+"""Settings for the attachments that a node stores, and their usage."""
 
 from dataclasses import dataclass, field
+
+from msgspec import Struct
 
 
 @dataclass(frozen=True)
@@ -15,3 +17,13 @@ class FilesConfig:
     min_free_bytes: int = field(default=1 << 30, metadata={"least": 0})
     """Free disk space that attachments never use, so that messages can still be
     saved."""
+
+
+class FileUsage(Struct, frozen=True, kw_only=True):
+    """How much of the quota for attachments is in use."""
+
+    files: int = 0
+    used_bytes: int = 0
+    max_bytes: int = 0
+    evictions: int = 0
+    """The number of files that have been evicted since startup."""

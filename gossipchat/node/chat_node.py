@@ -13,6 +13,7 @@ from gossipchat import __version__
 from gossipchat.chat import events
 from gossipchat.chat.conversation import Conversation, DirectConversation, PrivateRoom
 from gossipchat.chat.message import ChatMessage
+from gossipchat.files.config import FileUsage
 from gossipchat.identity.person import PersonChanged, PersonId, PersonKind
 from gossipchat.identity.roster.events import RosterChanged
 from gossipchat.net.connections import wall_ms
@@ -21,7 +22,7 @@ from gossipchat.node.accounts import Accounts
 from gossipchat.node.async_utils import Unsubscribe, Watchers
 from gossipchat.node.conversations import ConversationList, RefreshScheduler
 from gossipchat.node.enrollment import Enrollment
-from gossipchat.node.file_service import FileService
+from gossipchat.node.file_service import FileService, new_file_thread
 from gossipchat.node.invites import InviteManager
 from gossipchat.node.log_events import LogOutput
 from gossipchat.node.member import RunningMember
@@ -168,7 +169,7 @@ class ChatNode(RunningMember):
         self._closers.append(self.accounts.flush)
         self.room_service = RoomService(self, self._read, self._reactor)
         self.message_service = MessageService(self, self._reactor, self._read)
-        self.file_service = FileService(self, self._reactor, self._read)
+        self.file_service = self._make_file_service()
         self.driver.on_file_effect = self.file_service.perform
         self.store.on_erased = self._batches_erased
         self._closers.append(self.file_service.close)
@@ -185,6 +186,12 @@ class ChatNode(RunningMember):
             )
             self.warning_sources.append(self.team_admin.warnings)
             self._closers.append(self.team_admin.stop)
+
+    def _make_file_service(self) -> FileService:
+        return FileService(self, self._reactor, self._read, new_file_thread)
+
+    def _file_usage(self) -> FileUsage:
+        return self.file_service.usage() if self.has_chat else FileUsage()
 
     def start(self) -> None:
         """Start the protocol, and resume any work that the stored roster asks for."""
@@ -212,17 +219,18 @@ class ChatNode(RunningMember):
                 self._shared_preferences.handle_changed(event)
             return
         elif isinstance(event, events.MessagesHidden):
-            for conversation in dict.fromkeys(
-                each.conversation for each in event.messages
-            ):
-                self.message_service.revise(conversation)
-                self._refreshes.mark_changed(conversation)
+            self._messages_hidden(event.messages)
 
         watchers = self._watching.get(type(event))
         if watchers is not None:
             watchers.notify(event)
         elif not (self.has_chat and self.people.handle_event(event)):
             super()._handle_event(event)
+
+    def _messages_hidden(self, messages: tuple[ChatMessage, ...]) -> None:
+        for conversation in dict.fromkeys(each.conversation for each in messages):
+            self.message_service.revise(conversation)
+            self._refreshes.mark_changed(conversation)
 
     def _batches_erased(self, erased: BatchesErased) -> None:
         """Report a deletion. This runs on the store's writer thread."""

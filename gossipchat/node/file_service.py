@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from enum import StrEnum
-from functools import cached_property, partial
+from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from msgspec import Struct
@@ -26,7 +26,7 @@ from gossipchat.chat.events import MessagesHidden
 from gossipchat.chat.message import ChatMessage
 from gossipchat.errors import GossipChatError, RefusedError, StoreError
 from gossipchat.files import events
-from gossipchat.files.config import FilesConfig
+from gossipchat.files.config import FilesConfig, FileUsage
 from gossipchat.files.events import DownloadProgress, DownloadStage
 from gossipchat.files.format import MAX_FILE_BYTES, MAX_REPLICATED_BYTES, FileRef
 from gossipchat.identity.person import PersonId
@@ -46,14 +46,13 @@ from gossipchat.store.file_store import (
     FileDraft,
     FileRole,
     FileStore,
-    FileUsage,
     SpacePurpose,
 )
 from gossipchat.store.reader import Reader
 from gossipchat.types import AuthorKey, BoundedDict, batched
 
 if TYPE_CHECKING:
-    from concurrent.futures import ThreadPoolExecutor
+    from concurrent.futures import Executor
 
 log = Logger()
 
@@ -138,6 +137,7 @@ class FileService:
         member: The running node.
         reactor: Its reactor.
         read: Runs a query on the store's reader thread.
+        new_worker: Creates the executor that uses the disk, on first use.
 
     Attributes:
         changes: Receives the message, without content, and the new status of each
@@ -150,6 +150,7 @@ class FileService:
         member: RunningMember,
         reactor: Any,
         read: Callable[[Callable[[Reader], Any]], Deferred[Any]],
+        new_worker: Callable[[], Executor],
     ) -> None:
         self.reactor = reactor
         self.in_thread: Callable[..., Deferred[Any]] = member.transport.in_thread
@@ -166,7 +167,8 @@ class FileService:
             member.key,
             on_evicted=partial(reactor.callFromThread, self._handle_eviction),
         )
-        self._is_in_use = False
+        self._new_worker = new_worker
+        self._worker: Executor | None = None
         self._is_closed = False
         self._loaded: Signal[None] = Signal()
         self._uploads: set[Upload] = set()
@@ -206,7 +208,7 @@ class FileService:
             self._end_wait(file, "the node is shutting down")
         for upload in list(self._uploads):
             await upload.abort()
-        if self._is_in_use:
+        if self._worker is not None:
             self._worker.submit(self._disk.close)
             await self.in_thread(self._worker.shutdown)
 
@@ -231,15 +233,10 @@ class FileService:
             except Exception:
                 self.reactor.callFromThread(result.errback, Failure())
 
+        if self._worker is None:
+            self._worker = self._new_worker()
         self._worker.submit(run)
         return result
-
-    @cached_property
-    def _worker(self) -> ThreadPoolExecutor:
-        from concurrent.futures import ThreadPoolExecutor
-
-        self._is_in_use = True
-        return ThreadPoolExecutor(max_workers=1, thread_name_prefix="files")
 
     # --- Uploads ----------------------------------------------------------------------
 
@@ -532,7 +529,7 @@ class FileService:
 
     def records_changed(self) -> None:
         """React to entries having been erased, trimmed, hidden or restored."""
-        if (self._is_in_use or self._wanted) and not self._is_closed:
+        if (self._worker or self._wanted) and not self._is_closed:
             self._check_timer.schedule(CHECK_DELAY)
 
     @deferred
@@ -618,6 +615,13 @@ class FileService:
         self, locks: Mapping[FileRef, bytes]
     ) -> Deferred[dict[FileRef, RecordedFile | NoRecord]]:
         return self._read(lambda reader: find_records(reader.database, locks))
+
+
+def new_file_thread() -> Executor:
+    """Create the single thread in which a ``FileService`` uses the disk."""
+    from concurrent.futures import ThreadPoolExecutor  # Most nodes never need this.
+
+    return ThreadPoolExecutor(max_workers=1, thread_name_prefix="files")
 
 
 def _ignore_refusal(failure: Failure) -> None:

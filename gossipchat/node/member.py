@@ -35,6 +35,7 @@ from gossipchat.errors import (
     RefusedError,
     UsageError,
 )
+from gossipchat.files.config import FileUsage
 from gossipchat.identity.roster.events import RosterChanged
 from gossipchat.log.feed import MAX_BRANCHES
 from gossipchat.membership import events
@@ -755,6 +756,7 @@ class RunningMember:
             behind=behind,
             store_ok=store_ok,
             store_bytes=store_bytes,
+            files=self._file_usage(),
             memory=memory,
             refused_name=membership.state.names.preferred_name,
             is_leaving=self._is_leaving,
@@ -834,6 +836,10 @@ class RunningMember:
                 await deferLater(self._reactor, 0)
             missing.update(replication.behind(feeds[start : start + FEEDS_PER_TURN]))
         return dict(missing)
+
+    def _file_usage(self) -> FileUsage:
+        """Describe the stored attachments. Only ``ChatNode`` has any."""
+        return FileUsage()
 
     def _memory_usage(self) -> tuple[MemoryUsage, ...]:
         budgets = [*self.peer.memory_usage()]

@@ -243,6 +243,15 @@ class NodeMetrics(Struct, frozen=True, kw_only=True):
                 for kind in ("statements", "writes")
             },
         )
+        files = status.files
+        yield _single("files", "Attachments and thumbnails on disk.", files.files)
+        yield _single(
+            "files_size_bytes", "Part of the files' quota in use.", files.used_bytes
+        )
+        yield _single("files_quota_bytes", "Quota for files.", files.max_bytes)
+        yield _single(
+            "files_evicted_total", "Files deleted to make room.", files.evictions
+        )
         yield _histogram(
             "store_commit_duration_seconds",
             "Time from submitting a write until it is on disk.",

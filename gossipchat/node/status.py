@@ -9,6 +9,7 @@ from twisted.internet.interfaces import IReactorTime
 
 from gossipchat.chat.events import ClocksCompared
 from gossipchat.effects import LinkLost, MemberForgotten, WarningCleared, WarningRaised
+from gossipchat.files.config import FileUsage
 from gossipchat.membership.events import (
     MemberChanged,
     PacketReceived,
@@ -134,6 +135,8 @@ class NodeStatus(Struct, frozen=True):
     """The number of entries that are known to exist but have not arrived, by author."""
     store_ok: bool = True
     store_bytes: int = 0
+    files: FileUsage = FileUsage()
+    """The attachments on this node."""
     memory: tuple[MemoryUsage, ...] = ()
     """The usage of each memory budget. Contributors are given by name."""
     refused_name: NodeName | None = None

@@ -27,7 +27,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from gossipchat.errors import RefusedError, StoreError
-from gossipchat.files.config import FilesConfig
+from gossipchat.files.config import FilesConfig, FileUsage
 from gossipchat.files.format import (
     CHUNK_BYTES,
     FILE_KEY_BYTES,
@@ -83,16 +83,6 @@ class DiskFile(Struct, frozen=True, kw_only=True):
     """The lock of the file's record. It is empty until our own file has been sent."""
     has_copies: bool = False
     """Whether another member is known to keep the file."""
-
-
-class FileUsage(Struct, frozen=True, kw_only=True):
-    """How much of the quota for attachments is in use."""
-
-    files: int = 0
-    used_bytes: int = 0
-    max_bytes: int = 0
-    evictions: int = 0
-    """The number of files that have been evicted since startup."""
 
 
 class _Writer:

@@ -279,6 +279,11 @@ def _status_info(node: ChatNode, status: NodeStatus) -> schema.StatusInfo:
         entries=status.entries,
         behind={key.hex(): missing for key, missing in status.behind.items()},
         store=schema.StoreStatus(ok=status.store_ok, bytes=status.store_bytes),
+        files=schema.FilesUsage(
+            count=status.files.files,
+            bytes=status.files.used_bytes,
+            limit=status.files.max_bytes,
+        ),
         memory=memory,
         warnings=warnings,
         frontends=dict(node.frontends),

@@ -82,6 +82,14 @@ class StoreStatus(Result, frozen=True, kw_only=True):
     bytes: int
 
 
+class FilesUsage(Result, frozen=True, kw_only=True):
+    """The attachments on the node, including thumbnails and partial downloads."""
+
+    count: int
+    bytes: int
+    limit: int
+
+
 class MemoryStatus(Result, frozen=True, kw_only=True):
     """The usage of one memory budget."""
 
@@ -132,6 +140,7 @@ class StatusInfo(Result, frozen=True, kw_only=True):
     behind: dict[str, int]
     """The number of entries that have not arrived yet, by the ID of their node."""
     store: StoreStatus
+    files: FilesUsage = FilesUsage(count=0, bytes=0, limit=0)
     memory: dict[str, MemoryStatus]
     warnings: tuple[WarningInfo, ...]
     frontends: dict[str, str]

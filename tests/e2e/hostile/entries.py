@@ -16,9 +16,15 @@ from typing import NamedTuple
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from msgspec import msgpack
-from msgspec.structs import replace
+from msgspec.structs import asdict, replace
 
 from gossipchat.chat import bodies
+from gossipchat.chat.attachments import (
+    MAX_IMAGE_PIXELS,
+    Attachment,
+    FileRecord,
+    Thumbnail,
+)
 from gossipchat.chat.bodies import (
     MAX_MENTIONS,
     MAX_MODE_CHANGES,
@@ -37,6 +43,7 @@ from gossipchat.chat.known_room import RoomWelcome
 from gossipchat.chat.presence_types import Profile, SessionState
 from gossipchat.chat.retained_messages import HeldSpan
 from gossipchat.chat.room_roster import MAX_RETAINED_SPANS, RoomStatement
+from gossipchat.files.format import MAX_FILE_BYTES
 from gossipchat.identity.person import OWNER, AccountId, PersonId, PersonKind, person_id
 from gossipchat.identity.roster.statements import TeamRank
 from gossipchat.identity.statements import NameStatement
@@ -228,8 +235,15 @@ class Attacker:
 
     def _entries(self, kind: str, *, count: int, size: int) -> list[Entry]:
         entry_kind, generate_body = FLOODS[kind]
-        return [
+        entries = [
             self._entry(entry_kind, generate_body(self, size)) for _ in range(count)
+        ]
+        if entry_kind != EntryKind.FILE:
+            return entries
+        # A record counts only if it can be erased together with a message.
+        return [
+            replace(self._locked(entry, self._deletion_key), target=self._own_id())
+            for entry in entries
         ]
 
     def _entry(self, kind: str, body: bytes) -> Entry:
@@ -284,6 +298,31 @@ class Attacker:
             rooms.append(SHARED_ROOM)
         payload = replace(self._payload(kind, size), room=self.rng.choice(rooms))
         return msgpack.encode(payload)
+
+    def attachment(self, size: int) -> bytes:
+        """Return a message with a file that does not exist, and a costly name."""
+        key = self.rng.randbytes(32)
+        attachment = Attachment(
+            size=self.rng.randrange(MAX_FILE_BYTES),
+            digest=self.rng.randbytes(32),
+            key=key,
+            name="../\u202e\x1b[2J" + "\U0001f600" * 240,
+            media_type="text/html\r\nSet-Cookie: a=b",
+            width=self.rng.choice([1, MAX_IMAGE_PIXELS]),
+            height=MAX_IMAGE_PIXELS,
+            thumbnail=Thumbnail(size=1, digest=self.rng.randbytes(32), key=key),
+        )
+        body = bodies.Say(text=self._text(size), attachment=attachment)
+        return msgpack.encode(MessagePayload(body=body, room=SHARED_ROOM))
+
+    def file_record(self, size: int) -> bytes:
+        """Return a record of two new files, padded with a field that nodes ignore."""
+        files = tuple(
+            (self.rng.randrange(MAX_FILE_BYTES), self.rng.randbytes(32))
+            for _ in range(2)
+        )
+        fields = asdict(FileRecord(files=files))
+        return msgpack.encode(fields | {"padding": self.rng.randbytes(size)})
 
     def broadcast(self, size: int) -> bytes:
         """Return a library broadcast with a new topic."""
@@ -462,6 +501,7 @@ _ENTRY_GENERATORS: dict[str, Callable[[Attacker, int], bytes]] = {
     EntryKind.BROADCAST: Attacker.broadcast,
     EntryKind.DIRECT_MESSAGE: Attacker.direct_message,
     EntryKind.HANDOVER: Attacker.handover,
+    EntryKind.FILE: Attacker.file_record,
     EntryKind.ROOM_MESSAGE: Attacker.room_message,
     EntryKind.ROOM_KEY: Attacker.room_key,
     EntryKind.ROOM_WELCOME: Attacker.room_welcome,
@@ -481,5 +521,6 @@ FLOODS: dict[str, FloodKind] = {
         for kind in MessageKind
         if kind is not MessageKind.VOID
     },
+    "attachment": FloodKind(EntryKind.MESSAGE.value, Attacker.attachment),
 }
 """Every flood by name: one for each kind of public message, and each other entry."""

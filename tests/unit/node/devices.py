@@ -82,6 +82,7 @@ class Device(FakeNode):
         )
         self._open_chat(stored)
         self.driver.feed(Started())
+        self.file_service.start()
 
     def _transmit(self, effect: Publish | SendDatagram) -> None:
         if isinstance(effect, Publish) and effect.batch.feed.epoch in REGISTERS:
