@@ -44,7 +44,7 @@ from gossipchat.effects import (
     TimerFired,
 )
 from gossipchat.errors import DecodeError, UsageError
-from gossipchat.files.events import ReplicasChanged
+from gossipchat.files.events import DialTransfer, ReplicasChanged, TransferDialFailed
 from gossipchat.identity.person import OWNER, PersonId, person_id
 from gossipchat.identity.roster.evaluation import TeamRoster
 from gossipchat.identity.statements import PersistPeople
@@ -598,7 +598,7 @@ class SimulatedNode(Process):
         self.host = Host(cluster.network, hostname)
         self.host.on_exit = self._process_exited
         self.disk = cluster.disk_class()
-        self.files = SimulatedFiles(self)
+        self.files = SimulatedFiles(self, cluster.links)
         self.key_file = cluster.keys
         self.team_file: StoredTeam | None = None
         self.clock_offset_ms = 0
@@ -647,6 +647,7 @@ class SimulatedNode(Process):
             team_events.VerifyStatements: self._verify_statements,
             team_events.PersistTeam: self._persist_team,
             team_events.UseKeys: self._use_keys,
+            DialTransfer: self._dial_transfer,
             **self.files.handlers,
         }
 
@@ -1183,10 +1184,10 @@ class SimulatedNode(Process):
             target is not None
             and target.is_running
             and target.key == effect.key
-            and self.can_reach(target)
+            and self._can_reach(target)
         )
         result = membership.IdentityChecked(effect.key, effect.address, found=found)
-        self.after_handshake(partial(self.handle, result))
+        self._after_handshake(partial(self.handle, result))
 
     def _dial(self, effect: replication.Dial) -> None:
         """Open a link to a peer, unless a dial to that peer is already in progress."""
@@ -1196,14 +1197,14 @@ class SimulatedNode(Process):
             self._attempt_dial(effect, MAX_DIAL_RETRIES)
 
     def _attempt_dial(self, dial: replication.Dial, retries_left: int) -> None:
-        self.after_handshake(partial(self._finish_dial, dial, retries_left))
+        self._after_handshake(partial(self._finish_dial, dial, retries_left))
 
     def _finish_dial(self, dial: replication.Dial, retries_left: int) -> None:
         peer = dial.peer
         target = self.cluster.node_at(dial.address, self.site)
         if target and self.cluster.network.rejects(self.hostname, target.hostname):
             self._fail_dial(peer, "connection refused")
-        elif target is None or not self.can_reach(target):
+        elif target is None or not self._can_reach(target):
             if retries_left:
                 retry = partial(self._attempt_dial, dial, retries_left - 1)
                 self.call_later(DIAL_RETRY_DELAY, retry)
@@ -1216,14 +1217,14 @@ class SimulatedNode(Process):
             self.cluster.links.connect(self, target)
 
     def _dial_seed(self, dial: DialSeed, retries_left: int = MAX_DIAL_RETRIES) -> None:
-        self.after_handshake(partial(self._finish_seed_dial, dial, retries_left))
+        self._after_handshake(partial(self._finish_seed_dial, dial, retries_left))
 
     def _finish_seed_dial(self, dial: DialSeed, retries_left: int) -> None:
         address = dial.address
         target = self.cluster.node_at(address, self.site)
         if target is self:
             self.handle(SeedNotReached(address=address, reason="self", is_local=True))
-        elif target is None or not self.can_reach(target):
+        elif target is None or not self._can_reach(target):
             if retries_left:
                 retry = partial(self._dial_seed, dial, retries_left - 1)
                 self.call_later(DIAL_RETRY_DELAY, retry)
@@ -1234,6 +1235,19 @@ class SimulatedNode(Process):
         else:
             self.cluster.links.connect(self, target, seed=address)
 
+    def _dial_transfer(self, dial: DialTransfer) -> None:
+        self._after_handshake(partial(self._finish_transfer_dial, dial))
+
+    def _finish_transfer_dial(self, dial: DialTransfer) -> None:
+        target = self.cluster.node_at(dial.address, self.site)
+        fail = partial(self.handle, TransferDialFailed(dial.peer))
+        if target is None or not self._can_reach(target):
+            self.call_later(MAX_DIAL_RETRIES * DIAL_RETRY_DELAY, fail)
+        elif not target.is_running or target.key != dial.peer:
+            fail()
+        else:
+            self.cluster.links.connect(self.files, target.files)
+
     def _fail_dial(self, peer: AuthorKey, reason: str) -> None:
         self._clear_pending_dial(peer)
         self.handle(replication.DialFailed(peer, reason))
@@ -1241,13 +1255,12 @@ class SimulatedNode(Process):
     def _clear_pending_dial(self, peer: AuthorKey) -> None:
         self.cluster.pending_dials.discard((self.key, self.host.generation, peer))
 
-    def after_handshake(self, callback: Callable[[], object]) -> None:
-        """Run a callback after the time that a TLS handshake takes."""
+    def _after_handshake(self, callback: Callable[[], object]) -> None:
         self.call_later(
             HANDSHAKE_DELAYS * self.cluster.network.sample_delay(), callback
         )
 
-    def can_reach(self, target: SimulatedNode) -> bool:
+    def _can_reach(self, target: SimulatedNode) -> bool:
         """
         Return whether the target's host would respond to a connection attempt.
 

@@ -60,6 +60,14 @@ class FileScenario(NatScenario):
                 if not replica.files.complete.get(change.file):
                     yield f"{name} wrongly reported {replica.name} as a replica"
 
+    def _missing_copies(self, files: list[FileRef]) -> Iterator[str]:
+        for file in files:
+            if not self.is_safe(file):
+                yield f"the file of {file.size} bytes is not safe"
+            for node in self.cluster.running_nodes:
+                if not node.files.has(file):
+                    yield f"{node.name} lacks the file of {file.size} bytes"
+
     def _distribute_files(self) -> Iterator[str]:
         cluster = self.cluster
         nodes = cluster.running_nodes
@@ -67,21 +75,13 @@ class FileScenario(NatScenario):
         files = [f for f in self.uploads if f.uploader in survivors or self.is_safe(f)]
         assert len(nodes) > REPLICA_COUNT
 
-        def find_problems() -> Iterator[str]:
-            for file in files:
-                if not self.is_safe(file):
-                    yield f"the file of {file.size} bytes is not safe"
-                for node in nodes:
-                    if not node.files.has(file):
-                        yield f"{node.name} lacks the file of {file.size} bytes"
-
         for node in nodes:
             for file in files:
                 node.files.want(file)
         deadline = cluster.scheduler.now + FILE_DEADLINE
-        while any(find_problems()) and cluster.scheduler.now < deadline:
+        while any(self._missing_copies(files)) and cluster.scheduler.now < deadline:
             cluster.run(1)
-        yield from find_problems()
+        yield from self._missing_copies(files)
 
         for file in files:
             wrong = [n for n in nodes if n.files.plaintext(file) != self.uploads[file]]

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import partial
 from hashlib import sha256
-from typing import TYPE_CHECKING, Any, get_args
+from typing import Any, Protocol, get_args
 
 from gossipchat.files import events
 from gossipchat.files.format import (
@@ -23,11 +23,14 @@ from gossipchat.files.format import (
 from gossipchat.peer import Event
 from gossipchat.replication import events as replication
 from gossipchat.types import AuthorKey
+from simulator.links import LinkOwner, SimulatedLinks
 
-if TYPE_CHECKING:
-    from simulator.cluster import SimulatedNode
 
-DIAL_TIMEOUT = 5.0
+class FileOwner(LinkOwner, Protocol):
+    """The node that the files belong to."""
+
+    def call_later(self, delay: float, callback: Callable[[], object]) -> None:
+        """Start a timer that is canceled if the current process exits."""
 
 
 class SimulatedFiles:
@@ -41,10 +44,10 @@ class SimulatedFiles:
         refusal: If set, the reason with which every download is refused.
         latency: The seconds that each operation on the disk takes.
         is_honest: If false, the node serves blocks without verifying them.
-        handlers: The function that performs each effect of the transfer state machine.
+        handlers: The function that performs each effect on a file or a connection.
     """
 
-    def __init__(self, node: SimulatedNode) -> None:
+    def __init__(self, node: FileOwner, links: SimulatedLinks) -> None:
         self.contents: dict[FileRef, bytearray] = {}
         self.complete: dict[FileRef, bool] = {}
         self.replicas: dict[FileRef, tuple[AuthorKey, ...]] = {}
@@ -53,10 +56,10 @@ class SimulatedFiles:
         self.is_honest = True
         self.has_log = True
         self._node = node
+        self._links = links
         self._evicted: set[FileRef] = set()
         self.handlers: dict[type, Callable[[Any], None]] = {
             **dict.fromkeys(get_args(events.DiskEffect), self._queue_disk_effect),
-            events.DialTransfer: self._dial,
             events.SendTransferFrame: self._send_frame,
             events.EndTransfer: self._close,
         }
@@ -179,25 +182,11 @@ class SimulatedFiles:
             case replication.LinkEnded(number):
                 self._node.handle(events.TransferEnded(number))
 
-    def _dial(self, dial: events.DialTransfer) -> None:
-        self._node.after_handshake(partial(self._finish_dial, dial))
-
-    def _finish_dial(self, dial: events.DialTransfer) -> None:
-        node = self._node
-        target = node.cluster.node_at(dial.address, node.site)
-        fail = partial(node.handle, events.TransferDialFailed(dial.peer))
-        if target is None or not node.can_reach(target):
-            node.call_later(DIAL_TIMEOUT, fail)
-        elif not target.is_running or target.key != dial.peer:
-            fail()
-        else:
-            node.cluster.links.connect(self, target.files)
-
     def _send_frame(self, effect: events.SendTransferFrame) -> None:
-        self._node.cluster.links.send(effect.connection, (effect.frame,))
+        self._links.send(effect.connection, (effect.frame,))
 
     def _close(self, effect: events.EndTransfer) -> None:
-        self._node.cluster.links.close(effect.connection, effect.reason)
+        self._links.close(effect.connection, effect.reason)
 
 
 def _key_for(size: int) -> bytes:

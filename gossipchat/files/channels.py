@@ -39,7 +39,7 @@ from gossipchat.files.pacing import PacedConnection, SegmentSender
 from gossipchat.memory import MemoryUsage
 from gossipchat.types import AuthorKey, BoundedDict
 from gossipchat.wire.datagrams import SendDatagram, TransferCall
-from gossipchat.wire.frames import Segment, SegmentAck
+from gossipchat.wire.frames import SegmentAck, TransferSegment
 
 MAX_CONNECTIONS = 64
 """Maximum number of transfer connections. At the limit, the idlest one is closed."""
@@ -365,14 +365,14 @@ class TransferChannels:
         try:
             if isinstance(frame, SegmentAck):
                 connection.acknowledge(frame.token, now)
-            elif isinstance(frame, Segment):
+            elif isinstance(frame, TransferSegment):
                 self._handle_segment(connection, frame, now)
         except DecodeError:
             self._effects.append(Count("dropped.transfer_malformed"))
             self._close(connection, "error")
 
     def _handle_segment(
-        self, connection: PacedConnection, segment: Segment, now: float
+        self, connection: PacedConnection, segment: TransferSegment, now: float
     ) -> None:
         hop = connection.peer
         connection.used_at = now

@@ -100,8 +100,9 @@ class DownloadQueue:
         download = self._downloads.setdefault(file, PendingDownload(file))
         download.is_wanted = True
         download.is_replica |= is_replica
-        if download.phase is _Phase.WAITING:
-            self._retry_now(download)
+        self._retry_now(download)
+        # A new caller must be told the outcome, even if it is the same as last time.
+        if file not in self.fetches or not self.fetches[file].has_source:
             self._report(download, DownloadStage.SEARCHING)
 
     def cancel(self, file: FileRef) -> None:

@@ -152,7 +152,7 @@ class FileTransfers:
         match event:
             case events.FileStored():
                 self._store(file, event.replicas, now, is_kept=event.is_kept)
-            case events.FileWanted() if file in self._damaged:
+            case events.FileWanted() | events.FileDamaged() if file in self._damaged:
                 self._repair(file)
             case events.FileWanted() if file not in self._stored:
                 self._downloads.want(file)

@@ -1,7 +1,7 @@
 """
 The messages that members exchange about files.
 
-They travel in ``Segment`` frames on transfer connections. Each is a msgpack array that
+They travel in ``TransferSegment`` frames on transfer connections. Each is a msgpack array that
 starts with its type (docs/reference/wire-format.md).
 """
 

@@ -30,7 +30,7 @@ from gossipchat.wire.frames import (
     MAX_SEGMENT_BYTES,
     MAX_SEGMENT_PARTS,
     NONCE_BYTES,
-    Segment,
+    TransferSegment,
 )
 
 TARGET_DELAY = 0.05
@@ -171,7 +171,7 @@ class PacedConnection:
         size = min(max(window // 4, MIN_SEGMENT_BYTES), MAX_SEGMENT_BYTES)
         return size if self.in_flight + size <= window else 0
 
-    def take_segment(self, max_size: int, token: bytes, now: float) -> Segment:
+    def take_segment(self, max_size: int, token: bytes, now: float) -> TransferSegment:
         """Remove up to ``max_size`` bytes from the lanes, and record them as sent."""
         parts: list[bytes] = []
         size = 0
@@ -186,7 +186,9 @@ class PacedConnection:
         # A window that is not being used says nothing about the network.
         was_window_used = 2 * self.in_flight >= self.window.size or self.has_output
         self._unacked.append(_SentSegment(token, size, now, was_window_used))
-        return Segment(token=token, parts=tuple(parts), is_partial=bool(self._unsent))
+        return TransferSegment(
+            token=token, parts=tuple(parts), is_partial=bool(self._unsent)
+        )
 
     def acknowledge(self, token: bytes, now: float) -> None:
         """
@@ -206,7 +208,7 @@ class PacedConnection:
                 return
         raise DecodeError("ack", token, "the token of a segment")
 
-    def reassemble(self, segment: Segment) -> list[bytes]:
+    def reassemble(self, segment: TransferSegment) -> list[bytes]:
         """
         Return the encoded messages that a received segment completes.
 

@@ -146,7 +146,6 @@ class Driver:
         self._transport = transport
         self._reactor = transport.reactor
         self._links = transport.links
-        self._transfers = transport.transfers
         self._store = store
         self._keys = keys
         self._team_worker = team_worker
@@ -287,7 +286,7 @@ class Driver:
             self._links.end(item.link, "error")
             self.feed(replication.LinkEnded(link=item.link, reason="error"))
         elif isinstance(item, files.TransferFrameReceived | files.SendTransferFrame):
-            self._transfers.end(item.connection, "error")
+            self._transport.transfers.end(item.connection, "error")
             self.feed(files.TransferEnded(item.connection))
 
     # --- Effects ----------------------------------------------------------------------
@@ -554,16 +553,16 @@ class Driver:
     # --- Effects: files ---------------------------------------------------------------
 
     def _dial_transfer(self, dial: files.DialTransfer) -> None:
-        self._transfers.dial(dial.peer, dial.address)
+        self._transport.transfers.dial(dial.peer, dial.address)
 
     def _trust_transfer(self, trust: files.TrustTransfer) -> None:
-        self._transfers.trust(trust.connection)
+        self._transport.transfers.trust(trust.connection)
 
     def _send_transfer_frame(self, send: files.SendTransferFrame) -> None:
-        self._transfers.write(send.connection, send.frame)
+        self._transport.transfers.write(send.connection, send.frame)
 
     def _end_transfer(self, end: files.EndTransfer) -> None:
-        self._transfers.end(end.connection, end.reason)
+        self._transport.transfers.end(end.connection, end.reason)
 
     def _perform_on_file(self, effect: files.DiskEffect) -> None:
         if self.on_file_effect is not None:

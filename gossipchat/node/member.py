@@ -307,6 +307,7 @@ class RunningMember:
         self.memory_sources += [
             self.transport.stream_bytes_quota.memory_usage,
             self.transport.links.buffers.usage,
+            self.transport.transfers.buffers.usage,
         ]
         storage, stored = self._open_storage()
         self.bound = self._bind(listen, allow_other_port)

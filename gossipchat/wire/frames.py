@@ -13,8 +13,8 @@ limits declared here.
 To add a frame, define a class with an unused tag and add it to ``Frame``. Membership
 handles the frames in ``MembershipFrame``, routing handles those in ``RoutingFrame``,
 the team handles those in ``TeamFrame``, the node those in ``InviteFrame``, and
-replication receives the rest. ``Segment`` and ``SegmentAck`` belong on transfer
-connections, and are ignored on links.
+replication receives the rest. ``TransferSegment`` and ``SegmentAck`` belong on
+transfer connections, and are dropped on links.
 """
 
 from enum import IntEnum
@@ -85,7 +85,7 @@ MAX_INVITE_REPLY_BYTES = 1_000_000
 
 MAX_SEGMENT_PARTS = 8
 MAX_SEGMENT_BYTES = 131_072
-"""Maximum total size of the parts in a ``Segment`` frame."""
+"""Maximum total size of the parts in a ``TransferSegment`` frame."""
 
 MAX_ITEMS = 4_096
 """Maximum length of an array, and maximum number of arrays and maps in a frame. One
@@ -474,7 +474,7 @@ class InviteReply(ArrayMessage, frozen=True, tag=61):
 # --- Transfer connections -------------------------------------------------------------
 
 
-class Segment(ArrayMessage, frozen=True, tag=70):
+class TransferSegment(ArrayMessage, frozen=True, tag=70):
     """Messages about files (see ``gossipchat.files.messages``), or pieces of them."""
 
     token: _Nonce
@@ -516,7 +516,7 @@ Frame = (
     | RoutingFrame
     | TeamFrame
     | InviteFrame
-    | Segment
+    | TransferSegment
     | SegmentAck
     | UnknownFrame
 )

@@ -18,7 +18,7 @@ from gossipchat.files.messages import (
 )
 from gossipchat.peer import Event
 from gossipchat.replication.events import FrameReceived, LinkEnded, LinkOpened
-from gossipchat.wire.frames import Segment, SegmentAck
+from gossipchat.wire.frames import SegmentAck, TransferSegment
 from simulator.cluster import SimulatedCluster, SimulatedNode
 from simulator.network import Bottleneck, NetworkConditions
 from simulator.teams import SimulatedTeam
@@ -432,7 +432,7 @@ class RawPeer:
                 self._number = event.link
             case LinkEnded():
                 self.is_closed = True
-            case FrameReceived(_, Segment(token, parts)):
+            case FrameReceived(_, TransferSegment(token, parts)):
                 self.received_bytes += sum(map(len, parts))
                 if self.ack_delay is not None:
                     ack = SegmentAck(token)
@@ -440,11 +440,11 @@ class RawPeer:
                         self.ack_delay, lambda: self.write(ack)
                     )
 
-    def write(self, frame: Segment | SegmentAck) -> None:
+    def write(self, frame: TransferSegment | SegmentAck) -> None:
         self._cluster.links.send(self._number, (frame,))
 
     def send(self, message: TransferMessage) -> None:
-        self.write(Segment(token=bytes(8), parts=(encode_message(message),)))
+        self.write(TransferSegment(token=bytes(8), parts=(encode_message(message),)))
 
 
 def queued_bytes(node: SimulatedNode) -> int:

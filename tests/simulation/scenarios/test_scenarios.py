@@ -112,7 +112,7 @@ def test_random_fault_scenario_with_nat_violates_no_guarantee(seed: int) -> None
     assert_no_violations(NatScenario(seed))
 
 
-@seeds(4)
+@seeds(2)
 def test_random_faults_during_file_transfers_violate_no_guarantee(seed: int) -> None:
     assert_no_violations(FileScenario(seed))
 

@@ -72,8 +72,10 @@ def test_frame_encodings_match_the_documented_format() -> None:
     cases: list[tuple[Frame, list[object]]] = [
         (
             frames.Hello(1, HASH, NodeName("é\udcff")),
-            [0, 1, HASH, "é\udcff", True, False],
+            [0, 1, HASH, "é\udcff", True, False, False],
         ),
+        (frames.TransferSegment(HASH[:8], (b"a",)), [70, HASH[:8], [b"a"], False]),
+        (frames.SegmentAck(HASH[:8]), [71, HASH[:8]]),
         (frames.Verdict(is_admitted=True), [52, True, False]),
         (frames.Evidence((b"a",)), [53, [b"a"]]),
         (Have(feeds, fresh=False), [1, raw_feeds, False]),
