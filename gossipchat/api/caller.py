@@ -8,6 +8,7 @@ from typing import Any
 
 from gossipchat.api import schema
 from gossipchat.api.streams import MessageTotals
+from gossipchat.api.uploads import IncomingFile, UploadRegistry
 from gossipchat.chat.conversation import (
     Conversation,
     DirectConversation,
@@ -40,11 +41,14 @@ class Caller:
             existed.
         signed_in: The person who has signed in, or None on the local socket.
         session: The ID of the session that the person signed in with.
+        registry: Where the frontend looks up the uploads of all its connections.
 
     Attributes:
         doubted_conversation: The conversation that the user may believe to have left,
             because a command to switch has failed there.
         pending_switches: The number of commands to switch that have not finished.
+        uploads: The connection's unfinished uploads by ID.
+        is_closed: Whether the client has disconnected.
     """
 
     def __init__(
@@ -56,6 +60,7 @@ class Caller:
         stop_stream: Callable[[int], bool],
         signed_in: PersonId | None,
         session: str | None,
+        registry: UploadRegistry,
     ) -> None:
         self.node = node
         self.wall_ms = wall_ms
@@ -66,6 +71,16 @@ class Caller:
         self.pending_switches = 0
         self._signed_in = signed_in
         self._login: _Login | None = None
+        self.uploads: dict[str, IncomingFile] = {}
+        self.is_closed = False
+        self._registry = registry
+
+    def close(self) -> None:
+        """Log out and discard all uploads, because the client has disconnected."""
+        self.is_closed = True
+        self.log_out()
+        for upload_id in list(self.uploads):
+            self.discard_upload(upload_id)
 
     # --- Identity and rights ----------------------------------------------------------
 
@@ -136,6 +151,20 @@ class Caller:
         self._login = None
         if login is not None:
             login.end(reason)
+
+    # --- Uploads ----------------------------------------------------------------------
+
+    def add_upload(self, incoming: IncomingFile) -> None:
+        """Track an upload until it is discarded or the connection closes."""
+        self.uploads[incoming.id] = incoming
+        self._registry[incoming.id] = incoming
+
+    def discard_upload(self, upload_id: str) -> None:
+        """Forget one of the connection's uploads, and abort it if it is unfinished."""
+        incoming = self.uploads.pop(upload_id, None)
+        if incoming is not None:
+            del self._registry[upload_id]
+            incoming.abort()
 
     # --- Names ------------------------------------------------------------------------
 

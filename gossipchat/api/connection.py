@@ -33,6 +33,7 @@ from gossipchat.api.dispatch import dispatch
 from gossipchat.api.pacing import Pacer
 from gossipchat.api.protocol import API_VERSION, ERROR_KINDS, JsonObject
 from gossipchat.api.streams import ItemStream, MessageTotals
+from gossipchat.api.uploads import IncomingFile, UploadRegistry
 from gossipchat.errors import RateLimitError, RefusedError, UsageError
 from gossipchat.identity.person import PersonId
 from gossipchat.node.api import ChatNode
@@ -62,6 +63,8 @@ class ApiConnection(LineReceiver):
         person: The person who has signed in, or None for the local socket, which acts
             as the node's owner and can also administer the node.
         session: The ID of the session that the person signed in with.
+        uploads: Where to list this connection's uploads, if their content arrives on
+            other connections.
     """
 
     transport: Any  # No single Twisted interface has all the methods that are used.
@@ -77,6 +80,7 @@ class ApiConnection(LineReceiver):
         *,
         person: PersonId | None,
         session: str | None = None,
+        uploads: UploadRegistry | None = None,
     ) -> None:
         self.closed: Deferred[None] = Deferred()
         """Fires when the connection has closed."""
@@ -90,7 +94,11 @@ class ApiConnection(LineReceiver):
             stop_stream=self._stop_stream,
             signed_in=person,
             session=session,
+            registry={} if uploads is None else uploads,
         )
+        self._incoming: IncomingFile | None = None
+        """The upload whose content the client is sending in place of requests."""
+        self._is_waiting_for_disk = False
         self._pending_requests: set[int] = set()
         self._streams: dict[int, ItemStream] = {}
         self._sending_streams: set[int] = set()
@@ -136,6 +144,16 @@ class ApiConnection(LineReceiver):
                 lambda _: self._set_waiting_for_turn(is_waiting=False)
             )
 
+    def rawDataReceived(self, data: bytes) -> None:
+        """Pass on the content of an upload, and parse requests again at its end."""
+        incoming = self._incoming
+        if incoming is None:
+            return
+        rest = incoming.feed(data)
+        if self._incoming is not None and not incoming.remaining_bytes:
+            self._incoming = None
+            self.setLineMode(rest)  # type: ignore[no-untyped-call]
+
     def lineLengthExceeded(self, line: bytes) -> None:
         """Reject an oversized request and close the connection."""
         error = UsageError(
@@ -162,7 +180,7 @@ class ApiConnection(LineReceiver):
             return
         self._disconnected = True
         self._stop_all_streams()
-        self._caller.log_out()
+        self._caller.close()
         self.closed.callback(None)
 
     def close(self) -> None:
@@ -205,9 +223,12 @@ class ApiConnection(LineReceiver):
         self._apply_backpressure()
 
     def _request_succeeded(
-        self, result: schema.Result | ItemStream, request_id: int
+        self, result: schema.Result | ItemStream | IncomingFile, request_id: int
     ) -> None:
-        if not isinstance(result, ItemStream):
+        if isinstance(result, IncomingFile):
+            self._receive_content(result)
+            self._send({"id": request_id, "ok": schema.Done()})
+        elif not isinstance(result, ItemStream):
             self._send({"id": request_id, "ok": result})
         elif len(self._streams) >= MAX_STREAMS:
             raise RefusedError(
@@ -237,7 +258,8 @@ class ApiConnection(LineReceiver):
     def _apply_backpressure(self) -> None:
         """Stop reading requests while the node or the client cannot keep up."""
         at_limit = len(self._pending_requests) >= MAX_PENDING_REQUESTS
-        should_pause = self._output_paused or at_limit or self._is_waiting_for_turn
+        is_waiting = self._is_waiting_for_turn or self._is_waiting_for_disk
+        should_pause = self._output_paused or at_limit or is_waiting
         if self._disconnected or should_pause == self.paused:
             return
         if should_pause:
@@ -247,6 +269,26 @@ class ApiConnection(LineReceiver):
 
     def _close_if_done(self) -> None:
         if self._input_closed and not self._pending_requests and not self._streams:
+            self.close()
+
+    # --- Uploads ----------------------------------------------------------------------
+
+    def _receive_content(self, incoming: IncomingFile) -> None:
+        incoming.start(self._set_waiting_for_disk).addErrback(self._upload_failed)
+        if incoming.remaining_bytes:
+            self._incoming = incoming
+            self.setRawMode()  # type: ignore[no-untyped-call]
+
+    def _set_waiting_for_disk(self, is_waiting: bool) -> None:
+        self._is_waiting_for_disk = is_waiting
+        self._apply_backpressure()
+
+    def _upload_failed(self, failure: Failure) -> None:
+        # The connection stays in raw mode and closes, so that the rest of the file can
+        # never be mistaken for requests.
+        self._incoming = None
+        if not self._disconnected:
+            self._send_error(failure, None)
             self.close()
 
     # --- Streams ----------------------------------------------------------------------
@@ -265,7 +307,11 @@ class ApiConnection(LineReceiver):
                 if stream.finished and not self._output_paused:
                     self._end_stream(request_id, stream.failure)
                 return
-            self._send({"id": request_id, "item": item})
+            if isinstance(item, schema.FileData):
+                self._send({"id": request_id, "bytes": len(item.data)})
+                self.transport.write(item.data)
+            else:
+                self._send({"id": request_id, "item": item})
         self._pacer.wait().addCallback(lambda _: self._continue_stream(request_id))
 
     def _continue_stream(self, request_id: int) -> None:

@@ -9,6 +9,7 @@ from gossipchat.api.caller import Caller, Handlers
 from gossipchat.api.handlers import (
     cluster,
     conversations,
+    files,
     invites,
     messages,
     people,
@@ -21,6 +22,7 @@ from gossipchat.errors import RefusedError, UnsupportedError, UsageError, short_
 HANDLERS: Handlers = {
     **cluster.HANDLERS,
     **conversations.HANDLERS,
+    **files.HANDLERS,
     **invites.HANDLERS,
     **messages.HANDLERS,
     **people.HANDLERS,

@@ -1,11 +1,13 @@
 """Convert a chat message to the form in which one person's clients receive it."""
 
+from collections.abc import Callable
 from functools import lru_cache
 
 from msgspec.structs import replace
 from twisted.internet.defer import Deferred
 
 from gossipchat.api import schema
+from gossipchat.api.caller import Caller
 from gossipchat.api.times import iso_time
 from gossipchat.chat.bodies import RuleChange, Topic, Void
 from gossipchat.chat.conversation import Conversation, DirectConversation
@@ -14,6 +16,8 @@ from gossipchat.chat.spans import Spans, Text, plain_text, with_current_nicks
 from gossipchat.identity.person import PersonId
 from gossipchat.node.api import (
     ChatMessage,
+    FileLink,
+    FileStatus,
     PeopleService,
     PersonView,
     describe_rule_change,
@@ -35,6 +39,37 @@ def sent(entry_id: EntryId) -> schema.Sent:
     )
 
 
+def file_status_info(
+    message: EntryId, conversation: Conversation, status: FileStatus
+) -> schema.FileStatusInfo:
+    """Describe where a message's file is."""
+    return schema.FileStatusInfo(
+        id=str(message),
+        conversation=conversation.id,
+        state=schema.Availability[status.state.name],
+        received_bytes=status.received_bytes,
+        reason=status.reason,
+        copies=status.copies,
+        is_safe=status.is_safe,
+        is_replicated=status.is_replicated,
+    )
+
+
+def renderer_for(
+    caller: Caller, following_since_ms: int | None = None
+) -> "MessageRenderer":
+    """Return a renderer for a connection, with links to files if it is a browser."""
+    view = caller.view
+
+    def file_url(message: EntryId, name: str) -> str:
+        if caller.session is None:
+            return ""
+        link = FileLink(view.id, message, caller.session)
+        return caller.node.file_links.path(link, name)
+
+    return MessageRenderer(view, caller.node.people, following_since_ms, file_url)
+
+
 # Cached because a conversation is described again whenever its counts change.
 @lru_cache(maxsize=256)
 def parse_topic(topic: str) -> Spans:
@@ -53,6 +88,7 @@ class MessageRenderer:
         people: The source of names.
         following_since_ms: The time at which the reader began to follow new messages,
             or None if they are not following.
+        file_url: Returns the reader's link to a file, given its message and its name.
     """
 
     def __init__(
@@ -60,7 +96,9 @@ class MessageRenderer:
         view: PersonView,
         people: PeopleService,
         following_since_ms: int | None = None,
+        file_url: Callable[[EntryId, str], str] = lambda message, name: "",
     ) -> None:
+        self._file_url = file_url
         self._view = view
         self._people = people
         self._following_since_ms = following_since_ms
@@ -87,6 +125,7 @@ class MessageRenderer:
             kind=message.kind,
             text=message.text,
             spans=spans,
+            attachment=self._attachment(message),
             summary=self._summarize(message, sender.nick),
             time=iso_time(message.wall_ms),
             arrived=iso_time(message.arrived_ms),
@@ -151,6 +190,23 @@ class MessageRenderer:
                 return message
             amendment = message
         return None
+
+    def _attachment(self, message: ChatMessage) -> schema.AttachmentInfo | None:
+        attachment = message.attachment
+        if attachment is None:
+            return None
+        status = self._view.files.status(message)
+        url = self._file_url(message.id, attachment.name)
+        return schema.AttachmentInfo(
+            name=attachment.name,
+            size=attachment.size,
+            media_type=attachment.media_type,
+            status=file_status_info(message.id, message.conversation, status),
+            width=attachment.width,
+            height=attachment.height,
+            url=url,
+            thumbnail_url=f"{url}?thumbnail=1" if url and attachment.thumbnail else "",
+        )
 
     def _nick_of(self, person: PersonId) -> str:
         return self._people.get(person).nick

@@ -133,11 +133,15 @@ class ConnectionSlots:
     def admit(self, transport: Any) -> Slot:
         """Give a new connection a slot, which it must release when it is closed."""
         slot = Slot(self, transport)
+        self.add_anonymous(slot)
+        return slot
+
+    def add_anonymous(self, slot: Slot) -> None:
+        """Put a slot into the anonymous pool, and evict another one if that is full."""
         self._anonymous[slot] = None
         if len(self._anonymous) > self.limits.anonymous:
             counts = Counter(other.source for other in self._anonymous)
             max(self._anonymous, key=lambda other: counts[other.source]).abort()
-        return slot
 
     def abort_all(self) -> None:
         """Close every connection immediately."""
@@ -198,6 +202,18 @@ class Slot:
             self.is_authenticated = True
             self._cancel_timer()
         return self.is_authenticated
+
+    def suspend(self) -> None:
+        """Exempt the connection from these limits while it is subject to others."""
+        self._cancel_timer()
+        self._slots.remove(self)
+
+    def resume(self) -> None:
+        """Undo ``suspend``. The connection is anonymous, and has a new deadline."""
+        if not self.is_released:
+            deadline = self._slots.limits.deadline
+            self._timer = self._slots.clock.callLater(deadline, self._handle_deadline)
+            self._slots.add_anonymous(self)
 
     def abort_soon(self) -> None:
         """

@@ -31,6 +31,7 @@ INVALID_HOST = "Invalid Host header. Use localhost, 127.0.0.1 or [::1]."
 
 _LOCAL_HOST = re.compile(r"(localhost|127(\.\d{1,3}){3}|\[::1\])(:\d+)?")
 _WEBSOCKET_KEY = re.compile(rb"[A-Za-z0-9+/=]+")
+_PUT = b"PUT "
 
 RequestHandler = Callable[[Any], None]
 
@@ -68,6 +69,45 @@ class SingleRequestChannel(HTTPChannel):
         """Close the connection after the response, and tell the client so."""
         request.responseHeaders.setRawHeaders(b"connection", [b"close"])
         return False
+
+
+class StreamingPutChannel(SingleRequestChannel):
+    """
+    A channel that hands over a PUT request as soon as its headers have arrived.
+
+    The handler can then refuse the request without reading its body.
+
+    Attributes:
+        consume_body: Receives the body of a PUT request, of any size. If the handler
+            does not set this, the body is discarded.
+    """
+
+    def __init__(self, handle: RequestHandler) -> None:
+        super().__init__(handle)
+        self.consume_body: Callable[[bytes], None] = lambda _: None
+        self._first_bytes = b""
+        self._is_in_body = False
+
+    def dataReceived(self, data: bytes) -> None:
+        """Parse the data. The body of a PUT request does not count toward the limit."""
+        self._first_bytes = (self._first_bytes + data[: len(_PUT)])[: len(_PUT)]
+        if self._first_bytes != _PUT:
+            super().dataReceived(data)
+            return
+        while data and not self._is_in_body and not self.transport.disconnecting:
+            if self._received_bytes > MAX_HTTP_REQUEST_BYTES:
+                return
+            line, newline, data = data.partition(b"\n")
+            super().dataReceived(line + newline)
+        if data and self._is_in_body:
+            self.consume_body(data)
+
+    def allHeadersReceived(self) -> None:
+        """Make Twisted treat a PUT request as complete, as if it had no body."""
+        super().allHeadersReceived()  # type: ignore[no-untyped-call]
+        if self._first_bytes == _PUT:
+            self._is_in_body = True
+            self.length = 0
 
 
 class AnonymousHttpFactory(FrontendFactory):

@@ -12,7 +12,7 @@ from gossipchat.api.caller import (
     refuse_ambiguous_room,
     resolve_conversation,
 )
-from gossipchat.api.rendering import MessageRenderer, sent
+from gossipchat.api.rendering import renderer_for, sent
 from gossipchat.api.streams import (
     ItemStream,
     Listing,
@@ -127,7 +127,7 @@ def _tail(caller: Caller, request: schema.TailRequest) -> ItemStream:
     if last is None:
         last = 0 if request.follow else DEFAULT_TAIL_LENGTH
     following_since_ms = caller.wall_ms() if request.follow else None
-    renderer = MessageRenderer(view, caller.node.people, following_since_ms)
+    renderer = renderer_for(caller, following_since_ms)
     return Tail(
         view,
         caller.totals,
@@ -159,7 +159,7 @@ def _history(caller: Caller, request: schema.HistoryRequest) -> ItemStream:
             kinds=None if request.all else HISTORY_KINDS,
         )
 
-    renderer = MessageRenderer(view, caller.node.people)
+    renderer = renderer_for(caller)
     return MessagePage(view, caller.totals, fetch, renderer.render)
 
 
@@ -177,14 +177,14 @@ def _search(caller: Caller, request: schema.SearchRequest) -> ItemStream:
         view,
         caller.totals,
         lambda: view.search(request.words, conversation, request.limit),
-        MessageRenderer(view, caller.node.people).render,
+        renderer_for(caller).render,
         restore=lambda message: mark_matches(message, terms),
     )
 
 
 def _mentions(caller: Caller, request: schema.MentionsRequest) -> ItemStream:
     view = caller.view
-    renderer = MessageRenderer(view, caller.node.people)
+    renderer = renderer_for(caller)
     return MessagePage(
         view, caller.totals, lambda: view.mentions(request.limit), renderer.render
     )

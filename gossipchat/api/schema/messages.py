@@ -16,6 +16,7 @@ from gossipchat.api.schema.base import (
     SingleRequest,
     StreamRequest,
 )
+from gossipchat.api.schema.files import AttachmentInfo
 from gossipchat.chat.bodies import MessageKind
 from gossipchat.chat.conversation import ConversationId
 from gossipchat.chat.replies import ParentState
@@ -92,6 +93,8 @@ class Message(Result, omit_defaults=True, frozen=True, kw_only=True):
     """Comparing these strings gives the order that all nodes agree on."""
     spans: Spans = ()
     """The parsed text, which is what a client displays."""
+    attachment: AttachmentInfo | None = None
+    """The message's file. The text is then its caption, and may be empty."""
     name: str = ""
     """The sender's display name."""
     summary: str = ""
@@ -255,6 +258,21 @@ class MentionsRequest(
 ):
     """Stream the last messages in rooms that mention or answer you, oldest first."""
 
+    limit: PageLimit = 50
+
+
+class FileRequest(SingleRequest[Message], frozen=True, kw_only=True, tag="file"):
+    """Return a message that has a file, with the file's current status."""
+
+    target: MessageId
+
+
+class FilesRequest(StreamRequest[Message], frozen=True, kw_only=True, tag="files"):
+    """Stream the last messages that have a file, in order of arrival."""
+
+    room: ConversationRef | None = None
+    until: Number | None = None
+    """End before the message with this arrival number."""
     limit: PageLimit = 50
 
 

@@ -9,6 +9,7 @@ from gossipchat.api.schema import (
     cluster,
     commands,
     conversations,
+    files,
     messages,
     people,
     team,
@@ -83,6 +84,14 @@ _ROWS = [
         messages.WatchTypingRequest,
         messages.ReceiptRequest,
         messages.ReceiptsRequest,
+        messages.FileRequest,
+        messages.FilesRequest,
+        files.UploadRequest,
+        files.SendFileRequest,
+        files.CancelUploadRequest,
+        files.FetchFileRequest,
+        files.CancelFetchRequest,
+        files.WatchFilesRequest,
         commands.CommandsRequest,
         commands.InputRequest,
         conversations.ConversationsRequest,
@@ -130,6 +139,10 @@ _ROWS = [
         team.DismissChangeRequest,
         people.WebAccessRequest,
         needs_chat=True,
+    ),
+    # These carry raw bytes, for which browsers use HTTP.
+    *_rows(
+        Access.LOCAL, files.UploadDataRequest, files.DownloadRequest, needs_chat=True
     ),
     *_rows(
         Access.SIGNED_IN,

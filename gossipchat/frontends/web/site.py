@@ -10,6 +10,7 @@ of the same host. The site defends against both:
   ``Host``. An attacker's domain could otherwise point at 127.0.0.1 (DNS rebinding).
 - The WebSocket requires an ``Origin`` that matches the web UI itself.
 - The static files contain no secrets, and fetching them has no side effects.
+- Uploads and attachments have unguessable URLs (see ``attachments``).
 """
 
 from __future__ import annotations
@@ -29,13 +30,18 @@ from twisted.web.http import CACHED
 
 from gossipchat.frontends.admission import Slot, uses_tls
 from gossipchat.frontends.http import (
-    SingleRequestChannel,
+    StreamingPutChannel,
     accept_websocket,
     host_headers,
     is_local_host,
     is_websocket_handshake,
     send_response,
     send_text,
+)
+from gossipchat.frontends.web.attachments import (
+    FILE_PREFIX,
+    UPLOAD_PREFIX,
+    AttachmentRoutes,
 )
 from gossipchat.frontends.web.user_agent import describe_browser
 from gossipchat.frontends.web.websocket import (
@@ -65,7 +71,7 @@ CONTENT_SECURITY_POLICY = "; ".join(
         "default-src 'none'",
         "script-src 'self'",
         "style-src 'self'",
-        "img-src 'self'",
+        "img-src 'self' blob:",
         "connect-src 'self'",
         "form-action 'none'",
         "base-uri 'none'",
@@ -122,6 +128,7 @@ class WebSite:
         self._public_host = urlsplit(public_url).netloc if public_url else None
         self._context = WebSocketContext(node, reactor, wall_ms)
         self._files = _load_static_files(static_dir)
+        self._attachments = AttachmentRoutes(node, self._context.uploads, reactor)
 
     def create_protocol(self, slot: Slot) -> Protocol:
         """Create the protocol for one connection from a browser."""
@@ -143,11 +150,15 @@ class WebSite:
         elif not is_local and not is_encrypted:
             request.setHeader(b"location", f"https://{host}/".encode())
             send_text(request, 307, HTTPS_REQUIRED)
+        elif request.method == b"PUT" and request.path.startswith(UPLOAD_PREFIX):
+            self._attachments.receive(request, connection.slot)
         elif request.method not in (b"GET", b"HEAD"):
             request.setHeader(b"allow", b"GET, HEAD")
             send_text(request, 405, METHOD_NOT_ALLOWED)
         elif request.path == b"/socket":
             self._upgrade(connection, request)
+        elif request.path.startswith(FILE_PREFIX):
+            self._attachments.serve(request, connection.slot)
         elif request.path in self._files:
             self._files[request.path].serve(request)
         else:
@@ -226,15 +237,15 @@ class _HttpConnection(Protocol):
     def __init__(
         self, handle: Callable[[_HttpConnection, Any], None], slot: Slot
     ) -> None:
-        self._channel: Any = SingleRequestChannel(partial(handle, self))
-        self._slot = slot
+        self._channel: Any = StreamingPutChannel(partial(handle, self))
+        self.slot = slot
         self._socket: ApiSocket | None = None
 
     def upgrade(self, request: Any, context: WebSocketContext) -> None:
         self._socket = ApiSocket(
             context,
             self.transport,
-            self._slot,
+            self.slot,
             label=describe_browser(request.getHeader(b"user-agent") or b""),
             # Look the method up late, because the upgrade replaces it.
             parse=lambda data: self._channel.dataReceived(data),

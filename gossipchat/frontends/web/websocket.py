@@ -30,6 +30,7 @@ from wsproto.utilities import ProtocolError
 from gossipchat.api.connection import MAX_REQUEST_BYTES, ApiConnection
 from gossipchat.api.pacing import PacedInput, Pacer
 from gossipchat.api.streams import MessageTotals
+from gossipchat.api.uploads import UploadRegistry
 from gossipchat.frontends.admission import Slot
 from gossipchat.identity.person import PersonId
 from gossipchat.node.api import ChatNode, Login, SessionKind, Unsubscribe
@@ -86,6 +87,7 @@ class WebSocketContext:
         self.pacer = Pacer(clock)
         self.anonymous_pacer = Pacer(clock)
         self.tabs: Counter[PersonId] = Counter()
+        self.uploads: UploadRegistry = {}
 
     def has_room_for(self, person: PersonId) -> bool:
         """Return whether a person may open another tab."""
@@ -277,6 +279,7 @@ class ApiSocket:
             context.totals,
             person=login.person,
             session=login.session,
+            uploads=context.uploads,
         )
         self._api.makeConnection(self)  # type: ignore[no-untyped-call]
 

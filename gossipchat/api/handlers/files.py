@@ -1,0 +1,206 @@
+"""Handle the requests that upload, download and list files."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+from twisted.internet.defer import Deferred
+from twisted.python.failure import Failure
+
+from gossipchat.api import schema
+from gossipchat.api.caller import Caller, Handlers
+from gossipchat.api.rendering import file_status_info, renderer_for
+from gossipchat.api.streams import ItemStream, Listing, MessagePage, no_items
+from gossipchat.api.uploads import IncomingFile
+from gossipchat.errors import RefusedError
+from gossipchat.node.api import ChatMessage, FileReader
+from gossipchat.types import EntryId
+
+MAX_UPLOADS = 16
+"""Maximum number of unfinished uploads per connection."""
+
+MAX_QUEUED_STATUSES = 1024
+
+READ_BYTES = 512 * 1024
+"""Size of each item of a download."""
+
+
+async def _upload(
+    caller: Caller, request: schema.UploadRequest
+) -> schema.UploadStarted:
+    view = caller.view
+    conversation = caller.conversation(request.room)
+    upload = await view.files.start_upload(
+        conversation, request.name, request.size, original=request.original
+    )
+    incoming = IncomingFile(upload, request.size, view.id)
+    # These are checked last, because they can change while the node is waiting.
+    if caller.is_closed or len(caller.uploads) >= MAX_UPLOADS:
+        incoming.abort()
+        raise RefusedError(
+            f"cannot upload more than {MAX_UPLOADS} files at a time; wait for the"
+            " others to finish"
+        )
+    caller.add_upload(incoming)
+    return schema.UploadStarted(upload=incoming.id)
+
+
+def _upload_data(caller: Caller, request: schema.UploadDataRequest) -> IncomingFile:
+    return _find_upload(caller, request.upload)
+
+
+async def _send_file(
+    caller: Caller, request: schema.SendFileRequest
+) -> schema.FileSent:
+    reply_to = None if request.reply_to is None else EntryId.parse(request.reply_to)
+    incoming = _find_upload(caller, request.upload)
+    incoming.require_complete()
+    files = caller.node.view(incoming.person).files
+    message_id = await files.send(
+        incoming.upload, caption=request.text, reply_to=reply_to, token=request.token
+    )
+    caller.discard_upload(incoming.id)
+    return schema.FileSent(id=str(message_id), warning=incoming.upload.warning)
+
+
+def _cancel_upload(caller: Caller, request: schema.CancelUploadRequest) -> schema.Done:
+    caller.discard_upload(request.upload)
+    return schema.Done()
+
+
+def _download(caller: Caller, request: schema.DownloadRequest) -> ItemStream:
+    target = EntryId.parse(request.target)
+    files = caller.view.files
+    return _FileContent(lambda: files.open(target))
+
+
+async def _file(caller: Caller, request: schema.FileRequest) -> schema.Message:
+    return renderer_for(caller).render(await _find_message(caller, request.target))
+
+
+def _files(caller: Caller, request: schema.FilesRequest) -> ItemStream:
+    view = caller.view
+    conversation = None if request.room is None else caller.conversation(request.room)
+    return MessagePage(
+        view,
+        caller.totals,
+        lambda: view.files.list(conversation, request.limit, request.until),
+        renderer_for(caller).render,
+    )
+
+
+async def _fetch_file(
+    caller: Caller, request: schema.FetchFileRequest
+) -> schema.FileStatusInfo:
+    message = await _find_message(caller, request.target)
+    status = await caller.view.files.fetch(message.id)
+    return file_status_info(message.id, message.conversation, status)
+
+
+async def _cancel_fetch(
+    caller: Caller, request: schema.CancelFetchRequest
+) -> schema.FileStatusInfo:
+    message = await _find_message(caller, request.target)
+    status = await caller.view.files.cancel(message.id)
+    return file_status_info(message.id, message.conversation, status)
+
+
+def _watch_files(caller: Caller, request: schema.WatchFilesRequest) -> ItemStream:
+    return Listing(
+        no_items,
+        lambda update: file_status_info(
+            update.message, update.conversation, update.status
+        ),
+        watch=caller.view.files.watch,
+        key=lambda update: update.message,
+        max_queued=MAX_QUEUED_STATUSES,
+    )
+
+
+HANDLERS: Handlers = {
+    schema.UploadRequest: _upload,
+    schema.UploadDataRequest: _upload_data,
+    schema.SendFileRequest: _send_file,
+    schema.CancelUploadRequest: _cancel_upload,
+    schema.DownloadRequest: _download,
+    schema.FileRequest: _file,
+    schema.FilesRequest: _files,
+    schema.FetchFileRequest: _fetch_file,
+    schema.CancelFetchRequest: _cancel_fetch,
+    schema.WatchFilesRequest: _watch_files,
+}
+
+
+def _find_upload(caller: Caller, upload_id: str) -> IncomingFile:
+    incoming = caller.uploads.get(upload_id)
+    if incoming is None:
+        raise RefusedError("there is no such upload on this connection; start it again")
+    return incoming
+
+
+async def _find_message(caller: Caller, target: str) -> ChatMessage:
+    message = await caller.view.message(EntryId.parse(target))
+    if message is None:
+        raise RefusedError(f"there is no message {target} on this node")
+    if message.redacted:
+        raise RefusedError("that message has been deleted")
+    if message.attachment is None:
+        raise RefusedError("that message has no file; see `gossipchat files`")
+    return message
+
+
+class _FileContent(ItemStream):
+    """Stream a file, reading one piece ahead of the client."""
+
+    def __init__(self, open_file: Callable[[], Deferred[FileReader]]) -> None:
+        self._open_file = open_file
+        self._opening: Deferred[Any] | None = None
+        self._reader: FileReader | None = None
+        self._offset = 0
+        self._piece: bytes | None = None
+
+    def take(self) -> schema.FileData | None:
+        piece = self._piece
+        if piece is None:
+            return None
+        self._piece = None
+        self._read_next()
+        return schema.FileData(data=piece)
+
+    def stop(self) -> None:
+        super().stop()
+        if self._reader is not None:
+            self._reader.close()
+            self._reader = None
+        elif self._opening is not None:
+            self._opening.cancel()
+
+    def _start(self) -> None:
+        self._opening = self._open_file()
+        self._opening.addCallbacks(self._handle_opened, self._fail)
+
+    def _handle_opened(self, reader: FileReader) -> None:
+        self._opening = None
+        self._reader = reader
+        if self.finished:
+            self.stop()
+        self._read_next()
+
+    def _read_next(self) -> None:
+        if self._reader is not None:
+            reading = self._reader.read(self._offset, READ_BYTES)
+            reading.addCallbacks(self._handle_read, self._fail)
+
+    def _handle_read(self, piece: bytes) -> None:
+        if self.finished:
+            return
+        self._offset += len(piece)
+        self._piece = piece or None
+        self.finished = not piece
+        self._wake()
+
+    def _fail(self, failure: Failure) -> None:
+        # The request's ID may already belong to another stream.
+        if not self.finished:
+            super()._fail(failure)

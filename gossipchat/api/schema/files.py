@@ -1,0 +1,160 @@
+"""The requests that upload and download files, and their results."""
+
+from __future__ import annotations
+
+from enum import StrEnum
+
+from gossipchat.api.schema.base import (
+    ConversationRef,
+    Done,
+    MessageId,
+    Number,
+    Result,
+    SingleRequest,
+    StreamRequest,
+)
+from gossipchat.chat.conversation import ConversationId
+
+UploadId = str
+"""The secret that identifies an upload, and allows sending its content."""
+
+
+class Availability(StrEnum):
+    """Whether this node has a file."""
+
+    REMOTE = "remote"
+    """The node has not tried to fetch the file, or has evicted it."""
+    SEARCHING = "searching"
+    """The node is looking for a member that has the file."""
+    DOWNLOADING = "downloading"
+    UNAVAILABLE = "unavailable"
+    """No reachable member has the file. Its holders are offline, or it has expired."""
+    FAILED = "failed"
+    """The node could not store the file, for example because its disk is full."""
+    STORED = "stored"
+
+
+class FileStatusInfo(Result, frozen=True, kw_only=True):
+    """Where a message's file is."""
+
+    id: MessageId
+    conversation: ConversationId
+    state: Availability
+    received_bytes: int
+    reason: str
+    """Explains the states ``unavailable`` and ``failed``."""
+    copies: int | None
+    """For a file that this node uploaded, the number of other members that have it."""
+    is_safe: bool
+    """Whether enough other members have the file for it to outlive this device."""
+    is_replicated: bool
+    """False if the file is too large to be copied to members that do not request it."""
+
+
+class AttachmentInfo(Result, omit_defaults=True, frozen=True, kw_only=True):
+    """The file that is attached to a message."""
+
+    name: str
+    """The sender's name for the file. Never use it as a path without checking it."""
+    size: int
+    media_type: str
+    """The type that the sender claims."""
+    status: FileStatusInfo
+    width: int = 0
+    height: int = 0
+    """The size of an image in pixels, according to the sender."""
+    url: str = ""
+    """For a browser, the file's address relative to the web UI."""
+    thumbnail_url: str = ""
+    """For a browser, the address of a smaller image, if there is one."""
+
+
+class UploadStarted(Result, frozen=True, kw_only=True):
+    """An upload that is ready for its content."""
+
+    upload: UploadId
+
+
+class FileSent(Result, frozen=True, kw_only=True):
+    """A message with a file. Both have been written to this node's disk."""
+
+    id: MessageId
+    warning: str = ""
+    """Something that the sender should know, such as that a video has its location."""
+
+
+class FileData(Result, frozen=True, kw_only=True):
+    """A piece of a file. On the wire, its bytes follow the line instead of being JSON."""
+
+    data: bytes
+
+
+class UploadRequest(
+    SingleRequest[UploadStarted], frozen=True, kw_only=True, tag="upload"
+):
+    """Check that a file can be sent, before any of its content is transferred."""
+
+    room: ConversationRef
+    name: str
+    size: Number
+    original: bool = False
+    """Whether to send an image unchanged, including metadata such as its location."""
+
+
+class UploadDataRequest(
+    SingleRequest[Done], frozen=True, kw_only=True, tag="upload_data"
+):
+    """Announce an upload's content. Send it as raw bytes *after* the response."""
+
+    upload: UploadId
+
+
+class SendFileRequest(
+    SingleRequest[FileSent], frozen=True, kw_only=True, tag="send_file"
+):
+    """Send the message for a complete upload, or learn why the upload has failed."""
+
+    upload: UploadId
+    text: str = ""
+    """The caption."""
+    reply_to: MessageId | None = None
+    token: str | None = None
+    """An idempotency token. A retry with the same token returns the first message."""
+
+
+class CancelUploadRequest(
+    SingleRequest[Done], frozen=True, kw_only=True, tag="cancel_upload"
+):
+    """Discard an upload. Closing the connection discards all of its uploads."""
+
+    upload: UploadId
+
+
+class DownloadRequest(
+    StreamRequest[FileData], frozen=True, kw_only=True, tag="download"
+):
+    """Stream the content of a message's file, once the node has fetched all of it."""
+
+    target: MessageId
+
+
+class FetchFileRequest(
+    SingleRequest[FileStatusInfo], frozen=True, kw_only=True, tag="fetch_file"
+):
+    """Start fetching a message's file from other members, or try again."""
+
+    target: MessageId
+
+
+class CancelFetchRequest(
+    SingleRequest[FileStatusInfo], frozen=True, kw_only=True, tag="cancel_fetch"
+):
+    """Stop fetching a message's file."""
+
+    target: MessageId
+
+
+class WatchFilesRequest(
+    StreamRequest[FileStatusInfo], frozen=True, kw_only=True, tag="watch_files"
+):
+    """Follow the changes to the status of the files that you can read."""

@@ -1,0 +1,82 @@
+"""
+Create and check the links with which browsers and IRC users fetch attachments.
+
+An ``<img>`` element or a link in an IRC client cannot send a token, and the web UI has
+no cookies. The URL itself is therefore the credential. It names a person and a message,
+and has a MAC that only this node can compute. The node stores nothing for a link, so
+links survive a restart and their number is unlimited.
+
+A link grants no more than its person may read at the time it is used. It stops working
+when the message is deleted, the person loses access or the account is removed. A
+browser's link also names its session, and ends with that.
+"""
+
+from __future__ import annotations
+
+import hmac
+import re
+from base64 import urlsafe_b64decode, urlsafe_b64encode
+from typing import NamedTuple
+
+import msgspec
+
+from gossipchat.identity.person import PersonId
+from gossipchat.types import AuthorKey, EntryId
+
+LINK_KEY_PURPOSE = b"gossipchat file links 1"
+
+MAC_BYTES = 16
+
+MAX_NAME_CHARACTERS = 48
+"""Length of the name at the end of a link. A link has to fit on one IRC line."""
+
+_UNSAFE_IN_NAME = re.compile(r"[^A-Za-z0-9._-]+")
+
+
+class FileLink(NamedTuple):
+    """The permission for one person to fetch one message's file."""
+
+    person: PersonId
+    message: EntryId
+    session: str | None = None
+    """The browser session that the link ends with, or None for an IRC user's link."""
+
+
+class FileLinks:
+    """
+    Convert between a ``FileLink`` and the path of its URL.
+
+    Args:
+        key: A secret that is used for nothing else and is the same after a restart.
+    """
+
+    def __init__(self, key: bytes) -> None:
+        self._key = key
+
+    def path(self, link: FileLink, name: str) -> str:
+        """
+        Return a link's path, relative to the web UI: ``files/TOKEN/NAME``.
+
+        The node ignores the name. It lets IRC clients recognize an image.
+        """
+        fields = (bytes.fromhex(link.person), *link.message, link.session)
+        payload = msgspec.msgpack.encode(fields)
+        token = urlsafe_b64encode(self._mac(payload) + payload).rstrip(b"=").decode()
+        safe_name = _UNSAFE_IN_NAME.sub("_", name)[-MAX_NAME_CHARACTERS:].strip(".")
+        return f"files/{token}/{safe_name or 'file'}"
+
+    def check(self, token: bytes) -> FileLink | None:
+        """Return the link that a token stands for, or None if it is not one of ours."""
+        try:
+            decoded = urlsafe_b64decode(token + b"==")
+        except ValueError:
+            return None
+        payload = decoded[MAC_BYTES:]
+        if not hmac.compare_digest(decoded[:MAC_BYTES], self._mac(payload)):
+            return None
+        person, author, epoch, seq, session = msgspec.msgpack.decode(payload)
+        message = EntryId(author=AuthorKey(author), epoch=epoch, seq=seq)
+        return FileLink(PersonId(person.hex()), message, session)
+
+    def _mac(self, payload: bytes) -> bytes:
+        return hmac.digest(self._key, payload, "sha256")[:MAC_BYTES]
