@@ -10,11 +10,13 @@ from typing import NamedTuple
 import msgspec
 
 from gossipchat.api import schema
+from gossipchat.api.sizes import format_size
 from gossipchat.chat import spans
 from gossipchat.chat.bodies import MessageKind
 from gossipchat.chat.conversation import ConversationId
 from gossipchat.chat.replies import ParentState
 from gossipchat.client.connection import Client
+from gossipchat.client.formatting import format_file_name
 
 PAGE_LENGTH = 500
 
@@ -137,7 +139,16 @@ def _message_html(message: schema.Message) -> str:
     )
     footer = _note(reactions) if reactions else ""
     quote = _quote_html(message)
-    return f'{header}{quote}<div class="text" dir="auto">{text}</div>{footer}'
+    file = _attachment_html(message)
+    return f'{header}{quote}{file}<div class="text" dir="auto">{text}</div>{footer}'
+
+
+def _attachment_html(message: schema.Message) -> str:
+    if message.attachment is None:
+        return ""
+    name = escape(format_file_name(message.attachment.name))
+    size = _note(f"({format_size(message.attachment.size)})")
+    return f'<div class="file">File: <bdi>{name}</bdi> {size}</div>'
 
 
 def _quote_html(message: schema.Message) -> str:

@@ -10,6 +10,7 @@ from gossipchat.cli.commands import (
     cluster,
     events,
     export,
+    files,
     invites,
     keys,
     launch,
@@ -50,6 +51,7 @@ SECTIONS: dict[str, list[click.Command]] = {
         reading.mute,
         reading.unmute,
     ],
+    "Share files": [files.upload, files.download, files.files],
     "Manage rooms": [
         rooms.rooms,
         rooms.room,

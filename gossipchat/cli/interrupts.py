@@ -1,6 +1,7 @@
-"""Keep Ctrl-C from being lost while modules are being imported."""
+"""Handle the signals that end a command."""
 
 import signal
+import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 
@@ -18,3 +19,10 @@ def defer_interrupts() -> Iterator[None]:
         yield
     finally:
         signal.pthread_sigmask(signal.SIG_UNBLOCK, {signal.SIGINT})
+
+
+def exit_on_termination() -> None:
+    """Make SIGTERM and SIGHUP raise ``SystemExit``, so that cleanup code runs."""
+    for number in (signal.SIGTERM, signal.SIGHUP):
+        if signal.getsignal(number) is signal.SIG_DFL:  # ``nohup`` ignores SIGHUP.
+            signal.signal(number, lambda received, _: sys.exit(128 + received))

@@ -70,7 +70,7 @@ RECONNECT_INTERVAL = 0.2
 BACKLOG_RETRY_INTERVAL = 0.02
 """Seconds between connection attempts while the node's listen backlog is full."""
 
-READ_SIZE = 65536
+READ_SIZE = 256 * 1024
 
 PEER_CREDENTIALS = struct.Struct("iII")
 """Linux's ``struct ucred``: the process, user and group IDs of a socket's peer."""
@@ -169,6 +169,8 @@ class Client:
         self.output_fd: int | None = None
         """The file descriptor that the caller writes its output to. If this is set and
         the reader of that output exits, a blocked call raises ``BrokenPipeError``."""
+        self.closing_error: GossipChatError | None = None
+        """The reason that the node has given for closing the connection, if any."""
         self._socket = sock
         self._data_dir = data_dir
         self._request_ids = itertools.count(1)
@@ -177,6 +179,9 @@ class Client:
         self._is_greeted = False
         self._responses: deque[JsonObject] = deque()
         self._partial_line: list[bytes] = []
+        self._content_id: int | None = None
+        self._content_bytes = 0
+        """The number of raw bytes that follow, for the request ``_content_id``."""
 
     def __enter__(self) -> Self:
         """Return the client, which is closed at the end of the ``with`` block."""
@@ -190,16 +195,29 @@ class Client:
         """Close the connection."""
         self._socket.close()
 
+    def interrupt(self) -> None:
+        """Make another thread's calls on this client raise ``NodeStoppedError``."""
+        with contextlib.suppress(OSError):
+            self._socket.shutdown(socket.SHUT_RDWR)
+
+    def connect_again(self) -> Client:
+        """Open a second connection to the same node."""
+        return connect(self._data_dir, startup_wait=0)
+
     # --- One request at a time --------------------------------------------------------
 
-    def request(self, request: schema.SingleRequest[ResultT]) -> ResultT:
+    def request(
+        self,
+        request: schema.SingleRequest[ResultT],
+        timeout: float | None = RESPONSE_TIMEOUT,
+    ) -> ResultT:
         """
-        Send a request and return its result.
+        Send a request and return its result, waiting up to ``timeout`` seconds.
 
         Raises:
             GossipChatError: The node responded with an error.
         """
-        (response,) = self.wait_for_responses([self.send(request)])
+        (response,) = self.wait_for_responses([self.send(request)], timeout)
         result: ResultT = response.unwrap()
         return result
 
@@ -217,7 +235,7 @@ class Client:
         request_id = self.send(request)
         try:
             while True:
-                response = self._decode(self._next_response(timeout=None))
+                response = self.next_response()
                 if response.request_id != request_id:
                     continue
                 item = response.unwrap()
@@ -251,7 +269,12 @@ class Client:
         fields = {"v": API_VERSION, "id": request_id, **msgspec.to_builtins(request)}
         if chain is not None:
             fields["chain"] = chain
-        unsent = memoryview(json.dumps(fields).encode("ascii") + b"\n")
+        self.send_bytes(json.dumps(fields).encode("ascii") + b"\n")
+        return request_id
+
+    def send_bytes(self, data: bytes) -> None:
+        """Write raw bytes, such as the content that follows ``upload_data``."""
+        unsent = memoryview(data)
         while unsent:
             # Read while writing. The node stops reading requests when its responses
             # are not being read, so only writing could deadlock.
@@ -261,7 +284,10 @@ class Client:
             if events & select.POLLOUT:
                 sent_bytes = self._write(unsent)
                 unsent = unsent[sent_bytes:]
-        return request_id
+
+    def next_response(self) -> ApiResponse:
+        """Wait for the next response to any request, however long that takes."""
+        return self._decode(self._next_response(timeout=None))
 
     def receive(self) -> list[ApiResponse]:
         """
@@ -276,12 +302,14 @@ class Client:
         self._responses.clear()
         return responses
 
-    def wait_for_responses(self, request_ids: Sequence[int]) -> list[ApiResponse]:
+    def wait_for_responses(
+        self, request_ids: Sequence[int], timeout: float | None = RESPONSE_TIMEOUT
+    ) -> list[ApiResponse]:
         """Wait for the responses to the given requests, and return them in order."""
         wanted = set(request_ids)
         responses: dict[int | None, ApiResponse] = {}
         while len(responses) < len(wanted):
-            response = self._decode(self._next_response(RESPONSE_TIMEOUT))
+            response = self._decode(self._next_response(timeout))
             if response.request_id in wanted:
                 responses[response.request_id] = response
         return [responses[request_id] for request_id in request_ids]
@@ -312,6 +340,8 @@ class Client:
         self.close()
         self._responses.clear()
         self._partial_line.clear()
+        self._content_bytes = 0
+        self.closing_error = None
         self._result_types.clear()
         self._is_greeted = False
         self._socket = _open_socket(self._data_dir)
@@ -438,6 +468,7 @@ class Client:
         except BlockingIOError:
             return 0
         except OSError:
+            self._read()  # The node may have said why it closed the connection.
             raise self._disconnect_error() from None
 
     def _read(self) -> None:
@@ -449,11 +480,38 @@ class Client:
             chunk = b""
         if not chunk:
             raise self._disconnect_error()
-        continuation, *new_lines = chunk.split(b"\n")
-        self._partial_line.append(continuation)
-        for start_of_line in new_lines:
-            self._responses.append(self._parse_response(b"".join(self._partial_line)))
-            self._partial_line = [start_of_line]
+        position = 0
+        while position < len(chunk):
+            if self._content_bytes:
+                position = self._take_content(chunk, position)
+            else:
+                position = self._take_line(chunk, position)
+
+    def _take_line(self, chunk: bytes, start: int) -> int:
+        """Parse a chunk up to the end of a line, and return the next position."""
+        end = chunk.find(b"\n", start)
+        if end < 0:
+            self._partial_line.append(chunk[start:])
+            return len(chunk)
+        response = self._parse_response(
+            b"".join([*self._partial_line, chunk[start:end]])
+        )
+        self._partial_line.clear()
+        if "error" in response and response.get("id") is None:
+            self.closing_error = _error_from_response(response)
+        if "bytes" in response:
+            self._content_id = response["id"]
+            self._content_bytes = response["bytes"]
+        else:
+            self._responses.append(response)
+        return end + 1
+
+    def _take_content(self, chunk: bytes, start: int) -> int:
+        """Queue a part of a file as an item, and return the next position."""
+        data = chunk[start : start + self._content_bytes]
+        self._content_bytes -= len(data)
+        self._responses.append({"id": self._content_id, "item": {"data": data}})
+        return start + len(data)
 
     def _parse_response(self, line: bytes) -> JsonObject:
         try:

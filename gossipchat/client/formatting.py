@@ -20,7 +20,9 @@ from itertools import accumulate
 from msgspec.structs import asdict
 
 from gossipchat.api import schema
+from gossipchat.api.sizes import format_size
 from gossipchat.chat.bodies import MessageKind
+from gossipchat.chat.spans import Spans, Text
 from gossipchat.client.layout import Fragment, Style, lay_out
 from gossipchat.identity.person import PersonKind
 from gossipchat.types import escape_invisible
@@ -142,7 +144,7 @@ def _format_body(message: schema.Message) -> str | None:
         is_amendment = message.target is not None
         return None if is_amendment else f"-- a message from {nick} was deleted"
     template = _TEMPLATES.get(message.kind)
-    lines = lay_out(message.spans)
+    lines = lay_out(displayed_spans(message))
     text = "\n".join("".join(map(_mark_fragment, line)) for line in lines)
     if template is None or ("{text}" in template and not text):
         return None
@@ -200,6 +202,59 @@ def format_annotations(message: schema.Message) -> str:
         label = escape_controls(reaction.emoji[:MAX_REACTION_CHARACTERS])
         annotations += f" [{label} {len(reaction.people)}]"
     return annotations
+
+
+# --- Files ----------------------------------------------------------------------------
+
+
+def displayed_spans(message: schema.Message) -> Spans:
+    """Return a message's text, after a line for its file. Neither is escaped yet."""
+    attachment = message.attachment
+    if attachment is None:
+        return message.spans
+    name = format_file_name(attachment.name)
+    label = f"[file {message.n}] {name} ({format_size(attachment.size)})"
+    return (Text(f"{label}\n"), *message.spans) if message.spans else (Text(label),)
+
+
+def files_table(messages: list[schema.Message]) -> list[str]:
+    """Format messages that have files as a table."""
+    rows = [
+        (
+            str(message.n),
+            format_time(message.time),
+            message.room,
+            escape_invisible(message.nick),
+            format_size(attachment.size),
+            _format_file_status(attachment),
+            format_file_name(attachment.name),
+        )
+        for message in messages
+        if (attachment := message.attachment) is not None
+    ]
+    if not rows:
+        return ["No files."]
+    return format_table(("ID", "TIME", "ROOM", "FROM", "SIZE", "STATUS", "NAME"), rows)
+
+
+def format_file_name(name: str) -> str:
+    """Escape a file's name, and collapse the padding that could hide its extension."""
+    return " ".join(map(escape_invisible, name.split()))
+
+
+def _format_file_status(attachment: schema.AttachmentInfo) -> str:
+    status = attachment.status
+    if status.state is schema.Availability.DOWNLOADING:
+        return f"downloading {status.received_bytes / max(attachment.size, 1):.0%}"
+    if status.state is schema.Availability.REMOTE:
+        return "not downloaded"
+    if status.state is not schema.Availability.STORED:
+        return status.state
+    if status.copies is None:
+        return "downloaded"
+    if status.is_safe:
+        return "safe on other devices"
+    return "being copied" if status.copies else "only on this device"
 
 
 # --- Rooms ----------------------------------------------------------------------------
@@ -452,7 +507,7 @@ def format_status(status: schema.StatusInfo) -> list[str]:
         ("network", _format_reachability(status)),
         ("links", str(status.links)),
         ("entries", f"{status.entries} stored, {missing_count} missing"),
-        ("disk", f"{disk_state}, {_format_size(status.store.bytes)}"),
+        ("disk", f"{disk_state}, {format_size(status.store.bytes)}"),
         ("buffers", _format_memory(status.memory)),
         ("web UI", frontends["web"]),
         ("IRC", frontends["irc"]),
@@ -501,7 +556,7 @@ def _format_reachability(status: schema.StatusInfo) -> str:
 def _format_memory(budgets: dict[str, schema.MemoryStatus]) -> str:
     used = sum(budget.bytes for budget in budgets.values())
     limit = sum(budget.limit for budget in budgets.values())
-    return f"{_format_size(used)} of at most {_format_size(limit)} in memory"
+    return f"{format_size(used)} of at most {format_size(limit)} in memory"
 
 
 def format_health_problems(status: schema.StatusInfo) -> str:
@@ -576,13 +631,6 @@ def _format_duration(seconds: float) -> str:
         if seconds >= unit_seconds:
             return f"{seconds / unit_seconds:.1f} {unit}"
     return f"{seconds:.0f} s"
-
-
-def _format_size(size: int) -> str:
-    for unit, unit_bytes in (("GB", 10**9), ("MB", 10**6), ("kB", 10**3)):
-        if size >= unit_bytes:
-            return f"{size / unit_bytes:.1f} {unit}"
-    return f"{size} bytes"
 
 
 # --- Text layout ----------------------------------------------------------------------

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import sys
 from collections.abc import Callable
+from functools import cached_property
 from typing import Any, TypeVar
 
 from twisted.internet.defer import Deferred
@@ -22,6 +23,7 @@ from gossipchat.node.accounts import Accounts
 from gossipchat.node.async_utils import Unsubscribe, Watchers
 from gossipchat.node.conversations import ConversationList, RefreshScheduler
 from gossipchat.node.enrollment import Enrollment
+from gossipchat.node.file_links import FileLinks
 from gossipchat.node.file_service import FileService, new_file_thread
 from gossipchat.node.invites import InviteManager
 from gossipchat.node.log_events import LogOutput
@@ -109,6 +111,11 @@ class ChatNode(RunningMember):
             preferences = self._preferences.of(person, is_guest=is_guest)
             self._views[person] = PersonView(self, access, preferences)
         return self._views[person]
+
+    @cached_property
+    def file_links(self) -> FileLinks:
+        """Creates and checks the links to attachments."""
+        return FileLinks(self.transport.identity)
 
     def watch(self, kind: type[T], watcher: Callable[[T], None]) -> Unsubscribe:
         """

@@ -19,11 +19,14 @@ from base64 import urlsafe_b64decode, urlsafe_b64encode
 from typing import NamedTuple
 
 import msgspec
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+from cryptography.hazmat.primitives.hashes import SHA256
+from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 
 from gossipchat.identity.person import PersonId
 from gossipchat.types import AuthorKey, EntryId
 
-LINK_KEY_PURPOSE = b"gossipchat file links 1"
+_KEY_PURPOSE = b"gossipchat file links 1"
 
 MAC_BYTES = 16
 
@@ -47,11 +50,12 @@ class FileLinks:
     Convert between a ``FileLink`` and the path of its URL.
 
     Args:
-        key: A secret that is used for nothing else and is the same after a restart.
+        identity: The node's private key, from which the key for the MACs is derived.
     """
 
-    def __init__(self, key: bytes) -> None:
-        self._key = key
+    def __init__(self, identity: Ed25519PrivateKey) -> None:
+        derivation = HKDF(SHA256(), length=32, salt=None, info=_KEY_PURPOSE)
+        self._key = derivation.derive(identity.private_bytes_raw())
 
     def path(self, link: FileLink, name: str) -> str:
         """

@@ -40,6 +40,7 @@ from gossipchat.tui.render import (
     status_bar,
 )
 from gossipchat.tui.session import COMMAND_TIMEOUT, NEWLINE_SYMBOL, count_lines
+from gossipchat.tui.transfers import TRANSFER_POLL_INTERVAL
 from gossipchat.tui.unsent import UnsentText
 
 PALETTE: list[Any] = [
@@ -123,11 +124,13 @@ class FullScreenApp:
         self._is_awaiting_pong = False
         self._is_unresponsive = False
         self._is_retry_scheduled = False
+        self._is_polling_transfers = False
         self._is_quitting = False
 
         self.session = FullScreenSession(
             self._send, client.hello, since=client.latest_message_number()
         )
+        self.session.transfers.connect = client.connect_again
         self.session.start()
 
         self._timed_command: Outgoing | None = None
@@ -175,7 +178,8 @@ class FullScreenApp:
         try:
             self.loop.run()
         finally:
-            unsent.report(self.session.describe_unsent())
+            canceled = self.session.transfers.cancel_all()
+            unsent.report(canceled + self.session.describe_unsent())
 
     def _create_input_box(self) -> urwid.Edit:
         # Enable readline's editing keys, except for the two that switch conversations.
@@ -282,6 +286,11 @@ class FullScreenApp:
             self.session.refresh_delivery_status()
         self.loop.set_alarm_in(RECEIPT_POLL_INTERVAL, self._poll_receipts)
 
+    def _poll_transfers(self, *alarm_args: object) -> None:
+        self._is_polling_transfers = False
+        self.session.poll_transfers()
+        self._after_event()
+
     def _show_invite_hint_if_alone(self, *alarm_args: object) -> None:
         if self.session.cluster_summary.member_count == 1:
             self.session.show_notice(INVITE_HINT)
@@ -309,6 +318,9 @@ class FullScreenApp:
         if session.outbox.retry_after is not None and not self._is_retry_scheduled:
             self._is_retry_scheduled = True
             self.loop.set_alarm_in(session.outbox.retry_after, self._retry)
+        if session.transfers.is_active and not self._is_polling_transfers:
+            self._is_polling_transfers = True
+            self.loop.set_alarm_in(TRANSFER_POLL_INTERVAL, self._poll_transfers)
         self._notify()
         session.mark_read_if_visible()
         if session.bare_view_requested:

@@ -20,6 +20,7 @@ from gossipchat.chat.spans import Spans, Text
 from gossipchat.client.formatting import (
     INDENT,
     TAB_WIDTH,
+    displayed_spans,
     escape_controls,
     format_annotations,
     format_quote,
@@ -176,7 +177,8 @@ def _heading_and_text(message: schema.Message) -> tuple[Row, Spans] | None:
         return None
     before, after = _NICK_BRACKETS[message.kind]
     nick = escape_invisible(message.nick)
-    return [("meta", before), (_nick_style(message), nick), ("", after)], message.spans
+    heading: Row = [("meta", before), (_nick_style(message), nick), ("", after)]
+    return heading, displayed_spans(message)
 
 
 def _nick_style(message: schema.Message) -> str:

@@ -39,6 +39,7 @@ from gossipchat.tui.session import (
     VI_QUIT_COMMANDS,
     ChatSession,
 )
+from gossipchat.tui.transfers import TRANSFER_POLL_INTERVAL
 from gossipchat.tui.unsent import UnsentText
 
 ERASE_LINE = "\r\x1b[K"
@@ -54,6 +55,8 @@ CTRL_W = "\x17"
 
 HISTORY_STEPS = {"\x1b[A": -1, "\x1bOA": -1, "\x1b[B": 1, "\x1bOB": 1}
 """The escape sequences of Up and Down, with their directions in the input history."""
+
+TRANSFER_COMMANDS = ("/upload", "/download")
 
 MAX_REFUSALS = 2
 """Number of refused lines at which the queued lines are not sent. After a failed switch
@@ -93,7 +96,7 @@ def run_plain(
             terminal.print_lines([notice(welcome), *saved])
             _run_with_reconnects(app, restart_node)
     finally:
-        unsent.report(app.describe_unsent())
+        unsent.report(app.cancel_transfers() + app.describe_unsent())
 
 
 def _run_with_reconnects(app: PlainApp, restart_node: Callable[[], None]) -> None:
@@ -122,6 +125,7 @@ class PlainApp:
         self._session = PlainSession(
             self._send, client.hello, since=client.latest_message_number()
         )
+        self._session.transfers.connect = client.connect_again
         self._session.start()
         self._editor = LineEditor(self._session) if terminal.can_edit else None
         self._input_queue: deque[str] = deque()
@@ -133,6 +137,10 @@ class PlainApp:
     def describe_unsent(self) -> list[str]:
         """List the text that would otherwise be lost when the UI exits."""
         return self._session.describe_unsent() + self._discard_queue()
+
+    def cancel_transfers(self) -> list[str]:
+        """Cancel any uploads and downloads, and return a notice for each one."""
+        return self._session.transfers.cancel_all()
 
     def run(self) -> None:
         """
@@ -157,7 +165,13 @@ class PlainApp:
 
     @property
     def _has_unfinished_input(self) -> bool:
-        return bool(self._input_queue or self._session.typeahead)
+        session = self._session
+        if self._input_queue or session.typeahead or session.transfers.is_active:
+            return True
+        # The last line of a script may be about to start a transfer.
+        return any(
+            each.text.startswith(TRANSFER_COMMANDS) for each in session.outbox.queue
+        )
 
     def reconnect(self, restart_node: Callable[[], None]) -> bool:
         """
@@ -200,7 +214,10 @@ class PlainApp:
             timeout = until_retry if timeout is None else min(until_retry, timeout)
         if self._session.typeahead:
             timeout = min(timeout or COMMAND_TIMEOUT, COMMAND_TIMEOUT)
+        elif self._session.transfers.is_active:
+            timeout = TRANSFER_POLL_INTERVAL
         readable = self._poll(timeout)
+        self._session.poll_transfers()
         if not readable and self._session.typeahead:
             self._session.stop_waiting()
         if self._client.fileno() in readable:
@@ -217,7 +234,9 @@ class PlainApp:
         while not (session.quit_requested or session.pending_count):
             if session.refusal_count >= MAX_REFUSALS:
                 self._stop_typeahead()
-            if not self._input_queue:
+            # A script's next line may depend on the transfer, or quit and cancel it.
+            is_waiting = session.transfers.is_active and not self._terminal.has_keyboard
+            if is_waiting or not self._input_queue:
                 break
             session.handle_input(self._input_queue.popleft())
         if self._is_quit_queued():

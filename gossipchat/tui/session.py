@@ -21,12 +21,14 @@ from gossipchat.api import schema
 from gossipchat.api.slash.lookalikes import strip_invisible
 from gossipchat.chat.conversation import ConversationId
 from gossipchat.client.connection import ApiResponse
-from gossipchat.client.formatting import TAB_WIDTH, escape_controls
+from gossipchat.client.formatting import TAB_WIDTH, escape_controls, files_table
+from gossipchat.errors import GossipChatError
 from gossipchat.tui.delivery import Deliveries
 from gossipchat.tui.drafts import Draft, ReplyTarget
 from gossipchat.tui.notices import RECONNECTED, RECONNECTING, ErrorNotice, notice
 from gossipchat.tui.outbox import InputQueue, Outgoing
 from gossipchat.tui.requests import PendingRequest, PendingRequests, Send
+from gossipchat.tui.transfers import BackgroundTransfers
 from gossipchat.tui.views import MembersView, PeopleView, PrivateRoomsView
 from gossipchat.types import escape_invisible, is_blank
 
@@ -45,6 +47,15 @@ COMMAND_TIMEOUT = 5.0
 
 NEWLINE_SYMBOL = "↵"
 """How a pasted line break is displayed in the input box, which has only one row."""
+
+MAX_LISTED_FILES = 20
+
+_FILE_ACTIONS = (
+    schema.ClientAction.UPLOAD,
+    schema.ClientAction.DOWNLOAD,
+    schema.ClientAction.FILES,
+    schema.ClientAction.CANCEL,
+)
 
 _TEXT_OF_KEY = {"enter": "\n", "\r": "\n", "tab": "\t"}
 
@@ -70,6 +81,8 @@ class ChatSession(ABC):
         typeahead: The keys that are waiting. The caller adds and removes them.
         refusal_count: The number of inputs that were refused since a message was last
             sent or the conversation was switched.
+        transfers: The uploads and downloads. The caller gives it a way to connect, and
+            calls ``poll_transfers`` regularly while it is active.
     """
 
     def __init__(self, send: Send, greeting: schema.Greeting, since: int = 0) -> None:
@@ -82,6 +95,7 @@ class ChatSession(ABC):
         self.refusal_count = 0
         self.people = PeopleView()
         self.deliveries = Deliveries()
+        self.transfers = BackgroundTransfers()
         self._requests = PendingRequests(send, self.show)
         self.outbox = InputQueue(
             self._requests, self._handle_result, self._handle_refusal
@@ -290,8 +304,42 @@ class ChatSession(ABC):
                 self._skip_late_switch(outgoing, result.switch_to)
         if result.action is schema.ClientAction.QUIT:
             self.quit_requested = True
+        elif result.action in _FILE_ACTIONS:
+            self._run_file_command(outgoing)
         elif result.action is None or is_awaited or not self.draft.text:
             self._perform(result)
+
+    def poll_transfers(self) -> None:
+        """Report the transfers that have ended."""
+        self._show_all(self.transfers.take_notices())
+
+    def _run_file_command(self, outgoing: Outgoing) -> None:
+        # The command is taken from what the user typed, not from the response. The node
+        # may run as another user, and must not choose which files we read or write.
+        name, *rest = strip_invisible(outgoing.text).split(maxsplit=1)
+        arguments = "".join(rest).strip()
+        try:
+            match name.lower():
+                case "/upload":
+                    self.transfers.upload(outgoing.conversation, arguments)
+                case "/download":
+                    self.transfers.download(outgoing.conversation, arguments)
+                case "/files":
+                    self._list_files(outgoing.conversation)
+                case "/cancel":
+                    canceled = self.transfers.cancel_all()
+                    self._show_all(canceled or [notice("Nothing was canceled.")])
+        except GossipChatError as exc:
+            self.show(ErrorNotice(notice(f"{name}: {exc}")))
+
+    def _list_files(self, conversation: schema.ConversationInfo) -> None:
+        messages: list[schema.Message] = []
+        self._requests.call(
+            schema.FilesRequest(room=conversation.id, limit=MAX_LISTED_FILES),
+            "Could not list the files",
+            messages.append,
+            on_end=lambda: self._show_all(map(notice, files_table(messages))),
+        )
 
     def _skip_late_switch(
         self, outgoing: Outgoing, target: schema.ConversationInfo
@@ -343,6 +391,7 @@ class ChatSession(ABC):
         return draft.conversation_name if conversation is None else conversation.name
 
     def _format_prompt(self, status: str = "") -> str:
+        status = self.transfers.progress or status
         line_count = count_lines(self.draft.text)
         if line_count > 1:
             status = f"({line_count} lines)"

@@ -29,6 +29,13 @@ class ClientAction(StrEnum):
     """Show recent messages without decoration, for copying."""
     NOTIFY = "notify"
     """Turn notifications ``on`` or ``off``, as the argument says."""
+    UPLOAD = "upload"
+    """Send a file. The argument is its path on the client's host, and a caption."""
+    DOWNLOAD = "download"
+    FILES = "files"
+    """List the conversation's files."""
+    CANCEL = "cancel"
+    """Cancel the client's uploads and downloads."""
 
 
 class CommandInfo(Result, frozen=True, kw_only=True):

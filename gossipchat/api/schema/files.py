@@ -84,7 +84,7 @@ class FileSent(Result, frozen=True, kw_only=True):
 
 
 class FileData(Result, frozen=True, kw_only=True):
-    """A piece of a file. On the wire, its bytes follow the line instead of being JSON."""
+    """A piece of a file. On the wire, its raw bytes follow a line of JSON."""
 
     data: bytes
 

@@ -324,6 +324,17 @@ COMMANDS = (
         "Show cluster members and delivery status",
         aliases=("/receipt",),
     ),
+    _client_command(
+        "/upload", ClientAction.UPLOAD, "Send a file", usage="FILE [CAPTION]"
+    ),
+    _client_command(
+        "/download",
+        ClientAction.DOWNLOAD,
+        "Save a file, by default the latest one here",
+        usage="[NUMBER [PATH]]",
+    ),
+    _client_command("/files", ClientAction.FILES, "List the files here"),
+    _client_command("/cancel", ClientAction.CANCEL, "Cancel uploads and downloads"),
     _client_command("/bare", ClientAction.BARE, "Show text for copying"),
     _client_command(
         "/notify", ClientAction.NOTIFY, "Turn notifications on or off", usage="[on|off]"

@@ -48,7 +48,8 @@ def export(
     Export history as JSON or as a web page.
 
     Without ROOM, this exports every room that you can read, including archived ones,
-    and your direct messages. Only you can read the file.
+    and your direct messages. Only you can read the file. Attachments are listed, but
+    their content is not included.
     """
     client = session.client
     conversations = _conversations_to_export(client, room)

@@ -305,13 +305,14 @@ def _deliver(
         always_echo: Whether the sender gets the message even without ``echo-message``.
     """
     # A batch is written in one piece, so all clients can share its reference, and the
-    # lines have to be encoded only once for each set of capabilities.
+    # lines have to be encoded only once for each set of capabilities. A link to a
+    # file is the exception, because it is one person's credential.
     multiline_id = f"m{message.n}"
     encodings: dict[frozenset[str], bytes] = {}
     for client in clients:
         capabilities = client.capabilities
         if origin is None or client is not origin.client:
-            if capabilities not in encodings:
+            if capabilities not in encodings or rendered.personalize is not None:
                 replies = rendered.replies_for(client, multiline_id)
                 lines = [reply.encode(capabilities) for reply in replies]
                 encodings[capabilities] = b"".join(lines)

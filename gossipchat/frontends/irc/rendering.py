@@ -10,11 +10,13 @@ Every line repeats the source and the tags, so the number of lines is limited. O
 """
 
 import re
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from datetime import UTC, datetime
+from functools import partial
 from itertools import islice
 from typing import NamedTuple
 
+from gossipchat.api.sizes import format_size
 from gossipchat.chat.bodies import (
     Archive,
     Edit,
@@ -50,7 +52,7 @@ from gossipchat.frontends.irc.protocol import (
     truncate,
 )
 from gossipchat.frontends.irc.users import User
-from gossipchat.node.api import ChatMessage, format_mode_changes
+from gossipchat.node.api import ChatMessage, FileLink, format_mode_changes
 
 READ_MARKER_CAPABILITY = "draft/read-marker"
 
@@ -86,6 +88,9 @@ MIN_TEXT_BYTES_PER_LINE = 200
 """Minimum room for text on a line. If the source and the target leave less than this,
 the end of each line is truncated."""
 
+MAX_FILE_LINE_BYTES = 280
+"""Size above which the link to a file gets a line of its own."""
+
 MAX_REPEATED_TAG_BYTES = 256
 """Maximum size of the client-only tags that are repeated on every line of a message."""
 
@@ -115,6 +120,8 @@ class RenderedMessage(NamedTuple):
     """The contents of the multiline batch, or empty if no batch is needed."""
     without_tags: "RenderedMessage | None" = None
     """For a reply, the form that quotes its parent in the text."""
+    personalize: "Callable[[IrcClient], RenderedMessage | None] | None" = None
+    """For a message with a file, renders the lines with the recipient's own link."""
 
     def replies_for(
         self, client: IrcClient, multiline_id: str, batch_id: str | None = None
@@ -127,6 +134,9 @@ class RenderedMessage(NamedTuple):
             multiline_id: The reference for the multiline batch, if one is needed.
             batch_id: The reference of an enclosing batch, if there is one.
         """
+        if self.personalize is not None:
+            own = self.personalize(client)
+            return own.replies_for(client, multiline_id, batch_id) if own else []
         if self.without_tags and "message-tags" not in client.capabilities:
             return self.without_tags.replies_for(client, multiline_id, batch_id)
         first = self.replies[0]
@@ -168,10 +178,12 @@ def render_message(
         return RenderedMessage((Reply(directory.server_name, "REDACT", params),))
     source, tags = source_and_tags(directory, message)
     envelope = _Envelope(source=source, target=target, tags=tags)
-    if message.reply_to is not None:
-        return _render_reply(directory, message, envelope)
+    if message.attachment is not None:
+        personalize = partial(_render_attachment, directory, message, envelope)
+        return RenderedMessage((), personalize=personalize)
     if isinstance(body, Written | Edit):
-        return _render_text(message, format_text(message, directory.nick_of), envelope)
+        text = format_text(message, directory.nick_of)
+        return _render_written(directory, message, text, envelope)
     if isinstance(body, RuleChange):
         return _render_rule_change(directory, body, envelope)
     if isinstance(body, Topic):
@@ -274,10 +286,37 @@ def _render_text(
     return _render_lines(envelope, command, lines, is_action=is_action)
 
 
-def _render_reply(
-    directory: UserDirectory, message: ChatMessage, envelope: _Envelope
+def _render_attachment(
+    directory: UserDirectory,
+    message: ChatMessage,
+    envelope: _Envelope,
+    client: IrcClient,
 ) -> RenderedMessage | None:
-    text = format_text(message, directory.nick_of)
+    attachment = message.attachment
+    if attachment is None or client.user is None:
+        return None
+    node = directory.node
+    if node.web_url is None:
+        location = f"(to save it: gossipchat download {message.id})"
+    else:
+        link = FileLink(client.user.id, message.id)
+        path = node.file_links.path(link, attachment.name)
+        location = f"{node.web_url.rstrip('/')}/{path}"
+    name = "".join(filter(str.isprintable, attachment.name))
+    label = f"[file] {name} ({format_size(attachment.size)})"
+    # Wrapping a long line could split the link.
+    fits = len(f"{label} {location}".encode()) <= MAX_FILE_LINE_BYTES
+    text = f"{label} {location}" if fits else f"{label}\n{location}"
+    if message.text:
+        text += f"\n{format_text(message, directory.nick_of)}"
+    return _render_written(directory, message, text, envelope)
+
+
+def _render_written(
+    directory: UserDirectory, message: ChatMessage, text: str, envelope: _Envelope
+) -> RenderedMessage | None:
+    if message.reply_to is None:
+        return _render_text(message, text, envelope)
     rendered = _render_text(message, text, envelope.with_tags(_reply_tags(message)))
     if rendered is None or message.parent is None:
         return rendered

@@ -1,0 +1,267 @@
+"""
+Upload and download files through a node's API socket, in constant memory.
+
+The client reads and writes the files itself. The node may run as another user, and must
+never open a path on a client's behalf. To cancel a transfer, close the client.
+
+Example:
+    with connect(data_dir) as client:
+        sent = upload_file(client, "ops", Path("report.pdf"))
+        save_file(client, find_file(client, sent.id), Path("/tmp"))
+"""
+
+from __future__ import annotations
+
+import itertools
+import os
+import re
+import stat
+import tempfile
+import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from enum import StrEnum
+from pathlib import Path
+from typing import BinaryIO
+
+from gossipchat.api import schema
+from gossipchat.client.connection import Client
+from gossipchat.errors import NodeStoppedError, RateLimitError, RefusedError
+from gossipchat.types import is_invisible
+
+READ_BYTES = 1024 * 1024
+
+MAX_NAME_BYTES = 200
+"""Length of a saved file's name. It leaves room for a number within the usual 255."""
+
+_UNSAFE_IN_NAME = re.compile(r'[/\\:*?"<>|]')
+
+
+class TransferStage(StrEnum):
+    """A part of a transfer. The values are labels for a progress bar."""
+
+    UPLOADING = "Uploading"
+    FETCHING = "Fetching"
+    """The node is getting the file from other members."""
+    SAVING = "Saving"
+
+
+ReportProgress = Callable[[TransferStage, int, int], None]
+"""Receives the stage, the number of bytes that are done, and the size of the file."""
+
+
+def _ignore_progress(stage: TransferStage, done: int, size: int) -> None:
+    pass
+
+
+def upload_file(
+    client: Client,
+    room: str,
+    path: Path,
+    *,
+    caption: str = "",
+    original: bool = False,
+    token: str | None = None,
+    report: ReportProgress = _ignore_progress,
+) -> schema.FileSent:
+    """
+    Send a file to a conversation, and return once it is on the node's disk.
+
+    Args:
+        client: The connection. It must be closed if this function fails.
+        room: The conversation.
+        path: A regular file. If it grows in the meantime, the new part is not sent.
+        caption: The text of the message.
+        original: Whether to send an image unchanged, with all of its metadata.
+        token: An idempotency token.
+        report: Receives the progress.
+
+    Raises:
+        GossipChatError: The file cannot be read, or the node has refused it.
+    """
+    with _explain_errors("read", path), _open_regular_file(path) as file:
+        size = os.fstat(file.fileno()).st_size
+        name = os.fsencode(path.name).decode(errors="replace")
+        start = schema.UploadRequest(room=room, name=name, size=size, original=original)
+        upload = client.request(start).upload
+        client.request(schema.UploadDataRequest(upload=upload))
+        request = schema.SendFileRequest(upload=upload, text=caption, token=token)
+        try:
+            _send_content(client, file, size, report)
+            return _send_message(client, request)
+        except NodeStoppedError:
+            if client.closing_error is None:
+                raise
+            raise client.closing_error from None
+
+
+def _send_content(
+    client: Client, file: BinaryIO, size: int, report: ReportProgress
+) -> None:
+    done = 0
+    while done < size:
+        piece = file.read(min(READ_BYTES, size - done))
+        if not piece:
+            raise RefusedError("the file shrank while it was being read; try again")
+        client.send_bytes(piece)
+        done += len(piece)
+        report(TransferStage.UPLOADING, done, size)
+
+
+def _send_message(client: Client, request: schema.SendFileRequest) -> schema.FileSent:
+    while True:
+        try:
+            # Syncing several gigabytes to a slow disk takes minutes.
+            return client.request(request, timeout=None)
+        except RateLimitError as exc:
+            time.sleep(exc.retry_after)
+
+
+def find_file(client: Client, reference: str) -> schema.Message:
+    """
+    Return the message that has a file, given its ID or its arrival number.
+
+    Raises:
+        UsageError: There is no such message, or it has no file.
+    """
+    if not re.fullmatch(r"[0-9]{1,15}", reference):
+        return client.request(schema.FileRequest(target=reference))
+    number = int(reference)
+    for message in list(client.stream(schema.FilesRequest(until=number + 1, limit=1))):
+        if message.n == number:
+            return message
+    raise RefusedError(f"there is no file number {number}; it may have been deleted")
+
+
+def attachment_of(message: schema.Message) -> schema.AttachmentInfo:
+    """Return a message's file, or raise ``RefusedError`` if it has none."""
+    if message.attachment is None:
+        raise RefusedError("that message has no file")
+    return message.attachment
+
+
+def download_file(
+    client: Client,
+    message: schema.Message,
+    output: BinaryIO,
+    report: ReportProgress = _ignore_progress,
+) -> None:
+    """
+    Write a message's file to a stream. The node fetches the file first if necessary.
+
+    Raises:
+        GossipChatError: The file is unavailable, or the node has stopped.
+    """
+    size = attachment_of(message).size
+    watch_id = client.send(schema.WatchFilesRequest())
+    download_id = client.send(schema.DownloadRequest(target=message.id))
+    done = 0
+    while True:
+        response = client.next_response()
+        result = response.unwrap()
+        if response.request_id == watch_id:
+            if result.id == message.id and not done:
+                report(TransferStage.FETCHING, min(result.received_bytes, size), size)
+        elif response.request_id == download_id:
+            if response.is_last:
+                break
+            output.write(result.data)
+            done += len(result.data)
+            report(TransferStage.SAVING, done, size)
+    client.send(schema.StopRequest(stream=watch_id))
+    if done != size:
+        raise RefusedError(f"the node sent {done} of {size} bytes; try again")
+
+
+def save_file(
+    client: Client,
+    message: schema.Message,
+    destination: Path,
+    report: ReportProgress = _ignore_progress,
+) -> Path:
+    """
+    Download a message's file, and return its path. Only its owner can read it.
+
+    The file appears under its name only once it is complete.
+
+    Args:
+        client: The connection. It must be closed if this function fails.
+        message: The message.
+        destination: The file to create or replace, or a directory. In a directory, the
+            file gets a safe form of the sender's name, and never replaces another one.
+        report: Receives the progress.
+
+    Raises:
+        GossipChatError: The file is unavailable, or cannot be written.
+    """
+    with _explain_errors("write", destination):
+        is_directory = destination.is_dir()
+        if destination.exists() and not is_directory and not destination.is_file():
+            # Renaming would replace a pipe or a device such as /dev/null.
+            with destination.open("wb") as output:
+                download_file(client, message, output, report)
+            return destination
+
+        directory = destination if is_directory else destination.parent
+        descriptor, partial = tempfile.mkstemp(".part", ".gossipchat-", directory)
+        try:
+            with open(descriptor, "wb") as output:
+                download_file(client, message, output, report)
+            if is_directory:
+                name = safe_file_name(attachment_of(message).name)
+                destination = _reserve_path(directory / name)
+            os.replace(partial, destination)
+        finally:
+            Path(partial).unlink(missing_ok=True)
+    return destination
+
+
+def safe_file_name(name: str) -> str:
+    """Turn a sender's name into one that is not a path, an option or a hidden file."""
+    visible = "".join(
+        "_" if character != " " and _is_unprintable(character) else character
+        for character in _UNSAFE_IN_NAME.sub("_", name)
+    )
+    # The end is kept because it has the extension.
+    shortened = visible.encode()[-MAX_NAME_BYTES:].decode(errors="ignore")
+    return shortened.lstrip(" .-~").rstrip(" .") or "file"
+
+
+def _is_unprintable(character: str) -> bool:
+    return not character.isprintable() or is_invisible(character)
+
+
+def _reserve_path(wanted: Path) -> Path:
+    """Create an empty file at a path, or at a numbered one if that is taken."""
+    path = wanted
+    numbers = itertools.count(1)
+    while True:
+        try:
+            path.touch(mode=0o600, exist_ok=False)
+            return path
+        except FileExistsError:
+            path = wanted.with_stem(f"{wanted.stem} ({next(numbers)})")
+
+
+@contextmanager
+def _open_regular_file(path: Path) -> Iterator[BinaryIO]:
+    # This comes first because opening a pipe would block.
+    if not stat.S_ISREG(path.stat().st_mode):
+        raise RefusedError(
+            f"{path} is not a regular file; save it as one, for example with tar"
+        )
+    with path.open("rb") as file:
+        # The files in /proc claim to be empty.
+        if not os.fstat(file.fileno()).st_size and file.read(1):
+            raise RefusedError(f"the size of {path} is unknown; upload a copy of it")
+        yield file
+
+
+@contextmanager
+def _explain_errors(action: str, path: Path) -> Iterator[None]:
+    try:
+        yield
+    except BrokenPipeError:
+        raise  # The reader of the command's output has exited.
+    except OSError as exc:
+        raise RefusedError(f"cannot {action} {path}: {exc.strerror}") from None
