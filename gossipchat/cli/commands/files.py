@@ -145,8 +145,24 @@ def _wait_until_safe(client: Client, message_id: str) -> None:
     if sys.stderr.isatty():
         _print_note("sent; waiting for other members to store the file")
     client.output_fd = None  # The reader may exit as soon as it has the ID.
-    while not _status_of(client, message_id).is_safe:
+    while not (status := _status_of(client, message_id)).is_safe:
+        # A cluster of two could otherwise never finish.
+        if status.copies and _count_possible_holders(client) <= status.copies:
+            _print_note(
+                "the file has only one other copy; no other member can keep one"
+            )
+            return
         time.sleep(POLL_INTERVAL)
+
+
+def _count_possible_holders(client: Client) -> int:
+    """Count the other online members that are neither behind NAT nor Serf agents."""
+    return sum(
+        member.id not in (None, client.hello.id)
+        and member.status in ("alive", "suspect")
+        and not member.relayed
+        for member in client.stream(schema.MembersRequest())
+    )
 
 
 def _status_of(client: Client, message_id: str) -> schema.FileStatusInfo:
