@@ -513,7 +513,7 @@ def format_status(status: schema.StatusInfo) -> list[str]:
         ("IRC", frontends["irc"]),
     ]
     if status.files.count:
-        used, limit = map(_format_size, (status.files.bytes, status.files.limit))
+        used, limit = map(format_size, (status.files.bytes, status.files.limit))
         rows.append(("files", f"{status.files.count} stored, {used} of {limit}"))
     if status.team is not None:
         rows.append(("team", _format_team(status.team)))

@@ -156,11 +156,10 @@ def _wait_until_safe(client: Client, message_id: str) -> None:
 
 
 def _count_possible_holders(client: Client) -> int:
-    """Count the other online members that are neither behind NAT nor Serf agents."""
+    """Count the other online members that are not Serf agents."""
     return sum(
         member.id not in (None, client.hello.id)
         and member.status in ("alive", "suspect")
-        and not member.relayed
         for member in client.stream(schema.MembersRequest())
     )
 
