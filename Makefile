@@ -121,6 +121,7 @@ bench-full: .venv/benched
 	$(REAL)/partition_recovery.py --real --durations 30 --shapes half,one --seeds 2 $(SERF)
 	$(REAL)/partition_recovery.py --real --durations 30 --shapes half,one --seeds 2 --relayed 12
 	$(REAL)/nat.py
+	$(REAL)/files.py
 	$(REAL)/removal.py
 	$(REAL)/broadcast.py --real --sizes 16 --losses 0,5 --killed 50 --seeds 1 $(SERF)
 	$(REAL)/throughput.py --seconds 8 --single-seconds 60 $(SERF)

@@ -1,8 +1,8 @@
 """
 The messages that members exchange about files.
 
-They travel in ``TransferSegment`` frames on transfer connections. Each is a msgpack array that
-starts with its type (docs/reference/wire-format.md).
+They travel in ``TransferSegment`` frames on transfer connections. Each is a msgpack
+array that starts with its type (docs/reference/wire-format.md).
 """
 
 from enum import IntEnum
