@@ -122,7 +122,7 @@ def measure_speed(lab: NatLab, args: Namespace) -> tuple[str, Results]:
 
     results = {"gossipchat": ours}
     if Path(SSHD).exists():
-        (process,) = _start_scp(lab, path, sender, [receiver])
+        (process,) = _start_scp(lab, path, sender, [receiver], sync=True)
         results["scp"] = _time_transfer(
             nodes, lambda: process.poll() is not None, args.mib * MIB
         )
@@ -165,9 +165,9 @@ def measure_uplink(lab: NatLab, args: Namespace) -> tuple[str, Results]:
         )
     }
     if Path(SSHD).exists():
-        sender.request("delete", target=message_id)
+        sender.request("redact", target=message_id)
         pause(SETTLE_TIME)
-        _start_scp(lab, path, sender, receivers)
+        _start_scp(lab, path, sender, receivers, sync=False)
         pause(SETTLE_TIME)
         results["scp"] = measure(
             lambda: sum(copy.stat().st_size for copy in lab.home.glob("copy-*"))
@@ -260,7 +260,7 @@ def _cpu_seconds(node: NodeProcess) -> float:
 
 
 def _start_scp(
-    lab: NatLab, path: Path, sender: NodeProcess, receivers: Sequence[NodeProcess]
+    lab: NatLab, path: Path, sender: NodeProcess, receivers: Sequence[NodeProcess], *, sync: bool
 ) -> list[subprocess.Popen[bytes]]:
     """Start copying a file to each receiver's host, and return the processes."""
     key = lab.home / "ssh-key"
@@ -275,6 +275,7 @@ def _start_scp(
             f"PidFile={pid_file}",
             "AuthenticationMethods=publickey",
             "StrictModes=no",
+            "ClientAliveInterval=5",
             "UsePAM=yes",
             "Subsystem=sftp internal-sftp",
         ]
@@ -283,13 +284,15 @@ def _start_scp(
         lab.wait_for(pid_file.exists)
 
     client = (
-        f"scp -q -F none -i {key} -P {SSH_PORT} -oBatchMode=yes"
+        f"scp -q -F none -i {key} -P {SSH_PORT} -oBatchMode=yes -oServerAliveInterval=5"
         f" -oStrictHostKeyChecking=no -oUserKnownHostsFile={os.devnull}"
     )
     processes = []
     for node in receivers:
         copy = lab.home / f"copy-{node.name}"
-        script = f"{client} {path} {lab.host_of(node.name)}:{copy} && sync {copy}"
+        scp = f"{client} {path} {lab.host_of(node.name)}:{copy}"
+        # With exec, the lab's cleanup kills scp itself instead of the shell.
+        script = f"{scp} && sync {copy}" if sync else f"exec {scp}"
         command = (*lab.command_prefix(sender.name), "sh", "-c", script)
         processes.append(lab.spawn(*command, output=subprocess.DEVNULL))
     return processes

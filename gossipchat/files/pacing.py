@@ -40,6 +40,9 @@ MAX_BASE_DELAY = 0.35
 """Longest round trip, in seconds, that is attributed to distance. A receiver could
 otherwise delay its first acks, and then hide a queue of that length."""
 
+MAX_DISTANT_WINDOW = 65_536
+"""Window up to which a longer round trip is believed, for satellite links."""
+
 MIN_WINDOW = 4096
 INITIAL_WINDOW = 8192
 MAX_WINDOW = 2 << 20
@@ -96,7 +99,9 @@ class DelayWindow:
     def update(self, acked: int, round_trip: float, *, may_grow: bool) -> None:
         """Adjust the window after ``acked`` bytes were acknowledged."""
         self._minimum = min(self._minimum, round_trip)
-        base = min(self._minimum, self._previous_minimum, MAX_BASE_DELAY)
+        base = min(self._minimum, self._previous_minimum)
+        if self.size > MAX_DISTANT_WINDOW:
+            base = min(base, MAX_BASE_DELAY)
         # At a given bandwidth, the round trip is proportional to the window. Scaling by
         # this ratio once per round trip therefore approaches the target without
         # overshooting it, as in FAST TCP.

@@ -331,6 +331,14 @@ def test_three_receivers_fill_a_bloated_uplink_without_delaying_chat(
     assert count_suspicions(cluster) == 0
 
 
+def test_satellite_link_is_not_mistaken_for_a_full_queue() -> None:
+    conditions = NetworkConditions.uniform(latency=0.32, spread=0.002)
+    cluster = start_cluster(seed=0, size=2, conditions=conditions)
+    file = cluster.nodes["n0"].files.upload(contents(MIB))
+
+    assert fetches(cluster.nodes["n1"], file, timeout=45)
+
+
 # --- NAT and teams --------------------------------------------------------------------
 
 
