@@ -40,6 +40,7 @@ class RawLink:
         name: NodeName,
         cluster_key: bytes,
         is_team: bool = False,
+        is_transfer: bool = False,
         on_frame: Callable[[frames.Frame], None] = lambda frame: None,
     ) -> None:
         self._on_frame = on_frame
@@ -60,7 +61,13 @@ class RawLink:
             receiver=peer_key,
             is_dialer=True,
         )
-        hello = frames.Hello(version=LINK_VERSION, mac=mac, name=name, is_team=is_team)
+        hello = frames.Hello(
+            version=LINK_VERSION,
+            mac=mac,
+            name=name,
+            is_team=is_team,
+            is_transfer=is_transfer,
+        )
         self.send(frames.encode_frame(hello))
 
     def __enter__(self) -> Self:
