@@ -62,6 +62,7 @@ class InlineTransport:
     """The parts of a transport that chat needs: timers and a worker thread."""
 
     links = None
+    transfers = None
 
     def __init__(self, reactor: Any) -> None:
         self.reactor = reactor

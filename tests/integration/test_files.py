@@ -1,0 +1,171 @@
+"""Tests for attachments between real nodes: replicas, deletion, repair and quotas."""
+
+import tracemalloc
+from pathlib import Path
+from random import Random
+
+from gossipchat.chat.bodies import Invitation
+from gossipchat.errors import RefusedError
+from gossipchat.files.format import CHUNK_BYTES
+from gossipchat.identity.person import PersonKind
+from gossipchat.node.chat_node import ChatNode
+from gossipchat.node.file_service import FileState, FileStatus
+from gossipchat.node.person_view import PersonView
+from gossipchat.types import EntryId
+from tests.attachments import read_file, send_file, stored_files
+from tests.integration.nodes import LOBBY, NodeTestCase, wait_until_all_alive
+from tests.integration.support import wait_until
+
+CONTENT = Random(1).randbytes(3 * CHUNK_BYTES + 5)
+
+
+def owner_of(node: ChatNode) -> PersonView:
+    return node.view(node.people.owner)
+
+
+def files_on(node: ChatNode) -> list[Path]:
+    return stored_files(node.settings.data)
+
+
+def count_from(uploader: ChatNode, node: ChatNode) -> int:
+    """Count the complete files of one uploader that a node keeps."""
+    paths = (path for path in files_on(node) if path.suffix == ".kept")
+    return sum(path.parent.name == uploader.key.hex() for path in paths)
+
+
+async def wait_for_status(
+    view: PersonView, message_id: EntryId, **expected: object
+) -> FileStatus:
+    """Wait until a message is readable, and its file's status has some values."""
+    arrived = []
+    unsubscribe = view.watch_messages(lambda message: arrived.append(message.id))
+    if await view.message(message_id) is None:
+        await wait_until(lambda: message_id in arrived)
+    unsubscribe()
+    message = await view.message(message_id)
+    assert message is not None
+
+    def matches() -> bool:
+        status = view.files.status(message)
+        return all(getattr(status, name) == expected[name] for name in expected)
+
+    await wait_until(matches)
+    return view.files.status(message)
+
+
+class FileTests(NodeTestCase):
+    async def start_node(
+        self, name: str, *args: str, seed: ChatNode | None = None, quota: int = 1 << 26
+    ) -> ChatNode:
+        config = self.make_directory() / "config.toml"
+        config.write_text(
+            f"[files]\nmax_bytes = {quota}\nmin_free_bytes = 0\n[chat]\nsay_rate = 0\n"
+        )
+        seeds = [f"--seed={seed.address}"] if seed else []
+        service = await self.start_service(name, f"--config={config}", *seeds, *args)
+        return service.node
+
+    async def test_replica_outside_a_private_room_has_no_name_key_or_plaintext(
+        self,
+    ) -> None:
+        """The recipient is an account on Bert's node. Cara's node is only a replica."""
+        anna = await self.start_node("anna")
+        bert = await self.start_node("bert", seed=anna)
+        cara = await self.start_node("cara", seed=anna)
+        dora = bert.view(bert.people.create(PersonKind.ACCOUNT, "dora").id)
+        await wait_until_all_alive(anna, bert, cara)
+        await wait_until(lambda: anna.people.find("dora"))
+        sender = owner_of(anna)
+        room = await sender.create_private_room("plans")
+        await sender.send(room, Invitation(person=dora.id))
+        await wait_until(lambda: dora.can_read(room))
+        await dora.join_private_room(room)
+        secrets = [b"merger-plan", b"for your eyes", CONTENT[:16], CONTENT[-16:]]
+
+        for conversation in (room, sender.direct(dora.id)):
+            sent = await send_file(
+                sender,
+                conversation,
+                CONTENT,
+                "merger-plan.bin",
+                caption="for your eyes",
+            )
+            await wait_for_status(sender, sent, is_safe=True, copies=2)
+            await wait_for_status(dora, sent)
+            self.assertEqual(await read_file(dora, sent), CONTENT)
+            secrets.append((await dora.files.open(sent)).attachment.key)
+            for outsider in (bert, cara):
+                with self.raises(RefusedError, "not found"):
+                    await owner_of(outsider).files.open(sent)
+
+        self.assertEqual(count_from(anna, cara), 2)
+        await cara.close()
+        paths = [path for path in cara.settings.data.rglob("*") if path.is_file()]
+        on_disk = b"".join(bytes(path) + path.read_bytes() for path in paths)
+        self.assertEqual([secret for secret in secrets if secret in on_disk], [])
+
+    async def test_corrupt_copy_is_repaired_and_deletion_reaches_an_offline_node(
+        self,
+    ) -> None:
+        anna = await self.start_node("anna")
+        bert = await self.start_node("bert", seed=anna)
+        cara_service = await self.start_service("cara", f"--seed={anna.address}")
+        cara = cara_service.node
+        await wait_until_all_alive(anna, bert, cara)
+        sent = await send_file(owner_of(anna), LOBBY, CONTENT)
+        await wait_for_status(owner_of(anna), sent, is_safe=True)
+        await wait_for_status(owner_of(bert), sent, state=FileState.STORED)
+        (copy,) = files_on(bert)
+        with copy.open("r+b") as stored:
+            stored.write(b"bit rot")
+
+        self.assertEqual(await read_file(owner_of(bert), sent), CONTENT)
+        status = await bert.status()
+        self.assertEqual(status.files.used_bytes, copy.stat().st_size)
+        self.assertIn("gossipchat_files 1.0", await bert.metrics())
+
+        await cara_service.stopService()
+        await owner_of(anna).delete(sent)
+        await wait_until(lambda: not files_on(anna) and not files_on(bert))
+        self.assertEqual(len(files_on(cara)), 1)
+        await self.start_service(
+            "cara", f"--seed={anna.address}", data_dir=cara.settings.data
+        )
+        await wait_until(lambda: not files_on(cara))
+
+    async def test_flood_of_ten_times_the_quota_leaves_other_members_files_alone(
+        self,
+    ) -> None:
+        slots = 4
+        anna = await self.start_node("anna")
+        bert = await self.start_node("bert", seed=anna, quota=slots * CHUNK_BYTES)
+        await wait_until_all_alive(anna, bert)
+        precious = await send_file(owner_of(anna), LOBBY, b"precious")
+        await wait_for_status(owner_of(anna), precious, copies=1)
+        mallory = await self.start_node("mallory", seed=anna)
+        await wait_until_all_alive(anna, bert, mallory)
+
+        for _ in range(10 * slots):
+            sent = await send_file(owner_of(mallory), LOBBY, b"junk")
+            await wait_for_status(owner_of(mallory), sent, is_safe=True)
+
+        self.assertEqual(count_from(anna, bert), 1)
+        self.assertEqual(len(files_on(bert)), slots)
+        self.assertEqual(await read_file(owner_of(bert), precious), b"precious")
+
+    async def test_memory_does_not_grow_with_the_size_of_a_file(self) -> None:
+        view = owner_of(await self.start_node("anna"))
+        piece = bytes(4 * CHUNK_BYTES)
+        size = 128 * len(piece)
+        tracemalloc.start()
+        self.addCleanup(tracemalloc.stop)
+
+        upload = await view.files.start_upload(LOBBY, "zeros", size)
+        for _ in range(0, size, len(piece)):
+            await upload.write(piece)
+        reader = await view.files.open(await view.files.send(upload))
+        for offset in range(0, size, len(piece)):
+            self.assertEqual(await reader.read(offset, len(piece)), piece)
+
+        _, peak_bytes = tracemalloc.get_traced_memory()
+        self.assertLess(peak_bytes, size // 4)
