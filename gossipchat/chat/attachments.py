@@ -83,8 +83,10 @@ class Attachment(Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     def record(self) -> "FileRecord":
         """Return the part of the attachment that every node may know."""
-        parts = [self] if self.thumbnail is None else [self, self.thumbnail]
-        return FileRecord(files=tuple((part.size, part.digest) for part in parts))
+        files = [(self.size, self.digest)]
+        if self.thumbnail is not None:
+            files.append((self.thumbnail.size, self.thumbnail.digest))
+        return FileRecord(files=tuple(files))
 
 
 class FileRecord(Struct, frozen=True, kw_only=True):

@@ -206,8 +206,9 @@ class FileService:
         self._check_timer.cancel()
         for file in list(self._wanted):
             self._end_wait(file, "the node is shutting down")
-        for upload in list(self._uploads):
-            await upload.abort()
+        # One upload may be waiting for another's decoder, so abort all before waiting.
+        for aborted in [upload.abort() for upload in list(self._uploads)]:
+            await aborted
         if self._worker is not None:
             self._worker.submit(self._disk.close)
             await self.in_thread(self._worker.shutdown)
@@ -469,34 +470,42 @@ class FileService:
 
     @deferred
     async def _open_download(self, effect: events.OpenDownload) -> None:
+        # The download can be closed, and even opened again, during each of the waits.
         file = effect.file
         self._opening[file] = effect
         try:
             await self._loaded.wait()
             record = await self._find_record(file)
+            if self._opening.get(file) is not effect:
+                return
+            if isinstance(record, NoRecord):
+                reason = "the file has been deleted, or its record has not arrived yet"
+                self._driver.feed(events.DownloadFailed(file, reason, is_unknown=True))
+                return
+            await self._open_recorded(effect, record)
         finally:
-            is_current = self._opening.get(file) is effect
-            if is_current:
+            if self._opening.get(file) is effect:
                 del self._opening[file]
-        if not is_current:
-            return
-        if isinstance(record, NoRecord):
-            reason = "the file has been deleted, or its record has not arrived yet"
-            self._driver.feed(events.DownloadFailed(file, reason, is_unknown=True))
-            return
+        # A deletion that arrived after the lookup has not seen this file on disk.
+        await self._check({file: record.lock})
+
+    async def _open_recorded(
+        self, effect: events.OpenDownload, record: RecordedFile
+    ) -> None:
+        file = effect.file
         if not self._counts(record):
             raise RefusedError("the device that sent the file has been removed")
         if effect.is_replica and record.was_evicted and file not in self._stored:
             raise RefusedError("this node has already evicted the file")
-
         purpose = SpacePurpose.REPLICA if effect.is_replica else SpacePurpose.DOWNLOAD
         missing = await self.on_disk(
             lambda disk: disk.open_download(file, record.lock, purpose)
         )
-        self._recorded.add(file)
-        self._driver.feed(events.DownloadOpened(file, missing))
-        # A deletion that arrived after the lookup has not seen this file on disk.
-        await self._check({file: record.lock})
+        if self._opening.get(file) is effect:
+            self._recorded.add(file)
+            self._driver.feed(events.DownloadOpened(file, missing))
+        elif file not in self._opening:
+            await self.on_disk(lambda disk: disk.close_download(file))
 
     @deferred
     async def _finish_download(self, effect: events.FinishDownload) -> None:

@@ -294,11 +294,13 @@ class FileStore:
 
     def open_download(self, file: FileRef, lock: bytes, purpose: SpacePurpose) -> bytes:
         """Prepare to write a file's blocks, and return ``find_missing_chunks``."""
-        self.close_download(file)
+        # Someone may have deleted or replaced the file since it was opened for reading.
+        self._close_descriptors(file)
         stored = self.get(file)
         with _explaining_errors(self._directory):
             if stored is None:
                 return self._create_download(file, lock, purpose)
+            self._subdirectory(file.uploader.hex())
             path = self._path_of(stored)
             writer = _Writer(path, self._config.min_free_bytes, expected_bytes=0)
             try:

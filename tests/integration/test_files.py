@@ -1,11 +1,13 @@
 """Tests for attachments between real nodes: replicas, deletion, repair and quotas."""
 
+import subprocess
 import tracemalloc
 from pathlib import Path
 from random import Random
+from unittest import SkipTest
 
 from gossipchat.chat.bodies import Invitation
-from gossipchat.errors import RefusedError
+from gossipchat.errors import RefusedError, StoreError
 from gossipchat.files.format import CHUNK_BYTES
 from gossipchat.identity.person import PersonKind
 from gossipchat.node.chat_node import ChatNode
@@ -13,8 +15,9 @@ from gossipchat.node.file_service import FileState, FileStatus
 from gossipchat.node.person_view import PersonView
 from gossipchat.types import EntryId
 from tests.attachments import read_file, send_file, stored_files
-from tests.integration.nodes import LOBBY, NodeTestCase, wait_until_all_alive
+from tests.integration.nodes import LOBBY, NodeTestCase, say, wait_until_all_alive
 from tests.integration.support import wait_until
+from tests.teams import TeamBuilder
 
 CONTENT = Random(1).randbytes(3 * CHUNK_BYTES + 5)
 
@@ -65,13 +68,22 @@ class FileTests(NodeTestCase):
         service = await self.start_service(name, f"--config={config}", *seeds, *args)
         return service.node
 
+    def mount_small_disk(self) -> Path:
+        disk = self.make_directory()
+        mount = ["mount", "-t", "tmpfs", "-o", "size=8m,mode=700", "none", str(disk)]
+        if subprocess.run(mount, capture_output=True, check=False).returncode:
+            raise SkipTest("cannot mount a tmpfs")
+        self.addCleanup(lambda: subprocess.check_call(["umount", "--lazy", disk]))
+        return disk
+
     async def test_replica_outside_a_private_room_has_no_name_key_or_plaintext(
         self,
     ) -> None:
         """The recipient is an account on Bert's node. Cara's node is only a replica."""
         anna = await self.start_node("anna")
         bert = await self.start_node("bert", seed=anna)
-        cara = await self.start_node("cara", seed=anna)
+        cara_service = await self.start_service("cara", f"--seed={anna.address}")
+        cara = cara_service.node
         dora = bert.view(bert.people.create(PersonKind.ACCOUNT, "dora").id)
         await wait_until_all_alive(anna, bert, cara)
         await wait_until(lambda: anna.people.find("dora"))
@@ -99,7 +111,7 @@ class FileTests(NodeTestCase):
                     await owner_of(outsider).files.open(sent)
 
         self.assertEqual(count_from(anna, cara), 2)
-        await cara.close()
+        await cara_service.stopService()
         paths = [path for path in cara.settings.data.rglob("*") if path.is_file()]
         on_disk = b"".join(bytes(path) + path.read_bytes() for path in paths)
         self.assertEqual([secret for secret in secrets if secret in on_disk], [])
@@ -133,6 +145,28 @@ class FileTests(NodeTestCase):
         )
         await wait_until(lambda: not files_on(cara))
 
+    async def test_linked_device_reads_and_deletes_a_direct_messages_file(self) -> None:
+        team = TeamBuilder.of("anna", "bert")
+        team.link("phone", to="anna")
+        nodes: list[ChatNode] = []
+        for name in ("anna", "phone", "bert"):
+            data_dir = self.make_directory()
+            team.install(name, data_dir)
+            seeds = [f"--seed={node.address}" for node in nodes]
+            service = await self.start_service(name, *seeds, data_dir=data_dir)
+            nodes.append(service.node)
+        await wait_until_all_alive(*nodes)
+        laptop, phone, bert = map(owner_of, nodes)
+
+        sent = await send_file(phone, phone.direct(bert.id), CONTENT)
+        await wait_for_status(phone, sent, is_safe=True)
+        for reader in (laptop, bert):
+            await wait_for_status(reader, sent)
+            self.assertEqual(await read_file(reader, sent), CONTENT)
+        await laptop.delete(sent)
+
+        await wait_until(lambda: not any(map(files_on, nodes)))
+
     async def test_flood_of_ten_times_the_quota_leaves_other_members_files_alone(
         self,
     ) -> None:
@@ -145,13 +179,39 @@ class FileTests(NodeTestCase):
         mallory = await self.start_node("mallory", seed=anna)
         await wait_until_all_alive(anna, bert, mallory)
 
-        for _ in range(10 * slots):
-            sent = await send_file(owner_of(mallory), LOBBY, b"junk")
-            await wait_for_status(owner_of(mallory), sent, is_safe=True)
+        flooder = owner_of(mallory)
+        for _ in range(0, 10 * slots, slots - 1):
+            wave = [await send_file(flooder, LOBBY, b"junk") for _ in range(slots - 1)]
+            for sent in wave:
+                await wait_for_status(flooder, sent, is_safe=True)
 
         self.assertEqual(count_from(anna, bert), 1)
         self.assertEqual(len(files_on(bert)), slots)
         self.assertEqual(await read_file(owner_of(bert), precious), b"precious")
+
+    async def test_full_disk_refuses_files_but_not_messages(self) -> None:
+        disk = self.mount_small_disk()
+        config = disk / "config.toml"
+        config.write_text(f"[files]\nmin_free_bytes = {3 << 20}\n")
+        service = await self.start_service(
+            "anna", f"--config={config}", data_dir=disk / "data"
+        )
+        anna = service.node
+        view = owner_of(anna)
+        earlier = await send_file(view, LOBBY, CONTENT)
+
+        with self.raises(RefusedError, "3 MiB is kept free for messages"):
+            await view.files.start_upload(LOBBY, "large", 5 << 20)
+        upload = await view.files.start_upload(LOBBY, "unlucky", 2 << 20)
+        await upload.write(bytes(1 << 20))
+        (disk / "another program's file").write_bytes(bytes(3 << 20))
+        with self.raises(StoreError, "too full for this file; free some space"):
+            await upload.write(bytes(1 << 20))
+
+        await say(anna, "still working")
+        self.assertEqual(len(files_on(anna)), 1)
+        self.assertEqual(await read_file(view, earlier), CONTENT)
+        self.assertTrue((await anna.status()).store_ok)
 
     async def test_memory_does_not_grow_with_the_size_of_a_file(self) -> None:
         view = owner_of(await self.start_node("anna"))

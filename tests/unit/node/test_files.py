@@ -6,14 +6,17 @@ The tests stand in for the transfer state machine by passing its effects to the 
 
 from collections.abc import Iterator
 from random import Random
+from typing import Any
 
 import pytest
+from twisted.internet.defer import Deferred
 
 from gossipchat.chat.bodies import Say
 from gossipchat.chat.conversation import PublicRoom
 from gossipchat.chat.entries import EntryKind
 from gossipchat.chat.message import ChatMessage
 from gossipchat.chat.spans import Text
+from gossipchat.effects import KeptEntriesChanged
 from gossipchat.errors import RateLimitError, RefusedError, UsageError
 from gossipchat.files.events import FinishDownload, OpenDownload, WriteBlocks
 from gossipchat.files.format import MAX_FILE_BYTES, FileRef
@@ -136,7 +139,7 @@ def test_other_people_on_the_node_cannot_reach_a_file_that_they_may_not_read(
         sent = result_of(send_file(cara, conversation, CONTENT))
         upload = result_of(cara.files.start_upload(conversation, "a", 0))
         files = node.owner.files
-        attempts = [
+        attempts: list[Deferred[Any]] = [
             files.open(sent),
             files.fetch(sent),
             files.cancel(sent),
@@ -228,6 +231,7 @@ def test_hidden_file_of_a_removed_device_is_withdrawn_and_later_deleted(
     assert bert.file_service.status(file).state is FileState.STORED
 
     devices.unlink(phone)
+    bert.driver.feed(KeptEntriesChanged(phone.key, kept={}))
     bert.settle()
 
     assert bert.file_service.status(file).state is FileState.REMOTE
