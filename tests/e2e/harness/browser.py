@@ -6,6 +6,7 @@ network namespace runs in that namespace too.
 """
 
 import os
+import shlex
 import shutil
 import warnings
 from collections.abc import Callable, Iterable, Iterator
@@ -80,7 +81,7 @@ class Browser:
 
         # The wrapper script starts Chromium in the node's network namespace.
         wrapper = self.home / "chromium"
-        prefix = " ".join(node.lab.command_prefix(node.name))
+        prefix = shlex.join(node.lab.command_prefix(node.name))
         wrapper.write_text(f'#!/bin/sh\nexec {prefix} {CHROMIUM} "$@"\n', "ascii")
         wrapper.chmod(0o700)
 

@@ -54,7 +54,7 @@ export function listDevices({ members, people, localId, isTeam }) {
 
   const devices = new Map(isTeam ? roster : []);
   const admitted = members.filter(({ id }) => !isTeam || id === localId || roster.has(id ?? ""));
-  const partitioned = findPartitioned(admitted);
+  const partitioned = findPartitioned(admitted, localId);
   for (const member of admitted) {
     const key = member.id ?? `agent ${member.name}`;
     const known = devices.get(key);
@@ -83,12 +83,18 @@ export function isConnected({ state }) {
  * A closed laptop and a partitioned one look the same from here: both stop responding without a
  * goodbye. One such device is an everyday event, so only several at once count as a partition.
  *
+ * After a restart, the node lists all members as dead until it hears from them. It did not see
+ * those go, so they do not count.
+ *
  * @param {MemberInfo[]} members
+ * @param {string | undefined} localId
  */
-function findPartitioned(members) {
+function findPartitioned(members, localId) {
+  const startedAt = Date.parse(members.find(({ id }) => id === localId)?.since ?? "");
   const lost = members
     .filter(({ status, cause }) => status === "dead" && cause === "unresponsive")
     .map((member) => ({ member, time: Date.parse(member.since) }))
+    .filter(({ time }) => time > startedAt)
     .sort((a, b) => a.time - b.time);
   const together = lost.filter(({ time }, index) =>
     [lost[index - 1], lost[index + 1]].some(

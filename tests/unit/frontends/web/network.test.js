@@ -1,0 +1,67 @@
+/** Tests of how the web UI turns members and people into devices. */
+
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { listDevices } from "./network/devices.js";
+import { suggestNick } from "./team/names.js";
+
+const isoTime = (seconds) => new Date(seconds * 1000).toISOString();
+
+function alive(name, seconds = 0) {
+  return { name, id: name, status: "alive", cause: null, since: isoTime(seconds) };
+}
+
+function dead(name, seconds, cause = "unresponsive") {
+  return { name, id: name, status: "dead", cause, since: isoTime(seconds) };
+}
+
+function person(nick, deviceNames, kind = "owner") {
+  return { nick, kind, devices: deviceNames.map((name) => ({ id: name, name })) };
+}
+
+function statesOf(members) {
+  const devices = listDevices({ members, people: [], localId: "a", isTeam: false });
+  return devices.map(({ state }) => state);
+}
+
+test("devices that stop responding at about the same time are partitioned", () => {
+  const states = statesOf([alive("a"), dead("b", 100), dead("c", 103), dead("d", 500)]);
+
+  assert.deepEqual(states, ["online", "unreachable", "unreachable", "offline"]);
+});
+
+test("devices whose processes have exited are offline, even at the same time", () => {
+  const states = statesOf([alive("a"), dead("b", 100, "crashed"), dead("c", 100, "crashed")]);
+
+  assert.deepEqual(states, ["online", "offline", "offline"]);
+});
+
+test("devices that were last seen before this node started are offline", () => {
+  const states = statesOf([alive("a", 200), dead("b", 100), dead("c", 100)]);
+
+  assert.deepEqual(states, ["online", "offline", "offline"]);
+});
+
+test("a team lists exactly its roster's devices, each under the person who runs it", () => {
+  const devices = listDevices({
+    members: [alive("removed"), alive("desk"), alive("laptop")],
+    people: [
+      person("zoe", ["laptop"]),
+      person("bert", ["desk", "unseen"]),
+      person("wren", ["desk"], "account"),
+    ],
+    localId: "laptop",
+    isTeam: true,
+  });
+
+  assert.deepEqual(
+    devices.map((device) => `${device.person.nick} ${device.name} ${device.state}`),
+    ["zoe laptop online", "bert desk online", "bert unseen offline"],
+  );
+});
+
+test("the suggested nick is the first word of a name, without reserved characters", () => {
+  const names = ["Maya Chen", "  @Jean-Luc!", "陈 美", "?!"];
+
+  assert.deepEqual(names.map(suggestNick), ["Maya", "Jean-Luc", "陈", ""]);
+});
