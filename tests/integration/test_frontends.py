@@ -247,7 +247,7 @@ class WebStrangerTests(FrontendTestCase):
         await deferToThread(run)
 
     async def test_pipelined_requests_get_a_single_response(self) -> None:
-        request = b"GET /vendor/emoji.js HTTP/1.1\r\nHost: a\r\n\r\n"
+        request = b"GET / HTTP/1.1\r\nHost: a\r\n\r\n"
 
         response = await deferToThread(self.exchange, request * 100)
 

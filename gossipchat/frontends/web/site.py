@@ -18,11 +18,12 @@ import gzip
 import hashlib
 import re
 from collections.abc import Callable
-from functools import partial
+from functools import cached_property, partial
 from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
 
+from msgspec import msgpack
 from twisted.internet.protocol import Protocol, connectionDone
 from twisted.python.failure import Failure
 from twisted.web.http import CACHED
@@ -54,6 +55,9 @@ CONTENT_TYPES = {
 }
 """The content type for each file extension. Other files are not served."""
 
+STATIC_MARKER = b"{static}/"
+"""The text in ``index.html`` that is replaced with the path of the other files."""
+
 PRELOAD_MARKER = b"<!-- modulepreload -->"
 """The text in ``index.html`` that is replaced with a preload hint for each module."""
 
@@ -81,7 +85,7 @@ COMMON_HEADERS = {
     b"referrer-policy": b"no-referrer",
     b"cross-origin-opener-policy": b"same-origin",
     b"cross-origin-resource-policy": b"same-origin",
-    # Browsers revalidate each file with its ETag, so they see an upgrade immediately.
+    # Browsers revalidate the page with its ETag, so they see an upgrade immediately.
     b"cache-control": b"no-cache",
 }
 """The headers that are sent with every response."""
@@ -121,7 +125,7 @@ class WebSite:
     ) -> None:
         self._public_host = urlsplit(public_url).netloc if public_url else None
         self._context = WebSocketContext(node, reactor, wall_ms)
-        self._files = _load_static_files(static_dir)
+        self._files = load_static_files(static_dir)
 
     def create_protocol(self, slot: Slot) -> Protocol:
         """Create the protocol for one connection from a browser."""
@@ -173,13 +177,21 @@ class WebSite:
 class _StaticFile:
     """A file that is held in memory, both plain and compressed."""
 
-    def __init__(self, content_type: bytes, body: bytes) -> None:
-        self._content_type = content_type
+    def __init__(self, name: str, body: bytes, *, is_immutable: bool) -> None:
+        self._content_type = CONTENT_TYPES[Path(name).suffix]
         self._body = body
-        self._gzipped = gzip.compress(self._body, mtime=0)
         self._etag = f'"{hashlib.sha256(self._body).hexdigest()[:16]}"'.encode()
+        self._is_immutable = is_immutable
+
+    @cached_property
+    def _gzipped(self) -> bytes:
+        # Compressing every file at startup would take tens of milliseconds.
+        return gzip.compress(self._body, compresslevel=4, mtime=0)
 
     def serve(self, request: Any) -> None:
+        if self._is_immutable:
+            request.setHeader(b"cache-control", b"max-age=31536000, immutable")
+            request.setHeader(b"vary", b"accept-encoding")
         if request.setETag(self._etag) is CACHED:
             request.finish()
         elif b"gzip" in (request.getHeader(b"accept-encoding") or b""):
@@ -189,27 +201,36 @@ class _StaticFile:
             send_response(request, self._content_type, self._body)
 
 
-def _load_static_files(directory: Path) -> dict[bytes, _StaticFile]:
-    """Read the files in a directory tree, and return them by the path in their URL."""
-    paths = {
-        path.relative_to(directory).as_posix(): path
+def load_static_files(directory: Path) -> dict[bytes, _StaticFile]:
+    """
+    Read the files in a directory tree, and return them by the path in their URL.
+
+    The web UI has dozens of modules, and revalidating them would take most of the time
+    of a page load. All files except ``index.html`` are therefore served under a hash of
+    their contents, where browsers can cache them until an upgrade changes the hash.
+    """
+    bodies = {
+        path.relative_to(directory).as_posix(): path.read_bytes()
         for path in sorted(directory.rglob("*"))
         if path.suffix in CONTENT_TYPES
     }
-    # Without these hints, a browser needs a round trip for each level of imports.
-    preloads = "\n".join(
-        f'<link rel="modulepreload" href="{name}">'
-        for name in paths
-        if name.endswith(".js") and name not in LAZY_MODULES
-    )
-    files = {}
-    for name, path in paths.items():
-        body = path.read_bytes()
-        if name == "index.html":
-            body = body.replace(PRELOAD_MARKER, preloads.encode())
-        files[f"/{name}".encode()] = _StaticFile(CONTENT_TYPES[path.suffix], body)
-    if b"/index.html" in files:
-        files[b"/"] = files[b"/index.html"]
+    index = bodies.pop("index.html", None)
+    prefix = f"static/{hashlib.sha256(msgpack.encode(bodies)).hexdigest()[:16]}/"
+    files = {
+        f"/{prefix}{name}".encode(): _StaticFile(name, body, is_immutable=True)
+        for name, body in bodies.items()
+    }
+    if index is not None:
+        # Without these hints, a browser needs a round trip for each level of imports.
+        preloads = "\n".join(
+            f'<link rel="modulepreload" href="{prefix}{name}">'
+            for name in bodies
+            if name.endswith(".js") and name not in LAZY_MODULES
+        )
+        index = index.replace(STATIC_MARKER, prefix.encode())
+        index = index.replace(PRELOAD_MARKER, preloads.encode())
+        files[b"/"] = _StaticFile("index.html", index, is_immutable=False)
+        files[b"/index.html"] = files[b"/"]
     return files
 
 

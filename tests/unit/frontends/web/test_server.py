@@ -24,7 +24,7 @@ from twisted.logger import capturedLogs, formatEvent
 
 from gossipchat.errors import RefusedError
 from gossipchat.frontends.web.server import WEB_LIMITS, IrcHandoff, WebFrontend
-from gossipchat.frontends.web.site import INVALID_ORIGIN
+from gossipchat.frontends.web.site import INVALID_ORIGIN, load_static_files
 from gossipchat.frontends.web.user_agent import describe_browser
 from gossipchat.frontends.web.websocket import MAX_TABS_PER_ACCOUNT
 from gossipchat.identity.person import PersonId
@@ -396,6 +396,19 @@ async def test_file_is_sent_again_only_if_the_etag_differs(web: WebServer) -> No
 
     changed, _ = await fetch(web.port, if_none_match='"old"')
     assert changed.status == 200
+
+
+def test_address_of_the_cached_files_changes_with_their_contents(
+    tmp_path: Path,
+) -> None:
+    (tmp_path / "index.html").write_text('<script src="{static}/main.js">')
+    (tmp_path / "main.js").write_text("first")
+    before = load_static_files(tmp_path)
+    (tmp_path / "main.js").write_text("second")
+    after = load_static_files(tmp_path)
+
+    assert len(before) == len(after) == 3
+    assert before.keys() & after.keys() == {b"/", b"/index.html"}
 
 
 async def test_files_outside_the_web_ui_are_not_served(web: WebServer) -> None:

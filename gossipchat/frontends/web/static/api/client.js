@@ -32,8 +32,10 @@ const connection = new Connection({
   onGreeting(received) {
     signInLink = null;
     const previous = greeting.value;
-    // Joining or leaving a team gives the node a new identity and a new database.
-    if (previous && (previous.person !== received.person || previous.id !== received.id)) {
+    // Joining or leaving a team gives the node a new identity and a new database, and an
+    // upgrade brings a new version of this page.
+    const essentials = /** @type {const} */ (["id", "person", "gossipchat"]);
+    if (previous && essentials.some((field) => previous[field] !== received[field])) {
       location.reload();
       return;
     }

@@ -11,7 +11,7 @@ import { readingConversationId } from "../state/navigation.js";
 import { preference } from "../state/preferences.js";
 import { Button } from "../ui/button.js";
 import { safeName, safeText } from "../ui/format.js";
-import { Icon } from "../ui/icons.js";
+import { Icon, LOGO_URL } from "../ui/icons.js";
 import { MenuItem } from "../ui/menu.js";
 import { showError, showToast } from "../ui/toast.js";
 import { html, signal } from "../vendor/preact.js";
@@ -121,7 +121,7 @@ function showNotification(message) {
   try {
     shown.get(message.conversation)?.close();
     // The tag stops several tabs from each showing the notification.
-    const notification = new Notification(title, { body, tag: message.id, icon: "icon.svg" });
+    const notification = new Notification(title, { body, tag: message.id, icon: LOGO_URL });
     notification.onclick = () => {
       window.focus();
       jumpToMessage(message.conversation, message.id);

@@ -1,6 +1,7 @@
 /** Values that persist in this browser, separately for each person who signs in. */
 
 import { greeting, refusal } from "../api/client.js";
+import { showToast } from "../ui/toast.js";
 import { effect } from "../vendor/preact.js";
 
 const prefix = () => `${greeting.peek()?.person} `;
@@ -34,8 +35,13 @@ export function loadAll(keyPrefix) {
  * @param {unknown} value
  */
 export function store(key, value) {
-  if (value === null) localStorage.removeItem(prefix() + key);
-  else localStorage.setItem(prefix() + key, JSON.stringify(value));
+  try {
+    if (value === null) localStorage.removeItem(prefix() + key);
+    else localStorage.setItem(prefix() + key, JSON.stringify(value));
+  } catch {
+    // The caller must continue, or it would lose the text that it has in memory.
+    showToast("Your browser’s storage is full. Unsent text will be lost if you leave this page.");
+  }
 }
 
 /**

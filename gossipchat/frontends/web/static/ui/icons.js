@@ -2,6 +2,8 @@
 
 import { html } from "../vendor/preact.js";
 
+export const LOGO_URL = new URL("../icon.svg", import.meta.url).href;
+
 export const ICON_PATHS = {
   arrowDown: "M10 4v11.5M5 10.5l5 5 5-5",
   at: "M13 10a3 3 0 1 1-6 0 3 3 0 0 1 6 0zm0-3v4a2.2 2.2 0 0 0 4.3 0v-1a7.3 7.3 0 1 0-3 5.9",
@@ -71,5 +73,5 @@ export function Icon({ name, class: className = "" }) {
 }
 
 export function Logo() {
-  return html`<img class="logo" src="icon.svg" alt="" width="30" height="30" />`;
+  return html`<img class="logo" src=${LOGO_URL} alt="" width="30" height="30" />`;
 }
