@@ -164,11 +164,6 @@ class Browser:
         """The text of each message in the open conversation, from top to bottom."""
         return self.texts(".message .message-text")
 
-    @property
-    def status_text(self) -> str:
-        """The cluster status in the header, such as "3 online"."""
-        return self.texts("header p")[0]
-
     def click(self, selector: str) -> None:
         """Click the first element that matches a CSS selector."""
         self.driver.find_element(By.CSS_SELECTOR, selector).click()

@@ -17,7 +17,7 @@ pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("browser")]
 SIGN_IN_LINK = re.compile(r"http://\S+/#(\S+)")
 
 CROSS_ORIGIN_ATTEMPTS = """
-const [url, done] = arguments;
+const [url, scriptUrl, done] = arguments;
 const outcomes = {};
 const settle = (name) => (outcome) => {
   outcomes[name] = String(outcome);
@@ -30,7 +30,7 @@ fetch(url).then((response) => response.text()).then(settle("fetch"), () =>
   settle("fetch")("refused"),
 );
 const script = document.createElement("script");
-script.src = url + "words.js";
+script.src = scriptUrl;
 script.onload = () => settle("script")("loaded");
 script.onerror = () => settle("script")("refused");
 document.head.append(script);
@@ -75,8 +75,11 @@ def test_page_from_another_origin_cannot_load_or_connect_to_the_web_ui(
     with open_browsers(anna) as (browser,), other_site() as other_url:
         url = browser.driver.current_url.partition("#")[0]
         assert browser.driver.get_cookies() == []
+        script_url = browser.driver.execute_script("return document.scripts[0].src")
         browser.driver.get(other_url)
-        outcomes = browser.driver.execute_async_script(CROSS_ORIGIN_ATTEMPTS, url)
+        outcomes = browser.driver.execute_async_script(
+            CROSS_ORIGIN_ATTEMPTS, url, script_url
+        )
         assert outcomes == {
             "socket": "refused",
             "fetch": "refused",
