@@ -150,7 +150,10 @@ class InviteManager:
             await self._save(invite)
         inviter = fingerprint_of(self._member.key)
         return invite, JoinCode(
-            inviter=inviter, secret=invite.secret, addresses=addresses
+            inviter=inviter,
+            secret=invite.secret,
+            addresses=addresses,
+            is_for_device=is_for_device,
         )
 
     def open_invites(self) -> list[IssuedInvite]:

@@ -96,7 +96,8 @@ class Inviter(Struct, frozen=True, kw_only=True):
     ) -> DenialReason | None:
         """Return why a device cannot use an invite, or None if it can or has."""
         if invite.used_by is not None:
-            return None if invite.used_by == device else DenialReason.USED
+            is_repeat = invite.used_by == device and not self._has_left(device)
+            return None if is_repeat else DenialReason.USED
         if invite.is_revoked:
             return DenialReason.REVOKED
         if now_ms >= invite.expires_ms:
@@ -144,8 +145,12 @@ class Inviter(Struct, frozen=True, kw_only=True):
         return (
             device in roster.devices
             or person_id(device, OWNER) in roster.in_force
-            or any(device == former for _, former in roster.former_devices)
+            or self._has_left(device)
         )
+
+    def _has_left(self, device: AuthorKey) -> bool:
+        is_former = any(device == former for _, former in self.roster.former_devices)
+        return is_former and device not in self.roster.devices
 
     def _is_taken(self, handle: str, handles_in_use: Collection[str]) -> bool:
         admitted = [person.handle for person in self.roster.people.values()]

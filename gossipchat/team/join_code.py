@@ -15,7 +15,7 @@ from gossipchat.types import Address, AuthorKey
 from gossipchat.wire.frames import FINGERPRINT_BYTES
 
 CODE_PREFIX = "gossipchat:"
-CODE_VERSION = 1
+CODE_VERSION = 2
 
 SECRET_BYTES = 16
 
@@ -24,6 +24,9 @@ MAX_CODE_ADDRESSES = 3
 
 MAX_CODE_CHARACTERS = 1000
 """Maximum length of a pasted code. The longest code has 162 characters."""
+
+_DEVICE_FLAG = 0x80
+"""Set in the version byte of a code that links a device."""
 
 _PORT_BYTES = 2
 _IP_SIZES = (4, 16)
@@ -37,6 +40,8 @@ class JoinCode(Struct, frozen=True, kw_only=True):
     secret: bytes
     addresses: tuple[Address, ...]
     """Members that accept connections. Each of them forwards to the inviter."""
+    is_for_device: bool = False
+    """Whether the code links a device to the inviter, instead of adding a person."""
 
     def __repr__(self) -> str:
         """Describe the code without its secret."""
@@ -44,7 +49,8 @@ class JoinCode(Struct, frozen=True, kw_only=True):
 
     def format(self) -> str:
         """Return the text that the inviter passes on."""
-        content = bytes([CODE_VERSION]) + self.inviter + self.secret
+        flags = _DEVICE_FLAG if self.is_for_device else 0
+        content = bytes([CODE_VERSION | flags]) + self.inviter + self.secret
         for address in self.addresses:
             content += bytes([len(address.packed)]) + address.packed
             content += address.port.to_bytes(_PORT_BYTES)
@@ -72,7 +78,7 @@ class JoinCode(Struct, frozen=True, kw_only=True):
 
     @classmethod
     def _unpack(cls, content: bytes) -> Self:
-        if content[:1] != bytes([CODE_VERSION]):
+        if not content or content[0] & ~_DEVICE_FLAG != CODE_VERSION:
             raise RefusedError(
                 "this invite code is from another version of gossipchat; run the same"
                 " release on both computers"
@@ -83,6 +89,7 @@ class JoinCode(Struct, frozen=True, kw_only=True):
             inviter=content[1:secret_start],
             secret=content[secret_start:addresses_start],
             addresses=_unpack_addresses(content[addresses_start:]),
+            is_for_device=bool(content[0] & _DEVICE_FLAG),
         )
 
 

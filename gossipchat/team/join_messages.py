@@ -146,9 +146,13 @@ def derive_device_key(identity: Ed25519PrivateKey, code: JoinCode) -> Ed25519Pri
 
     The key is derived instead of stored. A join that is interrupted after the inviter
     has used up the invite can thus be repeated, although the joiner has saved nothing.
+
+    The key depends on the kind of code, so that a new person's key has never consented
+    to be someone else's device. Whoever had that consent could remove the key later.
     """
     material = identity.private_bytes_raw() + code.secret
-    seed = _derive(material, _DEVICE_DOMAIN + code.inviter)
+    purpose = _DEVICE_DOMAIN + code.inviter + bytes([code.is_for_device])
+    seed = _derive(material, purpose)
     return Ed25519PrivateKey.from_private_bytes(seed)
 
 
@@ -198,6 +202,12 @@ class JoinExchange:
         if not (is_inviter and is_valid_signature(inviter, signature, claim)):
             raise DecodeError("join response", inviter, "the inviter's signature")
         message: InviterMessage = _decode(_RESPONSE_DECODER, body)
+        if isinstance(message, JoinOffer):
+            is_for_device = message.person is not None
+            if is_for_device != self._code.is_for_device:
+                raise DecodeError(
+                    "join offer", message.person, "what the code promised"
+                )
         return message
 
 

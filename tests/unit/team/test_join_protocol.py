@@ -101,6 +101,25 @@ def test_device_key_is_repeatable_but_differs_by_invite_and_by_node() -> None:
     assert key != public_key_of(derive_device_key(new_key(), CODE))
 
 
+def test_inviter_cannot_get_a_newcomers_consent_to_be_its_own_device() -> None:
+    """With that consent, it could later silence the newcomer, whatever their role."""
+    team = TeamBuilder()
+    as_device = JoinOffer(
+        recovery_public_key=public_key_of(team.recovery_key),
+        team_name="Lab",
+        person=team.person("anna"),
+    )
+    exchange = JoinExchange(CODE, random_bytes)
+    request = EncryptedJoinRequest.parse(exchange.encrypt(INQUIRY))
+    device_code = JoinCode.parse(replace(CODE, is_for_device=True).format())
+    identity = new_key()
+
+    with pytest.raises(DecodeError, match="what the code promised"):
+        exchange.decrypt(request.respond(as_device, INVITER_KEY, random_bytes))
+    keys = [derive_device_key(identity, code) for code in (CODE, device_code)]
+    assert public_key_of(keys[0]) != public_key_of(keys[1])
+
+
 # --- What a forwarding member can do --------------------------------------------------
 
 
@@ -171,6 +190,16 @@ def test_invite_is_valid_until_its_expiry_and_afterward_only_for_its_user() -> N
     assert inviter.check(INVITE, device, 1000) is DenialReason.EXPIRED
     assert inviter.check(used, device, 5000) is None
     assert inviter.check(used, public_key_of(new_key()), 0) is DenialReason.USED
+
+
+def test_used_invite_is_closed_to_its_user_after_their_removal() -> None:
+    team = TeamBuilder.of("anna", "bert")
+    team.remove("bert")
+    used = replace(INVITE, used_by=team.device("bert"))
+
+    reason = inviter_in(team, "anna").check(used, team.device("bert"), 0)
+
+    assert reason is DenialReason.USED
 
 
 def test_only_primary_devices_invite_and_only_admins_invite_people() -> None:
