@@ -29,6 +29,7 @@ from gossipchat.admission import events
 from gossipchat.admission.events import DialSeed, Effect, Event, Release, TrustLink
 from gossipchat.effects import Count, Notify, StartTimer
 from gossipchat.identity.roster.events import RosterChanged
+from gossipchat.identity.roster.statements import statement_signer
 from gossipchat.membership.events import JoinClusterRequest, JoinFailed
 from gossipchat.replication.events import (
     DialFailed,
@@ -42,6 +43,7 @@ from gossipchat.replication.events import (
 from gossipchat.team.events import OfferStatementsRequest
 from gossipchat.team.keys import SETTLE_DELAY
 from gossipchat.team.machine import REMOVED_REASON, TeamMachine
+from gossipchat.team.snapshot import MAX_EVIDENCE_STATEMENTS
 from gossipchat.types import Address, AuthorKey
 from gossipchat.wire.frames import Evidence, Verdict
 
@@ -112,6 +114,8 @@ class _Applicant(Struct, kw_only=True):
     """The peer's latest verdict, or None before its first."""
     needs_rebuttal: bool = False
     """Whether the peer believes that it was removed, and has had no response."""
+    signers: tuple[AuthorKey, ...] = ()
+    """The keys that claim to have signed the peer's latest evidence."""
     has_our_evidence: bool = False
     evidence_frames: int = 0
 
@@ -196,6 +200,8 @@ class LinkAdmission:
                 applicant.evidence_frames += 1
                 if applicant.evidence_frames > MAX_EVIDENCE_FRAMES:
                     return self._refuse(applicant, "error")
+                signers = map(statement_signer, statements[:MAX_EVIDENCE_STATEMENTS])
+                applicant.signers = tuple(dict.fromkeys(signers))
                 offer = EvidenceOffer(received.link, applicant.evidence_frames)
                 return [OfferStatementsRequest(request_id=offer, statements=statements)]
         return []
@@ -209,8 +215,8 @@ class LinkAdmission:
         effects: list[Effect] = []
         if applicant.needs_rebuttal:
             applicant.needs_rebuttal = False
-            rebuttal = Evidence(statements=self._team.evidence_for(peer))
-            effects.append(_send(applicant, rebuttal))
+            rebuttal = self._team.evidence_for(peer, disputed=applicant.signers)
+            effects.append(_send(applicant, Evidence(statements=rebuttal)))
         return effects + self._advance(applicant, now)
 
     def _advance(self, applicant: _Applicant, now: float) -> list[Effect]:

@@ -10,11 +10,11 @@ on the order in which they arrived. Otherwise nodes would disagree about the ros
 """
 
 from collections import defaultdict
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from enum import Enum
 from typing import NamedTuple
 
-from gossipchat.identity.roster.evaluation import TeamRoster, evaluate
+from gossipchat.identity.roster.evaluation import RosterPerson, TeamRoster, evaluate
 from gossipchat.identity.roster.statements import (
     DeviceList,
     RosterStatement,
@@ -48,6 +48,11 @@ DEFAULT_LIMITS: StatementLimits = {
 """The memory for each class, as estimated by ``size_of``. 8 MiB hold about 3,000
 invitations. The statements take at most a quarter as much space on disk."""
 
+MAX_AUTOMATIC_REMOVAL_BYTES = MIB // 2
+"""The space that a grant's removals may take, about 200 typical ones, before its holder
+stops acting on requests to leave. An admin can invent people who ask to leave, and must
+not use up the space that the owner needs to remove that admin."""
+
 _GRANT_CLASSES = {
     TeamRank.ROOT: StatementClass.ROOT,
     TeamRank.OWNER: StatementClass.OWNER,
@@ -76,6 +81,36 @@ def evaluate_within(
         remaining = [item for item in roster.retained.values() if item.id not in excess]
         roster = evaluate(team, remaining)
     return LimitedRoster(roster=roster, dropped=dropped)
+
+
+def fits(
+    signed: Sequence[RosterStatement], before: TeamRoster, after: TeamRoster
+) -> bool:
+    """
+    Return whether a local change was stored without displacing its signer's others.
+
+    Removals are dropped last, so one that does not fit would otherwise take the place
+    of an invitation, and put that person out of the team. The recovery key is exempt,
+    because it has to work whatever the budgets hold.
+    """
+    if any(statement.id not in after.retained for statement in signed):
+        return False
+    authority = signed[-1].body.authority
+    return authority is None or all(
+        statement.id in after.retained
+        for statement in before.counting.values()
+        if statement.body.authority == authority
+    )
+
+
+def has_room_for_automatic_removal(roster: TeamRoster, signer: RosterPerson) -> bool:
+    """Return whether a person's node may sign a removal without asking them."""
+    used = sum(
+        size_of(statement)
+        for statement in roster.counting.values()
+        if statement.body.authority == signer.grant and not statement.body.devices
+    )
+    return used < MAX_AUTOMATIC_REMOVAL_BYTES
 
 
 def size_of(statement: RosterStatement) -> int:

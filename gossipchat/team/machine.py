@@ -10,7 +10,7 @@ The design is explained in docs/explanation/teams.md.
 """
 
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from enum import Enum, auto
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
@@ -31,7 +31,7 @@ from gossipchat.identity.roster.events import RosterChanged
 from gossipchat.identity.roster.statements import StatementId, Team, public_key_of
 from gossipchat.memory import MemoryUsage
 from gossipchat.team import events
-from gossipchat.team.budgets import DEFAULT_LIMITS, StatementLimits
+from gossipchat.team.budgets import DEFAULT_LIMITS, StatementLimits, fits
 from gossipchat.team.events import AddStatementsRequest, Effect, Event
 from gossipchat.team.exchange import PAGE_BYTES, Exchange, respond_to
 from gossipchat.team.inbox import SMALL_BYTES, StatementInbox
@@ -167,9 +167,11 @@ class TeamMachine:
         """A name for the key that encrypts, which reveals nothing about the key."""
         return fingerprint_of(self._keys.in_use)
 
-    def evidence_for(self, device: AuthorKey) -> tuple[bytes, ...]:
+    def evidence_for(
+        self, device: AuthorKey, disputed: Iterable[AuthorKey] = ()
+    ) -> tuple[bytes, ...]:
         """Return the few statements that show whether a device is on the roster."""
-        return self._snapshot.evidence_for(device)
+        return self._snapshot.evidence_for(device, disputed)
 
     def is_shared(self, statement: StatementId) -> bool:
         """Return whether some linked peer says that it has a statement too."""
@@ -327,8 +329,7 @@ class TeamMachine:
         return effects + self._pause(_Pause.VERIFYING, pause)
 
     def _prepare_commit(self, result: VerificationResult) -> list[Effect]:
-        retained = result.snapshot.roster.retained
-        if all(statement.id in retained for statement in self._requests[0].statements):
+        if fits(self._requests[0].statements, self.roster, result.snapshot.roster):
             self._uncommitted = result
             return []
         reason = (

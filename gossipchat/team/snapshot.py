@@ -1,9 +1,11 @@
 """A roster together with the indexes that a node needs to exchange its statements."""
 
 from collections import defaultdict
+from collections.abc import Iterable
 from hashlib import sha256
 from itertools import chain
 
+from gossipchat.identity.person import PersonId
 from gossipchat.identity.roster.evaluation import TeamRoster
 from gossipchat.identity.roster.statements import (
     RosterGrant,
@@ -47,10 +49,14 @@ class RosterSnapshot:
         self.digest = sha256(_DIGEST_DOMAIN + b"".join(self.ids)).digest()
         self.size = sum(map(size_of, roster.retained.values()))
 
-        self._signers = set(roster.team.root_keys)
+        # For each key that can sign, the people whom it signs or used to sign for.
+        self._signers: dict[AuthorKey, dict[PersonId, None]] = {
+            key: {} for key in roster.team.root_keys
+        }
         for statement in roster.counting.values():
-            if isinstance(statement.body, RosterGrant) and statement.body.devices:
-                self._signers.add(statement.body.devices[0].device)
+            body = statement.body
+            if isinstance(body, RosterGrant) and body.devices:
+                self._signers.setdefault(body.devices[0].device, {})[body.person] = None
 
         self._owner_grants = _owner_grants(roster)
         self._keepers = _find_keepers(roster)
@@ -67,17 +73,27 @@ class RosterSnapshot:
             return False
         return statement_signer(encoded) in self._signers or key in self.roster.missing
 
-    def evidence_for(self, device: AuthorKey) -> tuple[bytes, ...]:
+    def evidence_for(
+        self, device: AuthorKey, disputed: Iterable[AuthorKey] = ()
+    ) -> tuple[bytes, ...]:
         """
         Return the statements that show whether a device is on the roster.
 
         They convince a node that knows only the team's ID, and also one whose roster is
         out of date. The result is empty for a device that the team has never had.
+
+        Args:
+            device: The device.
+            disputed: The signers of the statements by which the device thinks that it
+                was removed. This node may have had no room for those statements.
         """
         roster = self.roster
         pending: list[RosterStatement] = []
         if device in roster.devices:
             pending += roster.in_force[roster.devices[device]]
+        for signer in disputed:
+            for person in self._signers.get(signer, ()):
+                pending += self._grants_in_force(person)
         # A void removal is included for the sake of the statements that end its
         # signer's grant. Without those, the other node may think that it counts.
         pending += self._departures.get(device, [])[:MAX_DEPARTURES]
@@ -104,9 +120,12 @@ class RosterSnapshot:
         authority = statement.body.authority
         grant = None if authority is None else self.roster.retained.get(authority)
         if grant is not None:
-            winners = self.roster.in_force.get(grant.body.person, ())
-            support += [item for item in winners if isinstance(item.body, RosterGrant)]
+            support += self._grants_in_force(grant.body.person)
         return support
+
+    def _grants_in_force(self, person: PersonId) -> list[RosterStatement]:
+        winners = self.roster.in_force.get(person, ())
+        return [item for item in winners if isinstance(item.body, RosterGrant)]
 
 
 def _owner_grants(roster: TeamRoster) -> list[RosterStatement]:

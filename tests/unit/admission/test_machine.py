@@ -40,6 +40,7 @@ from gossipchat.replication.events import (
     SendFrames,
 )
 from gossipchat.team import events as team_events
+from gossipchat.team.budgets import DEFAULT_LIMITS, StatementClass, StatementLimits
 from gossipchat.team.machine import TeamMachine
 from gossipchat.types import Address
 from gossipchat.wire.frames import Evidence, Frame, Verdict
@@ -54,9 +55,13 @@ LINK = 1
 class Device:
     """A device that knows the statements that the team has made so far."""
 
-    def __init__(self, team: TeamBuilder, name: str) -> None:
+    def __init__(
+        self, team: TeamBuilder, name: str, limits: StatementLimits = DEFAULT_LIMITS
+    ) -> None:
         identity = team.identities[name]
-        self.team = TeamMachine(identity, team.stored(name), Random(name).randbytes)
+        self.team = TeamMachine(
+            identity, team.stored(name), Random(name).randbytes, limits
+        )
         self.admission = LinkAdmission(self.team)
         self.now = 0.0
         self.sent: list[Frame] = []
@@ -237,6 +242,23 @@ def test_device_whose_removal_is_void_is_admitted_again(
     assert not carl.team.is_removed
     assert carl.is_linked
     assert anna.is_linked
+
+
+def test_void_removal_is_rebutted_even_if_the_peer_has_no_room_for_it() -> None:
+    """Bert removes Carl, is removed himself, and then fills Anna's budget."""
+    team = TeamBuilder.of("anna", "bert", "carl", admins=["bert"])
+    before = list(team.statements)
+    removal = team.remove("carl", by="bert")
+    carl = Device(team, "carl")
+    team.statements = before
+    team.remove("bert")
+    anna = Device(team, "anna", {**DEFAULT_LIMITS, StatementClass.VOID: 0})
+
+    connect(carl, anna)
+
+    assert removal.id not in anna.team.roster.retained
+    assert not carl.team.is_removed
+    assert carl.is_linked
 
 
 def test_device_that_is_removed_during_admission_is_refused() -> None:

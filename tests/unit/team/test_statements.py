@@ -411,3 +411,31 @@ def test_local_statement_that_does_not_fit_is_rejected() -> None:
     network.settle()
 
     assert "no room" in str(anna.outcomes[request])
+
+
+def test_local_statement_that_would_displace_its_signers_earlier_ones_is_rejected() -> (
+    None
+):
+    """Removals are dropped last, so this one would take the place of an invitation."""
+    team = TeamBuilder.of("anna", "bert", "carl", "dora")
+    full = sum(map(size_of, team.statements[1:]))
+    network = TeamNetwork(team, limits={**DEFAULT_LIMITS, StatementClass.OWNER: full})
+    anna = network.start("anna")
+
+    request = anna.add(team.remove("dora"))
+    network.settle()
+
+    assert "no room" in str(anna.outcomes[request])
+    assert len(anna.machine.roster.people) == 4
+
+
+def test_local_removal_displaces_another_admins_flood() -> None:
+    team = TeamBuilder.of("anna", "bert", "carl", "evil", admins=["bert", "evil"])
+    flood = flood_invitations(team, "evil", 30)
+    network = TeamNetwork(team, limits=SMALL_LIMITS)
+    bert = network.start("bert", [*team.statements, *flood])
+
+    request = bert.add(team.remove("carl", by="bert"))
+    network.settle()
+
+    assert bert.outcomes[request] is None
