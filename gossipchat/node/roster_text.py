@@ -3,7 +3,7 @@
 import shlex
 from collections.abc import Iterable
 
-from gossipchat.errors import UsageError
+from gossipchat.errors import UsageError, short_repr
 from gossipchat.identity.handles import validate_handle
 from gossipchat.identity.person import PersonId
 from gossipchat.identity.roster.edits import RosterEdit
@@ -17,7 +17,12 @@ from gossipchat.identity.roster.statements import (
 from gossipchat.node.people import PeopleService
 from gossipchat.types import AuthorKey
 
-KEY_PREFIX_DIGITS = 8
+PERSON_PREFIX_DIGITS = 8
+
+KEY_PREFIX_DIGITS = 16
+"""A thief could find a key that shares a shorter prefix with the stolen one."""
+
+MAX_DEVICE_NAME_CHARACTERS = 40
 
 _ROLE_NAMES = {
     TeamRank.OWNER: "the owner",
@@ -65,9 +70,16 @@ class RosterText:
             effect = f"{nick} is no longer in the team"
         else:
             effect = f"A change to {nick} was undone"
-        return (
+        report = (
             f"{effect}, because a change made elsewhere overruled this one:"
             f" {self.statement(statement)}"
+        )
+        if statement.id in self._roster.counting:
+            return report
+        # A removed device can sign such a statement at any time, and hand it to a node.
+        return (
+            f"{report} That device has lost its authority, and may have signed this"
+            " only afterward."
         )
 
     def not_permitted(self, edit: RosterEdit, needed: TeamRank) -> str:
@@ -104,7 +116,7 @@ class RosterText:
         if known.devices or known.is_removed:
             return known.nick
         try:
-            return f"{validate_handle(given_handle)}~{person[:KEY_PREFIX_DIGITS]}"
+            return f"{validate_handle(given_handle)}~{person[:PERSON_PREFIX_DIGITS]}"
         except UsageError:
             return known.nick
 
@@ -124,7 +136,7 @@ class RosterText:
         devices = self._devices(proof.device for proof in body.devices)
         if isinstance(body, DeviceList):
             if body.leaving is not None:
-                return "asked to leave the team"
+                return f"asked to leave the team, and listed their devices as {devices}"
             return f"changed their devices to {devices}"
         nick = self.nick(body.person, body.handle)
         if body.role is None:
@@ -135,8 +147,10 @@ class RosterText:
         return f"invited {nick} as {role} with {devices}"
 
     def _devices(self, devices: Iterable[AuthorKey]) -> str:
-        # Devices choose their own names, so the key tells look-alikes apart.
-        return ", ".join(
-            f"{self._people.node_name(device)} ({device.hex()[:KEY_PREFIX_DIGITS]})"
-            for device in devices
-        )
+        return ", ".join(map(self._device, devices))
+
+    def _device(self, device: AuthorKey) -> str:
+        # Devices choose their own names. The quotes keep a name from posing as part of
+        # the sentence, and the key tells look-alikes apart.
+        name = short_repr(self._people.node_name(device), MAX_DEVICE_NAME_CHARACTERS)
+        return f"{name} ({device.hex()[:KEY_PREFIX_DIGITS]})"

@@ -24,12 +24,14 @@ from gossipchat.identity.roster.edits import (
     RosterEdit,
     RosterEditor,
     unmet_intent,
+    void_in_fair_order,
 )
 from gossipchat.identity.roster.evaluation import TeamRoster
 from gossipchat.identity.roster.statements import (
     DeviceList,
     KeptTip,
     RosterStatement,
+    TeamRank,
     public_key_of,
 )
 from gossipchat.node.async_utils import Unsubscribe, Watchers, deferred
@@ -38,6 +40,7 @@ from gossipchat.node.member import RunningMember
 from gossipchat.node.people import PeopleService
 from gossipchat.node.recovery_key import parse_recovery_key, recovery_key_path
 from gossipchat.node.roster_text import RosterText
+from gossipchat.team.budgets import has_room_for_automatic_removal
 from gossipchat.team.events import AddStatementsRequest
 from gossipchat.team.machine import TeamMachine
 from gossipchat.types import AuthorKey
@@ -132,6 +135,10 @@ class TeamAdmin:
         current = [proof.device for proof in entry.devices] if entry else []
         # A thief may have removed the device that the user wants to make primary.
         former = [key for owner, key in self.roster.former_devices if owner == person]
+        # Devices choose their names, so one can be named after another's ID.
+        for key in (*current, *former):
+            if key.hex() == text:
+                return key
         for candidates in (current, former):
             matches = [
                 key
@@ -334,9 +341,9 @@ class TeamAdmin:
     def _unmet_intents(self) -> Iterable[tuple[RosterStatement, RosterEdit]]:
         roster = self.roster
         statements = (
-            void.statement
-            for void in roster.void
-            if void.statement.id.hex() not in self._dismissed
+            statement
+            for statement in void_in_fair_order(roster)
+            if statement.id.hex() not in self._dismissed
         )
         for statement in islice(statements, MAX_EXAMINED_VOID_STATEMENTS):
             edit = unmet_intent(roster, statement)
@@ -365,21 +372,32 @@ class TeamAdmin:
     @deferred
     async def _remove_leavers(self) -> None:
         """Remove the people who asked for it, unless that needs a review."""
+        roster = self.roster
         is_waiting = False
-        for person, tips in _leave_requests(self.roster).items():
+        for person, tips in _leave_requests(roster).items():
             if self._is_stopped:
                 return
             if not self._has_entries(person, tips):
                 is_waiting = True
                 continue
-            # This fails on every device but the primary ones of higher ranks.
+            if not self._may_remove_automatically():
+                break
+            # This fails unless we outrank the person.
             with suppress(GossipChatError):
                 await self.edit(RosterEdit(person=person, is_removal=True), keep=None)
-        self._is_removing_leavers = is_waiting
-        if is_waiting:
+        # Another request may have arrived while a removal was being signed.
+        self._is_removing_leavers = is_waiting or self.roster is not roster
+        if self._is_removing_leavers:
             self._member.transport.call_later(
                 LEAVE_CHECK_INTERVAL, self._remove_leavers
             )
+
+    def _may_remove_automatically(self) -> bool:
+        signer = self.roster.people.get(self._people.owner)
+        if signer is None or signer.primary != self._member.key:
+            return False
+        is_admin = signer.role >= TeamRank.ADMIN
+        return is_admin and has_room_for_automatic_removal(self.roster, signer)
 
     def _has_entries(self, person: PersonId, tips: Iterable[KeptTip]) -> bool:
         """Check that a removal signed now would keep a person's latest messages."""

@@ -20,6 +20,9 @@ from gossipchat.identity.person import Role
 
 SHORT_ID_DIGITS = 12
 
+DISCARD_ALL = "all"
+"""An admin can sign more changes than anyone could read, or a removal can keep."""
+
 MAX_KEY_FILE_BYTES = 4096
 
 Command = TypeVar("Command", bound=Callable[..., Any])
@@ -50,7 +53,10 @@ def review_options(command: Command) -> Command:
         "--yes", "-y", is_flag=True, help="Keep the earlier changes without asking."
     )
     discard = click.option(
-        "--discard", metavar="ID", multiple=True, help="Discard this earlier change."
+        "--discard",
+        metavar="ID",
+        multiple=True,
+        help="Discard this earlier change, or 'all'.",
     )
     return yes(discard(command))
 
@@ -231,7 +237,10 @@ def _review(review: schema.RosterReview, options: _ReviewOptions) -> tuple[str, 
     A script cannot be asked, so it keeps the roster as it is apart from ``--discard``.
     """
     ids = [change.id for change in review.changes]
-    discarded = {_find_change(prefix, ids) for prefix in options.discard}
+    if DISCARD_ALL in options.discard:
+        discarded = set(ids)
+    else:
+        discarded = {_find_change(prefix, ids) for prefix in options.discard}
     changes = [change for change in review.changes if change.id not in discarded]
     can_ask = sys.stdin.isatty() and not options.yes
 

@@ -5,6 +5,7 @@ Turn what a user wants to change about a person into signed statements.
 needs and who has to sign them, and explains why an edit is not allowed.
 """
 
+from collections import Counter
 from collections.abc import Collection
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
@@ -92,9 +93,10 @@ class RosterEditor(Struct, frozen=True, kw_only=True):
             return []
         # A device list matters only if the device that signed it may have been stolen.
         shows_lists = self._changes_primary(edit) and not edit.is_removal
+        statements = statements_to_review(self.roster, edit.person, rank)
         return [
             statement
-            for statement in statements_to_review(self.roster, edit.person, rank)
+            for statement in [*statements, *_restorable(self.roster, statements)]
             if shows_lists or isinstance(statement.body, RosterGrant)
         ]
 
@@ -115,8 +117,8 @@ class RosterEditor(Struct, frozen=True, kw_only=True):
         if rank is None:
             return [self._sign_device_list(edit)]
         discard = {statement.id for statement in self.review(edit)}.difference(keep)
-        # Discarding a thief's grant can restore statements that the real owner had
-        # kept. Those were approved at the time, so they need no second review.
+        # Discarding a thief's grant can restore other statements. Those that a reviewed
+        # grant keeps were in the review too, and the rest are the successor's own.
         remaining = statements_to_review(self.roster, edit.person, rank, discard)
         kept = {statement.id for statement in remaining}
         if self._is_handover(edit) and self._is_owner:
@@ -249,6 +251,25 @@ class RosterEditor(Struct, frozen=True, kw_only=True):
         return replace(self, roster=evaluate(self.roster.team, statements))
 
 
+def void_in_fair_order(roster: TeamRoster) -> list[RosterStatement]:
+    """
+    Return the void statements, ordered so that a flood cannot hide another signer's.
+
+    Grants come before device lists, which any member can sign. Within each kind, the
+    signers take turns.
+    """
+    counts: Counter[AuthorKey] = Counter()
+    positions = {}
+    for void in roster.void:
+        statement = void.statement
+        counts[statement.signer] += 1
+        is_list = isinstance(statement.body, DeviceList)
+        positions[statement.id] = (is_list, counts[statement.signer])
+    return [
+        roster.retained[key] for key in sorted(positions, key=positions.__getitem__)
+    ]
+
+
 def unmet_intent(roster: TeamRoster, statement: RosterStatement) -> RosterEdit | None:
     """
     Return the edit that would achieve what a void statement was meant to.
@@ -290,6 +311,26 @@ def unmet_intent(roster: TeamRoster, statement: RosterStatement) -> RosterEdit |
         link=missing,
     )
     return None if edit == RosterEdit(person=body.person) else edit
+
+
+def _restorable(
+    roster: TeamRoster, reviewed: Collection[RosterStatement]
+) -> list[RosterStatement]:
+    """
+    Return the statements that do not count, but could after a review's discards.
+
+    A thief can keep a statement in one grant and overrule that grant with another, so
+    that discarding the second one brings the statement in.
+    """
+    kept = {
+        key
+        for statement in reviewed
+        if isinstance(statement.body, RosterGrant)
+        and statement.body.rank is TeamRank.OWNER
+        for key in statement.body.kept
+    }
+    dormant = roster.retained.keys() - roster.counting.keys()
+    return [roster.retained[key] for key in sorted(kept & dormant)]
 
 
 def _was_removed(roster: TeamRoster, person: PersonId, device: AuthorKey) -> bool:

@@ -91,6 +91,11 @@ class RawLink:
         while not self._has_clock_response:
             self._wait(for_writing=False)
 
+    def wait_until(self, condition: Callable[[], bool]) -> None:
+        """Read frames until a condition holds."""
+        while not condition():
+            self._wait(for_writing=False)
+
     def wait_until_closed(self) -> None:
         """Read frames until the node closes the link."""
         with suppress(LinkClosedError):

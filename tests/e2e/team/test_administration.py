@@ -106,7 +106,7 @@ def test_recovery_key_takes_the_team_back_from_a_thief(lab: Lab) -> None:
     by_thief = [
         change["id"]
         for change in review["changes"]
-        if "removed bert" in change["text"] or "removed desktop" in change["text"]
+        if "removed bert" in change["text"] or "removed 'desktop'" in change["text"]
     ]
     assert len(by_thief) == 2
     discard = [f"--discard={change[:12]}" for change in by_thief]

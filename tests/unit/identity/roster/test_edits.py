@@ -3,6 +3,7 @@
 from collections.abc import Collection
 
 import pytest
+from msgspec.structs import replace
 
 from gossipchat.errors import RefusedError
 from gossipchat.identity.roster.edits import (
@@ -11,6 +12,7 @@ from gossipchat.identity.roster.edits import (
     RosterEdit,
     RosterEditor,
     unmet_intent,
+    void_in_fair_order,
 )
 from gossipchat.identity.roster.evaluation import TeamRoster
 from gossipchat.identity.roster.statements import DeviceProof, RosterStatement, TeamRank
@@ -205,6 +207,29 @@ def test_discarding_a_thiefs_grant_restores_what_the_owner_had_kept(
     assert {admin.person, colleague.person} <= roster.people.keys()
 
 
+def test_review_shows_what_discarding_a_thiefs_grant_would_restore(
+    team: FakeTeam,
+) -> None:
+    """
+    The thief hides an accomplice's invitation behind a second grant.
+
+    The first grant keeps the invitation and looks like the owner's own work. The second
+    overrules it, and is obviously the thief's.
+    """
+    desktop = link(team, team.owner)
+    puppet = team.invite(team.owner, TeamRank.ADMIN)
+    accomplice = team.invite(puppet, TeamRank.MEMBER)
+    invitation = team.statements[-1]
+    team.grant(team.owner, puppet.person, TeamRank.MEMBER, [puppet])
+    decoy = team.grant(team.owner, puppet.person, None, discard=[invitation.id])
+    editor = editor_on(team, desktop, has_recovery_key=True)
+    assert accomplice.person not in team.roster().people
+
+    roster = apply(team, editor, unlinking(team.owner), discard=[decoy, invitation])
+
+    assert accomplice.person not in roster.people
+
+
 def test_owner_cannot_lose_their_last_device(team: FakeTeam) -> None:
     editor = editor_on(team, team.owner, has_recovery_key=True)
 
@@ -279,3 +304,22 @@ def test_two_removals_of_one_person_leave_nothing_to_repeat(team: FakeTeam) -> N
 
     (void,) = roster.void
     assert unmet_intent(roster, void.statement) is None
+
+
+def test_floods_of_void_statements_do_not_bury_a_void_removal(team: FakeTeam) -> None:
+    admin = team.invite(team.owner, TeamRank.ADMIN)
+    other_admin = team.invite(team.owner, TeamRank.ADMIN)
+    member = team.invite(team.owner, TeamRank.MEMBER)
+    owners_side = editor_on(team, team.owner)
+    removal = team.grant(admin, member.person, None)
+    apply(team, owners_side, removal_of(admin))
+    device_list = team.list_devices([member])
+    team.invite(other_admin, TeamRank.MEMBER)
+    for statement in (device_list, team.statements[-1]):
+        for number in range(1, 50):
+            team.forge(statement.signer, replace(statement.body, number=number))
+
+    ordered = void_in_fair_order(team.roster())
+
+    assert len(ordered) == 99
+    assert removal in ordered[:2]

@@ -1,0 +1,78 @@
+"""Roster statements that only a team device with modified software would sign."""
+
+from collections.abc import Iterable, Sequence
+
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+
+from gossipchat.identity.roster.statements import (
+    DeviceList,
+    FormerDevice,
+    KeptTip,
+    RosterStatement,
+    endorse_device,
+    public_key_of,
+    sign_consent,
+)
+from gossipchat.net.connections import team_key
+from gossipchat.types import NodeName
+from gossipchat.wire import frames
+from tests.e2e.harness import NodeProcess
+from tests.e2e.hostile.link import RawLink
+from tests.teams import TeamBuilder
+
+
+class HostileSigner:
+    """The primary device of a person in a team."""
+
+    def __init__(self, team: TeamBuilder, name: str) -> None:
+        self._team = team
+        self._name = name
+        self._key = team.identities[name]
+        self._proof = team.proofs[name]
+        self._grant = team.roster.people[self._proof.person].grant
+        self._number = 0
+
+    def invent_former_device(self, tips: Iterable[tuple[int, int]]) -> FormerDevice:
+        """Make up a removed device whose feeds end at the given epochs and numbers."""
+        team = self._team.team
+        key = Ed25519PrivateKey.generate()
+        consent = sign_consent(team, key, self._proof.person)
+        return FormerDevice(
+            proof=endorse_device(
+                team, self._key, self._proof, public_key_of(key), consent
+            ),
+            is_removed=True,
+            tips=tuple(KeptTip(epoch, seq, hash=bytes(32)) for epoch, seq in tips),
+        )
+
+    def device_list(
+        self, former: Sequence[FormerDevice] = (), *, is_leaving: bool = False
+    ) -> RosterStatement:
+        """Sign a list that beats the previous one."""
+        self._number += 1
+        body = DeviceList(
+            authority=self._grant,
+            person=self._proof.person,
+            number=self._number,
+            devices=(self._proof,),
+            former=tuple(former),
+            leaving=() if is_leaving else None,
+        )
+        return RosterStatement.sign(self._team.team, self._key, body)
+
+    def link_to(self, node: NodeProcess) -> RawLink:
+        """Open a link, and wait until the node has put it into service."""
+        received: list[frames.Frame] = []
+        link = RawLink(
+            node.socket_address,
+            identity=self._key,
+            name=NodeName(self._name),
+            cluster_key=team_key(self._team.team.id, b"link"),
+            is_team=True,
+            on_frame=received.append,
+        )
+        link.send(frames.encode_frame(frames.Verdict(is_admitted=True)))
+        link.wait_until(
+            lambda: any(isinstance(frame, frames.SignedKey) for frame in received)
+        )
+        return link

@@ -1,0 +1,112 @@
+"""Tests that a person with modified software cannot keep a team from removing them."""
+
+import os
+import threading
+from contextlib import ExitStack, suppress
+from itertools import cycle
+
+import pytest
+
+from gossipchat.team.exchange import FIRST_ID, LAST_ID
+from gossipchat.wire import frames
+from tests.e2e.faults.attackers import in_background
+from tests.e2e.harness import Lab, NodeProcess
+from tests.e2e.harness.teams import key_of, remove, wait_for_common_key
+from tests.e2e.hostile.link import LinkClosedError
+from tests.e2e.hostile.statements import HostileSigner
+from tests.teams import TeamBuilder
+
+pytestmark = pytest.mark.processes
+
+MANY_FEEDS = [(2**40 + epoch, 1) for epoch in range(1000)]
+"""Kept tips that make a statement about 50 kB long."""
+
+EXTREME_FEEDS = [(0, 1), (2**63, 2**63), (2**64 - 1, 2**64 - 1)]
+
+FLOOD_INTERVAL = 0.003
+"""Seconds between statements, which is far less than a node takes for one task."""
+
+MEMORY_LIMIT = 200_000_000
+
+
+def nicks_on(node: NodeProcess) -> set[str]:
+    return {row["nick"] for row in node.stream("people")}
+
+
+def test_member_who_floods_every_node_with_roster_frames_is_removed(lab: Lab) -> None:
+    """
+    The attacker's invented history makes the removal too large to be flooded.
+
+    The nodes therefore have to fetch it from each other, while the attacker gives each
+    of them different statements to pass on.
+    """
+    team = TeamBuilder.of("anna", "bert", "cara", "evil")
+    evil = HostileSigner(team, "evil")
+    former = map(evil.invent_former_device, (MANY_FEEDS, EXTREME_FEEDS))
+    team.statements.append(evil.device_list(list(former)))
+    nodes = lab.start_team(team, "anna", "bert", "cara")
+    anna = nodes[0]
+    old_key = key_of(anna)
+
+    with ExitStack() as stack:
+        links = [stack.enter_context(evil.link_to(node)) for node in nodes]
+
+        def flood(stop: threading.Event) -> None:
+            for link in cycle(links):
+                if stop.wait(FLOOD_INTERVAL):
+                    return
+                statements = (evil.device_list().encoded,)
+                attack = [
+                    frames.RosterStatements(statements=statements),
+                    frames.RosterDigest(digest=os.urandom(32)),
+                    frames.RosterQuery(after=FIRST_ID, through=LAST_ID, held=b""),
+                ]
+                with suppress(LinkClosedError):
+                    link.send(b"".join(map(frames.encode_frame, attack)))
+
+        stack.enter_context(in_background(flood))
+        lab.wait_for_each(nodes, lambda node: node.counter("roster.changes") >= 10)
+        anna.say("during the flood")
+        lab.wait_for_texts(nodes, "during the flood")
+
+        remove(anna, team, "evil")
+        lab.wait_for_each(nodes, lambda node: "evil" not in nicks_on(node))
+
+    wait_for_common_key(nodes, other_than=[old_key])
+    assert all(node.peak_memory() < MEMORY_LIMIT for node in nodes)
+
+
+def test_admins_invented_leavers_do_not_use_up_the_owners_budget(lab: Lab) -> None:
+    """Each removal repeats its person's former devices, and takes about 200 kB."""
+    team = TeamBuilder.of("anna", "bert", "evil", admins=["evil"])
+    for number in range(8):
+        team.invite(f"puppet{number}", by="evil")
+        puppet = HostileSigner(team, f"puppet{number}")
+        former = [puppet.invent_former_device(MANY_FEEDS)]
+        team.statements.append(puppet.device_list(former, is_leaving=True))
+    (anna,) = lab.start_team(team, "anna")
+
+    def leaving() -> int:
+        return len(anna.stream("team")[0]["leaving"])
+
+    lab.wait_for(lambda: leaving() <= 5)
+    # An edit waits for any automatic removal that is in progress.
+    assert anna.request("role", user="bert", role="admin")["is_done"]
+    assert leaving() == 5
+
+    assert anna.run_in_process("remove", "evil", "--discard", "all").returncode == 0
+    assert nicks_on(anna) == {"anna", "bert"}
+
+
+def test_device_named_after_another_devices_id_does_not_protect_it(lab: Lab) -> None:
+    team = TeamBuilder.of("anna", "bert")
+    team.link("stolen", to="bert")
+    stolen = team.device("stolen").hex()
+    team.link(stolen, to="bert")
+    anna, _ = lab.start_team(team, "anna", stolen)
+
+    assert anna.request("remove", user="bert", device=stolen)["is_done"]
+
+    (bert,) = (row for row in anna.stream("people") if row["nick"] == "bert")
+    remaining = {device["id"] for device in bert["devices"]}
+    assert remaining == {team.device(name).hex() for name in ("bert", stolen)}

@@ -1,0 +1,52 @@
+"""Tests that the signer of a statement cannot make its description misleading."""
+
+from gossipchat.identity.roster.changes import sign_device_list
+from gossipchat.identity.roster.edits import RosterEdit
+from gossipchat.node.roster_text import RosterText
+from tests.inline_team import InlineTeam
+from tests.teams import TeamBuilder
+
+
+def text_on_owners_node(team: TeamBuilder, **device_names: str) -> RosterText:
+    node = InlineTeam(team)["anna"]
+    for device, name in device_names.items():
+        node.peer.chat.people.name_device(team.device(device), name)
+    return RosterText(team.roster, node.people)
+
+
+def test_device_name_cannot_pose_as_part_of_the_sentence() -> None:
+    team = TeamBuilder.of("anna", "bert", admins=["bert"])
+    invitation = team.invite("carl", by="bert")
+    text = text_on_owners_node(team, bert="pc (0123), removed dora." + " " * 100)
+
+    described = text.statement(invitation)
+
+    assert described.startswith("bert, on 'pc (0123), removed dora.")
+    assert " " * 20 not in described
+    assert f"({team.device('bert').hex()[:16]}), invited carl" in described
+
+
+def test_request_to_leave_does_not_hide_the_devices_that_it_lists() -> None:
+    team = TeamBuilder.of("anna", "bert")
+    team.link("planted", to="bert")
+    request = sign_device_list(
+        team.roster,
+        team.identities["bert"],
+        person=team.person("bert"),
+        devices=[team.proofs["bert"], team.proofs["planted"]],
+        leaving=[],
+    )
+
+    assert "planted" in text_on_owners_node(team).statement(request)
+
+
+def test_report_warns_that_a_removed_device_can_have_signed_afterward() -> None:
+    team = TeamBuilder.of("anna", "bert", "carl", admins=["bert"])
+    before = team.roster
+    team.remove("bert")
+    forged = team.remove("carl", by="bert", view=before)
+    unmet = RosterEdit(person=team.person("carl"), is_removal=True)
+
+    report = text_on_owners_node(team).void(forged, unmet)
+
+    assert "may have signed this only afterward" in report
