@@ -50,14 +50,20 @@ def test_quote_reflects_changes_to_its_parent_in_history_and_in_tail(
     assert quote_after("reply", target=target, text="answer") == {
         "state": "present",
         "text": "alice: hunter2",
+        "sender": node.people.owner,
+        "excerpt": "hunter2",
     }
     assert quote_after("edit", target=target, text="hunter3") == {
         "state": "edited",
         "text": "alice: hunter3 (edited)",
+        "sender": node.people.owner,
+        "excerpt": "hunter3",
     }
     assert quote_after("redact", target=target) == {
         "state": "deleted",
         "text": "a deleted message from alice",
+        "sender": node.people.owner,
+        "excerpt": "",
     }
     assert "hunter" not in json.dumps([timeline, alice.items_of("tail", since=0)])
 
@@ -99,6 +105,7 @@ def test_quote_hides_the_text_of_a_muted_person() -> None:
     alice.call("mute", room="@bob")
 
     assert quotes(alice) == [None, "a muted message from bob"]
+    assert alice.items_of("history", room="lobby")[-1]["quote"]["excerpt"] == ""
 
 
 def test_forged_reference_to_another_conversation_looks_like_a_missing_message() -> (
@@ -137,7 +144,12 @@ def test_message_that_may_arrive_after_its_replies_includes_as_quote() -> None:
     node.receive_message("lobby", "bob", "punctual")
 
     delayed, punctual = items(follower.receive())
-    assert delayed["as_quote"] == {"state": "present", "text": "bob: delayed"}
+    assert delayed["as_quote"] == {
+        "state": "present",
+        "text": "bob: delayed",
+        "sender": delayed["sender"],
+        "excerpt": "delayed",
+    }
     assert "as_quote" not in punctual
 
 
