@@ -98,6 +98,7 @@ class RosterEditor(Struct, frozen=True, kw_only=True):
             statement
             for statement in [*statements, *_restorable(self.roster, statements)]
             if shows_lists or isinstance(statement.body, RosterGrant)
+            if not self._is_stepping_down(statement)
         ]
 
     def sign(
@@ -120,7 +121,7 @@ class RosterEditor(Struct, frozen=True, kw_only=True):
         # Discarding a thief's grant can restore other statements. Those that a reviewed
         # grant keeps were in the review too, and the rest are the successor's own.
         remaining = statements_to_review(self.roster, edit.person, rank, discard)
-        kept = {statement.id for statement in remaining}
+        kept = {item.id for item in remaining if not self._is_stepping_down(item)}
         if self._is_handover(edit) and self._is_owner:
             return self._hand_over(edit, kept)
         return [self._sign_grant(edit, rank, kept)]
@@ -159,6 +160,18 @@ class RosterEditor(Struct, frozen=True, kw_only=True):
 
     def _is_handover(self, edit: RosterEdit) -> bool:
         return edit.role is TeamRank.OWNER and not self._has_owner_role(edit.person)
+
+    def _is_stepping_down(self, statement: RosterStatement) -> bool:
+        """
+        Recognize a grant with which the current owner would stay after a handover.
+
+        A real one is published together with its handover. Any other is a thief's, and
+        must not be kept, or the stolen device would survive a takeover.
+        """
+        body = statement.body
+        is_by_owner = isinstance(body, RosterGrant) and body.rank is TeamRank.OWNER
+        person = self.roster.people.get(body.person)
+        return is_by_owner and person is not None and body.authority == person.grant
 
     def _changes_primary(self, edit: RosterEdit) -> bool:
         current = self._primary_of(edit.person)

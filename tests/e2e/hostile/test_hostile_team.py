@@ -8,6 +8,7 @@ from itertools import cycle
 import pytest
 
 from gossipchat.team.exchange import FIRST_ID, LAST_ID
+from gossipchat.team.keys import ClusterKey
 from gossipchat.wire import frames
 from tests.e2e.faults.attackers import in_background
 from tests.e2e.harness import Lab, NodeProcess
@@ -33,7 +34,7 @@ def nicks_on(node: NodeProcess) -> set[str]:
     return {row["nick"] for row in node.stream("people")}
 
 
-def test_member_who_floods_every_node_with_roster_frames_is_removed(lab: Lab) -> None:
+def test_member_who_floods_every_node_with_team_frames_is_removed(lab: Lab) -> None:
     """
     The attacker's invented history makes the removal too large to be flooded.
 
@@ -46,6 +47,7 @@ def test_member_who_floods_every_node_with_roster_frames_is_removed(lab: Lab) ->
     team.statements.append(evil.device_list(list(former)))
     nodes = lab.start_team(team, "anna", "bert", "cara")
     anna = nodes[0]
+    roster = team.roster
     old_key = key_of(anna)
 
     with ExitStack() as stack:
@@ -56,7 +58,10 @@ def test_member_who_floods_every_node_with_roster_frames_is_removed(lab: Lab) ->
                 if stop.wait(FLOOD_INTERVAL):
                     return
                 statements = (evil.device_list().encoded,)
-                attack = [
+                key = ClusterKey.sign(roster, team.identities["evil"], os.urandom(32))
+                attack: list[frames.Frame] = [
+                    frames.SignedKey(encoded=key.encoded),
+                    frames.InviteQuery(inviter=bytes(16), payload=os.urandom(100)),
                     frames.RosterStatements(statements=statements),
                     frames.RosterDigest(digest=os.urandom(32)),
                     frames.RosterQuery(after=FIRST_ID, through=LAST_ID, held=b""),

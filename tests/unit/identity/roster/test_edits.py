@@ -273,6 +273,21 @@ def test_takeover_without_the_owner_removes_the_owner(team: FakeTeam) -> None:
     assert not any(unmet_intent(roster, void.statement) for void in roster.void)
 
 
+def test_thief_cannot_survive_a_takeover_by_stepping_down_in_advance(
+    team: FakeTeam,
+) -> None:
+    """The user is told that the owner will be removed, and keeps the whole review."""
+    successor = team.invite(team.owner, TeamRank.MEMBER)
+    team.grant(team.owner, team.owner.person, TeamRank.ADMIN, [team.owner])
+    editor = editor_on(team, successor, has_recovery_key=True)
+    takeover = RosterEdit(person=successor.person, role=TeamRank.OWNER)
+
+    assert editor.deposed_owner(takeover) == team.owner.person
+    roster = apply(team, editor, takeover)
+
+    assert set(roster.devices) == {successor.device}
+
+
 def test_changes_whose_signer_was_removed_elsewhere_can_be_repeated(
     team: FakeTeam,
 ) -> None:
