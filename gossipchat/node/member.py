@@ -73,6 +73,7 @@ from gossipchat.node.status import (
     ClockWarnings,
     InboundMonitor,
     NodeStatus,
+    StatusWarning,
     StatusWatch,
     TeamStatus,
     memory_warnings,
@@ -226,7 +227,7 @@ class RunningMember:
         self.memory_sources: list[Callable[[], MemoryUsage]] = []
         """The ``usage`` method of each budget outside the state machines."""
         self.warning_sources: list[Callable[[], list[str]]] = []
-        """Functions that return further warnings for the status."""
+        """Functions that return further warnings, which only the node's owner sees."""
         self._inbound = InboundMonitor(
             reactor.seconds, settings.config_for("membership").probe_interval
         )
@@ -737,6 +738,11 @@ class RunningMember:
         linked = [self.peer.name_of(key) for key in replication.links()]
         memory = self._memory_usage()
         team = self.peer.team
+        for_owner = tuple(
+            StatusWarning(member=None, text=text, is_for_owner=True)
+            for source in self.warning_sources
+            for text in source()
+        )
         return NodeStatus(
             members={status: status_counts[status] for status in Status},
             unreachable=tuple(sorted(dead)),
@@ -747,8 +753,8 @@ class RunningMember:
                 *self._storage_warnings(),
                 *memory_warnings(memory),
                 *(self.peer.chat.people.warnings() if self.has_chat else ()),
-                *(text for source in self.warning_sources for text in source()),
-            ),
+            )
+            + for_owner,
             uptime_s=self._reactor.seconds() - self._opened_at,
             counts=dict(sorted(counts.items())),
             entries=replication.entries,

@@ -92,6 +92,8 @@ class StatusWarning(Struct, frozen=True):
     member: NodeName | None
     """The member concerned, or None if the warning is not about a specific member."""
     text: str
+    is_for_owner: bool = False
+    """Whether the node's accounts and guests must not see the warning."""
 
 
 class TeamStatus(Struct, frozen=True, kw_only=True):
@@ -153,6 +155,10 @@ class NodeStatus(Struct, frozen=True):
     relay_clients: int = 0
     """The number of relayed members that have a link to this reachable node."""
     team: TeamStatus | None = None
+
+    def warnings_for(self, *, is_owner: bool) -> list[StatusWarning]:
+        """Return the warnings that a user of the node may see."""
+        return [item for item in self.warnings if is_owner or not item.is_for_owner]
 
     @property
     def healthy(self) -> bool:

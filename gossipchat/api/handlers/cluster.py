@@ -43,14 +43,14 @@ def _stop(caller: Caller, request: schema.StopRequest) -> schema.StreamStopped:
 
 
 async def _status(caller: Caller, request: schema.StatusRequest) -> schema.StatusInfo:
-    return _status_info(caller.node, await caller.node.status())
+    return _status_info(caller, await caller.node.status())
 
 
 def _watch_status(caller: Caller, request: schema.WatchStatusRequest) -> ItemStream:
     # All updates share one key, so a slow reader receives only the latest status.
     return Listing(
         no_items,
-        partial(_status_info, caller.node),
+        partial(_status_info, caller),
         watch=caller.node.watch_status,
         key=lambda _: None,
     )
@@ -239,7 +239,8 @@ def _member_info(node: ChatNode, member: Member) -> schema.MemberInfo:
     )
 
 
-def _status_info(node: ChatNode, status: NodeStatus) -> schema.StatusInfo:
+def _status_info(caller: Caller, status: NodeStatus) -> schema.StatusInfo:
+    node = caller.node
     memory = {
         usage.name: schema.MemoryStatus(
             bytes=usage.used,
@@ -251,7 +252,9 @@ def _status_info(node: ChatNode, status: NodeStatus) -> schema.StatusInfo:
     }
     warnings = tuple(
         schema.WarningInfo(member=warning.member, text=warning.text)
-        for warning in status.warnings
+        for warning in status.warnings_for(
+            is_owner=caller.access >= schema.Access.OWNER
+        )
     )
     team = None
     if status.team is not None:

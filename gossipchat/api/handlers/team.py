@@ -7,6 +7,8 @@ from gossipchat.errors import RefusedError, UsageError
 from gossipchat.identity.person import Person, Role
 from gossipchat.node.api import DescribedChange, RosterEdit, TeamAdmin, TeamRank
 
+TEAM_ID_DIGITS = 12
+
 
 def team_info(caller: Caller) -> schema.TeamInfo:
     """Describe the team to the caller."""
@@ -19,7 +21,8 @@ def team_info(caller: Caller) -> schema.TeamInfo:
     is_owner = caller.access >= schema.Access.OWNER
     return schema.TeamInfo(
         mode=node.admission_mode,
-        id=roster.team.id.hex(),
+        # The full ID is the secret that keeps strangers from opening a link.
+        id=roster.team.id.hex()[:TEAM_ID_DIGITS],
         name=roster.name,
         role=caller.person.role,
         is_primary_device=entry is not None and entry.primary == node.key,

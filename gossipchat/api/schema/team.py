@@ -40,6 +40,7 @@ class TeamInfo(Result, frozen=True, kw_only=True):
 
     mode: AdmissionMode
     id: str = ""
+    """The start of the team's ID."""
     name: str = ""
     role: Role | None = None
     """The reader's role, or None if they are not on the roster."""

@@ -288,7 +288,7 @@ def _describe_team(session: NodeSession, info: schema.TeamInfo) -> list[str]:
     if info.mode is schema.AdmissionMode.SHARED_KEY:
         return ["This node is in a shared-key cluster, which has no roster or roles."]
 
-    lines = [f"Team: {info.name or '(unnamed)'} ({info.id[:SHORT_ID_DIGITS]})"]
+    lines = [f"Team: {info.name or '(unnamed)'} ({info.id})"]
     if info.is_removed:
         lines.append("This device was removed. Run `gossipchat leave-team` to move on.")
     else:

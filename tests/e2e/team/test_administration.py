@@ -1,13 +1,16 @@
 """Tests of the commands that change a team, on real nodes."""
 
+import socket
 from collections.abc import Iterable
+from itertools import takewhile
 from pathlib import Path
 
 import pytest
 
 from gossipchat.identity.roster.statements import TeamRank
-from gossipchat.node.recovery_key import format_recovery_key
+from gossipchat.node.recovery_key import RECOVERY_KEY_FILE, format_recovery_key
 from tests.e2e.harness import Lab, NodeProcess
+from tests.e2e.harness.irc import WITH_GUESTS, irc_port
 from tests.teams import TeamBuilder
 
 pytestmark = pytest.mark.processes
@@ -149,3 +152,20 @@ def test_removal_by_someone_who_was_removed_meanwhile_is_reported_and_repeated(
         [anna, dave], lambda node: set(roster_on(node)) == {"anna", "dave", "erin"}
     )
     assert anna.stream("team")[0]["void_changes"] == []
+
+
+def test_guest_learns_nothing_about_the_recovery_key_from_the_status(lab: Lab) -> None:
+    team = TeamBuilder.of("anna")
+    (anna,) = lab.start_team(team, options=WITH_GUESTS)
+    write_recovery_key(team, anna.data_dir / RECOVERY_KEY_FILE)
+
+    assert RECOVERY_KEY_FILE in str(anna.status()["warnings"])
+    assert team.team.id.hex() not in str(anna.stream("team"))
+    with socket.create_connection(("127.0.0.1", irc_port(anna)), 40) as guest:
+        guest.sendall(b"NICK gus\r\nUSER gus 0 * :gus\r\n")
+        with guest.makefile() as lines:
+            next(line for line in lines if " 001 " in line)
+            guest.sendall(b"PRIVMSG *status :status\r\n")
+            reply = "".join(takewhile(lambda line: "Status: " not in line, lines))
+    assert "members alive" in reply
+    assert "recovery" not in reply

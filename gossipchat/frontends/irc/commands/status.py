@@ -34,7 +34,8 @@ async def handle_status_query(call: Call, text: str) -> None:
     command, _, argument = text.strip().partition(" ")
     match command.lower():
         case "status":
-            lines = await _describe_node(call.node)
+            is_owner = call.view.id == call.people.owner
+            lines = await _describe_node(call.node, is_owner=is_owner)
         case "members":
             lines = _describe_some(call.node.members(), _describe_member)
         case "users":
@@ -68,7 +69,7 @@ def _describe_some(items: Collection[T], describe: Callable[[T], str]) -> list[s
     return lines
 
 
-async def _describe_node(node: ChatNode) -> list[str]:
+async def _describe_node(node: ChatNode, *, is_owner: bool) -> list[str]:
     status = await node.status()
     alive = status.members.get(Status.ALIVE, 0)
     lines = [f"{node.name}: {alive} members alive, {status.entries} log entries stored"]
@@ -76,7 +77,7 @@ async def _describe_node(node: ChatNode) -> list[str]:
         lines.append(f"Unreachable: {', '.join(status.unreachable)}")
     if status.behind:
         lines.append(f"Syncing: {sum(status.behind.values())} log entries to go")
-    for warning in status.warnings:
+    for warning in status.warnings_for(is_owner=is_owner):
         lines.append(f"{warning.member or 'This node'}: {warning.text}")
     lines.append("Status: healthy" if status.healthy else "Status: degraded")
     return lines

@@ -166,6 +166,7 @@ function Review({ review, kept, onKept }) {
     <p class="small dim">
       Clear any that you don’t recognize. Clearing an invitation takes that person out of the team.
     </p>
+    ${review.changes.length > 1 && html`<${Button} onClick=${() => onKept([])}>Clear all<//>`}
     ${review.changes.map(checkbox)}
   </fieldset>`;
   return html`<div class="stack" role="alert">
