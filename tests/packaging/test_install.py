@@ -34,6 +34,7 @@ IGNORE_NON_SOURCE_FILES = shutil.ignore_patterns(
     "build",
     "dist",
     "dropin.cache*",
+    "node_modules",
     "scratch",
 )
 

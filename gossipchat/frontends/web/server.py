@@ -180,10 +180,10 @@ class WebFrontend(Service):
     @property
     def fingerprint(self) -> str:
         """The SHA-256 hash of the certificate that other devices see, if it is ours."""
-        if self.factory.tls is None or self._public_url or not self.is_open:
+        certificate = None if self.factory.tls is None else self.factory.tls.certificate
+        if certificate is None or self._public_url or not self.is_open:
             return ""
-        digest: bytes = self.factory.tls.certificate.digest("sha256")
-        return digest.decode()
+        return certificate.digest("sha256").decode()
 
     def open(self) -> None:
         """
