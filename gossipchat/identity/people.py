@@ -264,6 +264,11 @@ class People:
             return self._team.former_devices_of(id)
         return () if self.is_admitted(record.device) else (record.device,)
 
+    @property
+    def is_local_device_removed(self) -> bool:
+        """Whether this node has been removed from its team."""
+        return not self.is_admitted(self._local_key)
+
     def is_admitted(self, device: AuthorKey) -> bool:
         """Return whether a device is on the roster. Outside a team, every device is."""
         return self._team is None or device in self._team.roster.devices

@@ -119,6 +119,11 @@ class PeopleService:
         """Return the devices that a person had before they left the team's roster."""
         return self._people.former_devices_of(id)
 
+    @property
+    def is_local_device_removed(self) -> bool:
+        """Whether this node has been removed from its team."""
+        return self._people.is_local_device_removed
+
     def local_account(self, id: PersonId) -> AccountId | None:
         """Return a person's account on this node, or None if remote or removed."""
         return self._people.local_account(id)

@@ -331,6 +331,11 @@ class PersonView:
         target_lock: bytes | None = None,
     ) -> Deferred[EntryId]:
         self._access.require(conversation)
+        if self._node.people.is_local_device_removed:
+            raise RefusedError(
+                "this device has been removed from the team, so nobody would receive"
+                " the message"
+            )
         request = SendRequest(
             request_id=object(),
             sender=self.id,

@@ -52,6 +52,16 @@ def test_direct_message_to_a_removed_person_is_refused(team: InlineTeam) -> None
     assert error == "carl has been removed from the team"
 
 
+def test_removed_device_refuses_to_send_messages(team: InlineTeam) -> None:
+    team.remove("carl")
+    team.announce("carl")
+
+    error = team["carl"].api.error("say", room="#lobby", text="hello?")
+
+    assert error.startswith("this device has been removed from the team")
+    assert team["carl"].texts() == []
+
+
 def test_admin_moderates_a_public_room_that_is_closed_to_them(team: InlineTeam) -> None:
     carl = team["carl"].api
     carl.call("mode", room="#den", text="+oimb carl anna")
