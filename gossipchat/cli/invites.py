@@ -165,4 +165,4 @@ def _wait_for_restart(client: Client) -> None:
     with suppress(NodeStoppedError):
         for _ in client.stream(schema.WatchStatusRequest()):
             pass
-    client.wait_for_node()
+    client.wait_for_node(allow_new_identity=True)

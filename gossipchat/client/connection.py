@@ -301,14 +301,21 @@ class Client:
 
     # --- Connecting -------------------------------------------------------------------
 
-    def reconnect(self) -> None:
+    def reconnect(self, *, allow_new_identity: bool = False) -> None:
         """
         Connect again after the node has restarted. Pending requests are abandoned.
 
+        Args:
+            allow_new_identity: Whether to accept a node that has joined or left a team.
+                A caller that would resend messages must not, because they were written
+                for other people.
+
         Raises:
             NodeNotRunningError: The node has not restarted yet.
-            RefusedError: The new process fails the checks that ``connect`` makes.
+            RefusedError: The new process fails the checks that ``connect`` makes, or
+                has a new identity.
         """
+        previous_id = self.hello.id
         self.close()
         self._responses.clear()
         self._partial_line.clear()
@@ -317,10 +324,17 @@ class Client:
         self._socket = _open_socket(self._data_dir)
         self.check_peer_user()
         self.read_greeting()
+        if self.hello.id != previous_id and not allow_new_identity:
+            raise RefusedError(
+                "the node has joined or left a team, and now has other conversations;"
+                " run the command again"
+            )
 
-    def wait_for_node(self, timeout: float = RECONNECT_TIMEOUT) -> None:
+    def wait_for_node(
+        self, timeout: float = RECONNECT_TIMEOUT, *, allow_new_identity: bool = False
+    ) -> None:
         """
-        Reconnect as soon as the node has restarted.
+        Reconnect as soon as the node has restarted. See ``reconnect``.
 
         Raises:
             NodeNotRunningError: The node did not restart within ``timeout`` seconds.
@@ -328,7 +342,7 @@ class Client:
         deadline = time.monotonic() + timeout
         while True:
             try:
-                return self.reconnect()
+                return self.reconnect(allow_new_identity=allow_new_identity)
             except (NodeNotRunningError, NodeStoppedError):
                 if time.monotonic() >= deadline:
                     raise
