@@ -329,7 +329,11 @@ class TeamAdmin:
                 f"This removes {text.nick(deposed)} and their devices from the team."
                 " To let them stay as an admin, do this on one of their devices."
             )
-        changes = [DescribedChange(item, text.statement(item)) for item in review]
+        # List each person's changes together, in the order in which they were made.
+        ordered = sorted(
+            review, key=lambda item: (text.nick(item.body.person), item.body.number)
+        )
+        changes = [DescribedChange(item, text.statement(item)) for item in ordered]
         return PendingReview(changes=changes, warning=warning)
 
     async def _publish(self, statements: Iterable[RosterStatement]) -> None:

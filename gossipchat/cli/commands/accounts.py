@@ -82,7 +82,9 @@ def irc(session: NodeSession, new_password: bool, label: str) -> None:
     """Show the settings for your IRC client."""
     request = schema.IrcSettingsRequest(new_password=new_password, label=label)
     settings = session.client.request(request)
-    lines = map(escape_controls, settings.text.split("\n"))
+    lines = list(map(escape_controls, settings.text.split("\n")))
+    if not settings.password:
+        lines += ["", "To create a password, run `gossipchat irc --new-password`."]
     session.print_result(settings, "\n".join(lines))
 
 

@@ -97,4 +97,9 @@ def verify(session: NodeSession, nick: str, accept: bool) -> None:
             " else has taken the name. If they see the same numbers, run"
             f" `gossipchat verify {shlex.quote(person.nick)} --accept`."
         )
+    else:
+        lines.append(
+            f"Compare both numbers with {person.nick} in person or on a call. If they"
+            " match, nobody is impersonating either of you."
+        )
     session.print_result(result, "\n".join(map(escape_controls, lines)))

@@ -208,7 +208,11 @@ def owner(
     no other device, name someone else, who can invite them again.
     """
     request = schema.OwnerRequest(user=nick, recovery_key=_read_key(recovery_key))
-    _change(session, request, _ReviewOptions(yes, discard), f"{nick} is now the owner.")
+    outcome = (
+        f"{nick} is now the owner. Only they should have the recovery key, so delete"
+        " every other copy of it."
+    )
+    _change(session, request, _ReviewOptions(yes, discard), outcome)
 
 
 def _read_key(path: Path) -> str:
@@ -290,7 +294,10 @@ def _describe_team(session: NodeSession, info: schema.TeamInfo) -> list[str]:
 
     lines = [f"Team: {info.name or '(unnamed)'} ({info.id})"]
     if info.is_removed:
-        lines.append("This device was removed. Run `gossipchat leave-team` to move on.")
+        lines.append(
+            "This device was removed. To rejoin, ask for a new invite and run"
+            " `gossipchat accept`. To start over alone, run `gossipchat leave-team`."
+        )
     else:
         device = "your primary device" if info.is_primary_device else "a linked device"
         lines.append(f"Your role: {info.role}. This is {device}.")
