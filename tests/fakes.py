@@ -59,7 +59,7 @@ from gossipchat.node.enrollment import Enrollment
 from gossipchat.node.invites import InviteManager
 from gossipchat.node.log_events import LogOutput
 from gossipchat.node.settings import NodeSettings
-from gossipchat.node.status import ClockWarnings
+from gossipchat.node.status import ClockWarnings, StatusWarning
 from gossipchat.routing.events import Route, RouteKind
 from gossipchat.store.config import StoreConfig
 from gossipchat.store.startup import StoredState
@@ -179,6 +179,7 @@ class FakeNode(ChatNode):
         self.replies: list[QueryReply] = []
         """The replies that every query receives."""
         self.member_listings = 0
+        self.warnings: tuple[StatusWarning, ...] = ()
 
         # Attributes that tests inspect.
         self.stored_messages: deque[ChatMessage] = deque(maxlen=MAX_STORED)
@@ -512,7 +513,7 @@ class FakeNode(ChatNode):
             store_ok=True,
             store_bytes=4096,
             memory=tuple(source() for source in self.memory_sources),
-            warnings=(),
+            warnings=self.warnings,
             uptime_s=1.5,
         )
         return succeed(status)

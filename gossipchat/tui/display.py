@@ -26,7 +26,7 @@ from gossipchat.chat.spans import plain_text
 from gossipchat.client.connection import RECONNECT_INTERVAL, RECONNECT_TIMEOUT, Client
 from gossipchat.client.formatting import escape_controls
 from gossipchat.client.terminal import DISABLE_AUTOWRAP, ENABLE_AUTOWRAP
-from gossipchat.errors import NodeNotRunningError, NodeStoppedError
+from gossipchat.errors import GossipChatError, NodeNotRunningError, NodeStoppedError
 from gossipchat.tui.drafts import Draft
 from gossipchat.tui.full_screen import KEY_ACTIONS, FullScreenSession, Panel
 from gossipchat.tui.message_rows import Row, RowStyle, TextStyle
@@ -35,7 +35,7 @@ from gossipchat.tui.outbox import Outgoing
 from gossipchat.tui.render import (
     INVITE_HINT,
     Viewport,
-    cluster_status,
+    banner_rows,
     highlight,
     status_bar,
 )
@@ -56,6 +56,7 @@ PALETTE: list[Any] = [
     ("divider", "dark red", "default"),
     ("highlight", "standout", "default", "standout"),
     ("highlight match", "standout,bold,underline", "default", "standout,underline"),
+    ("banner", "black", "brown", "bold"),
     ("bar", "standout", "default", "standout"),
     ("bar current", "standout,bold", "default", "standout,bold"),
     ("bar unread", "standout,bold", "default", "standout,bold"),
@@ -104,7 +105,7 @@ class FullScreenApp:
     The full-screen terminal UI.
 
     From top to bottom, the screen consists of a title bar, the timeline or a panel, a
-    status bar and the input box.
+    status bar and the input box. A banner and a hint cover the ends of the timeline.
 
     Args:
         client: The connection to the node.
@@ -124,6 +125,7 @@ class FullScreenApp:
         self._is_unresponsive = False
         self._is_retry_scheduled = False
         self._is_quitting = False
+        self._fatal_error: GossipChatError | None = None
 
         self.session = FullScreenSession(
             self._send, client.hello, since=client.latest_message_number()
@@ -159,6 +161,7 @@ class FullScreenApp:
 
         Raises:
             NodeNotRunningError: The node stopped and did not restart in time.
+            RefusedError: The node restarted with another identity.
         """
         self._watch_socket()
         self.loop.set_alarm_in(RECEIPT_POLL_INTERVAL, self._poll_receipts)
@@ -176,6 +179,8 @@ class FullScreenApp:
             self.loop.run()
         finally:
             unsent.report(self.session.describe_unsent())
+        if self._fatal_error is not None:
+            raise self._fatal_error
 
     def _create_input_box(self) -> urwid.Edit:
         # Enable readline's editing keys, except for the two that switch conversations.
@@ -233,17 +238,28 @@ class FullScreenApp:
     def try_reconnect(self, *alarm_args: object) -> None:
         """Resume the session if the node is back, or schedule another attempt."""
         try:
-            self._client.reconnect()
-        except (NodeNotRunningError, NodeStoppedError):
-            if time.monotonic() > self._reconnect_deadline:
-                raise
-            self._restart_node()
+            is_back = self._reconnect_or_restart_node()
+        except GossipChatError as exc:
+            # urwid only logs other exceptions from an alarm, and keeps running.
+            self._fatal_error = exc
+            raise urwid.ExitMainLoop from None
+        if not is_back:
             self.loop.set_alarm_in(RECONNECT_INTERVAL, self.try_reconnect)
             return
         self._is_disconnected = False
         self._watch_socket()
         self.session.resume()
         self.read_responses(is_readable=False)
+
+    def _reconnect_or_restart_node(self) -> bool:
+        try:
+            self._client.reconnect()
+        except (NodeNotRunningError, NodeStoppedError):
+            if time.monotonic() > self._reconnect_deadline:
+                raise
+            self._restart_node()
+            return False
+        return True
 
     def _send(self, request: schema.Request) -> int:
         if self._is_disconnected:
@@ -268,7 +284,7 @@ class FullScreenApp:
     # --- Timers -----------------------------------------------------------------------
 
     def _ping(self, *alarm_args: object) -> None:
-        """Detect a stalled node, so that the status bar does not show stale data."""
+        """Detect a stalled node. The redraw also clears expired typing indicators."""
         self._is_unresponsive = self._is_awaiting_pong
         self._is_awaiting_pong = True
         if not self._is_unresponsive:
@@ -283,7 +299,7 @@ class FullScreenApp:
         self.loop.set_alarm_in(RECEIPT_POLL_INTERVAL, self._poll_receipts)
 
     def _show_invite_hint_if_alone(self, *alarm_args: object) -> None:
-        if self.session.cluster_summary.member_count == 1:
+        if len(self.session.network.devices) == 1 and not self.session.is_removed:
             self.session.show_notice(INVITE_HINT)
 
     def _retry(self, *alarm_args: object) -> None:
@@ -410,7 +426,7 @@ class FullScreenApp:
             return [("bar error", " Reconnecting… ")]
         if self._is_unresponsive:
             return [("bar error", " Node not responding ")]
-        status = cluster_status(self.session.cluster_summary, columns)
+        status = self.session.status(columns)
         rows_below = self._viewport.rows_below
         if not rows_below:
             return status
@@ -418,16 +434,25 @@ class FullScreenApp:
         return [("bar unread", f" ↓{rows_below} {hint}  "), *status]
 
     def _draw_body(self, columns: int, height: int) -> list[Row]:
+        if self.session.panel is not None:
+            self._body_height = height
+            self.session.panel_columns = columns
+            return self._draw_panel(self.session.panel, height)
+        banner = banner_rows(self.session.banners, columns)[: height // 3]
+        hint = self.session.hint(self._input.edit_pos, time.monotonic())
+        footer: list[Row] = [[("notice", hint)]] if hint and height > 1 else []
+        rows = self._draw_timeline(columns, height - len(banner) - len(footer))
+        return banner + rows + footer
+
+    def _draw_timeline(self, columns: int, height: int) -> list[Row]:
         self._body_height = height
         timeline = self.session.timeline
         self._viewport = Viewport(timeline, self.session.deliveries, columns, height)
-        if self.session.panel is None:
-            rows = self._viewport.visible_rows()
-            if timeline.is_at_end:
-                rows += self.session.pending_rows(columns)
-            return rows[-height:]
-        self.session.panel_columns = columns
-        return self._draw_panel(self.session.panel, height)
+        rows = self._viewport.visible_rows()
+        if timeline.is_at_end:
+            rows += self.session.pending_rows(columns)
+        blank_row: Row = [("", "")]
+        return [blank_row] * (height - len(rows)) + rows[-height:]
 
     def _draw_panel(self, panel: Panel, height: int) -> list[Row]:
         """Draw a panel, scrolled to keep the selected row near the middle."""
@@ -486,6 +511,8 @@ class FullScreenApp:
         match key:
             case "enter":
                 self._submit()
+            case "meta enter" if self.session.panel is None:
+                self._input.insert_text("\n")
             case "ctrl d" if text:
                 return False  # The input box deletes a character, as readline does.
             case "ctrl c" | "ctrl d":
@@ -582,7 +609,10 @@ class FullScreenApp:
         owner = self._input_owner
         text = self._input.edit_text
         if isinstance(owner, Draft):
+            is_edited = text != owner.text
             owner.text = text
+            if is_edited:
+                self.session.report_typing(time.monotonic())
             self._input.set_caption(self.session.prompt)
         elif text != owner.filter_text:
             owner.filter_text = text

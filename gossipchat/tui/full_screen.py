@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import re
 import textwrap
+import time
 from collections.abc import Callable, Iterable
 from datetime import datetime
 from functools import partial
@@ -19,21 +20,28 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from gossipchat.api import schema
-from gossipchat.chat.conversation import ConversationId
+from gossipchat.chat.conversation import ConversationId, NotifyLevel
 from gossipchat.client.formatting import (
     escape_controls,
     format_availability,
     people_table,
+    wrap_text,
 )
 from gossipchat.client.terminal import DEFAULT_COLUMNS
 from gossipchat.errors import GossipChatError
 from gossipchat.identity.person import PersonId
 from gossipchat.tui.drafts import ReplyTarget
-from gossipchat.tui.message_rows import Row, clock_time, pending_rows, search_result_row
+from gossipchat.tui.message_rows import (
+    Row,
+    clock_time,
+    pending_rows,
+    row_text,
+    search_result_row,
+)
 from gossipchat.tui.notices import NOTICE_PREFIX, ErrorNotice, notice
 from gossipchat.tui.render import (
-    ClusterSummary,
     Tab,
+    cluster_status,
     count_missing_entries,
     member_table,
     member_table_title,
@@ -42,7 +50,7 @@ from gossipchat.tui.render import (
 from gossipchat.tui.requests import PendingRequest, Send
 from gossipchat.tui.session import ChatSession
 from gossipchat.tui.timeline import Timeline
-from gossipchat.tui.views import ALIVE, DEAD, SUSPECT
+from gossipchat.tui.typists import Typists, describe_typists
 from gossipchat.types import escape_invisible
 
 MAX_SEARCH_RESULTS = 100
@@ -55,6 +63,9 @@ MAX_PENDING_SHOWN = 5
 
 SHORTCUT_COUNT = 10
 """Number of conversations that have a keyboard shortcut, Alt-1 to Alt-0."""
+
+MAX_SUGGESTIONS = 20
+"""Maximum number of completions that are suggested above the status bar."""
 
 HELP_LABEL_WIDTH = 24
 MIN_HELP_TEXT_WIDTH = 10
@@ -93,9 +104,10 @@ class FullScreenSession(ChatSession):
         panel_columns: The width that is available to a panel. The display sets this.
         has_focus: Whether the terminal window has focus. This stays true on terminals
             that do not report focus changes.
-        alert: The latest mention or direct message, until the user is notified of it.
+        alert: The latest message that deserves a notification, until it has had one.
         bare_view_requested: Whether the user has asked for unformatted text to copy.
         notifications_enabled: Whether to notify the user of alerts.
+        typists: The people who are typing.
     """
 
     def __init__(self, send: Send, greeting: schema.Greeting, since: int = 0) -> None:
@@ -108,7 +120,8 @@ class FullScreenSession(ChatSession):
         self.bare_view_requested = False
         self.notifications_enabled = True
         self._ctrl_c_pressed = False
-        self._node_status: schema.StatusInfo | None = None
+        self.typists = Typists()
+        self._dismissed_warnings: set[str] = set()
         self._commands: dict[str, schema.CommandInfo] = {}
         self._timelines: dict[ConversationId, Timeline] = {}
         """The timelines of the conversations that the user has visited."""
@@ -120,7 +133,7 @@ class FullScreenSession(ChatSession):
         """The conversation to return to after the user has visited the unread ones."""
 
     def start(self) -> None:
-        """Log in, and also load the node's status and its table of commands."""
+        """Log in, and also follow who is typing and load the table of commands."""
         # This comes first so that the lobby's read marker is known before it moves.
         self._requests.call(
             schema.ConversationsRequest(),
@@ -128,7 +141,10 @@ class FullScreenSession(ChatSession):
             self._handle_conversation,
             on_end=super().start,
         )
-        self._requests.subscribe(schema.WatchStatusRequest(), self._handle_status)
+        self._requests.subscribe(
+            schema.WatchTypingRequest(),
+            lambda hint: self.typists.handle_hint(hint, time.monotonic()),
+        )
         self._requests.call(
             schema.CommandsRequest(),
             "Could not list the commands",
@@ -156,7 +172,7 @@ class FullScreenSession(ChatSession):
         """The title bar of the current conversation."""
         room = self._private_rooms.by_name.get(self.current.name)
         person = self.people.by_id.get(self.current.person or PersonId(""))
-        note = format_availability(person) if person else ""
+        note = format_availability(self._as_displayed(person)) if person else ""
         return title_bar(self.current, len(room.members) if room else 0, note)
 
     @property
@@ -169,14 +185,30 @@ class FullScreenSession(ChatSession):
         return tabs
 
     @property
-    def cluster_summary(self) -> ClusterSummary:
-        """The state of the cluster, for the status bar."""
-        return ClusterSummary(
-            member_count=len(self._members.names_with(ALIVE, SUSPECT, DEAD)),
-            offline_names=self._members.names_with(DEAD),
-            suspect_names=self._members.names_with(SUSPECT),
-            missing_count=count_missing_entries(self._node_status),
-        )
+    def banners(self) -> list[str]:
+        """The problems to show below the title bar, most important first."""
+        if not self._is_connected:
+            return []
+        partition = None if self.is_removed else self.network.describe_partition()
+        shown = [each for each in self.warnings if each not in self._dismissed_warnings]
+        return [partition, *shown] if partition else shown
+
+    def status(self, columns: int) -> Row:
+        """Render the state of the network, for the status bar."""
+        if self.is_removed:
+            return [("bar error", " Removed from the team ")]
+        missing_count = count_missing_entries(self._node_status)
+        return cluster_status(self.network, missing_count, columns)
+
+    def hint(self, cursor: int, now: float) -> str:
+        """Return help with the input at the cursor, or else say who is typing."""
+        people = self.people.by_id
+        nicks = [
+            escape_invisible(people[person].nick)
+            for person in self.typists.typing_in(self.current.id, now)
+            if person in people and not people[person].is_muted
+        ]
+        return escape_controls(self._suggest(cursor)) or describe_typists(nicks)
 
     def pending_rows(self, columns: int) -> list[Row]:
         """Render the messages here that the node has not accepted yet."""
@@ -229,6 +261,21 @@ class FullScreenSession(ChatSession):
         """Handle text from the input box."""
         self._ctrl_c_pressed = False
         super().handle_input(text, reply_to)
+
+    def report_typing(self, now: float) -> None:
+        """Tell the conversation that the user is typing, unless it is a command."""
+        text = self.draft.text.strip()
+        is_message = bool(text) and not text.startswith(("/", ":"))
+        if not is_message or not self._is_connected or self.is_removed:
+            return
+        if self.typists.claim_report(self.current.id, now):
+            # A hint is not worth an error message.
+            hint = PendingRequest(
+                request=schema.TypingRequest(room=self.current.id),
+                on_result=lambda result: None,
+                on_end=lambda error: None,
+            )
+            self._requests.submit(hint)
 
     def handle_ctrl_c(self) -> None:
         """
@@ -305,6 +352,7 @@ class FullScreenSession(ChatSession):
         timeline = self._timelines.get(message.conversation)
         if timeline is not None:
             timeline.handle_message(message)
+        self.typists.handle_message(message)
         changed = message.updated or message
         if changed.as_quote is not None:
             self._update_quotes_in_search_results(changed)
@@ -314,8 +362,17 @@ class FullScreenSession(ChatSession):
                 self.alert = None
         is_in_view = message.conversation == self.current.id and self.has_focus
         is_new = message.target is None and not message.redacted
-        if message.is_mention and is_new and not is_in_view:
+        if is_new and not is_in_view and self._deserves_notification(message):
             self.alert = message
+
+    def _deserves_notification(self, message: schema.Message) -> bool:
+        conversation = self.conversations.get(message.conversation)
+        if conversation is None or conversation.notify is NotifyLevel.MENTIONS:
+            return message.is_mention
+        if conversation.notify is NotifyLevel.NONE:
+            return False
+        is_quiet = message.is_own or message.is_muted or bool(message.summary)
+        return message.is_mention or (conversation.is_joined and not is_quiet)
 
     def _update_quotes_in_search_results(self, parent: schema.Message) -> None:
         """Keep the quotes current, because opening a result puts it in the timeline."""
@@ -352,14 +409,9 @@ class FullScreenSession(ChatSession):
                     timeline.reload_quotes(previous.nick)
 
     def _handle_status(self, status: schema.StatusInfo) -> None:
-        """Store the node's status and report any warnings that are new."""
-        previous_warnings = self._node_status.warnings if self._node_status else ()
-        self._node_status = status
-        for warning in status.warnings:
-            if warning not in previous_warnings:
-                member = warning.member
-                label = f"Warning ({escape_invisible(member)})" if member else "Warning"
-                self.show(ErrorNotice(notice(f"{label}: {warning.text}")))
+        super()._handle_status(status)
+        # A warning that has been cleared is shown again if it returns.
+        self._dismissed_warnings.intersection_update(self.warnings)
 
     def _perform(self, result: schema.InputResult) -> None:
         match result.action:
@@ -371,12 +423,16 @@ class FullScreenSession(ChatSession):
                 self.open_switcher()
             case schema.ClientAction.CLUSTER:
                 self.open_cluster()
+            case schema.ClientAction.PEOPLE:
+                self.open_people()
+            case schema.ClientAction.MENTIONS:
+                self.open_mentions()
             case schema.ClientAction.BARE:
                 self.request_bare_view()
             case schema.ClientAction.NOTIFY:
                 self.notifications_enabled = result.argument != "off"
                 state = "on" if self.notifications_enabled else "off"
-                self.show_notice(f"Notifications are {state}.")
+                self.show_notice(f"Notifications in this terminal are {state}.")
             case _:
                 self._show_all(map(notice, result.lines))
 
@@ -462,6 +518,21 @@ class FullScreenSession(ChatSession):
                 results.append((before_cursor + text[cursor:], len(before_cursor)))
         return results
 
+    def _suggest(self, cursor: int) -> str:
+        """List the completions of a marked word, or show the usage of a command."""
+        text = self.draft.text
+        start = text.rfind(" ", 0, cursor) + 1
+        markers = ("@", "#", "&", "/") if start == 0 else ("@", "#", "&")
+        if text[start:cursor].startswith(markers):
+            completions = self.completions(text, cursor)[:MAX_SUGGESTIONS]
+            names = [completed[start:end].strip() for completed, end in completions]
+            if names and names != [text[start:cursor]]:
+                return f"Tab: {'  '.join(names)}"
+        command = self._commands.get(text.partition(" ")[0])
+        if command is None:
+            return ""
+        return f"{command.name} {command.usage}".rstrip() + f" · {command.description}"
+
     def _completion_candidates(
         self, text: str, word: str, *, is_first: bool
     ) -> tuple[list[str], str]:
@@ -507,7 +578,7 @@ class FullScreenSession(ChatSession):
                 unread = self._unread_count(each)
                 note = f"{unread} unread" if unread else ""
                 entries.append((each.name, note, partial(self.go_to, each)))
-        for person in self.people.others:
+        for person in map(self._as_displayed, self.people.others):
             go = partial(self._go_to_person, person)
             entries.append((f"@{person.nick}", format_availability(person), go))
         return [
@@ -518,6 +589,10 @@ class FullScreenSession(ChatSession):
 
     def open_people(self) -> None:
         """Open a panel of everyone in the team, including those who are offline."""
+        # The stream does not report the name of a device that was linked a moment ago.
+        self._requests.call(
+            schema.PeopleRequest(), "Could not list the people", self._handle_person
+        )
         self.panel = Panel(
             title="People · Enter to send a direct message, Esc to close",
             prompt="Filter people> ",
@@ -526,10 +601,9 @@ class FullScreenSession(ChatSession):
         )
 
     def _people_rows(self, filter_text: str) -> list[PanelRow]:
-        me = [self.people.me] if self.people.me else []
         people = [
             person
-            for person in [*self.people.others, *me]
+            for person in self._list_people()
             if filter_text.casefold() in f"{person.nick} {person.name}".casefold()
         ]
         header, *lines = people_table(people)
@@ -550,7 +624,28 @@ class FullScreenSession(ChatSession):
         )
         self._search(words)
 
+    def open_mentions(self) -> None:
+        """Open a panel of the recent messages that mention or answer the user."""
+
+        def get_rows(filter_text: str) -> list[PanelRow]:
+            rows = self._search_rows(filter_text)
+            wanted = filter_text.casefold()
+            return [each for each in rows if wanted in row_text(each.row).casefold()]
+
+        self.panel = Panel(
+            title="Mentions and replies · Enter to open, Esc to close",
+            prompt="Filter mentions> ",
+            get_rows=get_rows,
+        )
+        self._load_results(schema.MentionsRequest(limit=MAX_SEARCH_RESULTS))
+
     def _search(self, words: str) -> None:
+        request = schema.SearchRequest(words=words, limit=MAX_SEARCH_RESULTS)
+        self._load_results(request if words.strip() else None)
+
+    def _load_results(
+        self, request: schema.SearchRequest | schema.MentionsRequest | None
+    ) -> None:
         def add_result(message: schema.Message) -> None:
             if not self.is_hidden(message):
                 self._search_results[message.id] = (message, search_result_row(message))
@@ -558,9 +653,9 @@ class FullScreenSession(ChatSession):
         self._requests.discard(self._search_request)
         self._search_results.clear()
         self._search_error = ""
-        if words.strip():
+        if request is not None:
             self._search_request = PendingRequest(
-                request=schema.SearchRequest(words=words, limit=MAX_SEARCH_RESULTS),
+                request=request,
                 on_result=add_result,
                 on_end=self._finish_search,
             )
@@ -627,8 +722,8 @@ class FullScreenSession(ChatSession):
         def get_rows(filter_text: str) -> list[PanelRow]:
             members = [
                 member
-                for name, member in self._members.by_name.items()
-                if filter_text.casefold() in name.casefold()
+                for member in self.network.members
+                if filter_text.casefold() in member.name.casefold()
             ]
             header, rows = member_table(
                 members, self._node_status, sent_at, delivered_to, self.panel_columns
@@ -646,20 +741,39 @@ class FullScreenSession(ChatSession):
         if last_sent is not None:
             self._request_receipt(last_sent.id, on_receipt)
         self.panel = Panel(
-            title=member_table_title(self._members.by_name.values(), self._node_status),
+            title=member_table_title(self.network.members, self._node_status),
             prompt="Filter members> ",
             get_rows=get_rows,
             selected_index=1,  # Skip the header.
         )
 
     def _go_to_owner(self, member_name: str) -> None:
-        key = self._members.by_name[member_name].id
+        key = self._members[member_name].id
         for person in self.people.by_id.values():
             is_owner = person.kind is schema.PersonKind.OWNER
             if is_owner and any(device.id == key for device in person.devices):
                 self._go_to_person(person)
                 return
         self.show_notice(f"Nobody chats on {member_name}.")
+
+    def open_warnings(self) -> None:
+        """Open a panel with the full text of every warning, including hidden ones."""
+        self.panel = Panel(
+            title="Warnings · Enter to hide one from the banner, Esc to close",
+            prompt="Filter warnings> ",
+            get_rows=self._warning_rows,
+        )
+
+    def _warning_rows(self, filter_text: str) -> list[PanelRow]:
+        rows = []
+        for text in _unique([*self.banners, *self.warnings]):
+            if filter_text.casefold() in text.casefold():
+                hide = partial(self._dismissed_warnings.add, text)
+                wrapped = wrap_text(escape_controls(text), self.panel_columns - 1)
+                rows += [
+                    PanelRow([("", f" {line}")], hide) for line in wrapped.split("\n")
+                ]
+        return rows or [PanelRow([("", " No warnings")])]
 
     def open_help(self) -> None:
         """Open a panel that lists the keys and commands."""
@@ -727,6 +841,7 @@ class KeyBinding(NamedTuple):
 
 KEY_BINDINGS = (
     KeyBinding("Tab", "Complete a nick, room or command"),
+    KeyBinding("Alt-Enter", "Start a new line, as in a code block"),
     KeyBinding("Up, Down", "Recall earlier input in this conversation"),
     KeyBinding("Page Up, Page Down", "Scroll (or use the mouse wheel)"),
     KeyBinding("End", "Jump to latest"),
@@ -763,6 +878,12 @@ KEY_BINDINGS = (
         action=FullScreenSession.open_people,
     ),
     KeyBinding(
+        "Alt-M",
+        "Show mentions and replies",
+        keys=("meta m",),
+        action=FullScreenSession.open_mentions,
+    ),
+    KeyBinding(
         "Alt-R",
         "Reply to a message",
         keys=("meta r",),
@@ -779,6 +900,12 @@ KEY_BINDINGS = (
         "Show cluster members",
         keys=("meta c",),
         action=FullScreenSession.open_cluster,
+    ),
+    KeyBinding(
+        "Alt-W",
+        "Read or hide warnings",
+        keys=("meta w",),
+        action=FullScreenSession.open_warnings,
     ),
     KeyBinding(
         "Alt-L",

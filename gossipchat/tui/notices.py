@@ -23,14 +23,9 @@ MAX_MERGED_NAMES = 100
 PLURAL_ACTIONS = {
     JOINED: JOINED,
     "is back": "are back",
-    "is online": "are online",
-    "is back online": "are back online",
-    "is unreachable": "are unreachable",
     "went offline": "went offline",
-    "left the cluster": "left the cluster",
 }
-"""The plural of each action whose notices can be merged. Without merging, a partition
-could produce a separate line for half of the members."""
+"""The plural of each action whose notices can be merged."""
 
 
 def notice(text: str) -> str:
@@ -46,19 +41,19 @@ class ErrorNotice(str):
 
 class PresenceNotice(str):
     """
-    A notice about people or members, such as ``14:02 -- anna, bert went offline``.
+    A notice about people, such as ``14:02 -- anna, bert went offline``.
 
     Attributes:
         time: The time of the most recent change, in ISO 8601.
-        names: The escaped names of the people or members.
+        names: The escaped names of the people.
         action: What happened to them, in the singular.
-        person: The last person that the notice is about, or None for members.
+        person: The last person that the notice is about.
     """
 
     time: str
     names: tuple[str, ...]
     action: str
-    person: PersonId | None
+    person: PersonId
 
     def __new__(
         cls,
@@ -66,12 +61,11 @@ class PresenceNotice(str):
         time: str,
         names: tuple[str, ...],
         action: str,
-        person: PersonId | None = None,
+        person: PersonId,
     ) -> PresenceNotice:
         """Format the text of the notice, and keep the arguments as attributes."""
         predicate = PLURAL_ACTIONS[action] if len(names) > 1 else action
-        noun = "Nodes " if len(names) > 1 else "Node "
-        subject = (noun if person is None else "") + ", ".join(names)
+        subject = ", ".join(names)
         text = f"{format_time(time)} {NOTICE_PREFIX}{subject} {predicate}"
         instance = super().__new__(cls, text)
         instance.time = time
@@ -93,7 +87,6 @@ class PresenceNotice(str):
         can_merge = (
             self.action in PLURAL_ACTIONS
             and self.action == previous.action
-            and (self.person is None) == (previous.person is None)
             and format_time(self.time) == format_time(previous.time)
             and self.names[0] not in previous.names
             and len(previous.names) < MAX_MERGED_NAMES

@@ -11,6 +11,7 @@ from gossipchat.client.formatting import (
     format_message,
     format_time,
     members_table,
+    people_table,
 )
 from gossipchat.tui.notices import notice
 from gossipchat.tui.requests import PendingRequest, Send
@@ -27,6 +28,9 @@ MAX_SEARCH_RESULTS = 20
 MAX_QUOTE_LENGTH = 40
 """Maximum number of characters that are quoted from the target of a reaction."""
 
+PARTITION_BEGAN = "Lost contact with several devices. Type /cluster to see which."
+PARTITION_ENDED = "Contact has been restored."
+
 
 class PlainSession(ChatSession):
     """A chat session whose output is a sequence of lines. See ``take_output``."""
@@ -38,6 +42,8 @@ class PlainSession(ChatSession):
         self._last_displayed_number = 0
         self._buffered: deque[schema.Message] | None = None
         """Live messages that are waiting for the backlog. None once it has loaded."""
+        self._shown_warnings: list[str] = []
+        self._is_partition_shown = False
 
     @property
     def prompt(self) -> str:
@@ -54,6 +60,7 @@ class PlainSession(ChatSession):
 
     def take_output(self) -> list[str]:
         """Return the lines that have not been displayed yet."""
+        self._show_new_problems()
         lines = self._output
         self._output = []
         return lines
@@ -62,6 +69,22 @@ class PlainSession(ChatSession):
         """Announce a conversation, and display its recent messages."""
         self.show(notice(f"You are now in {conversation.name}."))
         super().switch_to(conversation)
+
+    def _show_new_problems(self) -> None:
+        """Print, once, what the full-screen mode shows in its banner."""
+        if not self._is_connected or self._team is None:
+            # A node that restarts forgets the partition, even if it has not ended.
+            self._is_partition_shown = False
+            return
+        warnings = self.warnings
+        new = [warning for warning in warnings if warning not in self._shown_warnings]
+        self._show_all(map(notice, new))
+        self._shown_warnings = warnings
+
+        is_partitioned = bool(self.network.partitioned)
+        if is_partitioned != self._is_partition_shown and not self.is_removed:
+            self._is_partition_shown = is_partitioned
+            self.show(notice(PARTITION_BEGAN if is_partitioned else PARTITION_ENDED))
 
     def _load_current(self) -> None:
         self._last_displayed_number = 0
@@ -114,10 +137,21 @@ class PlainSession(ChatSession):
                 names = sorted(each.name for each in self.conversations.values())
                 self.show(notice(f"Type /go and one of: {', '.join(names)}"))
             case schema.ClientAction.CLUSTER:
-                members = list(self._members.by_name.values())
-                self._show_all(map(notice, members_table(members)))
+                self._show_all(map(notice, members_table(self.network.members)))
+            case schema.ClientAction.PEOPLE:
+                self._show_all(map(notice, people_table(self._list_people())))
+            case schema.ClientAction.MENTIONS:
+                self._list_mentions()
             case _:
                 self.show(notice("That command needs the full-screen mode."))
+
+    def _list_mentions(self) -> None:
+        self.show(notice("Recent mentions and replies:"))
+        self._requests.call(
+            schema.MentionsRequest(limit=MAX_SEARCH_RESULTS),
+            "Could not list the mentions",
+            lambda message: self._print(message, show_room=True),
+        )
 
     def _search(self, words: str) -> None:
         if not words:

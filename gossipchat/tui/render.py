@@ -33,13 +33,13 @@ from gossipchat.tui.message_rows import (
     row_text,
     single_row,
 )
+from gossipchat.tui.network import NetworkSummary, list_names
 from gossipchat.tui.notices import pluralize
 from gossipchat.tui.timeline import RenderedItem, SortKey, Timeline, TimelineItem
 from gossipchat.tui.views import ALIVE, DEAD, LEFT, SUSPECT
 from gossipchat.types import escape_invisible
 
-MAX_LISTED_OFFLINE = 4
-"""Maximum number of offline members that the status bar lists by name."""
+MAX_BANNER_ROWS = 2
 
 MEMBER_ORDER = (DEAD, SUSPECT, ALIVE, LEFT)
 """The order of the member table, which puts the members with problems first."""
@@ -54,17 +54,6 @@ INVITE_HINT = "No one else is here yet. Run `gossipchat invite` to invite someon
 # A divider belongs to the item below it, so it has a negative row index in that item.
 UNREAD_DIVIDER_INDEX = -2
 DATE_DIVIDER_INDEX = -1
-
-
-class ClusterSummary(NamedTuple):
-    """The state of the cluster, as the status bar reports it."""
-
-    member_count: int
-    """The number of members, including dead ones but not those that have left."""
-    offline_names: list[str]
-    suspect_names: list[str]
-    missing_count: int
-    """The number of log entries that the node knows of but has not received."""
 
 
 class Tab(NamedTuple):
@@ -294,30 +283,47 @@ def status_bar(tabs: Sequence[Tab], status: Row, columns: int) -> Row:
     return [*row, ("bar", " " * padding), *status]
 
 
-def cluster_status(summary: ClusterSummary, columns: int) -> Row:
-    """Render the number of members online, or the most important problem."""
-    if summary.offline_names:
-        return [("bar error", _list_members("offline", summary.offline_names, columns))]
-    if summary.suspect_names:
-        text = _list_members("not responding", summary.suspect_names, columns)
-        return [("bar unread", text)]
-    if summary.missing_count:
-        return [
-            ("bar unread", f"Syncing {pluralize(summary.missing_count, 'message')}… ")
-        ]
-    if summary.member_count > 1:
-        return [("bar", f"{summary.member_count} online ")]
-    return [("bar", "Only you ")]
+def cluster_status(network: NetworkSummary, missing_count: int, columns: int) -> Row:
+    """
+    Render the number of devices online, or the most important problem.
+
+    Args:
+        network: The devices.
+        missing_count: The number of log entries that the node is still fetching.
+        columns: The width of the screen.
+    """
+    if network.partitioned:
+        return [("bar error", f" {len(network.partitioned)} unreachable ")]
+    if network.suspect_names:
+        return [("bar unread", _list_suspects(network.suspect_names, columns))]
+    if missing_count:
+        return [("bar unread", f"Syncing {pluralize(missing_count, 'message')}… ")]
+    total = len(network.devices)
+    if total <= 1:
+        return [("bar", "Only you ")]
+    if network.connected_count < total:
+        return [("bar", f"{network.connected_count} of {total} online ")]
+    return [("bar", f"{total} online ")]
 
 
-def _list_members(problem: str, members: list[str], columns: int) -> str:
-    """Name the members that have a problem, or count them if the names do not fit."""
-    names = ", ".join(map(escape_invisible, members[:MAX_LISTED_OFFLINE]))
-    if len(members) > MAX_LISTED_OFFLINE:
-        names += f" and {len(members) - MAX_LISTED_OFFLINE} more"
-    text = f"{problem.capitalize()}: {names} "
+def banner_rows(banners: Sequence[str], columns: int) -> list[Row]:
+    """Render the first banner. A hint shows how to read whatever does not fit."""
+    if not banners:
+        return []
+    text = escape_controls(banners[0])
+    lines = wrap_text(text, columns - 1).split("\n")
+    if len(banners) > 1 or len(lines) > MAX_BANNER_ROWS:
+        hint = f" (+{len(banners) - 1}: Alt-W)" if len(banners) > 1 else "… (Alt-W)"
+        lines = wrap_text(text, columns - 1 - len(hint)).split("\n")[:MAX_BANNER_ROWS]
+        lines[-1] += hint
+    return [[("banner", f" {line.strip()}{' ' * columns}")] for line in lines]
+
+
+def _list_suspects(names: list[str], columns: int) -> str:
+    """Name the members that are not responding, or count them if that does not fit."""
+    text = f"Not responding: {list_names(names)} "
     if display_width(text) > columns // 2:
-        return f"{len(members)} {problem} "
+        return f"{len(names)} not responding "
     return text
 
 

@@ -17,17 +17,21 @@ from abc import ABC, abstractmethod
 from collections import deque
 from collections.abc import Iterable
 
+from msgspec.structs import replace
+
 from gossipchat.api import schema
 from gossipchat.api.slash.lookalikes import strip_invisible
 from gossipchat.chat.conversation import ConversationId
 from gossipchat.client.connection import ApiResponse
 from gossipchat.client.formatting import TAB_WIDTH, escape_controls
+from gossipchat.identity.person import Role
 from gossipchat.tui.delivery import Deliveries
 from gossipchat.tui.drafts import Draft, ReplyTarget
+from gossipchat.tui.network import REMOVED_BANNER, NetworkSummary, describe_warning
 from gossipchat.tui.notices import RECONNECTED, RECONNECTING, ErrorNotice, notice
 from gossipchat.tui.outbox import InputQueue, Outgoing
 from gossipchat.tui.requests import PendingRequest, PendingRequests, Send
-from gossipchat.tui.views import MembersView, PeopleView, PrivateRoomsView
+from gossipchat.tui.views import PeopleView, PrivateRoomsView
 from gossipchat.types import escape_invisible, is_blank
 
 LOBBY = schema.ConversationInfo(
@@ -86,7 +90,11 @@ class ChatSession(ABC):
         self.outbox = InputQueue(
             self._requests, self._handle_result, self._handle_refusal
         )
-        self._members = MembersView(greeting.name)
+        self._members: dict[str, schema.MemberInfo] = {}
+        self._node_status: schema.StatusInfo | None = None
+        self._team: schema.TeamInfo | None = None
+        self._network: NetworkSummary | None = None
+        """The cached value of ``network``."""
         self._private_rooms = PrivateRoomsView()
         self._drafts: dict[ConversationId, Draft] = {}
         self._has_command_failed = False
@@ -120,6 +128,8 @@ class ChatSession(ABC):
         self._log_in()
         requests.call(schema.JoinRequest(room=LOBBY.id), f"Could not join {LOBBY.name}")
         requests.subscribe(schema.MembersRequest(follow=True), self._handle_member)
+        requests.subscribe(schema.WatchStatusRequest(), self._handle_status)
+        requests.subscribe(schema.TeamRequest(follow=True), self._handle_team)
         requests.subscribe(schema.ReceiptsRequest(), self.deliveries.handle_receipt)
         requests.subscribe(
             schema.ConversationsRequest(follow=True), self._handle_conversation
@@ -157,6 +167,8 @@ class ChatSession(ABC):
         """Restore the session after a reconnect, without missing any messages."""
         self._is_connected = True
         self.show(notice(RECONNECTED))
+        self._members.clear()
+        self._network = None
         self._requests.discard(self._message_subscription)
         self._requests.resume(self._log_in)
         if self._message_subscription is not None:
@@ -169,6 +181,7 @@ class ChatSession(ABC):
             self._requests.call(away, "Could not restore your away message")
 
     def _finish_starting(self) -> None:
+        self._network = None
         self._load_current()
         self._subscribe_to_messages()
         self._requests.subscribe(schema.PeopleRequest(follow=True), self._handle_person)
@@ -179,6 +192,65 @@ class ChatSession(ABC):
         self._message_subscription = self._requests.subscribe(
             request, self._handle_message
         )
+
+    # --- The network and the team -----------------------------------------------------
+
+    @property
+    def network(self) -> NetworkSummary:
+        """The devices of the team or cluster, and their state."""
+        if self._network is None:
+            self._network = NetworkSummary(
+                self._members.values(),
+                self.people.by_id.values(),
+                is_team=bool(self._team and self._team.id),
+            )
+        return self._network
+
+    @property
+    def is_removed(self) -> bool:
+        """Whether this device has been removed from its team."""
+        return self._team is not None and self._team.is_removed
+
+    @property
+    def warnings(self) -> list[str]:
+        """The problems that need attention, other than a partition. Not escaped."""
+        if self.is_removed:
+            return [REMOVED_BANNER]
+        status = self._node_status
+        if status is None:
+            return []
+        # A node warns about itself when nobody responds. That happens whenever the last
+        # colleague closes their laptop, and the status bar already shows it.
+        is_alone = self.network.connected_count <= 1 < len(self.network.devices)
+        return self._describe_leave_requests() + [
+            describe_warning(warning)
+            for warning in status.warnings
+            if not (is_alone and warning.member == status.name)
+        ]
+
+    def _list_people(self) -> list[schema.PersonInfo]:
+        """List everyone for display: online first, then offline, then the user."""
+        others = map(self._as_displayed, self.people.others)
+        me = [self.people.me] if self.people.me else []
+        return [*sorted(others, key=lambda person: not person.online), *me]
+
+    def _as_displayed(self, person: schema.PersonInfo) -> schema.PersonInfo:
+        """Treat a person who cannot be reached as offline, except in a partition."""
+        if person.reachable or self.network.is_partitioned(person):
+            return person
+        return replace(person, online=False)
+
+    def _describe_leave_requests(self) -> list[str]:
+        team = self._team
+        if team is None or team.role not in (Role.OWNER, Role.ADMIN):
+            return []
+        return [
+            f"{person.nick} has asked to leave the team. To review their changes and"
+            f" remove them, run `gossipchat remove {person.nick}`."
+            for person in self.people.others
+            if person.id in team.leaving
+            and (team.role is Role.OWNER or person.role is Role.MEMBER)
+        ]
 
     # --- The node's streams -----------------------------------------------------------
 
@@ -207,11 +279,20 @@ class ChatSession(ABC):
             self.conversations.pop(conversation.id, None)
 
     def _handle_person(self, person: schema.PersonInfo) -> None:
+        self._network = None
         self._show_all(self.people.handle_update(person, self.current))
         self._show_all(self.people.rename_requests())
 
     def _handle_member(self, member: schema.MemberInfo) -> None:
-        self._show_all(self._members.handle_update(member))
+        self._members[member.name] = member
+        self._network = None
+
+    def _handle_status(self, status: schema.StatusInfo) -> None:
+        self._node_status = status
+
+    def _handle_team(self, team: schema.TeamInfo) -> None:
+        self._team = team
+        self._network = None
 
     def _handle_private_room(self, room: schema.PrivateRoomInfo) -> None:
         self._show_all(self._private_rooms.handle_update(room))

@@ -1,5 +1,5 @@
 """
-The terminal UI's copy of the node's people, members and private rooms.
+The terminal UI's copy of the node's people and private rooms.
 
 Each view consumes one of the API's streams (see docs/reference/api.md). It updates its
 state from each item and returns the notices to display for that item.
@@ -24,6 +24,8 @@ ALIVE = "alive"
 SUSPECT = "suspect"
 DEAD = "dead"
 LEFT = "left"
+
+NOT_IN_TEAM = "is no longer in the team."
 
 
 class PeopleView:
@@ -67,6 +69,8 @@ class PeopleView:
         """Record a change, and announce it if it affects the current conversation."""
         previous = self.by_id.get(person.id)
         self.record(person)
+        if previous is not None and person.is_removed and previous.role is not None:
+            return [] if person.is_self else [notice(f"{person.nick} {NOT_IN_TEAM}")]
         action = _describe_person_change(previous, person, current)
         if action is None or person.is_self:
             return []
@@ -86,40 +90,6 @@ class PeopleView:
             " Choose another name with /nick NICK."
         )
         return [ErrorNotice(notice(text))]
-
-
-class MembersView:
-    """
-    The members of the cluster, from the ``members`` stream.
-
-    Args:
-        local_name: The local node's name. Changes to its status are not announced.
-    """
-
-    def __init__(self, local_name: str) -> None:
-        self._local_name = local_name
-        self.by_name: dict[str, schema.MemberInfo] = {}
-        self._announced_status: dict[str, str] = {}
-
-    def names_with(self, *statuses: str) -> list[str]:
-        """Return the sorted names of the members that have one of the statuses."""
-        members = self.by_name.values()
-        return sorted(member.name for member in members if member.status in statuses)
-
-    def handle_update(self, member: schema.MemberInfo) -> list[str]:
-        """Record a change to a member, and announce it if its status has changed."""
-        self.by_name[member.name] = member
-
-        # Most suspicions are refuted quickly, so they are not worth announcing.
-        previous_status = self._announced_status.get(member.name)
-        if member.status in (SUSPECT, previous_status):
-            return []
-        self._announced_status[member.name] = member.status
-        if member.name == self._local_name or member.time is None:
-            return []
-        action = _describe_member_change(member, is_new=previous_status is None)
-        names = (escape_invisible(member.name),)
-        return [PresenceNotice(time=member.time, names=names, action=action)]
 
 
 class PrivateRoomsView:
@@ -175,6 +145,9 @@ def _describe_person_change(
     is_present = _is_present(person, conversation)
     if previous is None or not _is_present(previous, conversation):
         return _describe_arrival(person) if is_present else None
+    if not is_present and not previous.reachable:
+        # Their presence has expired during a partition, or behind a closed lid.
+        return None
     if not is_present:
         action = f"left {conversation.name}" if person.online else "went offline"
         reason = f" ({person.reason})" if person.reason else ""
@@ -191,14 +164,6 @@ def _describe_person_change(
 def _describe_arrival(person: schema.PersonInfo) -> str:
     availability = escape_controls(format_availability(person))
     return f"{JOINED} ({availability})" if availability else JOINED
-
-
-def _describe_member_change(member: schema.MemberInfo, *, is_new: bool) -> str:
-    if member.status == LEFT:
-        return "left the cluster"
-    if member.status == DEAD:
-        return "is unreachable" if member.cause == "unresponsive" else "went offline"
-    return "is online" if is_new else "is back online"
 
 
 def _describe_membership_changes(

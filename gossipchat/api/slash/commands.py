@@ -13,7 +13,12 @@ from gossipchat.api.handlers import conversations, messages, people
 from gossipchat.api.schema import InputResult
 from gossipchat.api.slash import descriptions
 from gossipchat.chat.bodies import Emote, MessageKind, Say, Written
-from gossipchat.chat.conversation import DirectConversation, PrivateRoom, PublicRoom
+from gossipchat.chat.conversation import (
+    DirectConversation,
+    NotifyLevel,
+    PrivateRoom,
+    PublicRoom,
+)
 from gossipchat.errors import RefusedError, UsageError, short_repr
 from gossipchat.identity.person import PersonId
 
@@ -368,6 +373,25 @@ async def unmute(call: CommandCall) -> InputResult:
     return _show_muted(await conversations.unmute(call.caller, request))
 
 
+async def notify(call: CommandCall) -> InputResult:
+    """Show or set the conversation's notification level, or silence the client."""
+    choice = call.arguments.lower()
+    if choice in ("on", "off"):
+        return InputResult(action=schema.ClientAction.NOTIFY, argument=choice)
+    caller = call.caller
+    conversation = caller.conversation(call.room)
+    if choice in list(NotifyLevel):
+        level = NotifyLevel(choice)
+        await caller.view.set_notifications(conversation, level)
+    elif choice:
+        raise UsageError("usage: /notify [all|mentions|none|on|off]")
+    else:
+        listed = await conversations.listed_conversations(caller)
+        levels = (each.notify for each in listed if each.id == conversation.id)
+        level = next(levels, NotifyLevel.MENTIONS)
+    return _show(descriptions.describe_notifications(conversation, level))
+
+
 async def ignore(call: CommandCall) -> InputResult:
     """Mute a person, or only list what is muted, as irssi's command does."""
     room = call.arguments or None
@@ -417,15 +441,20 @@ async def who(call: CommandCall) -> InputResult:
         case PublicRoom() as room:
             nicks = [
                 caller.node.people.get(presence.person).nick
-                + ("" if presence.reachable else " (unreachable)")
                 for presence in caller.node.people.in_room(room.name)
+                if presence.reachable
             ]
+            online = {
+                presence.person
+                for presence in caller.node.people.online()
+                if presence.reachable
+            }
             offline = [
                 person.nick
                 for person in caller.node.people.all()
                 if person.kind is not schema.PersonKind.BOT
                 and person.id != caller.person.id
-                and caller.node.people.presence(person.id) is None
+                and person.id not in online
             ]
             return _show(*descriptions.describe_presence(room.name, nicks, offline))
         case PrivateRoom() as room:

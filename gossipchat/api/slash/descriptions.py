@@ -3,6 +3,7 @@
 from collections.abc import Sequence
 
 from gossipchat.api import schema
+from gossipchat.chat.conversation import Conversation, DirectConversation, NotifyLevel
 
 MAX_LISTED = 200
 """Maximum number of rooms or people that a command lists."""
@@ -60,6 +61,16 @@ def describe_modes(modes: schema.RoomModes) -> list[str]:
     }
     lines = [f"  {label}: {text}" for label, text in details.items() if text]
     return [f"{modes.room} {modes.modes}", *lines]
+
+
+def describe_notifications(conversation: Conversation, level: NotifyLevel) -> str:
+    """Say which of a conversation's messages cause a notification."""
+    if level is NotifyLevel.NONE:
+        return "You won't be notified about this conversation."
+    # Every direct message counts as a mention.
+    if level is NotifyLevel.ALL or isinstance(conversation, DirectConversation):
+        return "You'll be notified about all messages in this conversation."
+    return "You'll be notified about mentions and replies in this conversation."
 
 
 def describe_presence(

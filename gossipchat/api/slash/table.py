@@ -324,9 +324,19 @@ COMMANDS = (
         "Show cluster members and delivery status",
         aliases=("/receipt",),
     ),
-    _client_command("/bare", ClientAction.BARE, "Show text for copying"),
     _client_command(
-        "/notify", ClientAction.NOTIFY, "Turn notifications on or off", usage="[on|off]"
+        "/people",
+        ClientAction.PEOPLE,
+        "Show everyone, with their roles and devices",
+        aliases=("/team", "/users"),
+    ),
+    _client_command("/mentions", ClientAction.MENTIONS, "Show mentions and replies"),
+    _client_command("/bare", ClientAction.BARE, "Show text for copying"),
+    SlashCommand(
+        name="/notify",
+        usage="[LEVEL]",
+        description="Be notified here about all, mentions or none",
+        run=commands.notify,
     ),
     SlashCommand(name="/help", description="Show this help", run=_show_help),
     _client_command(

@@ -7,6 +7,7 @@ import pytest
 
 from tests.e2e.harness import Lab
 from tests.e2e.harness.terminal import Tmux
+from tests.teams import TeamBuilder
 
 pytestmark = [
     pytest.mark.processes,
@@ -65,6 +66,31 @@ def test_status_bar_reports_a_stalled_node_until_it_resumes(lab: Lab) -> None:
         screen.wait_for("Node not responding")
         node.thaw()
         screen.wait_for("2 online")
+
+
+def test_removal_is_shown_on_both_sides_and_leaving_the_team_ends_the_session(
+    lab: Lab,
+) -> None:
+    """The node has a new identity afterward, so unsent text must not be sent there."""
+    anna, bert = lab.start_team(TeamBuilder.of("anna", "bert"))
+    with (
+        closing(Tmux(lab, anna, (100, 24))) as admin,
+        closing(Tmux(lab, bert, (100, 24))) as removed,
+    ):
+        admin.wait_for("2 online")
+        removed.wait_for("2 online")
+
+        anna.request("remove", user="bert")
+        admin.wait_for("bert is no longer in the team")
+        admin.wait_for("Only you")
+        removed.wait_for("This device was removed from the team")
+        removed.type("let me back in")
+        removed.wait_for("Not sent: this device has been removed")
+
+        bert.request("leave_team")
+        removed.wait_for("left with 1")
+        removed.wait_for("has joined or left a team")
+        removed.wait_for("Unsent in #lobby: let me back in")
 
 
 def test_people_with_the_same_nick_are_asked_to_rename_and_can_then_talk(

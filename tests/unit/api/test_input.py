@@ -278,6 +278,8 @@ def test_command_shows_its_result(
         (":q", {"action": "quit"}),
         ("/exit", {"action": "quit"}),
         ("/go", {"action": "choose"}),
+        ("/people", {"action": "people"}),
+        ("/mentions", {"action": "mentions"}),
         ("/search from:bob x", {"action": "search", "argument": "from:bob x"}),
         ("/notify off", {"action": "notify", "argument": "off"}),
         (" \n", {}),
@@ -297,10 +299,17 @@ def test_commands_are_listed_and_no_two_share_a_name(typist: Typist) -> None:
     assert typist.refused("/kick") == "usage: /kick NICK [REASON]"
 
 
-def test_who_marks_people_whose_node_is_unreachable(typist: Typist) -> None:
+def test_who_lists_people_whose_node_is_unreachable_as_offline(typist: Typist) -> None:
     typist.node.update_member(FakeNode.member("bob", Status.DEAD))
 
-    assert typist.shown("/who") == "Online in #lobby: alice, bob (unreachable)"
+    assert typist.shown("/who") == "Online in #lobby: alice\nOffline: bob"
+
+
+def test_notify_shows_and_sets_the_level_of_the_conversation(typist: Typist) -> None:
+    assert "mentions and replies" in typist.shown("/notify")
+    assert "all messages" in typist.shown("/notify all")
+    assert "all messages" in typist.shown("/notify")
+    assert typist.refused("/notify loud").startswith("usage: /notify [all|")
 
 
 def test_join_accepts_a_second_word_only_as_the_key_of_a_room(typist: Typist) -> None:

@@ -4,6 +4,7 @@ from typing import Any, cast
 
 from urwid.testing import ScriptedScreen
 
+from gossipchat.api import schema
 from gossipchat.client.connection import Client
 from gossipchat.tui.display import FullScreenApp
 from tests.fakes import FakeNode
@@ -46,6 +47,16 @@ class ScreenDriver:
         # A closed socket is always readable.
         self._app.read_responses(is_readable=self._client.is_down)
         self._app.loop.draw_screen()
+
+    def take_alerts(self) -> list[schema.Message]:
+        """Handle the pending responses, and return the messages that caused alerts."""
+        alerts = []
+        for response in self._client.receive():
+            self.session.handle_response(response)
+            if self.session.alert is not None:
+                alerts.append(self.session.alert)
+                self.session.alert = None
+        return alerts
 
     def disconnect(self) -> None:
         """Drop the connection, as if the node had stopped."""

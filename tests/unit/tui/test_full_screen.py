@@ -479,21 +479,16 @@ def test_muting_a_spammer_reveals_the_messages_before_the_flood() -> None:
     assert ui.body == ["<bob> before", "-- Muted: @mallory"]
 
 
-def test_simultaneous_member_changes_are_merged_into_one_notice() -> None:
+def test_people_who_go_offline_together_are_merged_into_one_notice() -> None:
     node = FakeNode()
-    for name in ("bob", "carol", "dave"):
-        node.update_member(node.member(name))
+    people = [node.add_user(nick, nick, "lobby") for nick in ("bob", "carol")]
     ui = ScreenDriver(node)
 
-    for name in ("bob", "carol", "dave"):
-        node.update_member(node.member(name, Status.DEAD))
+    for person in people:
+        person.go_offline()
     ui.refresh()
-    assert ui.body[0].endswith(" -- Nodes bob, carol, dave are unreachable")
 
-    node.update_member(node.member("dave"))
-    node.update_member(node.member("bob"))
-    ui.refresh()
-    assert ui.body[1].endswith(" -- Nodes dave, bob are back online")
+    assert ui.body == ["-- bob, carol went offline"]
 
 
 def test_flood_of_notices_does_not_grow_the_timeline_without_limit() -> None:
@@ -560,7 +555,7 @@ def test_member_panel_lists_unhealthy_members_first() -> None:
     node.update_member(node.member("bob", Status.DEAD))
     node.update_member(node.member("carol", Status.SUSPECT))
     ui.type("did everyone get this?")
-    assert ui.status_bar == "1 #lobby Offline: bob"
+    assert ui.status_bar == "1 #lobby Not responding: carol"
 
     ui.press("meta c")
     assert [row.split()[0] for row in ui.body] == ["MEMBER", "bob", "carol", "alice"]
@@ -636,6 +631,7 @@ def test_help_filter_is_not_sent_as_a_message_or_run_as_a_command(
 
     ui.type("/help")
     ui.type(filter_text)
+    ui.press("ctrl u")  # Choosing a command puts it in the input box, with a hint.
 
     assert ui.body == body_before
 

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from gossipchat.api import schema
 from gossipchat.errors import RateLimitError, RefusedError
 from gossipchat.membership.events import Status
-from gossipchat.tui.plain_session import BACKLOG_SIZE
+from gossipchat.tui.plain_session import BACKLOG_SIZE, PARTITION_BEGAN, PARTITION_ENDED
 from tests.unit.api.builders import node_with_messages
 from tests.unit.tui.session_driver import SessionDriver, stored_texts
 
@@ -240,19 +240,32 @@ def test_receipt_covers_earlier_messages_except_in_private_rooms(
 # --- Presence -------------------------------------------------------------------------
 
 
-def test_member_status_changes_are_announced(chat: SessionDriver) -> None:
-    """Each change is announced once. A member that becomes suspect is not announced."""
-    for status, expected in [
-        (Status.ALIVE, ["-- Node desk is online"]),
-        (Status.SUSPECT, []),
-        (Status.ALIVE, []),
-        (Status.DEAD, ["-- Node desk is unreachable"]),
-        (Status.DEAD, []),
-        (Status.ALIVE, ["-- Node desk is back online"]),
-        (Status.LEFT, ["-- Node desk left the cluster"]),
+def test_only_the_start_and_end_of_a_partition_are_announced(
+    chat: SessionDriver,
+) -> None:
+    for name, status, expected in [
+        ("desk", Status.ALIVE, []),
+        ("desk", Status.DEAD, []),
+        ("laptop", Status.DEAD, [f"-- {PARTITION_BEGAN}"]),
+        ("phone", Status.DEAD, []),
+        ("phone", Status.ALIVE, []),
+        ("laptop", Status.ALIVE, [f"-- {PARTITION_ENDED}"]),
+        ("desk", Status.ALIVE, []),
     ]:
-        chat.node.update_member(chat.node.member("desk", status))
+        chat.node.update_member(chat.node.member(name, status))
         assert chat.refresh() == expected
+
+
+def test_people_and_mentions_are_printed_on_request(chat: SessionDriver) -> None:
+    chat.receive("ops", "not for her")
+    chat.receive("ops", "alice: look")
+
+    nicks = [line.split()[1] for line in chat.type("/people")]
+    heading, mention = chat.type("/mentions")
+
+    assert nicks == ["NICK", "bob", "alice"]
+    assert heading == "-- Recent mentions and replies:"
+    assert mention.endswith("<bob> alice: look")
 
 
 def test_changes_to_a_person_are_announced_only_in_their_rooms(

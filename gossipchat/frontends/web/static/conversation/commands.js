@@ -3,8 +3,9 @@
 import { list } from "../api/client.js";
 import { openHelp } from "../shell/help.js";
 import { openSearch } from "../shell/search.js";
+import { openPeople } from "../slots.js";
 import { rememberConversation } from "../state/conversations.js";
-import { openNetworkPanel, showConversation } from "../state/navigation.js";
+import { openNetworkPanel, showConversation, showMentions } from "../state/navigation.js";
 import { signal } from "../vendor/preact.js";
 import { draftOf } from "./draft.js";
 
@@ -20,6 +21,8 @@ const CLIENT_ACTIONS = {
   search: (argument) => openSearch(argument),
   choose: () => openSearch(),
   cluster: () => openNetworkPanel(),
+  people: () => openPeople(),
+  mentions: () => showMentions(),
 };
 
 export async function loadCommands() {

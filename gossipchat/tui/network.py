@@ -1,0 +1,165 @@
+"""
+Summarize the state of the network and the team, for the status bar and the banner.
+
+None of this is posted into a conversation. It describes the present, so it disappears
+as soon as it is no longer true. The web UI's ``network/devices.js`` has the same rules.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from datetime import datetime, timedelta
+from itertools import pairwise
+from typing import NamedTuple
+
+from gossipchat.api import schema
+from gossipchat.client.formatting import format_time
+from gossipchat.tui.views import ALIVE, DEAD, LEFT, SUSPECT
+from gossipchat.types import escape_invisible
+
+SAME_FAILURE = timedelta(seconds=10)
+"""Devices that stop responding within this time have probably lost the same network."""
+
+MAX_LISTED_NAMES = 4
+
+REMOVED_BANNER = (
+    "This device was removed from the team, and can't send or receive messages. To"
+    " rejoin, ask for a new invite and run `gossipchat accept`."
+)
+
+
+class Device(NamedTuple):
+    """A device of the team, or a member of a cluster."""
+
+    name: str
+    owner: schema.PersonInfo | None
+    """The person who runs the device, or None for a node without chat."""
+    member: schema.MemberInfo | None
+    """The device's entry in the member list, or None if the node has not seen it."""
+
+    @property
+    def is_connected(self) -> bool:
+        """Whether the device is online, or has only just stopped responding."""
+        return self.member is not None and self.member.status in (ALIVE, SUSPECT)
+
+
+class NetworkSummary:
+    """
+    The devices that the node knows of, and which of them are behind a partition.
+
+    Args:
+        members: The cluster's members.
+        people: Everyone who has not been removed.
+        is_team: Whether the roster decides which devices exist. The ``members`` stream
+            does not report the members that a node forgets, such as removed devices.
+
+    Attributes:
+        devices: The devices, including those that are offline.
+        partitioned: The members behind a partition, in the order they were lost.
+    """
+
+    def __init__(
+        self,
+        members: Iterable[schema.MemberInfo],
+        people: Iterable[schema.PersonInfo],
+        *,
+        is_team: bool,
+    ) -> None:
+        # Accounts, bots and guests list the device of the person who hosts them.
+        roster = {
+            device.id: Device(name=device.name or device.id, owner=person, member=None)
+            for person in people
+            if person.kind is schema.PersonKind.OWNER
+            for device in person.devices
+        }
+        devices = dict(roster) if is_team else {}
+        for member in members:
+            key = member.id or member.name
+            is_absent = key not in roster if is_team else member.status == LEFT
+            # A device that was restarted under another name is listed twice.
+            if is_absent or (key in devices and devices[key].is_connected):
+                continue
+            owner = roster[key].owner if key in roster else None
+            devices[key] = Device(name=member.name, owner=owner, member=member)
+        self.devices = list(devices.values())
+        self.partitioned = _find_partitioned(self.members)
+
+    @property
+    def members(self) -> list[schema.MemberInfo]:
+        """The entries of the member list that belong to a device."""
+        return [device.member for device in self.devices if device.member is not None]
+
+    @property
+    def connected_count(self) -> int:
+        """The number of connected devices, including the local one."""
+        return sum(device.is_connected for device in self.devices)
+
+    @property
+    def suspect_names(self) -> list[str]:
+        """The sorted names of the members that are suspected of having failed."""
+        return sorted(each.name for each in self.members if each.status == SUSPECT)
+
+    def is_partitioned(self, person: schema.PersonInfo) -> bool:
+        """Return whether any of a person's devices is behind a partition."""
+        lost = {member.id for member in self.partitioned}
+        return any(device.id in lost for device in person.devices)
+
+    def describe_partition(self) -> str | None:
+        """Say who is behind the partition, or return None if there is none."""
+        if not self.partitioned:
+            return None
+        lost = {member.name for member in self.partitioned}
+        connected = {
+            device.owner.id
+            for device in self.devices
+            if device.owner is not None and device.is_connected
+        }
+        # Name the device if its owner can still be reached on another one.
+        names = {
+            name if owner is None or owner.id in connected else owner.nick
+            for name, owner, _ in self.devices
+            if name in lost
+        }
+        time = format_time(self.partitioned[0].since)
+        return (
+            f"Lost contact with {list_names(sorted(names))} at {time}. They'll catch up"
+            " when they're back."
+        )
+
+
+def list_names(names: list[str]) -> str:
+    """List the first few names, and count the rest."""
+    listed = ", ".join(map(escape_invisible, names[:MAX_LISTED_NAMES]))
+    rest = len(names) - MAX_LISTED_NAMES
+    return f"{listed} and {rest} more" if rest > 0 else listed
+
+
+def describe_warning(warning: schema.WarningInfo) -> str:
+    """Label a warning from the node's status."""
+    member = warning.member
+    label = f"Warning ({escape_invisible(member)})" if member else "Warning"
+    return f"{label}: {warning.text}"
+
+
+def _find_partitioned(members: Iterable[schema.MemberInfo]) -> list[schema.MemberInfo]:
+    """
+    Return the members that stopped responding at about the same time as another one.
+
+    A closed laptop and a partitioned one look the same from here. One such device is an
+    everyday event, so only several at once count as a partition.
+    """
+    lost = [
+        member
+        for member in members
+        if member.status == DEAD and member.cause == "unresponsive"
+    ]
+    together = {}
+    for earlier, later in pairwise(sorted(lost, key=_lost_at)):
+        if _lost_at(later) - _lost_at(earlier) < SAME_FAILURE:
+            together[earlier.name] = earlier
+            together[later.name] = later
+    return list(together.values())
+
+
+def _lost_at(member: schema.MemberInfo) -> datetime:
+    return datetime.fromisoformat(member.since)

@@ -1,0 +1,113 @@
+"""Tests for typing indicators, suggestions, mentions and notification levels."""
+
+import time
+
+import pytest
+
+from gossipchat.api import schema
+from gossipchat.chat.conversation import ConversationId
+from gossipchat.tui.typists import EXPIRY, REPEAT_INTERVAL, Typists
+from tests.fakes import FakeNode
+from tests.unit.api.builders import InMemoryClient, items
+from tests.unit.tui.screen_driver import ScreenDriver
+from tests.unit.tui.session_driver import stored_texts
+
+
+def ui_and_bob() -> tuple[ScreenDriver, InMemoryClient]:
+    """Open the UI, and connect a client to Bob's node. Both are in the lobby."""
+    node = FakeNode()
+    bob = InMemoryClient(node.add_user("bob", "bob", "lobby").node)
+    return ScreenDriver(node), bob
+
+
+def test_typist_is_shown_in_their_conversation_until_their_message_or_expiry() -> None:
+    ui, bob = ui_and_bob()
+    ui.type("/join ops")
+    before = time.monotonic()
+
+    bob.call("typing", room="#lobby")
+    ui.refresh()
+    assert ui.session.hint(0, before) == ""
+    ui.press("meta 1")
+    assert ui.session.hint(0, before) == "bob is typing…"
+    assert ui.session.hint(0, time.monotonic() + EXPIRY) == ""
+
+    ui.node.receive_message("lobby", "bob", "done")
+    ui.refresh()
+    assert ui.session.hint(0, before) == ""
+
+
+def test_typing_is_reported_for_a_message_but_not_for_a_command() -> None:
+    ui, bob = ui_and_bob()
+    bob.request(1, do="watch_typing")
+
+    ui.press(*"/msg carol secret", "ctrl u")
+    assert items(bob.receive()) == []
+    ui.press("h")
+    assert [hint["conversation"] for hint in items(bob.receive())] == ["#lobby"]
+
+
+def test_own_hint_is_repeated_only_after_an_interval_or_a_switch() -> None:
+    typists = Typists()
+    lobby = ConversationId("#lobby")
+
+    assert typists.claim_report(lobby, 0)
+    assert not typists.claim_report(lobby, REPEAT_INTERVAL / 2)
+    assert typists.claim_report(lobby, REPEAT_INTERVAL)
+    assert typists.claim_report(ConversationId("#ops"), REPEAT_INTERVAL)
+
+
+def test_row_above_the_status_bar_suggests_completions_and_shows_usage() -> None:
+    ui, _ = ui_and_bob()
+
+    for typed, hint in [
+        ("hi @", "Tab: @bob"),
+        ("see #l", "Tab: #lobby"),
+        ("/rep", "Tab: /reply"),
+        ("/reply b", "/reply NICK TEXT · Reply to the last message from NICK"),
+        ("hi b", ""),
+        ("see /rep", ""),
+    ]:
+        ui.press("ctrl u", *typed)
+        assert ui.rows[-3] == hint
+
+
+def test_alt_enter_types_a_code_block_as_one_message() -> None:
+    ui = ScreenDriver()
+
+    ui.press(*"```", "meta enter", *"  x = 1", "meta enter", *"```", "enter")
+
+    assert stored_texts(ui.node) == ["```\n  x = 1\n```"]
+
+
+def test_mentions_panel_opens_a_mention_in_its_room() -> None:
+    ui = ScreenDriver()
+    ui.node.receive_message("ops", "bob", "alice: the disk is full")
+    ui.node.receive_message("ops", "bob", "unrelated")
+    ui.refresh()
+
+    ui.type("/mentions")
+    (row,) = ui.body
+    assert row.endswith("#ops <bob> alice: the disk is full")
+
+    ui.press("enter")
+    assert ui.input_box == "#ops>"
+
+
+@pytest.mark.parametrize(
+    ("level", "expected"),
+    [("all", ["hello", "alice: hello"]), ("mentions", ["alice: hello"]), ("none", [])],
+)
+def test_notification_level_selects_the_messages_that_alert(
+    level: str, expected: list[str]
+) -> None:
+    ui = ScreenDriver()
+    ui.type(f"/notify {level}")
+    ui.type("/join ops")
+
+    alerts: list[schema.Message] = []
+    for text in ("hello", "alice: hello"):
+        ui.node.receive_message("lobby", "bob", text)
+        alerts += ui.take_alerts()
+
+    assert [alert.text for alert in alerts] == expected

@@ -1,0 +1,108 @@
+"""Tests for how the terminal reports the state of the network and the team."""
+
+from msgspec.structs import replace
+
+from gossipchat.membership.events import Status
+from gossipchat.node.status import StatusWarning
+from tests.fakes import FakeNode
+from tests.inline_team import InlineTeam
+from tests.teams import TeamBuilder
+from tests.unit.tui.screen_driver import ScreenDriver
+from tests.unit.tui.session_driver import SessionDriver
+
+
+def ui_with_colleagues(*nicks: str) -> ScreenDriver:
+    """Open the UI on a node that sees each colleague online, on a node of that name."""
+    node = FakeNode()
+    for nick in nicks:
+        node.add_user(nick, f"{nick}-pc", "lobby")
+        node.update_member(node.member(f"{nick}-pc"))
+    return ScreenDriver(node, size=(100, 24))
+
+
+def set_status(ui: ScreenDriver, status: Status, *nicks: str, at: float = 0) -> None:
+    for nick in nicks:
+        member = ui.node.member(f"{nick}-pc", status)
+        ui.node.update_member(replace(member, changed_at=at))
+    ui.refresh()
+
+
+def set_warnings(node: FakeNode, *warnings: StatusWarning) -> None:
+    node.warnings = warnings
+    node.update_member(node.member(node.name))
+
+
+def test_partition_is_one_banner_that_leaves_nothing_in_the_room() -> None:
+    ui = ui_with_colleagues("bob", "carol", "dave")
+
+    set_status(ui, Status.DEAD, "bob", "carol")
+    (banner,) = ui.body
+    assert banner == ui.rows[1]
+    assert banner.startswith(" Lost contact with bob, carol at ")
+    assert ui.status_bar == "1 #lobby 2 unreachable"
+    ui.type("/query bob")
+    assert ui.title_bar == " @bob  unreachable"
+
+    ui.press("meta 1")
+    set_status(ui, Status.ALIVE, "bob", "carol")
+    assert ui.body == []
+    assert ui.status_bar.endswith("4 online")
+
+
+def test_laptops_that_are_closed_at_different_times_are_just_offline() -> None:
+    ui = ui_with_colleagues("bob", "carol", "dave")
+
+    set_status(ui, Status.DEAD, "bob")
+    set_status(ui, Status.DEAD, "carol", at=60)
+
+    assert ui.body == []
+    assert ui.status_bar == "1 #lobby 2 of 4 online"
+    ui.press("meta p")
+    listed = [row.split()[:2] for row in ui.body[1:4]]
+    assert listed == [["dave", "online"], ["bob", "offline"], ["carol", "offline"]]
+
+
+def test_last_colleague_going_offline_is_not_blamed_on_the_local_network() -> None:
+    ui = ui_with_colleagues("bob")
+
+    set_warnings(ui.node, StatusWarning(ui.node.name, "nobody is responding"))
+    set_status(ui, Status.DEAD, "bob")
+
+    assert ui.body == []
+
+
+def test_warnings_take_turns_in_the_banner_and_can_be_hidden() -> None:
+    ui = ScreenDriver()
+    long_text = "move the key " * 20 + "to the safe"
+    set_warnings(ui.node, StatusWarning(None, long_text), StatusWarning(None, "\x1b!"))
+    ui.refresh()
+    assert len(ui.body) == 2
+    assert ui.body[1].endswith("(+1: Alt-W)")
+
+    ui.press("meta w")
+    assert ui.body[-2].endswith("to the safe")
+    ui.press("enter")
+    assert ui.body == [" Warning: \\x1b!"]
+
+    set_warnings(ui.node)
+    ui.refresh()
+    assert ui.body == []
+
+
+def test_plain_mode_prints_each_warning_once() -> None:
+    chat = SessionDriver()
+
+    set_warnings(chat.node, StatusWarning(None, "carl is back in the team"))
+    assert chat.refresh() == ["-- Warning: carl is back in the team"]
+    chat.node.update_member(chat.node.member("desk"))
+    assert chat.refresh() == []
+
+
+def test_removal_of_a_colleague_is_not_reported_as_going_offline() -> None:
+    team = InlineTeam(TeamBuilder.of("anna", "bert"))
+    chat = SessionDriver(team["anna"])
+
+    team.remove("bert")
+    team.announce("anna")
+
+    assert chat.refresh() == ["-- bert is no longer in the team."]
