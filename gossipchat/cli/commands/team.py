@@ -20,6 +20,9 @@ from gossipchat.identity.person import Role
 
 SHORT_ID_DIGITS = 12
 
+DISCARD_ALL = "all"
+"""An admin can sign more changes than anyone could read, or a removal can keep."""
+
 MAX_KEY_FILE_BYTES = 4096
 
 Command = TypeVar("Command", bound=Callable[..., Any])
@@ -50,7 +53,10 @@ def review_options(command: Command) -> Command:
         "--yes", "-y", is_flag=True, help="Keep the earlier changes without asking."
     )
     discard = click.option(
-        "--discard", metavar="ID", multiple=True, help="Discard this earlier change."
+        "--discard",
+        metavar="ID",
+        multiple=True,
+        help="Discard this earlier change, or 'all'.",
     )
     return yes(discard(command))
 
@@ -202,7 +208,11 @@ def owner(
     no other device, name someone else, who can invite them again.
     """
     request = schema.OwnerRequest(user=nick, recovery_key=_read_key(recovery_key))
-    _change(session, request, _ReviewOptions(yes, discard), f"{nick} is now the owner.")
+    outcome = (
+        f"{nick} is now the owner. Only they should have the recovery key, so delete"
+        " every other copy of it."
+    )
+    _change(session, request, _ReviewOptions(yes, discard), outcome)
 
 
 def _read_key(path: Path) -> str:
@@ -231,7 +241,10 @@ def _review(review: schema.RosterReview, options: _ReviewOptions) -> tuple[str, 
     A script cannot be asked, so it keeps the roster as it is apart from ``--discard``.
     """
     ids = [change.id for change in review.changes]
-    discarded = {_find_change(prefix, ids) for prefix in options.discard}
+    if DISCARD_ALL in options.discard:
+        discarded = set(ids)
+    else:
+        discarded = {_find_change(prefix, ids) for prefix in options.discard}
     changes = [change for change in review.changes if change.id not in discarded]
     can_ask = sys.stdin.isatty() and not options.yes
 
@@ -279,9 +292,12 @@ def _describe_team(session: NodeSession, info: schema.TeamInfo) -> list[str]:
     if info.mode is schema.AdmissionMode.SHARED_KEY:
         return ["This node is in a shared-key cluster, which has no roster or roles."]
 
-    lines = [f"Team: {info.name or '(unnamed)'} ({info.id[:SHORT_ID_DIGITS]})"]
+    lines = [f"Team: {info.name or '(unnamed)'} ({info.id})"]
     if info.is_removed:
-        lines.append("This device was removed. Run `gossipchat leave-team` to move on.")
+        lines.append(
+            "This device was removed. To rejoin, ask for a new invite and run"
+            " `gossipchat accept`. To start over alone, run `gossipchat leave-team`."
+        )
     else:
         device = "your primary device" if info.is_primary_device else "a linked device"
         lines.append(f"Your role: {info.role}. This is {device}.")

@@ -6,6 +6,7 @@ network namespace runs in that namespace too.
 """
 
 import os
+import shlex
 import shutil
 import warnings
 from collections.abc import Callable, Iterable, Iterator
@@ -80,7 +81,7 @@ class Browser:
 
         # The wrapper script starts Chromium in the node's network namespace.
         wrapper = self.home / "chromium"
-        prefix = " ".join(node.lab.command_prefix(node.name))
+        prefix = shlex.join(node.lab.command_prefix(node.name))
         wrapper.write_text(f'#!/bin/sh\nexec {prefix} {CHROMIUM} "$@"\n', "ascii")
         wrapper.chmod(0o700)
 
@@ -162,11 +163,6 @@ class Browser:
     def messages(self) -> list[str]:
         """The text of each message in the open conversation, from top to bottom."""
         return self.texts(".message .message-text")
-
-    @property
-    def status_text(self) -> str:
-        """The cluster status in the header, such as "3 online"."""
-        return self.texts("header p")[0]
 
     def click(self, selector: str) -> None:
         """Click the first element that matches a CSS selector."""
