@@ -309,6 +309,14 @@ def escape_invisible(name: str) -> str:
     return "".join(map(_escape_if_invisible, name))
 
 
+def format_size(size: int) -> str:
+    """Format a number of bytes in decimal units, as in ``1.2 MB``."""
+    for unit, unit_bytes in (("GB", 10**9), ("MB", 10**6), ("kB", 10**3)):
+        if size >= unit_bytes:
+            return f"{size / unit_bytes:.1f} {unit}"
+    return f"{size} bytes"
+
+
 def _escape_if_invisible(character: str) -> str:
     if character != " " and is_invisible(character):
         return character.encode("unicode_escape").decode()

@@ -10,13 +10,13 @@ from typing import NamedTuple
 import msgspec
 
 from gossipchat.api import schema
-from gossipchat.api.sizes import format_size
 from gossipchat.chat import spans
 from gossipchat.chat.bodies import MessageKind
 from gossipchat.chat.conversation import ConversationId
 from gossipchat.chat.replies import ParentState
 from gossipchat.client.connection import Client
 from gossipchat.client.formatting import format_file_name
+from gossipchat.types import format_size
 
 PAGE_LENGTH = 500
 

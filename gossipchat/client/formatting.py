@@ -20,12 +20,11 @@ from itertools import accumulate
 from msgspec.structs import asdict
 
 from gossipchat.api import schema
-from gossipchat.api.sizes import format_size
 from gossipchat.chat.bodies import MessageKind
 from gossipchat.chat.spans import Spans, Text
 from gossipchat.client.layout import Fragment, Style, lay_out
 from gossipchat.identity.person import PersonKind
-from gossipchat.types import escape_invisible
+from gossipchat.types import escape_invisible, format_size
 
 TAB_WIDTH = 4
 

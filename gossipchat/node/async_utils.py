@@ -79,6 +79,11 @@ class Signal(Generic[T]):
         self._has_fired = False
         self._result: Any = None
 
+    @property
+    def has_waiters(self) -> bool:
+        """Whether anyone is waiting for the result."""
+        return bool(self._waiters)
+
     def wait(self) -> Deferred[T]:
         """Return a new Deferred that fires with the result."""
         if self._has_fired:

@@ -17,7 +17,13 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from msgspec import Struct
-from twisted.internet.defer import Deferred, DeferredLock, DeferredSemaphore, fail
+from twisted.internet.defer import (
+    CancelledError,
+    Deferred,
+    DeferredLock,
+    DeferredSemaphore,
+    fail,
+)
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
@@ -349,6 +355,17 @@ class FileService:
         stored: Signal[None] = Signal()
         stored.fire(None)
         return stored
+
+    async def download(self, file: FileRef) -> None:
+        """Wait for a file. Canceling this stops a download that nobody else wants."""
+        was_wanted = file in self._wanted
+        attempt = await self.fetch(file)
+        try:
+            await attempt.wait()
+        except CancelledError:
+            if not was_wanted and not attempt.has_waiters:
+                self.cancel(file)
+            raise
 
     def cancel(self, file: FileRef) -> None:
         """Stop a download, and keep what has arrived for a later attempt."""

@@ -170,8 +170,7 @@ class PersonFiles:
         part = attachment.thumbnail if thumbnail else attachment
         if part is None:
             raise RefusedError(f"{attachment.name} has no thumbnail")
-        attempt = await self._service.fetch(part.ref(message.id.author))
-        await attempt.wait()
+        await self._service.download(part.ref(message.id.author))
         # The download may have taken minutes.
         await self._find(target)
         return FileReader(self._service, self._access, message, attachment, part)

@@ -16,7 +16,6 @@ from functools import partial
 from itertools import islice
 from typing import NamedTuple
 
-from gossipchat.api.sizes import format_size
 from gossipchat.chat.bodies import (
     Archive,
     Edit,
@@ -53,6 +52,7 @@ from gossipchat.frontends.irc.protocol import (
 )
 from gossipchat.frontends.irc.users import User
 from gossipchat.node.api import ChatMessage, FileLink, format_mode_changes
+from gossipchat.types import format_size
 
 READ_MARKER_CAPABILITY = "draft/read-marker"
 

@@ -27,12 +27,17 @@ from twisted.logger import Logger
 from zope.interface import implementer
 
 from gossipchat.api.uploads import UploadRegistry
-from gossipchat.chat.attachments import image_type_of
 from gossipchat.errors import GossipChatError, StoreError, UsageError
 from gossipchat.frontends.admission import Slot
 from gossipchat.frontends.http import send_text
 from gossipchat.identity.person import PersonId
-from gossipchat.node.api import ChatNode, FileLink, FileReader, PersonView
+from gossipchat.node.api import (
+    ChatNode,
+    FileLink,
+    FileReader,
+    PersonView,
+    image_type_of,
+)
 
 log = Logger()
 
