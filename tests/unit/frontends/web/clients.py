@@ -120,9 +120,9 @@ class WebSocketClient:
             if event.message_finished:
                 return json.loads(text)
 
-    def request(self, name: str, request_id: int = 1, **fields: object) -> Any:
+    def request(self, do: str, request_id: int = 1, **fields: object) -> Any:
         """Send an API request, and return the next message."""
-        self.send(json.dumps({"v": 1, "id": request_id, "do": name, **fields}))
+        self.send(json.dumps({"v": 1, "id": request_id, "do": do, **fields}))
         return self.receive()
 
     def close(self) -> None:

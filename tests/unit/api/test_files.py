@@ -1,0 +1,87 @@
+"""Tests for the requests that carry the raw content of files."""
+
+import json
+
+import pytest
+
+from gossipchat.client.files import safe_file_name
+from gossipchat.identity.person import PersonKind
+from tests.fakes import FakeNode
+from tests.unit.api.builders import InMemoryClient
+
+REQUEST_LINE = b'{"v":1,"id":9,"do":"say","room":"lobby","text":"smuggled"}\n'
+
+
+def start_upload(client: InMemoryClient, size: int) -> str:
+    upload: str = client.call("upload", room="lobby", name="a", size=size)["upload"]
+    client.call("upload_data", upload=upload)
+    return upload
+
+
+def test_content_is_not_parsed_as_requests_but_what_follows_it_is() -> None:
+    client = InMemoryClient(FakeNode())
+    upload = start_upload(client, len(REQUEST_LINE))
+    send = {"v": 1, "id": 1, "do": "send_file", "upload": upload}
+
+    (response,) = client.send_raw(REQUEST_LINE + json.dumps(send).encode())
+
+    (message,) = client.items_of("history", room="lobby")
+    assert message["id"] == response["ok"]["id"]
+    assert message["attachment"]["size"] == len(REQUEST_LINE)
+    assert "key" not in json.dumps(message["attachment"])
+
+
+def test_upload_belongs_to_its_connection_and_ends_with_it() -> None:
+    """A person can have only eight uploads, so leaked ones would be noticed."""
+    node = FakeNode()
+    other = InMemoryClient(node)
+    for _ in range(20):
+        client = InMemoryClient(node)
+        upload = start_upload(client, 10)
+        client.feed(b"12345")
+        assert "no such upload" in other.error("send_file", upload=upload)
+        client.disconnect()
+
+    assert other.items_of("files") == []
+
+
+def test_file_in_a_direct_message_is_hidden_from_other_people_on_the_node() -> None:
+    node = FakeNode()
+    vera = InMemoryClient(
+        node, person=node.people.create(PersonKind.ACCOUNT, "vera").id
+    )
+    node.add_user("bob", "bob", "lobby")
+    owner = InMemoryClient(node)
+    owner.request(1, "watch_files")
+
+    started = vera.call("upload", room="@bob", name="quetzal", size=0)
+    target = vera.call("send_file", **started)["id"]
+
+    assert [message["id"] for message in vera.items_of("files")] == [target]
+    assert owner.receive() == []
+    assert owner.items_of("files") == []
+    for request in ("file", "download", "fetch_file", "cancel_fetch"):
+        error = owner.error(request, target=target)
+        assert error.replace(target, f"{target}0") == owner.error(
+            request, target=f"{target}0"
+        )
+
+
+@pytest.mark.parametrize(
+    ("name", "expected"),
+    [
+        ("report (final) é.pdf", "report (final) é.pdf"),
+        ("../../.ssh/authorized_keys", "_.._.ssh_authorized_keys"),
+        ("/etc/passwd", "_etc_passwd"),
+        ("C:\\x", "C__x"),
+        (".bashrc", "bashrc"),
+        ("-rf", "rf"),
+        ("..", "file"),
+        ("a\0\n\x1b\u202egnp.exe", "a____gnp.exe"),
+        ("é" * 200 + ".txt", "é" * 98 + ".txt"),
+    ],
+)
+def test_file_name_cannot_choose_a_directory_or_hide_the_file(
+    name: str, expected: str
+) -> None:
+    assert safe_file_name(name) == expected
