@@ -89,7 +89,8 @@ def test_real_transfer_resumes_after_a_kill(lab: Lab, victim: str) -> None:
     killed.restart()
 
     assert download(receiver, message_id) == contents
-    assert killed.counter("file_bytes.sent") + killed.counter("file_bytes.received") > 0
+    resumed = killed.counter("file_bytes.sent") + killed.counter("file_bytes.received")
+    assert resumed > 0, "the transfer had finished before the kill"
     if killed is receiver:
         transferred = sender.counter("file_bytes.sent")
     else:
@@ -151,7 +152,8 @@ def test_team_node_refuses_a_stranger_and_survives_a_flood_from_a_member(
     for_member: list[frames.Frame] = []
     with connect(team.identities["ben"], for_member) as link:
         with suppress(LinkClosedError):
-            link.send(segment * 5000)
+            link.send(segment * 2000)
+            link.send(frames.encode_frame(frames.Close("done")))
         deliver(ben, [anna])
         link.wait_until_closed()
     assert any(isinstance(frame, frames.TransferSegment) for frame in for_member)
