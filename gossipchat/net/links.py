@@ -61,6 +61,7 @@ from gossipchat.net.connections import (
 from gossipchat.replication import events
 from gossipchat.types import Address, AuthorKey, NodeName
 from gossipchat.wire.frames import (
+    LENGTH_BYTES,
     MAX_EVIDENCE_BYTES,
     MAX_FIRST_FRAME_BYTES,
     Batches,
@@ -170,6 +171,7 @@ class LinkManager:
     """
 
     is_for_transfers = False
+    max_unread_bytes = MAX_UNREAD_BYTES
 
     def __init__(self, net: NetContext, parent: LinkManager | None = None) -> None:
         self.net = net
@@ -201,6 +203,11 @@ class LinkManager:
     def emit(self, event: events.Event) -> None:
         """Report an event about a link."""
         self.net.emit(event)
+
+    def add(self, link: Link) -> None:
+        """Start reading from a link whose peer has been authenticated."""
+        self.open[link.number] = link
+        self.scheduler.update_flow_control(link)
 
     def accept(self, source: Address) -> Any:
         """Return the protocol for an incoming connection that starts with TLS."""
@@ -559,8 +566,7 @@ class Link(TcpConnection):
             self._send_hello()
         self.settle(None)
         self.transport.registerProducer(self, streaming=True)
-        self._manager.open[self.number] = self
-        self._manager.scheduler.update_flow_control(self)
+        self._manager.add(self)
         # Older versions have another format for batches. The link still carries
         # membership's frames, and the node tells its user to upgrade the peer.
         is_older = hello.version < LINK_VERSION
@@ -671,7 +677,19 @@ class Link(TcpConnection):
             self.unread += data
         if not self.outcome.called:
             self._read_hello()
+        # TLS delivers a large frame in many pieces, and only the last needs a turn.
+        if self._manager.is_for_transfers and self._is_awaiting_rest_of_segment():
+            return
         self._manager.scheduler.request_turn(self)
+
+    def _is_awaiting_rest_of_segment(self) -> bool:
+        length = int.from_bytes(self.unread[:LENGTH_BYTES])
+        return len(self.unread) < LENGTH_BYTES + length <= self.max_unread_bytes
+
+    @property
+    def max_unread_bytes(self) -> int:
+        """The backlog of unprocessed input above which the socket is paused."""
+        return self._manager.max_unread_bytes
 
     def _charge_untrusted(self, size: int) -> None:
         # The bytes stay charged after they have been read, because the statements in
@@ -873,7 +891,7 @@ class ReadScheduler:
         """
         Pause a link's socket if it has a backlog or traffic is heavy, else resume it.
         """
-        has_backlog = link in self._queue and len(link.unread) > MAX_UNREAD_BYTES
+        has_backlog = link in self._queue and len(link.unread) > link.max_unread_bytes
         was_paused = link.is_paused
         link.is_paused = self._is_paused or has_backlog
         if link.is_paused == was_paused or link.is_ended or link.closed.called:

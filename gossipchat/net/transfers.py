@@ -8,15 +8,22 @@ use up the buffers or the reading budget of the links that carry chat.
 The transfer state machine limits what is written (see ``gossipchat.files.pacing``).
 """
 
+import socket
+from contextlib import suppress
+
 from gossipchat.files import events as files
 from gossipchat.memory import Budget
 from gossipchat.net.connections import NetContext
-from gossipchat.net.links import LinkManager
+from gossipchat.net.links import Link, LinkManager
 from gossipchat.replication import events
-from gossipchat.wire.frames import Frame, SegmentAck
+from gossipchat.wire.frames import MAX_SEGMENT_BYTES, Frame, SegmentAck
 
 MAX_UNREAD_TOTAL = 8 << 20
 """Maximum bytes of unprocessed input on all transfer connections together."""
+
+READ_BYTES = MAX_SEGMENT_BYTES
+"""Bytes that are read from a socket in one reactor turn. Twisted's default of 64 KiB
+would take several turns for each segment."""
 
 
 class TransferManager(LinkManager):
@@ -29,12 +36,22 @@ class TransferManager(LinkManager):
     """
 
     is_for_transfers = True
+    max_unread_bytes = MAX_SEGMENT_BYTES + 4096
 
     def __init__(self, net: NetContext, links: LinkManager) -> None:
         super().__init__(net, parent=links)
         links.transfers = self
         self.buffers = Budget("transfer_buffers", MAX_UNREAD_TOTAL)
         self._withheld_acks: dict[int, SegmentAck] = {}
+
+    def add(self, link: Link) -> None:
+        """Start reading from a connection, and tune its socket for throughput."""
+        super().add(link)
+        tcp = link.transport.transport
+        tcp.bufferSize = READ_BYTES
+        # Nothing urgent follows, so the kernel may as well take a whole window.
+        with suppress(AttributeError, OSError):
+            tcp.getHandle().setsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, 0)
 
     def write(self, number: int, frame: Frame) -> None:
         """Write a frame to a connection, unless the connection has ended."""

@@ -84,7 +84,7 @@ MAX_INVITE_QUERY_BYTES = 1024
 MAX_INVITE_REPLY_BYTES = 1_000_000
 
 MAX_SEGMENT_PARTS = 8
-MAX_SEGMENT_BYTES = 131_072
+MAX_SEGMENT_BYTES = 262_144
 """Maximum total size of the parts in a ``TransferSegment`` frame."""
 
 MAX_ITEMS = 4_096
