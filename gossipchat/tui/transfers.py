@@ -11,6 +11,7 @@ import os
 import shlex
 import threading
 from collections.abc import Callable
+from io import StringIO
 from pathlib import Path
 
 from gossipchat.api import schema
@@ -163,7 +164,8 @@ def _split_path(arguments: str) -> tuple[Path, str]:
     whole = Path(os.path.expanduser(arguments))
     if os.path.isfile(whole):
         return whole, ""
-    lexer = shlex.shlex(arguments, posix=True)
+    unread = StringIO(arguments)
+    lexer = shlex.shlex(unread, posix=True)
     lexer.whitespace_split = True
     lexer.commenters = ""
     try:
@@ -172,7 +174,7 @@ def _split_path(arguments: str) -> tuple[Path, str]:
         raise UsageError("the file's name has an unmatched quote") from None
     if "\0" in first:
         raise UsageError("the file's name is invalid")
-    return Path(os.path.expanduser(first)), lexer.instream.read().strip()
+    return Path(os.path.expanduser(first)), unread.read().strip()
 
 
 def _parse_path(text: str) -> Path:

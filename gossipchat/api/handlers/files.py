@@ -153,6 +153,10 @@ async def _find_message(caller: Caller, target: str) -> ChatMessage:
 class _FileContent(ItemStream):
     """Stream a file, reading one piece ahead of the client."""
 
+    # A client that has exited looks like one that has only closed its sending side. The
+    # node would fetch the whole file before it noticed the difference.
+    follows = True
+
     def __init__(self, open_file: Callable[[], Deferred[FileReader]]) -> None:
         self._open_file = open_file
         self._opening: Deferred[Any] | None = None

@@ -173,7 +173,7 @@ def test_commands_handle_hostile_names_cancellation_and_a_missing_holder(
     assert all(re.fullmatch(r"[^.][ -~]*\.sh", path.name) for path in saved)
 
     anna.freeze()
-    words = ("download", uncopied, "-o", str(directory), "--data", str(bert.data_dir))
+    words = ["download", uncopied, "-o", str(directory), "--data", str(bert.data_dir)]
     process = lab.spawn("gossipchat", *words, output=subprocess.DEVNULL)
 
     def state() -> str:

@@ -4,8 +4,10 @@ import json
 
 import pytest
 
+from gossipchat.api.uploads import WRITE_BYTES
 from gossipchat.client.files import safe_file_name
 from gossipchat.identity.person import PersonKind
+from gossipchat.node.uploads import IDLE_TIMEOUT
 from tests.fakes import FakeNode
 from tests.unit.api.builders import InMemoryClient
 
@@ -29,6 +31,35 @@ def test_content_is_not_parsed_as_requests_but_what_follows_it_is() -> None:
     assert message["id"] == response["ok"]["id"]
     assert message["attachment"]["size"] == len(REQUEST_LINE)
     assert "key" not in json.dumps(message["attachment"])
+
+
+def test_failed_upload_closes_the_connection_without_parsing_the_rest() -> None:
+    node = FakeNode()
+    client = InMemoryClient(node)
+    start_upload(client, 2 * WRITE_BYTES)
+    node.clock.advance(IDLE_TIMEOUT)
+
+    client.feed(bytes(WRITE_BYTES))
+    (response,) = client.send_raw(b"\n" + REQUEST_LINE * 10_000)
+
+    assert response["id"] is None and "has ended" in response["error"]["text"]
+    assert client.transport.disconnecting
+    assert not node.stored_messages
+
+
+def test_download_ends_when_the_client_closes_its_side() -> None:
+    client = InMemoryClient(FakeNode())
+    upload = start_upload(client, 1)
+    client.feed(b"x")
+    target = client.call("send_file", upload=upload)["id"]
+    client.pause_reading()
+    client.connection.lineReceived(
+        json.dumps({"v": 1, "id": 1, "do": "download", "target": target}).encode()
+    )
+
+    client.connection.readConnectionLost()
+
+    assert client.transport.disconnecting
 
 
 def test_upload_belongs_to_its_connection_and_ends_with_it() -> None:
