@@ -100,11 +100,16 @@ class RosterBuilder:
         return self._grant(by, name, role, [proof], view=view, handle=name)
 
     def link(
-        self, name: str, *, to: str, view: TeamRoster | None = None
+        self,
+        name: str,
+        *,
+        to: str,
+        view: TeamRoster | None = None,
+        key: Ed25519PrivateKey | None = None,
     ) -> RosterStatement:
-        """Add a device to the person whose primary device is ``to``."""
+        """Link a device to the primary device ``to``. Only a thief reuses a key."""
         view = view or self.roster
-        key = self._new_key()
+        key = key or self._new_key()
         consent = sign_consent(self.team, key, self.person(to))
         self.identities[name] = key
         self.proofs[name] = endorse_device(
@@ -137,6 +142,14 @@ class RosterBuilder:
     ) -> RosterStatement:
         """Remove a device's person, keeping everything that they have signed."""
         return self._grant(by, name, None, [], view=view, tips=tips)
+
+    def remove_device(
+        self, name: str, *, by: str, tips: TipsByDevice | None = None
+    ) -> RosterStatement:
+        """Remove one of a person's devices, as someone of a higher rank."""
+        listed = self.roster.people[self.person(name)]
+        remaining = [proof for proof in listed.devices if proof != self.proofs[name]]
+        return self._grant(by, name, listed.role, remaining, view=None, tips=tips)
 
     def set_role(
         self,

@@ -135,6 +135,7 @@ def erasable_devices(people: People, batch: Batch) -> frozenset[AuthorKey] | Non
 
     A removed device still knows some of its person's deletion secrets, and could pass
     them to a member. A key therefore counts only if the person's own device signed it.
+    The member could also link the removed key, so a disputed device is nobody's own.
 
     Returns:
         None in the usual case that the batch concerns only its author's messages.
@@ -148,7 +149,11 @@ def erasable_devices(people: People, batch: Batch) -> frozenset[AuthorKey] | Non
     if targets <= {author}:
         return None
     person = people.person_on(author)
-    siblings = (each for each in targets if people.sender_of(each, OWNER, person))
+    siblings = (
+        device
+        for device in targets
+        if people.sender_of(device, OWNER, person) and not people.is_disputed(device)
+    )
     return frozenset([author, *siblings])
 
 

@@ -194,7 +194,18 @@ class Handovers:
 
     def _generation(self) -> int:
         # A removed device knows the earlier secrets, so each removal starts a new one.
-        return len(self._people.former_devices_of(self._people.owner))
+        former = self._people.former_devices_of(self._people.owner)
+        generation = len(former)
+        # If an earlier removal has become void, that secret may have been handed out.
+        while former and not self._holders_of_secret(generation).isdisjoint(former):
+            generation += 1
+        return generation
+
+    def _holders_of_secret(self, generation: int) -> frozenset[AuthorKey]:
+        secret = self._state.author.deletion_secret(OWNER, generation)
+        name = deletion_secret_item(self.local_key, secret).name
+        held = self._held[ItemKind.DELETION_SECRET].get(name)
+        return frozenset() if held is None else held.holders - {self.local_key}
 
     def _own_secrets(self, last_generation: int) -> Iterator[bytes]:
         for generation in range(last_generation + 1):
@@ -204,15 +215,19 @@ class Handovers:
 
     def start(self) -> list[Effect]:
         """Queue every item that a sibling lacks. Call this again if they change."""
-        self._shared_generation = self._generation()
+        self._share_own_secrets()
         if self.siblings:
-            for secret in self._own_secrets(self._shared_generation):
-                self._queue(deletion_secret_item(self.local_key, secret))
             for table in self._held.values():
                 for held in table.values():
                     if not self.siblings <= held.holders:
                         self._queue(held.item)
         return self.advance()
+
+    def _share_own_secrets(self) -> None:
+        self._shared_generation = self._generation()
+        if self.siblings:
+            for secret in self._own_secrets(self._shared_generation):
+                self._queue(deletion_secret_item(self.local_key, secret))
 
     def handle_roster_changed(self) -> list[Effect]:
         """Start over if the owner has gained or lost a device."""
@@ -363,6 +378,9 @@ class Handovers:
             # The sender may not have known of our newest sibling.
             for item in new:
                 self._queue(item)
+
+        if arrived and self._generation() != self._shared_generation:
+            self._share_own_secrets()
 
         names = tuple(item.name for item in new if item.kind is ItemKind.PREFERENCE)
         if names:

@@ -1,7 +1,7 @@
 """Everything that this node has in memory about one private room."""
 
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Generator, Iterator
 from typing import Annotated
 
 from msgspec import Meta, Struct
@@ -27,6 +27,10 @@ ADMIN_BYTES = 1 * MIB
 """Memory, within one room, for the statements of the owner and of each admin. With an
 allowance for each, nobody's flood can cause another's removals to be refused."""
 
+LAPSED_BYTES = 1 * MIB
+"""Memory, within one room, for the lapsed statements of each former device. They may be
+a thief's, so they do not use the allowance of the device's person."""
+
 LEAVE_BYTES = 2 * MIB
 OPENED_WELCOME_BYTES = 2 * MIB
 """Memory, within one room, for all leaves, and for all decrypted welcomes."""
@@ -44,6 +48,9 @@ it the time that an evaluation takes."""
 SPAN_BYTES = 200
 HASH_BYTES = 80
 """Approximate memory for each decoded span or hash in a statement."""
+
+HASHES_PER_WELCOME = 800
+"""Maximum number of keys or statement IDs in a welcome, which must fit in an entry."""
 
 _LEAVES = "leaves"
 
@@ -100,8 +107,14 @@ class KnownRoom:
         """The latest local entry that carries each statement, if there is one."""
         self.hidden: set[bytes] = set()
         """The statements whose signers have since been removed from the team."""
+        self.lapsed: set[bytes] = set()
+        """Like ``hidden``, but these statements can still end a membership."""
+        self.kept: set[bytes] = set()
+        """The admins' grants that the owner has kept."""
         self.vouchers: dict[RoomRecord, frozenset[bytes]] = {}
         """The welcomes that may vouch for statements, each with those that it lists."""
+        self.trusted_vouchers: set[RoomRecord] = set()
+        """Those that are known to come from an inviter or from the owner's devices."""
         self.devices: set[AuthorKey] = set()
         """The current and former devices of everyone who was ever invited."""
         self.has_stale_signers = False
@@ -131,13 +144,21 @@ class KnownRoom:
         self._statement_bytes = 0
         self._usage = Counter[str]()
         """The size of the statements that are not hidden, by ``_allowance_for``."""
-        self._kept: set[bytes] = set()
+        self._lapsed_usage = Counter[AuthorKey]()
         self._left: set[MembershipId] = set()
 
     @property
     def size(self) -> int:
         """An estimate of the room's bytes in memory, without its keys."""
-        return ROOM_BYTES + self._statement_bytes + self.welcome_bytes
+        vouched = sum(map(len, self.vouchers.values()))
+        voucher_bytes = (
+            RECORD_OVERHEAD_BYTES * len(self.vouchers) + HASH_BYTES * vouched
+        )
+        return ROOM_BYTES + self._statement_bytes + self.welcome_bytes + voucher_bytes
+
+    def counts(self, id: bytes) -> bool:
+        """Return whether an admitted statement is neither hidden nor lapsed."""
+        return id not in self.hidden and id not in self.lapsed
 
     def holder_of(self, statement: RoomStatement) -> RoomStatement | None:
         """
@@ -166,59 +187,85 @@ class KnownRoom:
 
     def has_space_for(self, statement: RoomStatement, share: float = 1.0) -> bool:
         """Return whether a statement fits in a share of its signer's allowance."""
-        if statement.id in self._kept:
+        if statement.id in self.kept:
             return True
         if statement.terms.is_leave and statement.membership in self._left:
             return False
         payer, limit = self._allowance_for(statement)
         return self._usage[payer] + _size_of(statement) <= share * limit
 
-    def admit(self, statement: RoomStatement, source: RoomRecord) -> None:
-        """Add a statement that ``holder_of`` and ``has_space_for`` have accepted."""
+    def has_space_for_lapsed(self, statement: RoomStatement) -> bool:
+        """Return whether a lapsed statement fits in ``LAPSED_BYTES``."""
+        used = self._lapsed_usage[statement.signed.signer]
+        return used + _size_of(statement) <= LAPSED_BYTES
+
+    def admit(
+        self, statement: RoomStatement, source: RoomRecord, *, is_lapsed: bool = False
+    ) -> None:
+        """Add a statement that ``holder_of`` has accepted, and that fits."""
         if statement.id not in self.statements:
             self._statement_bytes += _size_of(statement)
         self.statements[statement.id] = statement
         self.by_encoding[statement.signed.encoded] = statement
         self.sources[statement.id] = source
         self.hidden.discard(statement.id)
+        if is_lapsed:
+            self.lapsed.add(statement.id)
+        else:
+            self.lapsed.discard(statement.id)
         self._index(statement)
 
-    def hide(self, ids: set[bytes]) -> None:
-        """Replace the set of hidden statements, and look up everyone's devices."""
-        self.hidden = ids
+    def hide(self, hidden: set[bytes], lapsed: set[bytes]) -> None:
+        """Replace the hidden and lapsed statements, and look up everyone's devices."""
+        self.hidden = hidden
+        self.lapsed = lapsed
         self._usage.clear()
-        self._kept.clear()
+        self._lapsed_usage.clear()
+        self.kept.clear()
         self._left.clear()
         for id, statement in self.statements.items():
-            if id not in ids:
+            if id not in hidden:
                 self._index(statement)
 
     def evaluate(self) -> Iterator[None]:
         """Compute the members again, yielding wherever the work can be paused."""
         admitted = frozenset(self.statements)
-        statements = {
+        visible = {
             id: item for id, item in self.statements.items() if id not in self.hidden
         }
+        counting = {id: item for id, item in visible.items() if id not in self.lapsed}
+        with_lapsed = None
+        if self.lapsed:
+            with_lapsed = yield from self._evaluate(visible, with_lapsed=None)
+        self.roster = yield from self._evaluate(counting, with_lapsed)
+        self.evaluated = admitted
+
+    def _evaluate(
+        self, statements: dict[bytes, RoomStatement], with_lapsed: RoomRoster | None
+    ) -> Generator[None, None, RoomRoster]:
         for roster in evaluate_room(self.id, statements, self._people):
             yield
             if roster is not None:
-                self.roster = RoomRoster(
-                    roster, statements, self._people, self._local_key
+                return RoomRoster(
+                    roster, statements, self._people, self._local_key, with_lapsed
                 )
-        self.evaluated = admitted
+        raise AssertionError("an evaluation must end with a roster")
 
     def has_joined(self, grant: RoomStatement) -> bool:
         """Return whether an invitation was accepted. Joining publishes a key."""
         return grant.grant.role is TeamRank.OWNER or grant.membership in self.accepted
 
     def _index(self, statement: RoomStatement) -> None:
+        self.devices.update(statement.all_devices(self._people))
+        if statement.id in self.lapsed:
+            self._lapsed_usage[statement.signed.signer] += _size_of(statement)
+            return
         payer, _ = self._allowance_for(statement)
         self._usage[payer] += _size_of(statement)
-        self.devices.update(statement.all_devices(self._people))
         if statement.terms.is_leave:
             self._left.add(statement.membership)
         elif statement.grant.rank >= TeamRank.OWNER:
-            self._kept.update(statement.grant.kept)
+            self.kept.update(statement.grant.kept)
 
     def _allowance_for(self, statement: RoomStatement) -> tuple[str, int]:
         """Return who pays for a statement, and how much they may use."""

@@ -34,6 +34,7 @@ from gossipchat.chat.entries import EntryKind, try_decode
 from gossipchat.chat.events import RememberRoom, Reread, RoomRecord
 from gossipchat.chat.handovers import Handovers
 from gossipchat.chat.known_room import (
+    HASHES_PER_WELCOME,
     OPENED_WELCOME_BYTES,
     RECORD_OVERHEAD_BYTES,
     KnownRoom,
@@ -47,6 +48,7 @@ from gossipchat.chat.room_roster import RoomChange, RoomStatement, Standing
 from gossipchat.chat.state import ChatState
 from gossipchat.effects import BackfillRequest, Gap, Notify
 from gossipchat.errors import UsageError
+from gossipchat.identity.roster.statements import TeamRank
 from gossipchat.log.batch import Batch
 from gossipchat.memory import MIB, Budget, MemoryUsage
 from gossipchat.types import (
@@ -297,15 +299,10 @@ class PrivateRooms:
         if change is None:
             return
         statement = room.by_encoding.get(change.statement)
-        if statement is None or statement.id in room.hidden:
+        if statement is None or not room.counts(statement.id):
             statement = statement or self._verify(room, change, record.id.author)
-            if statement is None:
+            if statement is None or not self._admit(room, statement, record):
                 return
-            counts = self._counts(room, statement, record)
-            if not counts or not room.has_space_for(statement):
-                room.has_skipped = True
-                return
-            room.admit(statement, record)
             if statement.signed.signer == self._local_key:
                 self.local_change_bytes += RECORD_OVERHEAD_BYTES + len(record.body)
             self._dirty_rooms[room] = True
@@ -317,6 +314,24 @@ class PrivateRooms:
             room.sources[statement.id] = record
         if publisher == self._local_key:
             room.local_copies[statement.id] = record.id
+
+    def _admit(
+        self, room: KnownRoom, statement: RoomStatement, record: RoomRecord
+    ) -> bool:
+        """Admit a statement if a record allows it, and return whether that is news."""
+        if self._counts(room, statement, record) and room.has_space_for(statement):
+            room.admit(statement, record)
+            return True
+        is_lapsed = (
+            statement.id not in room.lapsed
+            and self._has_lapsed(room, statement, record)
+            and room.has_space_for_lapsed(statement)
+        )
+        if is_lapsed:
+            room.admit(statement, record, is_lapsed=True)
+        else:
+            room.has_skipped = True
+        return is_lapsed
 
     def _verify(
         self, room: KnownRoom, change: RoomChange, publisher: AuthorKey
@@ -356,12 +371,34 @@ class PrivateRooms:
         signer = statement.signed.signer
         if signer in holder.devices(self._people):
             return True
+        is_by_owner = statement.grant.rank >= TeamRank.OWNER
+        if statement.id in room.kept and not is_by_owner:
+            return True  # Or a removed admin could undo it by unlinking the device.
         if record.id.author == signer:
             return not self._is_hidden(record)
+        # It takes the owner's statements to find out who is an inviter.
         return any(
-            statement.id in vouched and not self._is_hidden(welcome)
-            for welcome, vouched in room.vouchers.items()
+            statement.id in room.vouchers[welcome] and not self._is_hidden(welcome)
+            for welcome in (room.vouchers if is_by_owner else room.trusted_vouchers)
         )
+
+    def _has_lapsed(
+        self, room: KnownRoom, statement: RoomStatement, record: RoomRecord
+    ) -> bool:
+        """
+        Return whether a statement that does not count can still end a membership.
+
+        That takes the signer's own entry, which a node accepts only until it learns of
+        the device's removal. People can disown the changes of a device that they have
+        unlinked, but not its leave, or they could return to a room whenever they liked.
+        """
+        holder = room.holder_of(statement)
+        is_original = record.id.author == statement.signed.signer
+        if holder is None or not is_original or not self._is_hidden(record):
+            return False
+        if statement.terms.is_leave:
+            return holder.grant.role is not TeamRank.OWNER
+        return not self._people.has_disowned(holder.person, record.id)
 
     def _add_key(self, room: KnownRoom, record: RoomRecord) -> None:
         """Admit a key or a welcome to its room, unless it has to stay on disk."""
@@ -382,6 +419,7 @@ class PrivateRooms:
             if not self._is_trusted_welcome(grant, record, room_key):
                 room.has_skipped = True
                 return
+            self._trust_voucher(room, record)
             room.unopened_welcomes[record] = room_key
         elif author in grant.all_devices(self._people):
             room.accepted.add(grant.membership)
@@ -507,18 +545,27 @@ class PrivateRooms:
     def _check_signers(self, room: KnownRoom) -> Iterator[None]:
         """Hide the statements that a removal from the team did not keep."""
         room.has_stale_signers = False
-        hidden = {
+        previous = room.hidden | room.lapsed
+        kept = set(room.kept)
+        failed = {
             id
             for id, statement in room.statements.items()
             if not self._counts(room, statement, room.sources[id])
         }
-        if hidden - room.hidden:
+        if failed - previous:
             # A record on disk may still prove such a statement, which can be a removal.
             room.is_loading = True
             self._schedule_load(room)
-        room.hide(hidden)
+        lapsed = {
+            id
+            for id in failed
+            if self._has_lapsed(room, room.statements[id], room.sources[id])
+        }
+        room.hide(failed - lapsed, lapsed)
         self._load_skipped(room)
         yield
+        if room.kept != kept:
+            yield from self._check_signers(room)
 
     def _update_members(self, room: KnownRoom) -> Iterator[None]:
         previous = room.roster
@@ -669,24 +716,42 @@ class PrivateRooms:
         """
         Note the statements that a welcome vouches for, or return False to defer it.
 
-        Only a room's first welcome may vouch, and one from each of the owner's other
-        devices. A later inviter therefore cannot change what this node believes.
+        Only the first inviter may vouch, and each of the owner's other devices. A later
+        inviter therefore cannot change what this node believes. Until an inviter is
+        known, one welcome from each person is a candidate.
         """
-        author = record.id.author
-        is_sibling = self._people.account_on(self._people.owner, author) is not None
-        is_repeated = any(other.id.author == author for other in room.vouchers)
-        if self._people.roster is None or is_repeated:
+        people = self._people
+        if people.roster is None:
             return True
-        if room.vouchers and not is_sibling:
+        author = record.id.author
+        is_sibling = people.account_on(people.owner, author) is not None
+        authors = {other.id.author for other in room.vouchers}
+        if author in authors or (room.trusted_vouchers and not is_sibling):
+            return True
+        if not is_sibling and people.person_on(author) in map(
+            people.person_on, authors
+        ):
             return True
         if not self._spend_check(room):
             return False
-        welcome, size = self._decrypt_welcome(room, record, room_key)
+        welcome, _ = self._decrypt_welcome(room, record, room_key)
         if welcome is not None and welcome.name:
-            room.vouchers[record] = frozenset(welcome.vouched)
-            room.welcome_bytes += size
+            room.vouchers[record] = frozenset(welcome.vouched[:HASHES_PER_WELCOME])
+            if is_sibling:
+                self._trust_voucher(room, record)
             self._load_skipped(room)
         return True
+
+    def _trust_voucher(self, room: KnownRoom, record: RoomRecord) -> None:
+        """Accept a candidate's word, and withdraw what the others have vouched for."""
+        if record not in room.vouchers or record in room.trusted_vouchers:
+            return
+        room.trusted_vouchers.add(record)
+        for candidate in room.vouchers.keys() - room.trusted_vouchers:
+            del room.vouchers[candidate]
+            room.has_stale_signers = True
+            self._dirty_rooms[room] = True
+        self._load_skipped(room)
 
     def _is_trusted_welcome(
         self, grant: RoomStatement, record: RoomRecord, room_key: RoomKey
@@ -698,6 +763,8 @@ class PrivateRooms:
         author = record.id.author
         if author in devices:
             return not self._is_hidden(record)
+        if grant.terms.invitation:
+            return False  # Even a removed admin can name someone else's invitation.
         is_listed = sha256(room_key.envelope.box).digest() in grant.terms.welcomes
         return is_listed and author == grant.signed.signer
 

@@ -28,7 +28,12 @@ from gossipchat.chat.events import (
     RoomRequest,
     SendRequest,
 )
-from gossipchat.chat.known_room import RECORD_OVERHEAD_BYTES, KnownRoom, RoomWelcome
+from gossipchat.chat.known_room import (
+    HASHES_PER_WELCOME,
+    RECORD_OVERHEAD_BYTES,
+    KnownRoom,
+    RoomWelcome,
+)
 from gossipchat.chat.private_rooms import PrivateRooms
 from gossipchat.chat.retained_messages import TIP_BYTES, HeldSpan, held_spans
 from gossipchat.chat.room_access import MAX_WELCOME_RULES, RoomAccess
@@ -83,7 +88,6 @@ MAX_WELCOMES = 400
 
 WELCOME_TOPIC_BYTES = 16_384
 RULES_PER_WELCOME = 8
-HASHES_PER_WELCOME = 800
 """The amounts that keep each welcome small enough for an entry."""
 
 
@@ -497,6 +501,7 @@ class RoomActions:
                     yield from self._welcome_for_new_devices(room, grant)
                 if grant.grant.role is TeamRank.OWNER:
                     yield from self._removals_of_departed_admins(known, person)
+                yield from self._removals_that_lapsed(known, person)
 
     def changes_to_republish(
         self, room: PrivateRoom, sender: PersonId
@@ -536,6 +541,16 @@ class RoomActions:
             has_left = decision.membership in roster.leaves
             if is_admin and has_left and self._queue_once(decision.id):
                 yield self._removal(known, founder, person)
+
+    def _removals_that_lapsed(
+        self, known: KnownRoom, remover: PersonId
+    ) -> Iterator[EntryDraft]:
+        """Repeat the lapsed removals and leaves, which other nodes cannot fetch."""
+        roster = known.roster
+        for membership in roster.lapsed_endings:
+            person, _ = membership
+            if roster.outranks(remover, person) and self._queue_once(membership):
+                yield self._removal(known, remover, person)
 
     def _welcome_for_new_devices(
         self, room: PrivateRoom, grant: RoomStatement
@@ -579,6 +594,7 @@ class RoomActions:
             for statement in known.roster.required_statements()
             if known.sources[statement.id].id.author != statement.signed.signer
             or self._is_trimmed(known.sources[statement.id].id)
+            or self._state.hidden.hides_record(known.sources[statement.id])
         ]
 
     def _copies(
@@ -628,6 +644,8 @@ class RoomActions:
         rank = roster.roster.people[signer].role
         review = statements_to_review(roster.roster, person, rank)
         candidates = {statement.id for statement in review}
+        if lapsed := roster.lapsed_removal_of(person):
+            candidates.intersection_update(lapsed.grant.kept)
         # Prefer those in force that arrived first, which a flood cannot displace.
         in_force = {decision.id for decision in roster.decisions.values()}
         by_arrival = [StatementId(id) for id in known.statements if id in candidates]
@@ -640,6 +658,8 @@ class RoomActions:
         kept = self._grants_to_keep(known, remover, person)
         free_bytes = MAX_REMOVAL_BYTES - len(msgpack.encode(kept))
         terms = self._ending_terms(known, known.roster.decisions[person], free_bytes)
+        if lapsed := known.roster.lapsed_removal_of(person):
+            terms = replace(terms, spans=lapsed.terms.spans)
         return _change_entry(self._sign(known, remover, person, None, terms))
 
     def _leave_entries(

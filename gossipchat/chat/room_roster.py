@@ -9,6 +9,11 @@ a member may read, which messages survive a removal, and leaving.
 A *leave* is a removal that a person signs for themselves. It gives nobody any authority
 and takes none away, so it is not passed to ``evaluate``. The person stops being a
 member, but stays on the roster, where a higher rank can still remove them.
+
+A statement *lapses* if its device is removed from the team and the removal does not
+keep it. Whoever signs that removal chooses what to keep, and need not have any rights
+in the room. A lapsed statement therefore grants nothing, but a membership that it ended
+stays ended.
 """
 
 from __future__ import annotations
@@ -229,11 +234,14 @@ class RoomRoster:
         statements: The statements that ``KnownRoom.admit`` has accepted, by ID.
         people: Supplies the devices.
         local_key: The key of this node.
+        with_lapsed: The members if the lapsed statements counted, if there are any.
 
     Attributes:
         roster: The roster, which includes the people who have left.
         decisions: For each current or removed person, the statement that is in force.
         leaves: The leaves, by the membership that they end.
+        lapsed_endings: The removals and leaves that apply only because of
+            ``with_lapsed``, by the membership that they end.
         members: The grant of each person who has not left and still has a device.
         readers: The devices of the members.
         admin_devices: The devices of the owner and of the admins, unless they left.
@@ -246,6 +254,7 @@ class RoomRoster:
         statements: Mapping[bytes, RoomStatement],
         people: People,
         local_key: AuthorKey,
+        with_lapsed: RoomRoster | None = None,
     ) -> None:
         self.statements = statements
         self._people = people
@@ -259,6 +268,9 @@ class RoomRoster:
             person: statements[in_force[-1].id]
             for person, in_force in self.roster.in_force.items()
         }
+        self.lapsed_endings: dict[MembershipId, RoomStatement] = {}
+        if with_lapsed is not None:
+            self._keep_ended(with_lapsed)
         self.members: dict[PersonId, RoomStatement] = {}
         self.readers: set[AuthorKey] = set()
         self.admin_devices: set[AuthorKey] = set()
@@ -345,13 +357,18 @@ class RoomRoster:
         ending = self._ending_of(decision)
         if grant.invitation != decision.invitation:
             # Being invited back does not reveal what was sent after the removal.
-            removal = self._replaced_removals(person).get(grant.membership)
-            ending = removal or self.leaves.get(grant.membership) or ending
+            ending = self._past_ending_of(grant) or ending
         return Standing(
             person=person,
             was_admin=person in self._past_admins,
             spans=None if ending is None else ending.terms.spans,
         )
+
+    def lapsed_removal_of(self, person: PersonId) -> RoomStatement | None:
+        """Return the lapsed removal that keeps out someone on the roster, if any."""
+        decision = self.decisions.get(person)
+        ending = decision and self.lapsed_endings.get(decision.membership)
+        return None if ending is None or ending.terms.is_leave else ending
 
     def required_statements(self) -> Iterator[RoomStatement]:
         """Yield the statements that another node needs to compute the same members."""
@@ -364,7 +381,27 @@ class RoomRoster:
     def _ending_of(self, decision: RoomStatement) -> RoomStatement | None:
         if decision.grant.role is None:
             return decision
-        return self.leaves.get(decision.membership)
+        membership = decision.membership
+        return self.leaves.get(membership) or self.lapsed_endings.get(membership)
+
+    def _keep_ended(self, with_lapsed: RoomRoster) -> None:
+        """Find the memberships that only lapsed statements have ended."""
+        for person, grant in self.decisions.items():
+            if self._ending_of(grant) or person in with_lapsed.members:
+                continue
+            ending = with_lapsed._past_ending_of(grant)
+            if ending is None and grant.grant.rank is TeamRank.ADMIN:
+                # A removed admin is back on the roster, and could invite an accomplice.
+                ending = with_lapsed._past_ending_of(self._authority_of(grant))
+            if ending is not None:
+                self.lapsed_endings[grant.membership] = ending
+
+    def _past_ending_of(self, grant: RoomStatement) -> RoomStatement | None:
+        """Return the removal or leave that ended a grant's membership, if any did."""
+        if grant.person not in self.decisions:
+            return None
+        removal = self._replaced_removals(grant.person).get(grant.membership)
+        return removal or self.leaves.get(grant.membership)
 
     def _replaced_removals(self, person: PersonId) -> dict[MembershipId, RoomStatement]:
         """

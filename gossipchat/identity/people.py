@@ -270,8 +270,21 @@ class People:
         return not self.is_admitted(self._local_key)
 
     def is_admitted(self, device: AuthorKey) -> bool:
-        """Return whether a device is on the roster. Outside a team, every device is."""
-        return self._team is None or device in self._team.roster.devices
+        """
+        Return whether a device is on the roster. Outside a team, every device is.
+
+        A removed key stays out even if a member links it again. Otherwise, the accounts
+        that it hosted would return to their private rooms.
+        """
+        return self._team is None or self._team.is_admitted(device)
+
+    def is_disputed(self, device: AuthorKey) -> bool:
+        """Return whether several people have listed a device, so its key was stolen."""
+        return self._team is not None and self._team.is_disputed(device)
+
+    def has_disowned(self, person: PersonId, entry: EntryId) -> bool:
+        """Return whether a person unlinked a device without keeping a given entry."""
+        return self._team is not None and self._team.has_disowned(person, entry)
 
     def is_disqualified(self, statement: NameStatement, device: AuthorKey) -> bool:
         """Return whether a former device's statement would block later renames."""
@@ -543,6 +556,8 @@ class People:
         for id in affected:
             self._name_from_roster(self._team, id)
         devices = roster.devices.keys() ^ previous.devices.keys()
+        pairs = roster.former_devices.keys() ^ previous.former_devices.keys()
+        devices.update(device for _, device in pairs)
         if devices:
             records = self._records.items()
             affected += [id for id, record in records if record.device in devices]

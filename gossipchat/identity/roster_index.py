@@ -1,10 +1,17 @@
 """Answer questions about people and devices from one version of a team's roster."""
 
+from functools import cached_property
+
 from gossipchat.identity.handles import suggest_handle
 from gossipchat.identity.person import OWNER, PersonId, Role, person_id
 from gossipchat.identity.roster.evaluation import TeamRoster
-from gossipchat.identity.roster.statements import RosterGrant, TeamRank
-from gossipchat.types import AuthorKey
+from gossipchat.identity.roster.statements import (
+    DeviceList,
+    KeptTip,
+    RosterGrant,
+    TeamRank,
+)
+from gossipchat.types import AuthorKey, EntryId
 
 _ROLES = {
     TeamRank.OWNER: Role.OWNER,
@@ -30,7 +37,10 @@ class RosterIndex:
         self.first_devices: dict[PersonId, AuthorKey] = {}
         self._former_devices: dict[PersonId, list[AuthorKey]] = {}
         self._former_users: dict[AuthorKey, PersonId] = {}
+        self._disputed: set[AuthorKey] = set()
         for (person, device), former in sorted(roster.former_devices.items()):
+            if device in self._former_users or device in roster.devices:
+                self._disputed.add(device)
             self.first_devices[person] = former.proof.first
             self._former_devices.setdefault(person, []).append(device)
             self._former_users.setdefault(device, person)
@@ -66,6 +76,33 @@ class RosterIndex:
         """Return whether a device is or was one of a person's devices."""
         is_current = self.roster.devices.get(device) == person
         return is_current or (person, device) in self.roster.former_devices
+
+    def is_admitted(self, device: AuthorKey) -> bool:
+        """Return whether a device is on the roster, and has never left a person."""
+        return device in self.roster.devices and device not in self._former_users
+
+    def is_disputed(self, device: AuthorKey) -> bool:
+        """Return whether several people have listed a device, so its key was stolen."""
+        return device in self._disputed
+
+    def has_disowned(self, person: PersonId, entry: EntryId) -> bool:
+        """Return whether a person unlinked a device without keeping a given entry."""
+        tips = self._unlinked.get((person, entry.author))
+        return tips is not None and not any(
+            tip.epoch == entry.epoch and tip.seq >= entry.seq for tip in tips
+        )
+
+    @cached_property
+    def _unlinked(self) -> dict[tuple[PersonId, AuthorKey], set[KeptTip]]:
+        """The tips that people have kept of the devices that they unlinked."""
+        unlinked: dict[tuple[PersonId, AuthorKey], set[KeptTip]] = {}
+        # A list stops counting when its signer gets a new grant, but stays retained.
+        for statement in self.roster.retained.values():
+            if isinstance(statement.body, DeviceList):
+                for former in statement.body.former:
+                    pair = (statement.body.person, former.proof.device)
+                    unlinked.setdefault(pair, set()).update(former.tips)
+        return unlinked
 
     def admission_handle(self, person: PersonId) -> str | None:
         """

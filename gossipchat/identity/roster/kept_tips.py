@@ -1,7 +1,8 @@
 """Find out from a roster where the history of each former device ends."""
 
+from gossipchat.identity.person import PersonId
 from gossipchat.identity.roster.evaluation import TeamRoster
-from gossipchat.identity.roster.statements import KeptTip
+from gossipchat.identity.roster.statements import KeptTip, RosterGrant, TeamRank
 from gossipchat.types import AuthorKey
 
 
@@ -23,7 +24,10 @@ class DeviceLimits:
 
     def __init__(self, roster: TeamRoster, local_key: AuthorKey) -> None:
         self.tips: dict[AuthorKey, frozenset[KeptTip]] = {}
-        for (_, device), former in roster.former_devices.items():
+        overruled = _overruled_claims(roster)
+        for (person, device), former in roster.former_devices.items():
+            if (person, device) in overruled:
+                continue
             # Only a stolen key belongs to two people. Whoever links it as their own
             # must not be able to uncover entries by keeping them in turn.
             tips = frozenset(former.tips)
@@ -42,3 +46,29 @@ class DeviceLimits:
             device for device, _ in self.tips.items() ^ previous.tips.items()
         )
         return sorted(changed)
+
+
+def _overruled_claims(roster: TeamRoster) -> set[tuple[PersonId, AuthorKey]]:
+    """
+    Return the members' claims on former devices from which another ID is derived.
+
+    Only an admin can admit a key as a person's first device, so that claim is the
+    stronger one. It does not overrule anyone who has been an admin, or an admin could
+    admit their stolen linked device as a new person and uncover its entries.
+    """
+    records = roster.former_devices
+    first = {key for (_, key), former in records.items() if former.proof.first == key}
+    claims = {
+        (person, key)
+        for (person, key), former in records.items()
+        if key in first and former.proof.first != key
+    }
+    if not claims:
+        return claims
+    admins = {
+        statement.body.person
+        for statement in roster.counting.values()
+        if isinstance(statement.body, RosterGrant)
+        and statement.body.role in (TeamRank.ADMIN, TeamRank.OWNER)
+    }
+    return {(person, key) for person, key in claims if person not in admins}

@@ -7,9 +7,10 @@ from random import Random
 
 import pytest
 from msgspec import msgpack
+from msgspec.structs import replace
 from twisted.trial.unittest import SynchronousTestCase
 
-from gossipchat.chat.bodies import Redaction, Say
+from gossipchat.chat.bodies import Edit, Redaction, Say
 from gossipchat.chat.conversation import NotifyLevel, PublicRoom
 from gossipchat.chat.encryption import Envelope
 from gossipchat.chat.entries import EntryKind, MessagePayload
@@ -19,8 +20,9 @@ from gossipchat.chat.presence_types import Presence
 from gossipchat.chat.shared_items import MAX_ITEMS_PER_ENTRY
 from gossipchat.errors import RefusedError
 from gossipchat.identity.person import PersonKind
+from gossipchat.identity.roster.statements import KeptTip
 from gossipchat.log.batch import Batch
-from gossipchat.log.entry import Entry, lock_of
+from gossipchat.log.entry import MAX_SEQ, Entry, lock_of
 from gossipchat.log.feed import Author, derive_deletion_key
 from gossipchat.store.read_positions import ReadPosition
 from gossipchat.types import EntryId, Reference, RoomName
@@ -296,6 +298,66 @@ def test_removed_device_cannot_erase_later_messages_or_use_an_accomplice(
     for id in (earlier, later):
         result_of(phone.owner.delete(id))
         assert phone.entry(id).is_erased
+
+
+@pytest.mark.parametrize("is_unlinked_again", [False, True])
+def test_member_who_links_a_stolen_key_cannot_erase_or_edit_its_messages(
+    team: Devices, is_unlinked_again: bool
+) -> None:
+    laptop, bert = team.laptop, team.bert
+    stolen = team.link("stolen")
+    message = stolen.say(LOBBY, "from the phone")
+    laptop.pull(stolen)
+    tips = {stolen.key: [KeptTip(message.epoch, MAX_SEQ, bytes(32))]}
+    team.team.unlink("stolen", by="anna", tips=tips)
+    team.team.link("again", to="bert", key=team.team.identities["stolen"])
+    if is_unlinked_again:
+        team.team.unlink("again", by="bert", tips=tips)
+    laptop.learn_roster()
+    original = laptop.entry(message)
+    body = Redaction(target=Reference(message, original.hlc))
+    forged = Entry(
+        hlc=original.hlc + 1,
+        wall_ms=original.wall_ms,
+        after=(),
+        kind=EntryKind.MESSAGE,
+        body=msgpack.encode(MessagePayload(body=body, room=LOBBY.name)),
+        target=message,
+        deletes=keys_known_to(stolen, stolen, message)[0],
+    )
+    edit = Edit(target=body.target, text="forged")
+    payload = msgpack.encode(MessagePayload(body=edit, room=LOBBY.name))
+    edited = replace(
+        forged, hlc=original.hlc + 2, body=payload, target=None, deletes=None
+    )
+    batch = Author(team.team.identities[bert.name], 0).compose([forged, edited])
+
+    laptop.receive([batch])
+
+    assert not laptop.entry(message).is_erased
+    assert laptop.texts(LOBBY) == ["from the phone"]
+
+
+def test_deletion_secret_is_not_reused_after_a_removal_has_become_void(
+    team: Devices,
+) -> None:
+    laptop = team.laptop
+    lost = team.link("lost")
+    stolen = team.link("stolen")
+    team.unlink(lost)
+    stolen.pull(laptop)
+    team.team.statements.pop()
+    team.spread_roster()
+
+    team.unlink(stolen)
+    message = laptop.say(LOBBY, "later")
+    lost.pull(laptop)
+    stolen.pull(laptop)
+
+    locks = [lock_of(key) for key in keys_known_to(stolen, laptop, message)]
+    assert laptop.entry(message).lock not in locks
+    result_of(lost.owner.delete(message))
+    assert lost.entry(message).is_erased
 
 
 # --- Conversation state ---------------------------------------------------------------

@@ -319,7 +319,7 @@ class Node:
     ) -> RoomStatement:
         """Sign a grant on the owner's latest authority, even if that is too low."""
         roster = self.access.known(room).roster
-        holder = roster.local_grants[self.owner]
+        holder = fields.pop("holder", roster.local_grants[self.owner])
         decision = roster.decisions.get(about.owner)
         grant_fields = fields.pop("grant_fields", {})
         if decision is not None:

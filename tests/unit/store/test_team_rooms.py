@@ -1,7 +1,13 @@
 """Tests for private rooms in a team, whose people gain and lose devices."""
 
-import pytest
+from hashlib import sha256
 
+import pytest
+from msgspec import msgpack
+
+from gossipchat.chat.encryption import RoomKey
+from gossipchat.chat.entries import EntryDraft, EntryKind
+from gossipchat.chat.known_room import RoomWelcome
 from gossipchat.chat.room_view import RoomState
 from gossipchat.errors import RefusedError
 from gossipchat.identity.roster.changes import TipsByDevice
@@ -33,27 +39,51 @@ class Office:
 
     def link(self, name: str, to: str) -> Node:
         self.team.link(name, to=to)
-        self._announce()
+        self.announce()
         return self.start(name)
 
     def start(self, name: str) -> Node:
         self.nodes[name] = Node(name, team=self.team)
         return self.nodes[name]
 
-    def remove(self, name: str, *, by_primary: str | None = None) -> Node:
-        """Remove a person or a linked device, keeping what Cat's node has received."""
+    def tips_of(self, name: str) -> TipsByDevice:
+        """Return the last entries of a device that Cat's node has received."""
+        key = self.team.device(name)
+        return {key: self["cat"].log.kept_tips(key)}
+
+    def remove(
+        self,
+        name: str,
+        *,
+        by_primary: str | None = None,
+        tips: TipsByDevice | None = None,
+    ) -> Node:
+        """Remove a person or a linked device, by default keeping ``tips_of`` it."""
+        tips = tips or self.tips_of(name)
         removed = self.nodes.pop(name)
-        tips: TipsByDevice = {removed.key: self["cat"].log.kept_tips(removed.key)}
         if by_primary is None:
             self.team.remove(name, tips=tips)
         else:
             self.team.unlink(name, by=by_primary, tips=tips)
-        self._announce()
+        self.announce()
         return removed
 
-    def _announce(self) -> None:
+    def announce(self) -> None:
         for node in self.nodes.values():
             node.follow(self.team)
+
+
+def welcome_for(reader: Node, sender: Node, welcome: RoomWelcome) -> RoomKey:
+    """Encrypt a welcome to the room that the sender knows, without naming a grant."""
+    room = sender.access.known(ROOM).id
+    cipher = sender.chat.private_rooms.cipher
+    _, envelope = cipher.make_envelope(room, [reader.key], msgpack.encode(welcome))
+    return RoomKey(room=room, by=bytes(32), envelope=envelope)
+
+
+def welcome_entry(welcome: RoomKey, by: bytes | None = None) -> EntryDraft:
+    named = RoomKey(welcome.room, by or welcome.by, welcome.envelope)
+    return EntryDraft(EntryKind.ROOM_WELCOME, msgpack.encode(named))
 
 
 def test_linked_device_gets_the_room_with_its_history_and_acts_for_the_person() -> None:
@@ -226,3 +256,173 @@ def test_room_survives_when_its_founder_creates_a_team() -> None:
 
     assert bob.members() == "ann bob"
     assert bob.texts() == ["from before"]
+
+
+# --- Attacks that use removals from the team ------------------------------------------
+
+
+@pytest.mark.parametrize(
+    ("before", "kick"),
+    [
+        ("", "ann kick bob"),
+        ("", "ann kick bob; ann invite bob; ann kick bob"),
+        ("", "ann mode +o cat; sync; cat kick bob"),
+        ("ann mode +o bob; sync", "ann kick bob"),
+    ],
+)
+def test_team_admin_cannot_undo_a_kick_by_removing_the_device_that_signed_it(
+    before: str, kick: str
+) -> None:
+    """The founder's removal keeps her log only up to a point before the kick."""
+    office = Office(before)
+    bob, cat, dan = office["bob"], office["cat"], office["dan"]
+    tips = office.tips_of("ann")
+    office.play(f"{kick}; sync")
+
+    office.remove("ann", tips=tips)
+    if before:
+        cat.receive([bob.forge(bob.change(dan, TeamRank.MEMBER))])
+
+    for _ in range(2):
+        assert cat.members() == "cat"
+        assert cat.access.member_nodes(ROOM) == {cat.key}
+        cat.start()
+
+
+def test_operator_repeats_a_kick_that_a_newcomer_can_no_longer_fetch() -> None:
+    office = Office("ann mode +o cat; sync")
+    tips = office.tips_of("ann")
+    office.play("ann kick bob; sync")
+    office.remove("ann", tips=tips)
+    cat = office["cat"]
+    cat.trim()
+    new = Node("dan", team=office.team)
+
+    play("sync; cat invite dan; sync", cat, new)
+
+    assert new.members() == "cat dan"
+    play("cat invite bob; sync", cat, new)
+    assert new.members() == cat.members() == "bob cat dan"
+
+
+def test_repeated_kick_keeps_nothing_that_was_signed_after_the_original() -> None:
+    """A team admin removes the founder's phone, from which she had kicked Bob."""
+    office = Office("ann mode +o bob; sync")
+    office.link("phone", to="ann")
+    office.play("sync; sync; bob say early; sync")
+    tips = office.tips_of("phone")
+    bob = office.nodes.pop("bob")
+    office.play("phone kick bob; sync")
+    play("bob say late; bob invite dan", bob)
+    office["ann"].receive(bob.batches())
+
+    del office.nodes["phone"]
+    office.team.remove_device("phone", by="cat", tips=tips)
+    office.announce()
+    office.play("sync")
+
+    for name in ("ann", "cat"):
+        assert office[name].members() == "ann cat"
+        assert office[name].texts() == ["early"]
+        assert not office[name].access.known(ROOM).roster.lapsed_endings
+
+
+def test_member_cannot_return_by_unlinking_the_device_that_signed_their_leave() -> None:
+    office = Office()
+    office.link("phone", to="bob")
+    office.play("sync; sync")
+    tips = office.tips_of("phone")
+    office.play("phone leave; sync")
+
+    office.remove("phone", by_primary="bob", tips=tips)
+    office.play("cat say secret; sync")
+
+    assert office["bob"].texts() == []
+    assert {office[name].members() for name in ("ann", "cat")} == {"ann cat"}
+
+
+def test_kicked_operator_cannot_undo_kept_changes_by_unlinking_a_device() -> None:
+    office = Office("ann mode +o bob")
+    office.link("phone", to="bob")
+    office.play("sync; sync")
+    tips = office.tips_of("phone")
+    office.play("phone kick cat; phone invite dan; sync; dan say hello; sync")
+    office.play("ann kick bob; sync")
+
+    office.remove("phone", by_primary="bob", tips=tips)
+
+    for _ in range(2):
+        assert office["ann"].members() == "ann dan"
+        assert office["ann"].texts() == ["hello"]
+        office["ann"].start()
+
+
+def test_account_of_a_removed_device_stays_out_if_its_key_is_linked_again() -> None:
+    office = Office()
+    phone = office.link("phone", to="cat")
+    phone.add_account("granny")
+    office.play("sync; sync; ann invite granny; sync")
+    office.remove("phone", by_primary="cat")
+
+    office.team.link("stolen", to="dan", key=phone.signing_key)
+    office.announce()
+
+    assert office["ann"].members() == "ann bob cat"
+    assert phone.key not in office["ann"].access.member_nodes(ROOM)
+
+
+def test_kicked_operator_cannot_add_a_welcome_to_someone_elses_invitation() -> None:
+    office = Office("ann mode +o bob; sync; ann kick bob; sync")
+    bob, cat = office["bob"], office["cat"]
+    welcome = welcome_for(cat, bob, RoomWelcome(topic="forged"))
+    grant = bob.statement(
+        cat,
+        TeamRank.MEMBER,
+        invitation=cat.access.known(ROOM).roster.members[cat.owner].id,
+        welcomes=(sha256(welcome.envelope.box).digest(),),
+        holder=next(
+            each
+            for each in bob.access.known(ROOM).statements.values()
+            if each.grant.role is TeamRank.ADMIN
+        ),
+    )
+
+    cat.receive([bob.forge(entry_of(grant), welcome_entry(welcome, by=grant.id))])
+
+    assert grant.id in cat.access.known(ROOM).statements
+    assert cat.access.welcome_topic(ROOM) == (0, "")
+
+
+@pytest.mark.parametrize("victim", ["ann", "cat"])
+def test_welcome_from_someone_who_cannot_invite_vouches_for_nothing(
+    victim: str,
+) -> None:
+    """Bob has the founder's or an operator's removed phone, and reaches Dan first."""
+    office = Office("ann mode +o cat")
+    phone = office.link("phone", to=victim)
+    office.play("sync; sync; ann kick bob; sync")
+    office.remove("phone", by_primary=victim)
+    bob, dan = office.nodes.pop("bob"), office["dan"]
+    forged = phone.statement(bob, TeamRank.MEMBER, grant_fields={"admission": 1})
+    welcome = welcome_for(dan, bob, RoomWelcome(name="&family", vouched=(forged.id,)))
+    dan.receive([bob.forge(welcome_entry(welcome), entry_of(forged))])
+
+    office.play("ann invite dan; sync")
+
+    for _ in range(2):
+        assert dan.members() == "ann cat dan"
+        dan.start()
+
+
+def test_welcome_from_a_stranger_does_not_keep_the_inviter_from_vouching() -> None:
+    office = Office("ann mode +o cat; ann kick bob; sync")
+    office.remove("ann")
+    bob, cat = office["bob"], office["cat"]
+    cat.trim()
+    new = Node("dan", team=office.team)
+    welcome = welcome_for(new, bob, RoomWelcome(name="&family"))
+    new.receive([bob.forge(welcome_entry(welcome))])
+
+    play("sync; cat invite dan; sync", cat, new)
+
+    assert new.members() == "cat dan"

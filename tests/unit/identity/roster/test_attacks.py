@@ -14,6 +14,7 @@ from nacl import bindings
 from gossipchat.errors import DecodeError, UsageError
 from gossipchat.identity.roster.changes import sign_grant, statements_to_review
 from gossipchat.identity.roster.evaluation import MAX_LARGE_STATEMENTS, evaluate
+from gossipchat.identity.roster.kept_tips import DeviceLimits
 from gossipchat.identity.roster.statements import (
     MAX_NUMBER,
     DeviceList,
@@ -24,7 +25,10 @@ from gossipchat.identity.roster.statements import (
     RosterStatement,
     StatementId,
     TeamRank,
+    endorse_device,
+    sign_consent,
 )
+from tests.teams import TeamBuilder
 from tests.unit.identity.roster.builders import FakeTeam
 from tests.unit.identity.roster.histories import PADDING
 
@@ -294,3 +298,60 @@ def test_limit_flood_undoes_a_removal_even_if_it_is_discarded(team: FakeTeam) ->
     team.grant(team.owner, admin.person, None, discard=flood)
 
     assert member.device in team.roster().devices
+
+
+@pytest.mark.parametrize("role", [MEMBER, ADMIN])
+def test_member_cannot_hide_a_removed_persons_history_with_their_first_key(
+    role: TeamRank,
+) -> None:
+    """An admin's claim still counts, because the other one may be another admin's."""
+    team = TeamBuilder.of("anna", "bert")
+    team.invite("mallory", role)
+    device = team.device("bert")
+    tips = frozenset([KeptTip(epoch=1, seq=5, hash=bytes(32))])
+    team.remove("bert", tips={device: list(tips)})
+    proof = endorse_device(
+        team.team,
+        team.identities["mallory"],
+        team.proofs["mallory"],
+        device,
+        sign_consent(team.team, team.identities["bert"], team.person("mallory")),
+    )
+    listed = team.roster.people[team.person("mallory")]
+    body = DeviceList(
+        authority=listed.grant,
+        person=team.person("mallory"),
+        devices=listed.devices,
+        former=(forged_record(proof),),
+    )
+    team.statements.append(
+        RosterStatement.sign(team.team, team.identities["mallory"], body)
+    )
+
+    expected = tips if role is MEMBER else frozenset()
+    assert DeviceLimits(team.roster, team.device("anna")).tips[device] == expected
+    team.remove("mallory")
+    assert DeviceLimits(team.roster, team.device("anna")).tips[device] == expected
+
+
+def test_discarding_a_members_claim_on_a_linked_device_restores_its_history() -> None:
+    team = TeamBuilder.of("anna", "bert", "mallory")
+    team.link("phone", to="bert")
+    phone = team.device("phone")
+    tips = frozenset([KeptTip(epoch=1, seq=5, hash=bytes(32))])
+    team.unlink("phone", by="bert", tips={phone: list(tips)})
+    team.link("stolen", to="mallory", key=team.identities["phone"])
+    team.unlink("stolen", by="mallory")
+    assert not DeviceLimits(team.roster, team.device("anna")).tips[phone]
+
+    removal = sign_grant(
+        team.roster,
+        team.identities["anna"],
+        signer=team.person("anna"),
+        person=team.person("mallory"),
+        role=None,
+        keep=(),
+    )
+    team.statements.append(removal)
+
+    assert DeviceLimits(team.roster, team.device("anna")).tips[phone] == tips
