@@ -35,6 +35,9 @@ class FakeClient:
         self._connection.disconnect()
         self._responses = []
 
+    def connect_again(self) -> "FakeClient":
+        raise AssertionError("transfers need a real node")
+
     def reconnect(self) -> None:
         self.is_down = False
         self._connection = InMemoryClient(self.node)
