@@ -71,7 +71,7 @@ class MockedNode(ChatNode):
         self._seeds = MagicMock()
         self.memory_sources = []
         self.transport = MagicMock()
-        self.peer = MagicMock()
+        self.peer = MagicMock(team=None)
         self.peer.replication = MagicMock(gaps=lambda: self.gaps, limit_reached=False)
         self.peer.membership.state.members.live_count = 1
         self.peer.routing = MagicMock(is_relayed=False, relay_names=tuple)
