@@ -17,9 +17,6 @@ from collections.abc import Callable
 from hashlib import sha256
 from typing import NamedTuple, NewType
 
-from cryptography.exceptions import InvalidTag
-from cryptography.hazmat.primitives.ciphers.aead import ChaCha20Poly1305
-
 from gossipchat.errors import DecodeError, UsageError
 from gossipchat.types import AuthorKey
 
@@ -121,6 +118,9 @@ class FileEncryptor:
     """
 
     def __init__(self, uploader: AuthorKey, key: bytes) -> None:
+        # Every command imports this module for ``FileRef``, and must start quickly.
+        from cryptography.hazmat.primitives.ciphers.aead import ChaCha20Poly1305
+
         self._uploader = uploader
         self._cipher = ChaCha20Poly1305(key)
         self._buffer = bytearray()
@@ -171,6 +171,9 @@ def decrypt_chunk(key: bytes, number: int, chunk: bytes) -> bytes:
     Raises:
         DecodeError: The chunk is corrupt, or the key belongs to another file.
     """
+    from cryptography.exceptions import InvalidTag
+    from cryptography.hazmat.primitives.ciphers.aead import ChaCha20Poly1305
+
     try:
         return ChaCha20Poly1305(key).decrypt(_nonce(number), chunk, _CHUNK_PURPOSE)
     except (InvalidTag, ValueError):
