@@ -19,6 +19,7 @@ Example:
 
 import os
 import shutil
+import signal
 import subprocess
 import sys
 import time
@@ -122,7 +123,7 @@ def measure_speed(lab: NatLab, args: Namespace) -> tuple[str, Results]:
 
     results = {"gossipchat": ours}
     if Path(SSHD).exists():
-        (process,) = _start_scp(lab, path, sender, [receiver], sync=True)
+        (process,) = _start_scp(lab, path, sender, [receiver])
         results["scp"] = _time_transfer(
             nodes, lambda: process.poll() is not None, args.mib * MIB
         )
@@ -167,11 +168,15 @@ def measure_uplink(lab: NatLab, args: Namespace) -> tuple[str, Results]:
     if Path(SSHD).exists():
         sender.request("redact", target=message_id)
         pause(SETTLE_TIME)
-        _start_scp(lab, path, sender, receivers, sync=False)
+        processes = _start_scp(lab, path, sender, receivers)
         pause(SETTLE_TIME)
         results["scp"] = measure(
             lambda: sum(copy.stat().st_size for copy in lab.home.glob("copy-*"))
         )
+        for process in processes:
+            os.killpg(process.pid, signal.SIGKILL)
+        # The servers' sessions end only if the resets get through the queue.
+        pause(args.queue + 1)
     return f"Three receivers, {args.mbit:g} Mbit/s, {args.queue:g} s queue", results
 
 
@@ -260,7 +265,7 @@ def _cpu_seconds(node: NodeProcess) -> float:
 
 
 def _start_scp(
-    lab: NatLab, path: Path, sender: NodeProcess, receivers: Sequence[NodeProcess], *, sync: bool
+    lab: NatLab, path: Path, sender: NodeProcess, receivers: Sequence[NodeProcess]
 ) -> list[subprocess.Popen[bytes]]:
     """Start copying a file to each receiver's host, and return the processes."""
     key = lab.home / "ssh-key"
@@ -291,8 +296,7 @@ def _start_scp(
     for node in receivers:
         copy = lab.home / f"copy-{node.name}"
         scp = f"{client} {path} {lab.host_of(node.name)}:{copy}"
-        # With exec, the lab's cleanup kills scp itself instead of the shell.
-        script = f"{scp} && sync {copy}" if sync else f"exec {scp}"
+        script = f"{scp} && sync {copy}"
         command = (*lab.command_prefix(sender.name), "sh", "-c", script)
         processes.append(lab.spawn(*command, output=subprocess.DEVNULL))
     return processes
