@@ -13,12 +13,14 @@ import pytest
 from gossipchat.membership.events import SyncRequest
 from gossipchat.wire import frames
 from simulator.cluster import SimulatedCluster
+from simulator.teams import SimulatedTeam
 from tests.simulation.builders import (
     DEAD,
     delivered_texts,
     members_reported_as,
     start_cluster,
 )
+from tests.simulation.cluster.test_files import bystander, contents, fetches
 from tests.simulation.cluster.test_forks import fork_feed, wait_for_convergence
 from tests.simulation.cluster.test_relays import delivers_within, start_team
 
@@ -31,10 +33,18 @@ MEMBERSHIP_KINDS = get_args(frames.MembershipFrame)
 ROUTING_KINDS = get_args(frames.RoutingFrame)
 """Only a cluster with relayed members uses these frames."""
 
+TEAM_KINDS = (*get_args(frames.TeamFrame), *get_args(frames.AdmissionFrame))
+
+TRANSFER_KINDS = (frames.TransferSegment, frames.SegmentAck)
+
+INVITE_KINDS = get_args(frames.InviteFrame)
+"""Joins are not simulated. A joiner repeats its request until it has a response."""
+
 OTHER_KINDS = [
     kind
     for kind in get_args(frames.Frame)
-    if kind not in (*NOT_SIMULATED, *MEMBERSHIP_KINDS, *ROUTING_KINDS)
+    if kind not in (*NOT_SIMULATED, *INVITE_KINDS)
+    and kind not in (*MEMBERSHIP_KINDS, *ROUTING_KINDS, *TEAM_KINDS, *TRANSFER_KINDS)
 ]
 
 
@@ -146,3 +156,42 @@ def test_relayed_members_stay_alive_if_the_first_routing_frame_of_a_kind_is_lost
     assert dropper.count > 0, "the scenario does not use this kind of frame"
     assert cluster.membership_converged()
     assert delivers_within(cluster, 1, "bob")
+
+
+@pytest.mark.parametrize("kind", TEAM_KINDS, ids=lambda kind: kind.__name__)
+def test_team_converges_if_the_first_frame_of_a_kind_is_lost(kind: type) -> None:
+    cluster = SimulatedCluster(1)
+    team = SimulatedTeam(cluster)
+    team.start_all(4, admins=("n1",))
+    assert cluster.run_until(team.has_converged, timeout=20)
+    dropper = FrameDropper(kind)
+    cluster.links.tamper = dropper
+
+    # Each side makes changes that the other has to ask for, or be shown evidence of.
+    cluster.partition(["n0", "n2"], ["n1", "n3"])
+    cluster.run(20)
+    team.remove("n2")
+    team.remove("n3", by="n1")
+    cluster.run(5)
+    cluster.heal()
+    assert cluster.run_until(team.has_converged, timeout=120)
+    team.invite("n4")
+    cluster.run(1)
+
+    assert cluster.run_until(team.has_converged, timeout=120)
+    assert {node.hostname for node in team.members} == {"n0", "n1", "n4"}
+    assert dropper.count > 0, "the scenario does not use this kind of frame"
+
+
+@pytest.mark.parametrize("kind", TRANSFER_KINDS, ids=lambda kind: kind.__name__)
+def test_file_arrives_if_the_first_frame_of_a_kind_is_lost(kind: type) -> None:
+    cluster = start_cluster(seed=1, size=4)
+    dropper = FrameDropper(kind)
+    cluster.links.tamper = dropper
+    uploader = cluster.nodes["n0"]
+
+    file = uploader.files.upload(contents())
+    assert cluster.run_until(lambda: uploader.files.is_safe(file), timeout=300)
+
+    assert fetches(bystander(cluster, file), file, timeout=300)
+    assert dropper.count > 0, "the scenario does not use this kind of frame"
