@@ -29,7 +29,7 @@ from gossipchat.node.file_service import (
 from gossipchat.node.uploads import IDLE_TIMEOUT, Upload
 from gossipchat.store.config import StoreConfig
 from gossipchat.types import EntryId, RoomName
-from tests.attachments import read_file, send_file, stored_files
+from tests.attachments import photo, read_file, send_file, stored_files
 from tests.unit.node.builders import outcome
 from tests.unit.node.devices import Device, Devices, result_of
 
@@ -178,6 +178,26 @@ def test_deletion_from_a_linked_device_removes_complete_and_partial_copies(
         assert not any(file.digest in batch.encoded for batch in device.batches())
     bert.file_service.perform(OpenDownload(file, is_replica=True))
     assert count_files(bert) == 0
+
+
+def test_deletion_removes_the_thumbnail_too(devices: Devices) -> None:
+    anna, bert = devices.laptop, devices.bert
+    sent = result_of(send_file(anna.owner, LOBBY, photo()))
+    bert.pull(anna)
+    attachment = message_on(bert, sent).attachment
+    assert attachment is not None
+    assert attachment.thumbnail is not None
+    for part in (attachment, attachment.thumbnail):
+        copy_file(anna, bert, part.ref(anna.key))
+    assert [count_files(anna), count_files(bert)] == [2, 2]
+    reader = result_of(bert.owner.files.open(sent, thumbnail=True))
+
+    result_of(anna.owner.delete(sent))
+    anna.settle()
+    bert.pull(anna)
+
+    assert [count_files(anna), count_files(bert)] == [0, 0]
+    assert "deleted" in str(outcome(reader.read(0, 1))[0])
 
 
 def test_deletion_is_completed_after_a_crash(devices: Devices) -> None:
