@@ -525,26 +525,41 @@ class FileStore:
         In each group, the uploader who uses the most space loses a file first. Nothing
         of a smaller uploader is given up for a replica, so a flood of uploads soon
         displaces only itself. A local user's request can also take the space of any
-        download, and a local download that of any replica.
+        download. A local download can take that of any kept file, but only while kept
+        files fill more than half of the quota. Otherwise one huge file that everyone
+        opens would displace every copy of every other file.
         """
         charges = self._charges + Counter({uploader: charge})
         for is_kept in (False, True):
-            may_displace_anyone = purpose is SpacePurpose.DOWNLOAD or (
-                purpose is SpacePurpose.UPLOAD and not is_kept
-            )
+            unprotected_bytes = self._unprotected_bytes(purpose, is_kept=is_kept)
             queues = {
                 owner: self._evictable(owner, is_kept=is_kept) for owner in self._files
             }
             while queues:
                 owner = max(queues, key=charges.__getitem__)
                 is_fair = owner == uploader or charges[owner] > charges[uploader]
-                is_allowed = is_fair or may_displace_anyone
+                is_allowed = is_fair or unprotected_bytes > 0
                 victim = next(queues[owner], None) if is_allowed else None
                 if victim is None:
                     del queues[owner]
                 else:
                     charges[owner] -= charge_for(victim.file)
+                    unprotected_bytes -= charge_for(victim.file)
                     yield victim
+
+    def _unprotected_bytes(self, purpose: SpacePurpose, *, is_kept: bool) -> int:
+        """Return how much of a group may be evicted regardless of who uploaded it."""
+        if not is_kept:
+            return 0 if purpose is SpacePurpose.REPLICA else self._used_bytes
+        if purpose is not SpacePurpose.DOWNLOAD:
+            return 0
+        kept_bytes = sum(
+            charge_for(stored.file)
+            for files in self._files.values()
+            for stored in files.values()
+            if stored.role is FileRole.KEPT
+        )
+        return kept_bytes - self._config.max_bytes // 2
 
     def _evictable(self, owner: AuthorKey, *, is_kept: bool) -> Iterator[DiskFile]:
         is_own = is_kept and owner == self._local_key

@@ -148,6 +148,24 @@ def test_download_evicts_the_least_recently_used_download_before_any_replica(
     assert [evicted.file for evicted in disk.evicted] == [unused, used, replicas[0]]
 
 
+def test_download_of_a_huge_file_cannot_displace_all_kept_files(disk: Disk) -> None:
+    """A member can announce such a file for free, and ask everyone to click on it."""
+    for _ in range(SLOTS // 2):
+        disk.receive(ANNA)
+        disk.store.set_has_copies(disk.upload(), has_copies=True)
+
+    huge = FileRef(MALLORY, (SLOTS - 1) * MIN_CHARGE, bytes(32))
+    with pytest.raises(RefusedError, match="cannot give up"):
+        disk.store.open_download(huge, LOCK, SpacePurpose.DOWNLOAD)
+    assert not disk.evicted
+
+    for digest in (b"a" * 32, b"b" * 32):
+        large = FileRef(MALLORY, (SLOTS // 2 - 1) * MIN_CHARGE, digest)
+        disk.store.open_download(large, LOCK, SpacePurpose.DOWNLOAD)
+        disk.store.close_download(large)
+    assert disk.counts() == {LOCAL: SLOTS // 4, ANNA: SLOTS // 4, MALLORY: 1}
+
+
 def test_own_file_is_evicted_only_once_another_member_has_it(disk: Disk) -> None:
     own = [disk.upload() for _ in range(SLOTS)]
 
