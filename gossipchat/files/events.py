@@ -183,14 +183,17 @@ class DownloadProgress(Struct, frozen=True):
 
 class ReplicasChanged(Struct, frozen=True):
     """
-    The other members that keep a file have changed. The store should persist them.
+    The replicas of a file, or its prospects of getting more, have changed.
 
-    This occurs only for our own files and for replicas.
+    This occurs only for our own files and for replicas. The store should persist the
+    replicas.
     """
 
     file: FileRef
     replicas: tuple[AuthorKey, ...]
     """The members, other than this node and the uploader, that have synced the file."""
+    is_stalled: bool = False
+    """Whether the file lacks a replica, and no member is expected to become one."""
 
     @property
     def is_safe(self) -> bool:

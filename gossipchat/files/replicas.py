@@ -73,6 +73,7 @@ class _Placement(Struct):
     replicas: dict[AuthorKey, float]
     """When each replica last confirmed that it has the file."""
     candidates: dict[AuthorKey, _Candidacy] = field(default_factory=dict)
+    is_stalled: bool = False
 
 
 class ReplicaPlanner:
@@ -145,7 +146,7 @@ class ReplicaPlanner:
             placement.candidates.pop(peer, None)
             placement.replicas[peer] = now
             if not was_replica:
-                self._notify(file)
+                self._handle_new_replica(file, now)
             return
 
         candidacy = placement.candidates.setdefault(peer, _Candidacy(asked_at=now))
@@ -173,6 +174,17 @@ class ReplicaPlanner:
             if file in self._placements:
                 self._review(file, now)
 
+    def _handle_new_replica(self, file: FileRef, now: float) -> None:
+        placement = self._placements[file]
+        placement.is_stalled = False
+        self._notify(file)
+        is_another_expected = any(
+            not candidacy.has_refused and now < candidacy.expires_at(file)
+            for candidacy in placement.candidates.values()
+        )
+        if self._shortfall(file) and not is_another_expected:
+            self._to_review.append(file)
+
     def _review(self, file: FileRef, now: float) -> None:
         placement = self._placements[file]
         for peer, confirmed_at in list(placement.replicas.items()):
@@ -190,9 +202,13 @@ class ReplicaPlanner:
             self._short[file] = None
             self._retry_delay = MIN_RETRY_DELAY
         self._retry_at = min(self._retry_at, now + self._retry_delay)
-        self._ask_candidates(file, placement, now)
+        is_stalled = self._ask_candidates(file, placement, now) == 0
+        if is_stalled != placement.is_stalled:
+            placement.is_stalled = is_stalled
+            self._notify(file)
 
-    def _ask_candidates(self, file: FileRef, placement: _Placement, now: float) -> None:
+    def _ask_candidates(self, file: FileRef, placement: _Placement, now: float) -> int:
+        """Ask members to keep a file, and return how many of them are expected to."""
         ranked = rank_members(self._members, file, MAX_CANDIDATE_RANK)
         placement.candidates = {
             peer: candidacy
@@ -200,10 +216,10 @@ class ReplicaPlanner:
             if peer in ranked
             and not (candidacy.has_refused and now >= candidacy.expires_at(file))
         }
-        needed = self._shortfall(file)
+        expected = 0
         for peer in ranked:
-            if needed == 0:
-                return
+            if expected == self._shortfall(file):
+                break
             if peer in placement.replicas:
                 continue
             candidacy = placement.candidates.setdefault(peer, _Candidacy(asked_at=now))
@@ -212,7 +228,8 @@ class ReplicaPlanner:
             # An overdue member is still asked, but is no longer counted on.
             self._channels.send(peer, FileQuery(file, keep=True), now)
             if now < candidacy.expires_at(file):
-                needed -= 1
+                expected += 1
+        return expected
 
     def _shortfall(self, file: FileRef) -> int:
         is_local_replica = file.uploader != self._members.local
@@ -220,5 +237,6 @@ class ReplicaPlanner:
         return max(0, REPLICA_COUNT - count)
 
     def _notify(self, file: FileRef) -> None:
-        replicas = tuple(self._placements[file].replicas)
-        self._effects.append(Notify(ReplicasChanged(file, replicas)))
+        placement = self._placements[file]
+        change = ReplicasChanged(file, tuple(placement.replicas), placement.is_stalled)
+        self._effects.append(Notify(change))

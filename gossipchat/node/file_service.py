@@ -91,6 +91,7 @@ UNAVAILABLE = (
     "no member that has this file is reachable; it may have expired, or its sender may"
     " be offline"
 )
+STALLED = "no other member that is online can keep a copy"
 
 _ACTIVE_STAGES = (
     DownloadStage.SEARCHING,
@@ -126,7 +127,7 @@ class FileStatus(Struct, frozen=True, kw_only=True):
     state: FileState
     received_bytes: int = 0
     reason: str = ""
-    """Why the file is unavailable, or why its download has failed."""
+    """Why the file is unavailable, has failed to download, or cannot become safe."""
     copies: int | None = None
     """If this node uploaded and still has the file, how many others have synced it."""
     is_safe: bool = False
@@ -182,6 +183,8 @@ class FileService:
         """The files on disk whose records have been seen since startup, and count."""
         self._stored: dict[FileRef, tuple[AuthorKey, ...]] = {}
         """Those of them that are complete, with the other members that keep them."""
+        self._stalled: set[FileRef] = set()
+        """Those of our own that lack a replica which no member is expected to make."""
         self._orphaned_at: dict[FileRef, float] = {}
         self._opening: dict[FileRef, events.OpenDownload] = {}
         self._wanted: dict[FileRef, Signal[None]] = {}
@@ -325,6 +328,7 @@ class FileService:
             return FileStatus(
                 state=FileState.STORED,
                 received_bytes=file.size,
+                reason=STALLED if file in self._stalled else "",
                 copies=copies if is_own else None,
                 is_safe=is_own and copies >= events.REPLICA_COUNT,
                 is_replicated=is_replicated,
@@ -443,14 +447,21 @@ class FileService:
         file = change.file
         if file not in self._stored:
             return
-        self._stored[file] = change.replicas
-        self._member.store.remember([PersistReplicas(file, change.replicas)])
-        has_copies = bool(change.replicas)
+        self._stalled.discard(file)
+        if change.is_stalled and file.uploader == self._member.key:
+            self._stalled.add(file)
+        if change.replicas != self._stored[file]:
+            self._store_replicas(file, change.replicas)
+        self._report(file)
+
+    def _store_replicas(self, file: FileRef, replicas: tuple[AuthorKey, ...]) -> None:
+        self._stored[file] = replicas
+        self._member.store.remember([PersistReplicas(file, replicas)])
+        has_copies = bool(replicas)
         updated = self.on_disk(
             lambda disk: disk.set_has_copies(file, has_copies=has_copies)
         )
         updated.addErrback(_ignore_refusal)
-        self._report(file)
 
     def _report(self, file: FileRef) -> None:
         message = self._followed.get(file)
@@ -623,6 +634,7 @@ class FileService:
         """Stop serving and downloading a file."""
         self._recorded.discard(file)
         self._stored.pop(file, None)
+        self._stalled.discard(file)
         self._opening.pop(file, None)
         self._progress.pop(file, None)
         self._end_wait(file, "the file has expired" if is_evicted else DELETED)

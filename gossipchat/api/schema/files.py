@@ -42,7 +42,8 @@ class FileStatusInfo(Result, frozen=True, kw_only=True):
     state: Availability
     received_bytes: int
     reason: str
-    """Explains the states ``unavailable`` and ``failed``."""
+    """Explains the states ``unavailable`` and ``failed``. For a stored file that this
+    node uploaded, it is set while the file is not safe and cannot get more copies."""
     copies: int | None
     """For a file that this node uploaded, the number of other members that have it."""
     is_safe: bool

@@ -29,6 +29,7 @@ from gossipchat.client.files import (
     upload_file,
 )
 from gossipchat.client.formatting import escape_controls, files_table
+from gossipchat.errors import RefusedError
 
 POLL_INTERVAL = 0.2
 """Seconds between checks on a file's copies."""
@@ -146,22 +147,18 @@ def _wait_until_safe(client: Client, message_id: str) -> None:
         _print_note("sent; waiting for other members to store the file")
     client.output_fd = None  # The reader may exit as soon as it has the ID.
     while not (status := _status_of(client, message_id)).is_safe:
-        # A cluster of two could otherwise never finish.
-        if status.copies and _count_possible_holders(client) <= status.copies:
-            _print_note(
-                "the file has only one other copy; no other member can keep one"
-            )
+        if status.state is not schema.Availability.STORED:
+            raise RefusedError("the file was sent, but this node no longer has it")
+        if status.reason and status.copies:
+            # A cluster of two could otherwise never succeed.
+            _print_note(f"the file has only one other copy; {status.reason}")
             return
+        if status.reason:
+            raise RefusedError(
+                f"the file was sent, but is only on this node: {status.reason}; keep"
+                " this node online until one can"
+            )
         time.sleep(POLL_INTERVAL)
-
-
-def _count_possible_holders(client: Client) -> int:
-    """Count the other online members that are not Serf agents."""
-    return sum(
-        member.id not in (None, client.hello.id)
-        and member.status in ("alive", "suspect")
-        for member in client.stream(schema.MembersRequest())
-    )
 
 
 def _status_of(client: Client, message_id: str) -> schema.FileStatusInfo:

@@ -140,6 +140,8 @@ def test_commands_handle_hostile_names_cancellation_and_a_missing_holder(
     assert "too large to be copied" in result.stderr
     uncopied = json.loads(result.stdout)["id"]
     assert anna.peak_memory() - anna.memory() < 30 << 20
+    alone = anna.run_cli("upload", "lobby", write(lab, "alone", b"a"), "--wait")
+    assert alone.returncode == 1 and "only on this node" in alone.stderr
 
     bert = lab.start(
         "bert", "--nick", "bert", "--web", "none", "--irc", "tcp:0", seeds=[anna]

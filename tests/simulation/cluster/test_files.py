@@ -6,7 +6,7 @@ import pytest
 
 from gossipchat.files import events
 from gossipchat.files.channels import IDLE_TIMEOUT, MAX_BACKLOG_BYTES
-from gossipchat.files.events import DownloadProgress, DownloadStage
+from gossipchat.files.events import DownloadProgress, DownloadStage, ReplicasChanged
 from gossipchat.files.format import MAX_BLOCK_BYTES, FileRef
 from gossipchat.files.messages import (
     BlockRequest,
@@ -172,6 +172,30 @@ def test_members_that_refuse_or_evict_a_file_are_replaced() -> None:
     assert cluster.run_until(lambda: sender.files.is_safe(file), timeout=10)
     assert set(sender.files.replicas[file]) == {n.key for n in replicas(cluster, file)}
     assert not evicting.files.has(file)
+
+
+@pytest.mark.parametrize("willing", [0, 1])
+def test_sender_learns_that_no_other_member_can_keep_a_file(willing: int) -> None:
+    cluster = start_cluster(seed=0, size=4)
+    sender, *others = cluster.running_nodes
+    for node in others[willing:]:
+        node.files.refusal = "the disk is full"
+
+    def changes() -> list[tuple[int, bool]]:
+        return [
+            (len(change.replicas), change.is_stalled)
+            for _, name, change in cluster.notifications_of(ReplicasChanged)
+            if name == sender.name
+        ]
+
+    file = sender.files.upload(contents(MIB))
+
+    assert cluster.run_until(lambda: any(stalled for _, stalled in changes()), 20)
+    assert changes()[-1] == (willing, True)
+    for name in ("new1", "new2"):
+        cluster.start(name, [sender.name])
+    assert cluster.run_until(lambda: sender.files.is_safe(file), timeout=20)
+    assert changes()[-1] == (2, False)
 
 
 def test_replica_that_is_dead_for_a_day_is_replaced_even_without_the_sender() -> None:
