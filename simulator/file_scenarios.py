@@ -12,7 +12,7 @@ from collections.abc import Iterator
 from typing import Any
 
 from gossipchat.files.events import REPLICA_COUNT, ReplicasChanged
-from gossipchat.files.format import CHUNK_BYTES, FileRef
+from gossipchat.files.reference import CHUNK_BYTES, FileRef
 from simulator.invariants import Guarantee, Violation
 from simulator.nat_scenarios import NAT_SCRIPT, NatScenario
 from simulator.scenarios import Action, FaultScenario

@@ -15,11 +15,11 @@ from typing import Any, Protocol, get_args
 from gossipchat.files import events
 from gossipchat.files.format import (
     FileEncryptor,
-    FileRef,
     decrypt_chunk,
     find_missing_chunks,
     read_block,
 )
+from gossipchat.files.reference import FileRef
 from gossipchat.peer import Event
 from gossipchat.replication import events as replication
 from gossipchat.types import AuthorKey

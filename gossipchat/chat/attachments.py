@@ -14,7 +14,7 @@ from typing import Annotated
 from msgspec import Meta, Struct
 from msgspec.structs import replace
 
-from gossipchat.files.format import MAX_FILE_BYTES, FileRef
+from gossipchat.files.reference import MAX_FILE_BYTES, FileRef
 from gossipchat.types import AuthorKey, is_blank
 
 MAX_FILE_NAME_BYTES = 255

@@ -17,8 +17,8 @@ from gossipchat.files import events
 from gossipchat.files.channels import TransferChannels
 from gossipchat.files.events import DownloadProgress, DownloadStage, Effect
 from gossipchat.files.fetch import FileFetch
-from gossipchat.files.format import FileRef
 from gossipchat.files.members import MemberView, rank_members
+from gossipchat.files.reference import FileRef
 from gossipchat.types import AuthorKey
 
 MAX_RUNNING = 12

@@ -15,7 +15,7 @@ from enum import Enum
 from msgspec import Struct
 
 from gossipchat import effects as shared
-from gossipchat.files.format import FileRef
+from gossipchat.files.reference import FileRef
 from gossipchat.types import Address, AuthorKey
 from gossipchat.wire.datagrams import SendDatagram
 from gossipchat.wire.frames import Frame

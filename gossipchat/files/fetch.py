@@ -17,13 +17,9 @@ from msgspec import Struct, field
 from gossipchat.effects import Count
 from gossipchat.files.channels import TransferChannels
 from gossipchat.files.events import Effect, WriteBlocks
-from gossipchat.files.format import (
-    CHUNK_BYTES,
-    FileRef,
-    is_valid_chunk,
-    is_valid_page,
-)
+from gossipchat.files.format import is_valid_chunk, is_valid_page
 from gossipchat.files.messages import BlockRequest, FileBlock, FileQuery, Holding
+from gossipchat.files.reference import CHUNK_BYTES, FileRef
 from gossipchat.types import AuthorKey
 
 QUERIES_PER_ROUND = 3

@@ -21,7 +21,6 @@ from gossipchat.files import events
 from gossipchat.files.channels import TransferChannels
 from gossipchat.files.downloads import DownloadQueue, PendingDownload
 from gossipchat.files.events import Effect
-from gossipchat.files.format import MAX_REPLICATED_BYTES, FileRef
 from gossipchat.files.members import MemberView, ranks_within
 from gossipchat.files.messages import (
     BlockRequest,
@@ -32,6 +31,7 @@ from gossipchat.files.messages import (
     PeerMessage,
 )
 from gossipchat.files.pacing import PauseEnded
+from gossipchat.files.reference import MAX_REPLICATED_BYTES, FileRef
 from gossipchat.files.replicas import MAX_ACCEPTED_RANK, ReplicaPlanner
 from gossipchat.files.serving import BlockServer
 from gossipchat.identity.roster.events import RosterChanged

@@ -6,7 +6,7 @@ from heapq import nlargest
 from itertools import islice
 from typing import Protocol
 
-from gossipchat.files.format import FileId, FileRef
+from gossipchat.files.reference import FileId, FileRef
 from gossipchat.types import Address, AuthorKey
 
 

@@ -12,7 +12,12 @@ import msgspec
 from msgspec import Meta, Struct
 
 from gossipchat.errors import DecodeError
-from gossipchat.files.format import HASH_BYTES, MAX_BLOCK_BYTES, MAX_FILE_BYTES, FileRef
+from gossipchat.files.reference import (
+    HASH_BYTES,
+    MAX_BLOCK_BYTES,
+    MAX_FILE_BYTES,
+    FileRef,
+)
 from gossipchat.wire.frames import Key
 
 MAX_MESSAGE_BYTES = MAX_BLOCK_BYTES + 256

@@ -15,9 +15,9 @@ from msgspec import Struct, field
 from gossipchat.effects import Notify
 from gossipchat.files.channels import TransferChannels
 from gossipchat.files.events import REPLICA_COUNT, Effect, ReplicasChanged
-from gossipchat.files.format import MAX_REPLICATED_BYTES, FileRef
 from gossipchat.files.members import MemberView, rank_members
 from gossipchat.files.messages import FileQuery, FileReport, Holding
+from gossipchat.files.reference import MAX_REPLICATED_BYTES, FileRef
 from gossipchat.types import AuthorKey
 
 HOUR = 3600.0

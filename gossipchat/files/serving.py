@@ -6,8 +6,8 @@ from collections.abc import Container
 from gossipchat.effects import Count
 from gossipchat.files.channels import TransferChannels
 from gossipchat.files.events import BlocksRead, Effect, ReadBlocks
-from gossipchat.files.format import MAX_BLOCK_BYTES, FileRef
 from gossipchat.files.messages import BlockRequest, FileBlock, FileReport, Holding
+from gossipchat.files.reference import MAX_BLOCK_BYTES, FileRef
 from gossipchat.types import AuthorKey
 
 MAX_REQUESTERS = 128

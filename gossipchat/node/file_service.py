@@ -34,7 +34,7 @@ from gossipchat.errors import GossipChatError, RefusedError, StoreError
 from gossipchat.files import events
 from gossipchat.files.config import FilesConfig, FileUsage
 from gossipchat.files.events import DownloadProgress, DownloadStage
-from gossipchat.files.format import MAX_FILE_BYTES, MAX_REPLICATED_BYTES, FileRef
+from gossipchat.files.reference import MAX_FILE_BYTES, MAX_REPLICATED_BYTES, FileRef
 from gossipchat.identity.person import PersonId
 from gossipchat.identity.roster.events import RosterChanged
 from gossipchat.node.async_utils import CoalescedCall, Signal, Watchers, deferred

@@ -11,7 +11,7 @@ from gossipchat.chat.bodies import Say
 from gossipchat.chat.conversation import Conversation
 from gossipchat.chat.message import ChatMessage
 from gossipchat.errors import DecodeError, RefusedError, UsageError
-from gossipchat.files.format import MAX_FILE_BYTES, FileRef
+from gossipchat.files.reference import MAX_FILE_BYTES, FileRef
 from gossipchat.node.access import Access
 from gossipchat.node.async_utils import Unsubscribe, deferred
 from gossipchat.node.file_service import FileService, FileStatus

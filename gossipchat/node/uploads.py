@@ -19,7 +19,7 @@ from gossipchat.chat.attachments import (
 )
 from gossipchat.chat.conversation import Conversation
 from gossipchat.errors import GossipChatError, RefusedError, UsageError
-from gossipchat.files.format import FileRef
+from gossipchat.files.reference import FileRef
 from gossipchat.identity.person import PersonId
 from gossipchat.node.async_utils import CoalescedCall, Signal, deferred
 from gossipchat.store.file_store import FileDraft, FileStore

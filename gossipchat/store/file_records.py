@@ -14,7 +14,7 @@ from msgspec import Struct
 
 from gossipchat.chat.attachments import FileRecord
 from gossipchat.chat.entries import EntryKind, try_decode
-from gossipchat.files.format import FileRef
+from gossipchat.files.reference import FileRef
 from gossipchat.log.batch import Batch
 from gossipchat.store.database import fetch_value, to_unsigned
 from gossipchat.types import AuthorKey, EntryId

@@ -29,15 +29,13 @@ from msgspec.structs import replace
 from gossipchat.errors import RefusedError, StoreError
 from gossipchat.files.config import FilesConfig, FileUsage
 from gossipchat.files.format import (
-    CHUNK_BYTES,
     FILE_KEY_BYTES,
-    MAX_BLOCK_BYTES,
     FileEncryptor,
-    FileRef,
     decrypt_chunk,
     find_missing_chunks,
     read_block,
 )
+from gossipchat.files.reference import CHUNK_BYTES, MAX_BLOCK_BYTES, FileRef
 from gossipchat.types import AuthorKey
 
 MIN_CHARGE = 64 * 1024

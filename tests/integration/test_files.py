@@ -8,7 +8,7 @@ from unittest import SkipTest
 
 from gossipchat.chat.bodies import Invitation
 from gossipchat.errors import RefusedError, StoreError
-from gossipchat.files.format import CHUNK_BYTES
+from gossipchat.files.reference import CHUNK_BYTES
 from gossipchat.identity.person import PersonKind
 from gossipchat.node.chat_node import ChatNode
 from gossipchat.node.file_service import FileState, FileStatus

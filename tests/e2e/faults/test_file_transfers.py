@@ -7,8 +7,8 @@ import pytest
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from gossipchat.client.files import upload_file
-from gossipchat.files.format import FileRef
 from gossipchat.files.messages import FileQuery, encode_message
+from gossipchat.files.reference import FileRef
 from gossipchat.net.connections import team_key
 from gossipchat.types import AuthorKey, NodeName
 from gossipchat.wire import frames

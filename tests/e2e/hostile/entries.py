@@ -43,7 +43,7 @@ from gossipchat.chat.known_room import RoomWelcome
 from gossipchat.chat.presence_types import Profile, SessionState
 from gossipchat.chat.retained_messages import HeldSpan
 from gossipchat.chat.room_roster import MAX_RETAINED_SPANS, RoomStatement
-from gossipchat.files.format import MAX_FILE_BYTES
+from gossipchat.files.reference import MAX_FILE_BYTES
 from gossipchat.identity.person import OWNER, AccountId, PersonId, PersonKind, person_id
 from gossipchat.identity.roster.statements import TeamRank
 from gossipchat.identity.statements import NameStatement

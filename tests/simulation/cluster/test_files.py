@@ -7,7 +7,6 @@ import pytest
 from gossipchat.files import events
 from gossipchat.files.channels import IDLE_TIMEOUT, MAX_BACKLOG_BYTES
 from gossipchat.files.events import DownloadProgress, DownloadStage, ReplicasChanged
-from gossipchat.files.format import MAX_BLOCK_BYTES, FileRef
 from gossipchat.files.messages import (
     BlockRequest,
     FileBlock,
@@ -16,6 +15,7 @@ from gossipchat.files.messages import (
     TransferMessage,
     encode_message,
 )
+from gossipchat.files.reference import MAX_BLOCK_BYTES, FileRef
 from gossipchat.peer import Event
 from gossipchat.replication.events import FrameReceived, LinkEnded, LinkOpened
 from gossipchat.wire.frames import SegmentAck, TransferSegment

@@ -16,7 +16,7 @@ from gossipchat.chat.attachments import (
 from gossipchat.chat.bodies import attachment_of
 from gossipchat.chat.decoding import decode_payload
 from gossipchat.chat.validation import clean_body
-from gossipchat.files.format import MAX_FILE_BYTES
+from gossipchat.files.reference import MAX_FILE_BYTES
 
 FILE = {"size": 1, "digest": bytes(32), "key": b"k" * 32}
 

@@ -6,10 +6,7 @@ import pytest
 
 from gossipchat.errors import DecodeError
 from gossipchat.files.format import (
-    CHUNK_BYTES,
-    CHUNKS_PER_PAGE,
     FileEncryptor,
-    FileRef,
     ReadAt,
     decrypt_chunk,
     find_missing_chunks,
@@ -17,6 +14,7 @@ from gossipchat.files.format import (
     is_valid_page,
     read_block,
 )
+from gossipchat.files.reference import CHUNK_BYTES, CHUNKS_PER_PAGE, FileRef
 from gossipchat.types import AuthorKey
 
 UPLOADER = AuthorKey(b"u" * 32)

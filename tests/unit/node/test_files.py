@@ -19,7 +19,7 @@ from gossipchat.chat.spans import Text
 from gossipchat.effects import KeptEntriesChanged
 from gossipchat.errors import RateLimitError, RefusedError, UsageError
 from gossipchat.files.events import FinishDownload, OpenDownload, WriteBlocks
-from gossipchat.files.format import MAX_FILE_BYTES, FileRef
+from gossipchat.files.reference import MAX_FILE_BYTES, FileRef
 from gossipchat.identity.person import PersonKind
 from gossipchat.node.file_service import (
     MAX_UPLOADS_PER_PERSON,

@@ -12,7 +12,8 @@ import pytest
 
 from gossipchat.errors import RefusedError, StoreError
 from gossipchat.files.config import FilesConfig
-from gossipchat.files.format import CHUNK_BYTES, FileEncryptor, FileRef
+from gossipchat.files.format import FileEncryptor
+from gossipchat.files.reference import CHUNK_BYTES, FileRef
 from gossipchat.store.file_store import (
     MIN_CHARGE,
     DiskFile,
