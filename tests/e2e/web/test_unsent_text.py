@@ -191,7 +191,8 @@ def test_drafts_and_edits_survive_every_way_of_leaving_them(
         dataTransfer.items.add(new File(["x"], "notes.txt"));
         dispatchEvent(new DragEvent("drop", { dataTransfer }));
     """)
-    ui.wait_for_text("File sharing isn’t supported", ".toast")
+    ui.wait_for_text("notes", ".attached-files")
+    assert draft(ui) == "half a thought"
 
 
 def test_deleting_a_message_elsewhere_erases_its_unfinished_edit(

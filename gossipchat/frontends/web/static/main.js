@@ -4,6 +4,7 @@ import { connect, onConnect, request } from "./api/client.js";
 import { loadCommands } from "./conversation/commands.js";
 import { followMessages } from "./conversation/messages.js";
 import { flushOutbox, restoreOutbox } from "./conversation/outbox.js";
+import { restoreUploads } from "./files/uploads.js";
 import { App } from "./shell/app.js";
 import { conversations, followConversations, LOBBY } from "./state/conversations.js";
 import { currentConversation, openConversation, showConversation } from "./state/navigation.js";
@@ -27,6 +28,7 @@ async function synchronize() {
 /** Return to where the user was when the page was last open. */
 function restoreSession() {
   restoreOutbox();
+  restoreUploads();
   const last = conversations.get(load("conversation"));
   if (last) showConversation(last.id);
   else openConversation(LOBBY);

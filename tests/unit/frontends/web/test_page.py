@@ -48,7 +48,7 @@ def test_static_files_have_no_raw_html_sinks_or_external_urls() -> None:
     assert {name: found for name, found in findings.items() if found} == {}
 
 
-def test_first_visit_downloads_less_than_150_kb() -> None:
+def test_first_visit_downloads_less_than_160_kb() -> None:
     """The web UI should load quickly even through a slow SSH tunnel."""
     loaded = [path for name, path in SERVED_FILES.items() if name not in LAZY_MODULES]
-    assert sum(len(gzip.compress(path.read_bytes())) for path in loaded) < 150_000
+    assert sum(len(gzip.compress(path.read_bytes())) for path in loaded) < 160_000

@@ -1,5 +1,7 @@
 /** The message box, with its completions and notices. */
 
+import { AttachButton, AttachedFiles } from "../files/sending.js";
+import { sendFiles } from "../files/uploads.js";
 import { people } from "../state/people.js";
 import { PersonName } from "../ui/avatar.js";
 import { IconButton } from "../ui/button.js";
@@ -20,6 +22,9 @@ import { reportTyping } from "./typing.js";
 /** @import { Draft } from "./draft.js" */
 
 const CODE_FENCE = "```";
+
+/** Such text is never a caption, since `/msg ann secret` would be shown to the whole room. */
+const COMMAND = /^\s*\/\w+(\s|$)/;
 
 /** The fraction of the message list's height that Page Up and Page Down scroll by. */
 const PAGE_SCROLL = 0.85;
@@ -50,6 +55,7 @@ export function Composer({ conversation }) {
   });
   const text = draft.text.value;
   const isEditing = draft.editing.value !== null;
+  const hasFiles = draft.files.value.length > 0 && !isEditing;
 
   useLayoutEffect(() => {
     // On a touch screen, the focus would bring up the keyboard.
@@ -108,8 +114,9 @@ export function Composer({ conversation }) {
   function send() {
     setCompletion(null);
     box().focus();
-    if (!draft.text.value.trim()) return;
-    sendDraft(draft);
+    if (hasFiles && !COMMAND.test(draft.text.value)) sendFiles(draft);
+    else if (draft.text.value.trim()) sendDraft(draft);
+    else return;
     if (!isEditing) jumpToLatest(conversation.id);
   }
 
@@ -152,6 +159,7 @@ export function Composer({ conversation }) {
   return html`<div class="composer">
     <${Notice} draft=${draft} />
     <${DraftMode} draft=${draft} />
+    <${AttachedFiles} draft=${draft} />
     <div class="composer-box">
       ${completion && html`<${Suggestions} completion=${completion} listbox=${listbox} />`}
       <textarea
@@ -160,7 +168,7 @@ export function Composer({ conversation }) {
         dir="auto"
         enterkeyhint="send"
         aria-label=${label}
-        placeholder=${label}
+        placeholder=${hasFiles ? "Add a caption" : label}
         value=${text}
         onInput=${handleInput}
         onKeyDown=${handleKeyDown}
@@ -168,9 +176,10 @@ export function Composer({ conversation }) {
         onBlur=${() => setCompletion(null)}
         ...${listbox.fieldProps}
       ></textarea>
+      <${AttachButton} draft=${draft} />
       <${IconButton} icon="code" label="Code block" class="desktop-only" onClick=${insertCodeBlock} />
       <${EmojiButton} label="Emoji" onPick=${insert} />
-      <${IconButton} icon=${isEditing ? "check" : "send"} label=${isEditing ? "Save" : "Send"} class="send ${text.trim() ? "ready" : ""}" onClick=${send} />
+      <${IconButton} icon=${isEditing ? "check" : "send"} label=${isEditing ? "Save" : "Send"} class="send ${text.trim() || hasFiles ? "ready" : ""}" onClick=${send} />
     </div>
   </div>`;
 }

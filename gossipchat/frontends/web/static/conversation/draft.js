@@ -14,7 +14,11 @@ import { onMessage } from "./messages.js";
  * @typedef {{id: string, sender: string}} ReplyTarget It omits the message's text, which
  *   must disappear if the message is deleted.
  * @typedef {{text: string, editing: EditTarget | null, replyingTo: ReplyTarget | null}} DraftContent
+ * @typedef {{file: File, isOriginal: {value: boolean}}} AttachedFile
  */
+
+/** More files than this are probably an accident, and each one becomes a message. */
+const MAX_FILES = 20;
 
 /** @type {Map<string, Draft>} */
 const drafts = new Map();
@@ -26,10 +30,15 @@ export function draftOf(conversationId) {
   return draft;
 }
 
+export const hasAttachedFiles = () =>
+  [...drafts.values()].some(({ files }) => files.value.length > 0);
+
 export class Draft {
   text = signal("");
   editing = signal(/** @type {EditTarget | null} */ (null));
   replyingTo = signal(/** @type {ReplyTarget | null} */ (null));
+  /** The files to send, which exist only in this tab. The text is their caption. */
+  files = signal(/** @type {AttachedFile[]} */ ([]));
   /** Why the text was not sent, or what the last slash command printed. */
   notice = signal(/** @type {{text: string, isError: boolean} | null} */ (null));
 
@@ -40,7 +49,36 @@ export class Draft {
   }
 
   get isEmpty() {
-    return this.text.value === "" && !this.editing.value && !this.replyingTo.value;
+    return !this.#hasText && this.files.value.length === 0;
+  }
+
+  /** Return whether there is space for `putBack`, and tell the user if there is not. */
+  requireNoText() {
+    if (!this.#hasText) return true;
+    this.notice.value = { text: "Send or clear the text in the message box first.", isError: true };
+    return false;
+  }
+
+  /** @param {File[]} files */
+  attach(files, isOriginal = false) {
+    if (this.files.value.length + files.length > MAX_FILES) {
+      this.notice.value = {
+        text: `You can attach up to ${MAX_FILES} files at a time.`,
+        isError: true,
+      };
+      return;
+    }
+    // A message cannot gain a file by being edited.
+    if (this.editing.peek()) this.setEditing(null);
+    const added = files.map((file) => ({ file, isOriginal: signal(isOriginal) }));
+    this.files.value = [...this.files.value, ...added];
+  }
+
+  /** Remove the files in order to send them. */
+  takeFiles() {
+    const files = this.files.peek();
+    this.files.value = [];
+    return files.map(({ file, isOriginal }) => ({ file, isOriginal: isOriginal.value }));
   }
 
   /** Read the draft from the browser's storage. */
@@ -107,7 +145,7 @@ export class Draft {
   }
 
   /**
-   * Undo `take` for content that was not sent. The draft must be empty.
+   * Undo `take` for content that was not sent. The draft must have no text.
    *
    * @param {DraftContent} content
    */
@@ -115,6 +153,10 @@ export class Draft {
     if (editing) this.setEditing(editing);
     else this.setReplyingTo(replyingTo);
     this.setText(text);
+  }
+
+  get #hasText() {
+    return this.text.value !== "" || Boolean(this.editing.value || this.replyingTo.value);
   }
 
   get #textKey() {

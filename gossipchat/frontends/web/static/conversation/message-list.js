@@ -1,6 +1,7 @@
 /** The scrolling list of a conversation's messages. */
 
 import { connectionState, greeting, request } from "../api/client.js";
+import { uploads } from "../files/uploads.js";
 import {
   isConversationVisible,
   isWindowActive,
@@ -11,7 +12,7 @@ import { formatCount, formatDay, safeName } from "../ui/format.js";
 import { showBackgroundError } from "../ui/toast.js";
 import { html, useEffect, useLayoutEffect, useMemo, useRef, useState } from "../vendor/preact.js";
 import { canEdit, focusComposer } from "./composer.js";
-import { MessageItem, PendingMessage } from "./message.js";
+import { MessageItem, PendingFileMessage, PendingMessage } from "./message.js";
 import { jumpToLatest, lastArrivalNumber, scrollRequest, timelineOf } from "./messages.js";
 import { outbox } from "./outbox.js";
 import { buildRows, continuesGroup } from "./rows.js";
@@ -177,11 +178,15 @@ function PendingMessages({ conversationId, timeline }) {
 
   const last = timeline.messages.at(-1);
   const sender = greeting.value?.person ?? "";
-  return entries.map((entry, index) => {
+  const texts = entries.map((entry, index) => {
     const time = new Date(entry.time).toISOString();
     const isGrouped = index > 0 || (last !== undefined && continuesGroup(last, { sender, time }));
     return html`<${PendingMessage} key=${entry.token} entry=${entry} isGrouped=${isGrouped} />`;
   });
+  const files = uploads.value
+    .filter(({ record }) => record.conversation === conversationId)
+    .map((upload) => html`<${PendingFileMessage} key=${upload.record.token} upload=${upload} />`);
+  return [...texts, ...files];
 }
 
 /** @param {{conversation: ConversationInfo}} props */

@@ -1,6 +1,8 @@
 /** One message in a conversation, with its quote, reactions and actions. */
 
 import { request } from "../api/client.js";
+import { Attachment } from "../files/attachment.js";
+import { PendingUpload } from "../files/sending.js";
 import { DeliveryStatus, openPerson } from "../slots.js";
 import { openConversation, openNetworkPanel } from "../state/navigation.js";
 import { people, self } from "../state/people.js";
@@ -20,6 +22,7 @@ import { discard, newToken, retry, revise } from "./outbox.js";
 import { renderSpans, truncateSpans } from "./spans.js";
 
 /** @import { Message, PersonInfo, QuoteInfo } from "../api/schema.js" */
+/** @import { Upload } from "../files/uploads.js" */
 /** @import { OutboxEntry } from "./outbox.js" */
 
 const QUICK_REACTIONS = ["👍", "👀", "🎉"];
@@ -61,6 +64,9 @@ export function MessageItem({ message, isGrouped, isDirect, isTabStop, isLatestO
     if (!isWindowBlurred && !staysInside) setFocused(false);
   }
 
+  const file =
+    message.attachment &&
+    html`<${Attachment} message=${message} attachment=${message.attachment} />`;
   const isHighlighted = message.is_mention && !isDirect;
   return html`<article
     class="message ${isGrouped ? "grouped" : ""} ${isHighlighted ? "mentions-you" : ""}"
@@ -74,9 +80,10 @@ export function MessageItem({ message, isGrouped, isDirect, isTabStop, isLatestO
     <${Header} sender=${sender} time=${message.time} isGrouped=${isGrouped} />
     <div class="message-body">
       ${message.quote && html`<${Quote} message=${message} quote=${message.quote} />`}
-      <${Text} message=${message} />
+      ${file && !message.text ? file : html`<${Text} message=${message} />`}
       <${Notes} message=${message} />
       ${canEdit(message) && html`<${DeliveryStatus} message=${message} isLatest=${isLatestOwn} />`}
+      ${message.text && file}
       ${message.reactions && html`<${Reactions} message=${message} />`}
     </div>
     ${(isHovered || isFocused) && !message.redacted && html`<${Toolbar} message=${message} sender=${known} />`}
@@ -107,6 +114,15 @@ export function PendingMessage({ entry, isGrouped }) {
       <div class="pending-text" dir="auto">${safeText(entry.text)}</div>
       ${entry.error ? failure : html`<span class="message-note"><${Icon} name="clock" />Sending</span>`}
     </div>
+  </article>`;
+}
+
+/** @param {{upload: Upload}} props */
+export function PendingFileMessage({ upload }) {
+  if (upload.stage.value === "arrived") return null;
+  return html`<article class="message pending">
+    ${self.value && html`<${Header} sender=${self.value} time=${upload.record.time} isGrouped=${false} />`}
+    <div class="message-body"><${PendingUpload} upload=${upload} /></div>
   </article>`;
 }
 
@@ -223,7 +239,7 @@ function Toolbar({ message, sender }) {
     <${IconButton} icon="reply" label="Reply" onClick=${reply} />
     <${IconButton} icon="info" label="Message info" onClick=${() => openNetworkPanel(message)} />
     <${Menu} label="More actions">
-      <${MenuItem} icon="copy" onSelect=${() => copyText(safeText(message.text))}>Copy text<//>
+      ${message.text && html`<${MenuItem} icon="copy" onSelect=${() => copyText(safeText(message.text))}>Copy text<//>`}
       ${message.is_own ? ownItems : senderItems}
     <//>
   </div>`;
@@ -248,7 +264,7 @@ function toggleReaction(message, emoji) {
 async function deleteMessage(message) {
   const isConfirmed = await confirmAction({
     title: "Delete message?",
-    body: "It will be deleted for everyone. This can’t be undone.",
+    body: `${message.attachment ? "The message and its file" : "It"} will be deleted for everyone. This can’t be undone.`,
     action: "Delete",
   });
   if (!isConfirmed) return;

@@ -105,8 +105,8 @@ export function playSound() {
 
 /** @param {Message} message */
 function deservesNotification(message) {
-  if (message.is_own || message.is_muted || message.target || message.summary || !message.spans)
-    return false;
+  if (message.is_own || message.is_muted || message.target || message.summary) return false;
+  if (!message.spans && !message.attachment) return false;
   const conversation = conversations.get(message.conversation);
   if (conversation?.notify === "none") return false;
   return Boolean(message.is_mention) || (conversation?.notify === "all" && conversation.is_joined);
@@ -117,7 +117,8 @@ function showNotification(message) {
   const isDirect = message.room.startsWith("@");
   // The title has the nick, because a display name could be anyone's.
   const title = safeName(message.nick) + (isDirect ? "" : ` in ${safeName(message.room)}`);
-  const body = safeText([...plainText(message.spans ?? [])].slice(0, MAX_BODY_LENGTH).join(""));
+  const text = plainText(message.spans ?? []) || (message.attachment?.name ?? "");
+  const body = safeText([...text].slice(0, MAX_BODY_LENGTH).join(""));
   try {
     shown.get(message.conversation)?.close();
     // The tag stops several tabs from each showing the notification.

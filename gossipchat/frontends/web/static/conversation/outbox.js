@@ -93,13 +93,7 @@ export function retry(entry) {
  */
 export function revise(entry) {
   const draft = draftOf(entry.conversation);
-  if (!draft.isEmpty) {
-    draft.notice.value = {
-      text: "Send or clear the text in the message box first.",
-      isError: true,
-    };
-    return;
-  }
+  if (!draft.requireNoText()) return;
   draft.putBack(entry);
   discard(entry);
 }
@@ -219,7 +213,7 @@ const isWaiting = (entry) => !entry.messageId && !entry.error;
 const isOpen = (entry) => entry.conversation === currentConversation.value?.id;
 
 /** @param {number} milliseconds */
-const sleep = (milliseconds) => new Promise((resolve) => setTimeout(resolve, milliseconds));
+export const sleep = (milliseconds) => new Promise((resolve) => setTimeout(resolve, milliseconds));
 
 export const newToken = () => crypto.getRandomValues(new Uint32Array(3)).join("-");
 

@@ -84,7 +84,7 @@ function MessagePreview({ message }) {
     <div class="small dim truncate">
       <bdi>${sender}</bdi> message in <bdi>${room}</bdi> · ${formatTime(message.time)}
     </div>
-    <div class="truncate">${safeText(message.text.slice(0, MAX_PREVIEW_LENGTH))}</div>
+    <div class="truncate">${safeText(message.text.slice(0, MAX_PREVIEW_LENGTH) || (message.attachment?.name ?? ""))}</div>
   </div>`;
 }
 

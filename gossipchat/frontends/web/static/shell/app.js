@@ -2,6 +2,7 @@
 
 import { connectionState, greeting, refusal } from "../api/client.js";
 import { ConversationView } from "../conversation/view.js";
+import { DropTarget } from "../files/sending.js";
 import { FirstRunGate, NetworkPanel, openPeople, SignInPage } from "../slots.js";
 import {
   currentConversation,
@@ -14,7 +15,7 @@ import {
 import { DialogHost } from "../ui/dialog.js";
 import { safeName } from "../ui/format.js";
 import { Icon, Logo } from "../ui/icons.js";
-import { showToast, ToastHost } from "../ui/toast.js";
+import { ToastHost } from "../ui/toast.js";
 import { html, useLayoutEffect, useSignalEffect } from "../vendor/preact.js";
 import { MentionsView } from "./mentions.js";
 import { unreadConversations } from "./sections.js";
@@ -22,8 +23,6 @@ import { handleShortcut } from "./shortcuts.js";
 import { MentionBadge, Sidebar } from "./sidebar.js";
 
 /** @import { IconName } from "../ui/icons.js" */
-
-const FILE_EVENTS = /** @type {const} */ (["dragover", "drop", "paste"]);
 
 export function App() {
   if (refusal.value) return html`<${SignInPage} refusal=${refusal.value} />`;
@@ -48,8 +47,6 @@ function Chat() {
   useLayoutEffect(() => {
     const listening = new AbortController();
     addEventListener("keydown", handleShortcut, { signal: listening.signal });
-    for (const type of FILE_EVENTS)
-      addEventListener(type, refuseFiles, { signal: listening.signal });
     return () => {
       listening.abort();
       document.title = "gossipchat";
@@ -67,6 +64,7 @@ function Chat() {
     </main>
     ${isNetworkPanelOpen.value && html`<${NetworkPanel} />`}
     <${TabBar} screen=${screen} />
+    <${DropTarget} />
   </div>`;
 }
 
@@ -94,17 +92,4 @@ function updateTitle() {
   );
   const name = safeName(currentConversation.value?.name ?? "");
   document.title = `${mentions > 0 ? `(${mentions}) ` : ""}${name} · gossipchat`;
-}
-
-/**
- * Stop the browser from navigating to a dropped file.
- *
- * @param {DragEvent | ClipboardEvent} event
- */
-function refuseFiles(event) {
-  const types = ("dataTransfer" in event ? event.dataTransfer : event.clipboardData)?.types ?? [];
-  if (!types.includes("Files") || types.includes("text/plain")) return;
-  event.preventDefault();
-  if (event.type !== "dragover")
-    showToast("File sharing isn’t supported yet. Send a link instead.");
 }

@@ -79,6 +79,6 @@ export function MessageSummary({ message }) {
         <bdi class="small dim truncate">${place}</bdi>
         <time>${formatTime(message.time)}</time>
       </span>
-      <span class="excerpt" dir="auto">${message.spans ? renderExcerpt(message.spans) : safeText(message.summary ?? "")}</span>
+      <span class="excerpt" dir="auto">${message.spans?.length ? renderExcerpt(message.spans) : safeText(message.summary ?? message.attachment?.name ?? "")}</span>
     </span>`;
 }
