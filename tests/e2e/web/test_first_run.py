@@ -140,11 +140,13 @@ def sign_in_phone(phone: Browser, computer: Browser) -> None:
     computer.assert_accessible_in_all_layouts()
     assert link.startswith("https://")
     assert urlsplit(link).hostname == computer.node.lab.host_of(computer.node.name)
-    close_dialogs(computer)
 
     phone.emulate_phone()
     phone.driver.get(link)
     phone.wait_until_loaded()
+    computer.wait_for_text("is signed in", ".phone-sign-in")
+    assert not computer.texts(".sign-in-link")
+    close_dialogs(computer)
     if not phone.composer.is_displayed():
         click(phone, "lobby")
     phone.composer.send_keys("hello from the phone")

@@ -4,6 +4,7 @@ import { request } from "../api/client.js";
 import { PartitionBanner } from "../network/indicators.js";
 import { devices } from "../network/state.js";
 import { privateRooms } from "../state/conversations.js";
+import { isPhone } from "../state/navigation.js";
 import { people, self } from "../state/people.js";
 import { Button, IconButton } from "../ui/button.js";
 import { Dialog, openDialog } from "../ui/dialog.js";
@@ -22,7 +23,10 @@ import { canInvite, canManage, canSign, refreshTeam, runsNode, team } from "./st
 /** @import { ConversationInfo, PersonInfo, PrivateRoomInfo } from "../api/schema.js" */
 /** @import { IconName } from "../ui/icons.js" */
 
-/** The reminder returns in every new tab, for as long as the key is on the device. */
+/**
+ * The reminder returns in every new tab, for as long as the key is on the device. A phone does
+ * not show it, because the file can be moved only on the computer.
+ */
 const SNOOZED_KEY = "recovery key reminder snoozed";
 
 const isReminderSnoozed = signal(sessionStorage.getItem(SNOOZED_KEY) !== null);
@@ -138,6 +142,7 @@ function SetupBanners() {
     ${
       team.value?.recovery_key_path &&
       !isReminderSnoozed.value &&
+      !isPhone.value &&
       html`<${Banner} icon="key" class="recovery-banner" actions=${keyActions}>
       <b>The team’s recovery key is still on this computer.</b> Move it somewhere safe.
     <//>`

@@ -133,7 +133,7 @@ function deviceChip(info) {
 /** @param {{createsInvite?: boolean}} props */
 function InviteSection({ createsInvite }) {
   if (canInvite.value) {
-    return html`<p class="dim">Share a code privately with one person.</p>
+    return html`<p class="dim">Send a code privately to one person. They start gossipchat on their computer and choose <b>Join with an invite code</b>.</p>
       <${Invites} createsAtOnce=${createsInvite} />`;
   }
   if (isAlone.value && runsNode.value) {

@@ -1,11 +1,11 @@
 /** Sign in a phone with a one-time link, for the user or for an account on their node. */
 
-import { request } from "../api/client.js";
+import { list, request } from "../api/client.js";
 import { Button } from "../ui/button.js";
 import { Dialog } from "../ui/dialog.js";
 import { safeName } from "../ui/format.js";
 import { Icon } from "../ui/icons.js";
-import { html } from "../vendor/preact.js";
+import { html, useRef } from "../vendor/preact.js";
 import {
   CopyButton,
   ErrorMessage,
@@ -18,6 +18,9 @@ import {
 import { runsNode } from "./state.js";
 
 /** @import { SignInLink } from "../api/schema.js" */
+
+/** The node does not stream its sessions, so they are polled while a link is on the screen. */
+const POLL_INTERVAL_MS = 1500;
 
 /** @param {{account?: {id: string, nick: string}, onClose: () => void}} props */
 export function PhoneDialog({ account, onClose }) {
@@ -41,7 +44,7 @@ export function PhoneDialog({ account, onClose }) {
     : "Sign in on a phone";
   return html`<${Dialog} title=${title} class="phone-sign-in" onClose=${onClose}>
     <div class="dialog-body stack">
-      ${link && html`<${LinkTicket} link=${link} />`}
+      ${link && html`<${LinkOrOutcome} link=${link} accountId=${account?.id} onClose=${onClose} />`}
       ${link === null && html`<${Consent} onAllow=${allow} onCancel=${onClose} />`}
       <${ErrorMessage} text=${error ?? state.error} />
     </div>
@@ -62,6 +65,35 @@ function Consent({ onAllow, onCancel }) {
       <${Button} onClick=${onCancel}>Cancel<//>
       <${Button} variant="primary" onClick=${onAllow}>Allow phones to connect<//>
     </div>`;
+}
+
+/**
+ * Show a link until a new browser has signed in.
+ *
+ * @param {{link: SignInLink, accountId?: string, onClose: () => void}} props
+ */
+function LinkOrOutcome({ link, accountId, onClose }) {
+  const sessions = useLoaded(
+    () => list("sessions", { account: accountId }),
+    POLL_INTERVAL_MS,
+  ).value;
+  const knownIds = useRef(/** @type {string[] | undefined} */ (undefined));
+  knownIds.current ??= sessions?.map(({ id }) => id);
+  const added = sessions?.find(
+    ({ id, kind }) => kind === "browser" && !knownIds.current?.includes(id),
+  );
+  return added
+    ? html`<${SignedIn} label=${added.label} onClose=${onClose} />`
+    : html`<${LinkTicket} link=${link} />`;
+}
+
+/** @param {{label: string, onClose: () => void}} props */
+function SignedIn({ label, onClose }) {
+  return html`<div ref=${useInitialFocus()} class="ticket empty">
+    <span class="tile"><${Icon} name="check" /></span>
+    <p role="status"><b>${safeName(label)}</b> is signed in. It works while this computer is on.</p>
+    <${Button} variant="primary" onClick=${onClose}>Done<//>
+  </div>`;
 }
 
 /** @param {{link: SignInLink}} props */
