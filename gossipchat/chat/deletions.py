@@ -119,7 +119,11 @@ class Locksmith:
         return self._lock(replace(entry, target=message_id), message.lock)
 
     def _key_for(self, request: SendRequest, reference: Reference) -> bytes | None:
-        """Return the key that opens a target's lock, or the likeliest if unknown."""
+        """
+        Return the deletion key that matches the target's lock, or None.
+
+        If the lock is unknown, this returns the most likely key.
+        """
         target = self._signed_id(reference)
         for secret in self._secrets.deletion_secrets(request.sender, target.author):
             key = derive_deletion_key(secret, target, reference.hlc or 0)
@@ -181,7 +185,11 @@ def deletions_in(stored: StoredBatch) -> Iterator[tuple[EntryId, bytes]]:
 
 
 def lock_owner(entry: Entry, author: AuthorKey) -> AuthorKey:
-    """Return the device that made an entry's lock. An edit has that of its message."""
+    """
+    Return the device that made an entry's lock.
+
+    An edit reuses the lock of the message that it changes.
+    """
     return author if entry.target is None else entry.target.author
 
 

@@ -214,7 +214,11 @@ class Handovers:
     # --- Sharing ----------------------------------------------------------------------
 
     def start(self) -> list[Effect]:
-        """Queue every item that a sibling lacks. Call this again if they change."""
+        """
+        Queue every item that a sibling lacks.
+
+        Call this again whenever the set of siblings changes.
+        """
         self._share_own_secrets()
         if self.siblings:
             for table in self._held.values():
@@ -268,7 +272,11 @@ class Handovers:
         return self._release_preferences()
 
     def advance(self) -> list[Effect]:
-        """Start the next steps, unless they are in progress."""
+        """
+        Decrypt, send or scan the next group of items, unless that is in progress.
+
+        A scan starts only when nothing is waiting to be sent.
+        """
         self.has_new_offers = False
         result = self._open_messages()
         if not self.siblings or self._sending:
@@ -364,7 +372,7 @@ class Handovers:
         self, write: events.Persist, done: events.Persisted
     ) -> tuple[dict[bytes, set[bytes]], list[Effect]]:
         """
-        Take note of the items and direct messages in a write.
+        Process the shared items and direct messages that have been persisted.
 
         Returns:
             The hashes of the new keys of each private room, and the effects.

@@ -98,7 +98,11 @@ class HiddenEntries:
         return device in self._reported
 
     def set_branch_records(self, device: AuthorKey, digests: frozenset[bytes]) -> bool:
-        """Set a device's kept records in branches, and return whether they differ."""
+        """
+        Store the digests of a device's kept room records that are in forks.
+
+        The result is whether the digests have changed.
+        """
         previous = self._branch_records.pop(device, frozenset())
         if digests:
             self._branch_records[device] = digests

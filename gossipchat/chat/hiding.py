@@ -42,7 +42,7 @@ RETRY_DELAY = 5.0
 
 class Hiding:
     """
-    Apply changes in which entries are hidden.
+    Update messages and names when entries become hidden or visible again.
 
     Args:
         state: The shared state of chat.
@@ -170,7 +170,11 @@ class Hiding:
         return {source: self._hidden.kept(source) for source in sources}
 
     def _misnamed(self, device: AuthorKey) -> list[PersonId]:
-        """Return the people whose name is from a device, but no longer counts."""
+        """
+        Return the people whose current name a device signed in an invalid entry.
+
+        This happens when the device's removal does not keep the name statement.
+        """
         records = self._state.people.records_signed_by(device)
         return [record.id for record in records if self._is_invalid(record)]
 

@@ -268,7 +268,11 @@ class KnownRoom:
             self.kept.update(statement.grant.kept)
 
     def _allowance_for(self, statement: RoomStatement) -> tuple[str, int]:
-        """Return who pays for a statement, and how much they may use."""
+        """
+        Return the budget that a statement is charged to, and its limit in bytes.
+
+        The budget is the signer's, except that all leaves share one.
+        """
         if statement.terms.is_leave:
             return _LEAVES, LEAVE_BYTES
         holder = self.statements.get(statement.grant.authority or b"", statement)

@@ -149,7 +149,11 @@ class ChatMessage(Struct, frozen=True, kw_only=True):
         )
 
     def as_void(self) -> ChatMessage:
-        """Return the message without its content, because it does not count."""
+        """
+        Return a copy of the message with a ``Void`` body in place of its content.
+
+        This is how a message is represented if its sender had no right to send it.
+        """
         return replace(self, body=Void(), formatting=None, tags="", token=None)
 
     def with_arrival(self, n: int, wall_ms: int) -> ChatMessage:

@@ -318,7 +318,7 @@ class PrivateRooms:
     def _admit(
         self, room: KnownRoom, statement: RoomStatement, record: RoomRecord
     ) -> bool:
-        """Admit a statement if a record allows it, and return whether that is news."""
+        """Admit a statement if its record allows it, and return whether it did."""
         if self._counts(room, statement, record) and room.has_space_for(statement):
             room.admit(statement, record)
             return True
@@ -348,7 +348,11 @@ class PrivateRooms:
         return RoomStatement.parse(change)
 
     def _spend_check(self, room: KnownRoom) -> bool:
-        """Return whether a costly check fits in this turn. If not, schedule a load."""
+        """
+        Use up one of this turn's expensive checks, and return whether one was left.
+
+        If none was left, the room is scheduled to be loaded again later.
+        """
         if self._checks_left <= 0:
             self._schedule_load(room)
             return False
@@ -644,7 +648,11 @@ class PrivateRooms:
             self._effects.append(Notify(events.PrivateRoomChanged(room.name)))
 
     def _load_skipped(self, room: KnownRoom) -> None:
-        """Read the records that were left on disk again, as they may matter now."""
+        """
+        Schedule a reload of a room if any of its records were skipped earlier.
+
+        Call this after a change that could make those records valid.
+        """
         if room.has_skipped:
             self._schedule_load(room)
 
@@ -743,7 +751,11 @@ class PrivateRooms:
         return True
 
     def _trust_voucher(self, room: KnownRoom, record: RoomRecord) -> None:
-        """Accept a candidate's word, and withdraw what the others have vouched for."""
+        """
+        Trust the statements that one welcome vouches for.
+
+        The other candidate welcomes are discarded, unless they are already trusted.
+        """
         if record not in room.vouchers or record in room.trusted_vouchers:
             return
         room.trusted_vouchers.add(record)

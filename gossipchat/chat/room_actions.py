@@ -588,7 +588,11 @@ class RoomActions:
         return is_new
 
     def _trimmed_statements(self, known: KnownRoom) -> list[RoomStatement]:
-        """Return the statements that a new node may be unable to get at the source."""
+        """
+        Return the statements that a new node may not find in their signers' logs.
+
+        These need to be published again as copies.
+        """
         return [
             statement
             for statement in known.roster.required_statements()
@@ -621,7 +625,11 @@ class RoomActions:
         role: TeamRank | None,
         terms: RoomTerms,
     ) -> RosterStatement:
-        """Sign a grant that keeps what its person is known to have signed."""
+        """
+        Sign a grant for a person that keeps the known grants they have signed.
+
+        The grant is refused if it does not fit in the signer's allowance.
+        """
         statement = sign_grant(
             known.roster.roster,
             self._author.signing_key,

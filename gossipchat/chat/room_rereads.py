@@ -63,7 +63,12 @@ class RereadQueue:
         return not self._stale and self._in_progress is None
 
     def add(self, key: EntryId, retained: Iterable[HeldSpan]) -> None:
-        """Schedule a reread of a key's messages, given any spans that limit them."""
+        """
+        Schedule a reread of the messages that were encrypted with a room key.
+
+        ``retained`` has the ranges that stay valid if the key's author has been
+        removed, and is otherwise empty.
+        """
         self._restart(key.feed, [key.seq])
         ends = [span.last for span in retained]
         if ends:

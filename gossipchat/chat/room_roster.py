@@ -195,7 +195,7 @@ class RoomStatement(Struct, frozen=True, kw_only=True):
 
 
 class Standing(NamedTuple):
-    """What decides whether the messages that were sent under one grant are valid."""
+    """The facts that determine which messages sent under one grant are valid."""
 
     person: PersonId
     was_admin: bool
@@ -349,7 +349,7 @@ class RoomRoster:
         return 0
 
     def standing_of(self, grant: RoomStatement) -> Standing:
-        """Return the standing of the messages whose keys name a grant."""
+        """Return the ``Standing`` of the messages that were sent under a grant."""
         person = grant.person
         decision = self.decisions.get(person)
         if decision is None:
@@ -427,7 +427,7 @@ class RoomRoster:
 
 
 def _earliest_starts(grants: list[RoomStatement]) -> dict[PersonId, int]:
-    """Return for each person the earliest time from which they may have had keys."""
+    """Return the earliest timestamp that each person's keys may have covered."""
     starts: dict[PersonId, int] = {}
     for grant in grants:
         terms = grant.terms
@@ -440,10 +440,10 @@ def _earliest_starts(grants: list[RoomStatement]) -> dict[PersonId, int]:
 
 def _require_proof(spans: SpansByDevice) -> dict[bytes, tuple[HeldSpan, ...]]:
     """
-    Stop a leave from retaining entries without naming their hash.
+    Give an unmatchable tip to each span of a leave that has no tip.
 
-    Its signer could otherwise keep writing. With a tip that no entry has, the messages
-    that are already shown stay, and no others are added.
+    A span without a hash would let the person who left keep writing. With a tip that no
+    entry has, the messages that are already shown stay, and no others are added.
     """
     return {
         device: tuple(span._replace(tip=span.tip or _UNPROVABLE_TIP) for span in held)

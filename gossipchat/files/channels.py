@@ -345,7 +345,11 @@ class TransferChannels:
         self._try_hop(peer, now)
 
     def _call(self, peer: AuthorKey, search: _PathSearch, now: float) -> None:
-        """Ask a member to connect to the current hop, once we are there ourselves."""
+        """
+        Ask a member to connect to this node, or to the relay that is being tried.
+
+        The request waits until this node is connected to that relay.
+        """
         hop = search.hops[0]
         is_ready = hop == self._members.local or hop in self._direct
         if is_ready and now >= search.called_at + CALL_INTERVAL:

@@ -174,7 +174,11 @@ class DownloadQueue:
         )
 
     def handle_finished(self, file: FileRef) -> PendingDownload | None:
-        """Complete a download and return it, unless it has been removed."""
+        """
+        Handle the store's report that a file has been synced.
+
+        This returns the completed download, or None if the report is out of date.
+        """
         download = self._downloads.get(file)
         if download is None or download.phase is not _Phase.FINISHING:
             return None
@@ -183,7 +187,11 @@ class DownloadQueue:
         return self.remove(file)
 
     def handle_failed(self, failure: events.DownloadFailed) -> PendingDownload | None:
-        """End a download and return it, unless it has been removed."""
+        """
+        Handle the store's report that it refused a file or could not write it.
+
+        This returns the failed download, or None if the report is out of date.
+        """
         download = self._downloads.get(failure.file)
         if download is None or download.phase is _Phase.WAITING:
             return None

@@ -131,7 +131,7 @@ class FileFetch:
 
     def advance(self, max_blocks: int, now: float) -> None:
         """
-        Write, ask and request whatever is possible now.
+        Write received blocks, look for holders, and request more blocks.
 
         Args:
             max_blocks: This fetch's share of the blocks that may be in memory.

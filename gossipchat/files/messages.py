@@ -28,7 +28,7 @@ _BlockNumber = Annotated[int, Meta(ge=0)]
 
 
 class Holding(IntEnum):
-    """What a member says about its copy of a file."""
+    """The state of a member's copy of a file, as that member reports it."""
 
     ABSENT = 0
     REFUSED = 1

@@ -111,7 +111,12 @@ class DelayWindow:
             self.size = min(max(self.size + acked * gain, MIN_WINDOW), MAX_WINDOW)
 
     def age(self) -> None:
-        """Forget the round trips from before the previous call."""
+        """
+        Start a new period for measuring the minimum round-trip time.
+
+        The minimum of the period that has just ended is retained, and older ones are
+        discarded.
+        """
         if self._minimum < inf:
             self._previous_minimum = self._minimum
             self._minimum = inf

@@ -78,7 +78,7 @@ class _Placement(Struct):
 
 class ReplicaPlanner:
     """
-    Where the other copies of our own files and of our replicas are.
+    Track and replace the replicas of the files that this node must keep.
 
     Args:
         members: The member list.
@@ -105,7 +105,7 @@ class ReplicaPlanner:
         return -inf if self._to_review else min(self._retry_at, self._audit_at)
 
     def add(self, file: FileRef, replicas: tuple[AuthorKey, ...], now: float) -> None:
-        """Start looking after a file, given the replicas that are already known."""
+        """Start maintaining a file's replicas, given those that are already known."""
         if file in self._placements or file.size > MAX_REPLICATED_BYTES:
             return
         self._placements[file] = _Placement(dict.fromkeys(replicas, -inf))
@@ -114,7 +114,11 @@ class ReplicaPlanner:
             self._to_review.appendleft(file)
 
     def remove(self, file: FileRef, *, is_evicted: bool, now: float) -> None:
-        """Stop looking after a file. After an eviction, tell its other keepers."""
+        """
+        Stop maintaining a file's replicas.
+
+        If the file was evicted, its uploader and its replicas are notified.
+        """
         placement = self._placements.pop(file, None)
         self._short.pop(file, None)
         if placement is None or not is_evicted:

@@ -234,7 +234,11 @@ class ConversationList:
         }
 
     def _remember_skipped(self, conversation: Conversation, marker: int) -> None:
-        """Spare the next count the messages that were read on other devices."""
+        """
+        Record that messages up to ``marker`` were read on another device.
+
+        The next unread count can then start from there.
+        """
         bookmark = self._preferences.bookmark(conversation)
         # Adding a bookmark could evict one that the person has chosen.
         if conversation in self._preferences.bookmarks and marker > bookmark.last_read:

@@ -79,7 +79,7 @@ class Restart(Protocol):
     """Restarts the node's process."""
 
     def __call__(self, *, is_alone: bool) -> None:
-        """Restart, given whether the node will have no team afterward."""
+        """Restart the node. ``is_alone`` is True if it will be in no team."""
 
 
 class OwnerServices(NamedTuple):

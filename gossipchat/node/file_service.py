@@ -305,7 +305,7 @@ class FileService:
     # --- Downloads and reading --------------------------------------------------------
 
     def follow(self, message: ChatMessage) -> None:
-        """Report the changes to a message's file, if it has one, to ``changes``."""
+        """Start reporting the status of a message's file, if any, to ``changes``."""
         if message.attachment is not None:
             file = message.attachment.ref(message.id.author)
             # Only what the access checks need is retained.
@@ -411,7 +411,7 @@ class FileService:
     # --- Notifications ----------------------------------------------------------------
 
     def handle_event(self, event: object) -> bool:
-        """React to an event of the node, and return whether it concerns only files."""
+        """Handle a node event, and return True if no other observer needs it."""
         if isinstance(event, ChatMessage):
             self.follow(event)
         elif isinstance(event, DownloadProgress):

@@ -163,7 +163,7 @@ class InviteManager:
 
     @deferred
     async def revoke(self, invite_id: str) -> None:
-        """Revoke an open invite, or raise ``RefusedError`` if there is no such one."""
+        """Revoke an open invite, or raise ``RefusedError`` if none has that ID."""
         async with self._lock:
             for invite in self.open_invites():
                 if invite.id.hex() == invite_id:

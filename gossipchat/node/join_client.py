@@ -76,7 +76,7 @@ class _InviterOfflineError(PeerError):
 
 class JoinClient(Struct):
     """
-    A joiner's way to its inviter.
+    Send a joiner's requests to its inviter, retrying until one is answered.
 
     Only the inviter's signed denial ends an attempt. Anything else may be temporary or
     a lie, so it is only reported.

@@ -124,11 +124,15 @@ class SharedPreferences:
         return [_INCOMPLETE_WARNING] if is_waiting else []
 
     def mark_changed(self, target: MuteTarget) -> None:
-        """Compare the preferences for a conversation or a person soon."""
+        """Schedule sharing the local preferences for a conversation or a person."""
         self._schedule([self._subject_of(target)], SHARE_DELAY)
 
     def handle_changed(self, change: PreferencesChanged) -> None:
-        """Compare the preferences that chat has stored, or all of them."""
+        """
+        Schedule a comparison of the shared preferences with the local ones.
+
+        It covers the preferences that the event names, or all if it names none.
+        """
         names = change.names
         if names is None:
             names = tuple(self._handovers.preference_names())

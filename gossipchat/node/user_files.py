@@ -196,7 +196,7 @@ class Preferences:
     def set_read_elsewhere(
         self, conversation: Conversation, positions: tuple[ReadPosition, ...]
     ) -> bool:
-        """Record what other devices have read, and return whether that is news."""
+        """Record what other devices have read, and return whether it has changed."""
         previous = self.read_elsewhere.pop(conversation, ())
         if positions:
             self.read_elsewhere[conversation] = positions
@@ -205,7 +205,11 @@ class Preferences:
         return positions != previous
 
     def removal_time(self, device: str, now_ms: int) -> int:
-        """Return when this was first called for one of the person's former devices."""
+        """
+        Return when this node first noticed that a device had been removed.
+
+        The first call for a device records ``now_ms`` as that time.
+        """
         if device not in self._removal_times:
             self._removal_times[device] = now_ms
             self._save_later()

@@ -80,11 +80,11 @@ class KeptLogs:
         self.stale.setdefault(signed.author, {})[signed] = None
 
     def is_stale(self, signed: FeedId) -> bool:
-        """Return whether a feed's trace is out of date."""
+        """Return whether a feed's hash chains have to be traced again."""
         return signed in self.stale.get(signed.author, ())
 
     def forget_hashes(self, signed: FeedId) -> None:
-        """Discard what was looked up, because entries have left their positions."""
+        """Clear a feed's cached hashes, because its entries have been moved."""
         feed = self.get(signed)
         if feed is not None:
             feed.hashes.clear()
@@ -124,7 +124,11 @@ class UnverifiedBatches:
         )
 
     def add(self, batch: Batch, sender: AuthorKey) -> None:
-        """Hold a batch whose signature is valid, at its sender's expense."""
+        """
+        Hold a batch with a valid signature, and charge it to its sender's budget.
+
+        This can evict other held batches.
+        """
         end = (batch.signed, Anchor(batch.last, batch.tip))
         if end in self._batches:
             return

@@ -137,7 +137,11 @@ class SharedItemTables:
         return (row[0], _unpack(row[1])) if row else (b"", frozenset())
 
     def _mark_keys_due(self, batch: Batch) -> bool:
-        """Mark any keys that arrived before their messages, which are in a batch."""
+        """
+        Mark the stored keys for a batch's direct messages as ready to use.
+
+        These keys arrived before their messages. The result is whether there were any.
+        """
         if all(entry.kind != EntryKind.DIRECT_MESSAGE for entry in batch.entries()):
             return False
         lowest = message_key_name(batch.signed.entry(batch.first), b"")

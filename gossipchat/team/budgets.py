@@ -157,7 +157,7 @@ def _excess(statements: Iterable[RosterStatement], limit: int) -> set[StatementI
 
 
 def _importance(statement: RosterStatement) -> tuple[int, bytes]:
-    """Sort first the statements of one grant that must be dropped last."""
+    """Return a sort key that puts a grant's most important statements first."""
     body = statement.body
     if body.authority is None:
         # The root's highest number names the owner.

@@ -85,7 +85,7 @@ class Exchange(Struct):
         )
 
     def finish_query(self, through: bytes | None) -> None:
-        """Advance the pass to an ID, or with None, arrange to repeat the query."""
+        """Continue after the ID ``through``, or repeat the query if that is None."""
         self.is_awaiting_response = False
         if through is not None:
             self._cursor = through

@@ -61,7 +61,11 @@ class IssuedInvite(Struct, frozen=True, kw_only=True):
 
 
 class Inviter(Struct, frozen=True, kw_only=True):
-    """A device's power to admit others, as of one roster. It is safe in any thread."""
+    """
+    Check invites and sign admissions against one version of the roster.
+
+    An instance is immutable, so any thread can use it.
+    """
 
     roster: TeamRoster
     key: Ed25519PrivateKey
@@ -94,7 +98,11 @@ class Inviter(Struct, frozen=True, kw_only=True):
     def check(
         self, invite: IssuedInvite, device: AuthorKey, now_ms: int
     ) -> DenialReason | None:
-        """Return why a device cannot use an invite, or None if it can or has."""
+        """
+        Return why a device cannot use an invite, or None if it can.
+
+        A device that has used the invite can repeat its join, unless it was removed.
+        """
         if invite.used_by is not None:
             is_repeat = invite.used_by == device and not self._has_left(device)
             return None if is_repeat else DenialReason.USED

@@ -147,8 +147,9 @@ def derive_device_key(identity: Ed25519PrivateKey, code: JoinCode) -> Ed25519Pri
     The key is derived instead of stored. A join that is interrupted after the inviter
     has used up the invite can thus be repeated, although the joiner has saved nothing.
 
-    The key depends on the kind of code, so that a new person's key has never consented
-    to be someone else's device. Whoever had that consent could remove the key later.
+    Codes for a new person and for a linked device yield different keys. Otherwise, an
+    inviter could obtain a newcomer's consent to be the inviter's own device, and later
+    remove the newcomer's key as such.
     """
     material = identity.private_bytes_raw() + code.secret
     purpose = _DEVICE_DOMAIN + code.inviter + bytes([code.is_for_device])

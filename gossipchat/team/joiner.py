@@ -51,7 +51,11 @@ def found_team(
 def apply_to_join(
     offer: JoinOffer, key: Ed25519PrivateKey, handle: str, header: bytes
 ) -> JoinApplication:
-    """Take up an offer, in the request that starts with the given header."""
+    """
+    Build the application that accepts an offer.
+
+    Its signature covers ``header``, the start of the request that will carry it.
+    """
     team = Team.from_recovery_key(offer.recovery_public_key)
     return JoinApplication(
         device=public_key_of(key),

@@ -150,7 +150,7 @@ def _find_keepers(roster: TeamRoster) -> dict[StatementId, RosterStatement]:
 
 
 def _find_departures(roster: TeamRoster) -> dict[AuthorKey, list[RosterStatement]]:
-    """Map each device to the statements that remove it, or admit it in vain."""
+    """Map each device to its removals, and to the void statements that admit it."""
     departures = defaultdict(list)
     # Those that count come first, so that a removed device cannot crowd them out.
     for key in sorted(

@@ -263,7 +263,7 @@ class FullScreenSession(ChatSession):
         super().handle_input(text, reply_to)
 
     def report_typing(self, now: float) -> None:
-        """Tell the conversation that the user is typing, unless it is a command."""
+        """Send a typing hint to the conversation, unless the draft is a command."""
         text = self.draft.text.strip()
         is_message = bool(text) and not text.startswith(("/", ":"))
         if not is_message or not self._is_connected or self.is_removed:
@@ -519,7 +519,11 @@ class FullScreenSession(ChatSession):
         return results
 
     def _suggest(self, cursor: int) -> str:
-        """List the completions of a marked word, or show the usage of a command."""
+        """
+        List the completions of a mention, room or command, or show its usage.
+
+        The usage is shown only for a command.
+        """
         text = self.draft.text
         start = text.rfind(" ", 0, cursor) + 1
         markers = ("@", "#", "&", "/") if start == 0 else ("@", "#", "&")

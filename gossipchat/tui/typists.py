@@ -49,7 +49,11 @@ class Typists:
         ]
 
     def claim_report(self, conversation: ConversationId, now: float) -> bool:
-        """Return whether the user's own hint is due. If so, the caller must send it."""
+        """
+        Return whether it is time to send a typing hint for the local user.
+
+        If so, the hint is recorded as sent, and the caller must send it.
+        """
         is_recent = now - self._reported_at < REPEAT_INTERVAL
         if conversation == self._reported_in and is_recent:
             return False

@@ -181,7 +181,11 @@ class AttachmentRoutes:
 
     @contextmanager
     def _transfer(self, exchange: _Exchange, person: PersonId) -> Iterator[None]:
-        """Count a connection toward a person's transfers instead of the strangers'."""
+        """
+        Count a connection toward a person's limit on transfers.
+
+        Meanwhile, it is exempt from the limits for anonymous connections.
+        """
         owner = self._node.people.owner
         of_accounts = self._transfers.total() - self._transfers[owner]
         if self._transfers[person] >= MAX_TRANSFERS_PER_PERSON or (

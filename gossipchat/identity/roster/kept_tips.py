@@ -40,7 +40,7 @@ class DeviceLimits:
         return device not in self._unrestricted
 
     def changed_since(self, previous: "DeviceLimits") -> list[AuthorKey]:
-        """Return the devices for which other entries count now, sorted by key."""
+        """Return the devices whose limits differ from before, sorted by key."""
         changed = self._unrestricted ^ previous._unrestricted
         changed.update(
             device for device, _ in self.tips.items() ^ previous.tips.items()
@@ -50,11 +50,12 @@ class DeviceLimits:
 
 def _overruled_claims(roster: TeamRoster) -> set[tuple[PersonId, AuthorKey]]:
     """
-    Return the members' claims on former devices from which another ID is derived.
+    Return the claims on former devices that lose to another person's claim.
 
-    Only an admin can admit a key as a person's first device, so that claim is the
-    stronger one. It does not overrule anyone who has been an admin, or an admin could
-    admit their stolen linked device as a new person and uncover its entries.
+    A claim is a pair of a person and a device. A claim on a linked device loses if the
+    same key was someone else's first device, because only an admin can admit a first
+    device. The claims of current and former admins never lose, or an admin could admit
+    their stolen linked device as a new person and uncover its entries.
     """
     records = roster.former_devices
     first = {key for (_, key), former in records.items() if former.proof.first == key}
