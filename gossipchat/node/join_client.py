@@ -50,7 +50,7 @@ DENIALS = {
         " code"
     ),
     DenialReason.INVALID: (
-        "the team's roster cannot take this device; ask an admin for a new code"
+        "this device cannot be added to the team's roster; ask an admin for a new code"
     ),
     DenialReason.UNAVAILABLE: (
         "the inviter's node could not complete the join; ask the inviter to check"

@@ -59,7 +59,8 @@ _DEVICE_PREFIX_BYTES = 8
 
 _INCOMPLETE_WARNING = (
     "this device has not yet received your earlier direct messages; let one of your"
-    " other devices come online, and do not remove it until this warning is gone"
+    " other devices come online, and do not remove that device until this warning"
+    " is gone"
 )
 
 

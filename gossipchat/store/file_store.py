@@ -578,7 +578,7 @@ class FileStore:
             )
         return RefusedError(
             f"this node's {_mib(self._config.max_bytes)} for attachments is taken by"
-            " files that it cannot give up; delete some of your files, wait until"
+            " files that it cannot evict; delete some of your files, wait until"
             " other members have copied them, or raise max_bytes under [files] in the"
             " node's --config FILE"
         )

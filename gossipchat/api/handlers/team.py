@@ -127,7 +127,8 @@ def _admin(caller: Caller) -> TeamAdmin:
     if admin is None:
         raise RefusedError(
             "this node is not in a team, so there are no roles and nobody can be"
-            " removed; in a shared-key cluster, replace the key with `gossipchat keys`"
+            " removed; to lock a host out of a shared-key cluster, copy a new"
+            " keyring.json to every other host and restart their nodes"
         )
     return admin
 

@@ -221,7 +221,7 @@ class PrimaryDeviceRequest(
     user: PersonRef | None = None
     """The person. The default is yourself."""
     recovery_key: str | None = None
-    """The contents of the recovery key's file, which a change to the owner needs."""
+    """The contents of the recovery key's file. Changes to the owner require it."""
     keep: tuple[str, ...] | None = None
 
 

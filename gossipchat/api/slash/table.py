@@ -346,7 +346,7 @@ COMMANDS = (
     SlashCommand(
         name="/notify",
         usage="[LEVEL]",
-        description="Be notified here about all, mentions or none",
+        description="Set notifications: all, mentions or none",
         run=commands.notify,
     ),
     SlashCommand(name="/help", description="Show this help", run=_show_help),

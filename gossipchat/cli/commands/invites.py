@@ -153,7 +153,7 @@ def accept(
 @pass_session
 def leave_team(session: NodeSession, yes: bool) -> None:
     """
-    Leave your team for good.
+    Leave your team permanently.
 
     The team is asked to remove you. Its messages are moved aside, and the node starts
     over with a new identity. To only stop the node, use `gossipchat leave`.
@@ -164,7 +164,7 @@ def leave_team(session: NodeSession, yes: bool) -> None:
     text = f"Left the team. Its data is now in {escape_controls(result.former_data)}."
     if result.needs_removal:
         text += (
-            "\nThe team could not be told. Ask an admin to remove you, or remove this"
+            "\nThe team was not notified. Ask an admin to remove you, or remove this"
             " device from your primary device, with `gossipchat remove`."
         )
     session.print_result(result, text)

@@ -68,7 +68,7 @@ def recovery_key_option(*, required: bool) -> Callable[[Command], Command]:
         metavar="FILE",
         type=click.Path(dir_okay=False, path_type=Path),
         required=required,
-        help="The team's recovery key, which a change to the owner needs.",
+        help="The team's recovery key. Changes to the owner require it.",
     )
 
 

@@ -170,9 +170,9 @@ def test_download_of_a_huge_file_cannot_displace_all_kept_files(disk: Disk) -> N
 def test_own_file_is_evicted_only_once_another_member_has_it(disk: Disk) -> None:
     own = [disk.upload() for _ in range(SLOTS)]
 
-    with pytest.raises(RefusedError, match="cannot give up"):
+    with pytest.raises(RefusedError, match="cannot evict"):
         disk.upload()
-    with pytest.raises(RefusedError, match="cannot give up"):
+    with pytest.raises(RefusedError, match="cannot evict"):
         disk.receive(ANNA, SpacePurpose.DOWNLOAD)
     disk.store.set_has_copies(own[5], has_copies=True)
     disk.upload()
@@ -185,7 +185,7 @@ def test_file_that_cannot_fit_evicts_nothing(disk: Disk) -> None:
         disk.upload()
         disk.receive(ANNA, SpacePurpose.DOWNLOAD)
 
-    with pytest.raises(RefusedError, match="cannot give up"):
+    with pytest.raises(RefusedError, match="cannot evict"):
         disk.store.new_draft(SLOTS // 2 * MIN_CHARGE + 1)
     with pytest.raises(RefusedError, match=r"stores at most 1\.2 MiB"):
         disk.store.new_draft(SLOTS * MIN_CHARGE + 1)

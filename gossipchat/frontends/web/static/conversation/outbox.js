@@ -164,7 +164,7 @@ function handleAccepted(entry, result, arrivedIds) {
  */
 function handleRefused(entry, reason) {
   setError(entry, reason);
-  holdBack(entry.conversation, "What you typed before it failed.");
+  holdBack(entry.conversation, "The previous message or command failed.");
   const draft = draftOf(entry.conversation);
   if (!isOpen(entry)) {
     showToast("A message in another conversation wasn’t sent.");

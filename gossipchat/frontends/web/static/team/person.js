@@ -208,7 +208,8 @@ function VerificationDialog({ id, onClose }) {
     <div class="dialog-body stack">
       <p>
         Compare these numbers with the ones that ${nick} sees, in person or on a call. If they
-        match, nobody is posing as either of you. A number changes with its person’s devices.
+        match, nobody is posing as either of you. A person’s number changes when they add or
+        remove a device.
       </p>
       <${SafetyNumber} label=${nick} digits=${verification.value?.safety_number} />
       <${SafetyNumber} label="You" digits=${verification.value?.own_safety_number} />
