@@ -380,7 +380,8 @@ class PrivateRooms:
             return True  # Or a removed admin could undo it by unlinking the device.
         if record.id.author == signer:
             return not self._is_hidden(record)
-        # It takes the owner's statements to find out who is an inviter.
+        # The owner's statements determine who can invite, so any welcome may vouch
+        # for them. Other statements need a welcome from a trusted inviter.
         return any(
             statement.id in room.vouchers[welcome] and not self._is_hidden(welcome)
             for welcome in (room.vouchers if is_by_owner else room.trusted_vouchers)
@@ -557,7 +558,8 @@ class PrivateRooms:
             if not self._counts(room, statement, room.sources[id])
         }
         if failed - previous:
-            # A record on disk may still prove such a statement, which can be a removal.
+            # Another record on disk may still make such a statement count. That
+            # matters because the statement could be a removal.
             room.is_loading = True
             self._schedule_load(room)
         lapsed = {

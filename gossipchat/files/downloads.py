@@ -196,7 +196,8 @@ class DownloadQueue:
         if download is None or download.phase is _Phase.WAITING:
             return None
         if download.is_wanted and download.is_replica and download.requesters:
-            # The store may have refused only to keep the file, and still cache it.
+            # The store may have refused the replica but still have room for an
+            # ordinary download, so try that for the user who wants the file.
             self.remove(failure.file)
             self.want(failure.file)
             return download

@@ -251,7 +251,8 @@ class FileFetch:
         numbers = tuple(islice(free, room))
         if not source.requested:
             source.active_at = now
-            # If earlier sources owe us all that is left, do not wait for them.
+            # If every remaining block is pending at an earlier source, request those
+            # blocks again instead of waiting.
             numbers = numbers or tuple(islice(self._needed_blocks(), room))
         if numbers:
             source.requested.update(dict.fromkeys(numbers, now))

@@ -49,7 +49,8 @@ class TransferManager(LinkManager):
         super().add(link)
         tcp = link.transport.transport
         tcp.bufferSize = READ_BYTES
-        # Nothing urgent follows, so the kernel may as well take a whole window.
+        # Unlike a link, this connection has no urgent frames that could be delayed, so
+        # the kernel may buffer a whole window.
         with suppress(AttributeError, OSError):
             tcp.getHandle().setsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, 0)
 

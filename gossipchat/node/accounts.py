@@ -367,7 +367,7 @@ class Accounts:
 
     def _can_sign_in(self, person: PersonId) -> bool:
         if person == self._people.owner:
-            # Even after a removal from the team, to learn of it and to leave.
+            # A removed owner still has to sign in to see the removal and to leave.
             return True
         described = self._people.get(person)
         return (

@@ -150,7 +150,7 @@ def _wait_until_safe(client: Client, message_id: str) -> None:
         if status.state is not schema.Availability.STORED:
             raise RefusedError("the file was sent, but this node no longer has it")
         if status.reason and status.copies:
-            # A cluster of two could otherwise never succeed.
+            # Accept one copy, or --wait would always fail in a cluster of two.
             _print_note(f"the file has only one other copy; {status.reason}")
             return
         if status.reason:
