@@ -25,6 +25,7 @@ test("a file is called safe only when the node says so", () => {
   const describe = (copies, is_safe) => describeCopies({ copies, is_safe, is_replicated: true });
   assert.equal(describe(null, false), null);
   assert.equal(describe(0, false), "Only on this device");
+  assert.match(describeCopies({ copies: 0, is_replicated: true, reason: "no space" }), /no space/);
   assert.equal(describe(1, false), "On 1 other device");
   assert.equal(describe(2, true), "Safe on 2 other devices");
 });

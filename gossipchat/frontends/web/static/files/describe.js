@@ -51,14 +51,13 @@ export function previewSize({ width = 1, height = 1 }) {
  *
  * @param {FileStatusInfo} status
  */
-export function describeCopies({ copies, is_safe, is_replicated }) {
+export function describeCopies({ copies, is_safe, is_replicated, reason }) {
   if (copies === null) return null;
   const devices = formatCount(copies, "other device");
   if (is_safe) return `Safe on ${devices}`;
   if (copies > 0) return `On ${devices}`;
-  return is_replicated
-    ? "Only on this device"
-    : "Only on this device: too large to copy automatically";
+  if (!is_replicated) return "Only on this device: too large to copy automatically";
+  return reason ? `Only on this device: ${reason}` : "Only on this device";
 }
 
 /**
