@@ -481,6 +481,9 @@ class FakeNode(ChatNode):
         on_reply: Callable[[QueryReply], None],
         names: Sequence[str] = (),
         tags: Mapping[str, str] | None = None,
+        *,
+        acks: bool = True,
+        relay_factor: int = 0,
     ) -> Deferred[QueryResult]:
         """Deliver ``replies`` immediately, filtered by name but not by tag."""
         self.query_filters.append((tuple(names), dict(tags or {})))

@@ -92,6 +92,8 @@ class Login(Struct, frozen=True, kw_only=True):
 class PeopleRegistry(Protocol):
     """The part of ``node.people`` that accounts need."""
 
+    owner: PersonId
+
     def get(self, person: PersonId, /) -> Person:
         """Return a person, or a placeholder if the ID is unknown."""
 

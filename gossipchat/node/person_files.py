@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable
 
 from msgspec import Struct
 
@@ -211,9 +211,9 @@ class PersonFiles:
         return self._service.changes.add(notify_if_readable)
 
     @deferred
-    async def list(
+    async def recent(
         self, conversation: Conversation | None, limit: int, before: int | None = None
-    ) -> Sequence[ChatMessage]:
+    ) -> list[ChatMessage]:
         """
         Return the last messages with attachments to have arrived, oldest first.
 

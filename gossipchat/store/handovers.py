@@ -178,7 +178,7 @@ class SharedItemTables:
         if len(rows) == MAX_ITEMS_PER_ENTRY:
             end = rows[-1][0]
         load = lru_cache(maxsize=1)(self._load_batch)
-        items = []
+        items: list[SharedItem] = []
         for _, feed_row, seq in rows:
             run = fetch_value(
                 self._database,

@@ -85,7 +85,7 @@ def _files(caller: Caller, request: schema.FilesRequest) -> ItemStream:
     return MessagePage(
         view,
         caller.totals,
-        lambda: view.files.list(conversation, request.limit, request.until),
+        lambda: view.files.recent(conversation, request.limit, request.until),
         renderer_for(caller).render,
     )
 

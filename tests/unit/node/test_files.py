@@ -109,14 +109,14 @@ def test_file_with_a_caption_can_answer_a_message_be_edited_and_survive_a_crash(
 
     anna.restart()
 
-    first, second = result_of(anna.owner.files.list(None, limit=10))
+    first, second = result_of(anna.owner.files.recent(None, limit=10))
     assert (first.id, first.text, second.id, second.text) == (sent, "here", empty, "")
     assert first.reply_to is not None
     assert first.reply_to.id == question
     assert first.attachment is not None
     assert first.attachment.media_type == "text/plain"
-    assert result_of(anna.owner.files.list(LOBBY, 1)) == [second]
-    assert result_of(anna.owner.files.list(LOBBY, 9, before=second.n)) == [first]
+    assert result_of(anna.owner.files.recent(LOBBY, 1)) == [second]
+    assert result_of(anna.owner.files.recent(LOBBY, 9, before=second.n)) == [first]
     assert result_of(read_file(anna.owner, sent)) == CONTENT
     assert result_of(read_file(anna.owner, empty)) == b""
     parent = message_on(anna, answer).parent
@@ -143,7 +143,7 @@ def test_other_people_on_the_node_cannot_reach_a_file_that_they_may_not_read(
             files.open(sent),
             files.fetch(sent),
             files.cancel(sent),
-            files.list(conversation, 10),
+            files.recent(conversation, 10),
             files.start_upload(conversation, "a", 1),
             files.send(upload),
         ]
@@ -152,7 +152,7 @@ def test_other_people_on_the_node_cannot_reach_a_file_that_they_may_not_read(
         (error,) = outcome(cara.send(LOBBY, message_on(node, sent).body))  # type: ignore[arg-type]
         assert isinstance(error, UsageError)
 
-    assert result_of(node.owner.files.list(None, 10)) == []
+    assert result_of(node.owner.files.recent(None, 10)) == []
     assert own_updates
     assert not seen
 

@@ -17,7 +17,7 @@ KEY = bytes(range(16))
 def settings_from(directory: Path, config: object, *arguments: str) -> NodeSettings:
     path = directory / "agent.json"
     path.write_text(json.dumps(config))
-    options: Any = Options()
+    options: Any = Options()  # type: ignore[no-untyped-call]
     options.parseOptions(["--config", str(path), "--data", str(directory), *arguments])
     settings: NodeSettings = options.settings
     return settings
