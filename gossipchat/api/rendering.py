@@ -42,7 +42,7 @@ def sent(entry_id: EntryId) -> schema.Sent:
 def file_status_info(
     message: EntryId, conversation: Conversation, status: FileStatus
 ) -> schema.FileStatusInfo:
-    """Describe where a message's file is."""
+    """Convert a file's download and replication status to its API form."""
     return schema.FileStatusInfo(
         id=str(message),
         conversation=conversation.id,

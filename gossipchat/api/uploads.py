@@ -18,7 +18,8 @@ WRITE_BYTES = 512 * 1024
 holds about twice this much memory."""
 
 UploadRegistry = dict[str, "IncomingFile"]
-"""A frontend's uploads by ID. A browser sends the content on another connection."""
+"""A frontend's unfinished uploads by ID. They are shared between connections because a
+browser starts an upload on its WebSocket and sends the content over HTTP."""
 
 
 class IncomingFile:
@@ -83,7 +84,7 @@ class IncomingFile:
         return data[len(piece) :]
 
     def require_complete(self) -> None:
-        """Raise the error that has ended the upload, or say that it is incomplete."""
+        """Raise an error if the upload has failed or its content is incomplete."""
         if self._failure is not None:
             self._failure.raiseException()
         if self.remaining_bytes or self._written is not None:

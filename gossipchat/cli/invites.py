@@ -107,7 +107,11 @@ def accept_invite(
 
 
 def leave_team(client: Client, *, assume_yes: bool) -> schema.TeamLeft:
-    """Leave the team, and wait for the restart. Only a terminal's user is asked."""
+    """
+    Leave the team, and wait for the node to restart.
+
+    The user is asked to confirm only if standard input is a terminal.
+    """
     if not assume_yes and sys.stdin.isatty():
         _confirm(LEAVE_TEAM, "gossipchat leave-team --yes")
     result = client.request(schema.LeaveTeamRequest())
@@ -129,7 +133,11 @@ def _join(client: Client, request: schema.AcceptRequest) -> None:
 def _connect_or_start(
     data_dir: Path, node_options: Sequence[str], *, stop_when_idle: bool
 ) -> Iterator[Client]:
-    """Connect to the node. If it has to be started, it is stopped again on failure."""
+    """
+    Connect to the node, starting it if necessary.
+
+    A node that was started here is stopped again on failure.
+    """
     node = None
     try:
         client = connect(data_dir)

@@ -181,7 +181,8 @@ class Client:
         self._partial_line: list[bytes] = []
         self._content_id: int | None = None
         self._content_bytes = 0
-        """The number of raw bytes that follow, for the request ``_content_id``."""
+        """The number of bytes of file content that the node has yet to send for the
+        request ``_content_id``."""
 
     def __enter__(self) -> Self:
         """Return the client, which is closed at the end of the ``with`` block."""
@@ -502,7 +503,7 @@ class Client:
                 position = self._take_line(chunk, position)
 
     def _take_line(self, chunk: bytes, start: int) -> int:
-        """Parse a chunk up to the end of a line, and return the next position."""
+        """Parse received data up to the end of a line, and return the next offset."""
         end = chunk.find(b"\n", start)
         if end < 0:
             self._partial_line.append(chunk[start:])
@@ -521,7 +522,7 @@ class Client:
         return end + 1
 
     def _take_content(self, chunk: bytes, start: int) -> int:
-        """Queue a part of a file as an item, and return the next position."""
+        """Queue received file content as a stream item, and return the next offset."""
         data = chunk[start : start + self._content_bytes]
         self._content_bytes -= len(data)
         self._responses.append({"id": self._content_id, "item": {"data": data}})

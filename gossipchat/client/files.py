@@ -32,7 +32,8 @@ from gossipchat.types import is_invisible
 READ_BYTES = 1024 * 1024
 
 MAX_NAME_BYTES = 200
-"""Length of a saved file's name. It leaves room for a number within the usual 255."""
+"""Maximum length of a saved file's name. This leaves room for a numeric suffix within
+the usual limit of 255 bytes."""
 
 _UNSAFE_IN_NAME = re.compile(r'[/\\:*?"<>|]')
 
@@ -217,7 +218,7 @@ def save_file(
 
 
 def safe_file_name(name: str) -> str:
-    """Turn a sender's name into one that is not a path, an option or a hidden file."""
+    """Sanitize a received file name so it is not a path, an option or a hidden file."""
     visible = "".join(
         "_" if character != " " and _is_unprintable(character) else character
         for character in _UNSAFE_IN_NAME.sub("_", name)
@@ -245,7 +246,7 @@ def _reserve_path(wanted: Path) -> Path:
 
 @contextmanager
 def _open_regular_file(path: Path) -> Iterator[BinaryIO]:
-    # This comes first because opening a pipe would block.
+    # Check the type before opening the file, because opening a pipe would block.
     if not stat.S_ISREG(path.stat().st_mode):
         raise RefusedError(
             f"{path} is not a regular file; save it as one, for example with tar"

@@ -207,7 +207,7 @@ def format_annotations(message: schema.Message) -> str:
 
 
 def displayed_spans(message: schema.Message) -> Spans:
-    """Return a message's text, after a line for its file. Neither is escaped yet."""
+    """Return a message's unescaped text, preceded by a line for any attachment."""
     attachment = message.attachment
     if attachment is None:
         return message.spans

@@ -137,7 +137,7 @@ class ConnectionSlots:
         return slot
 
     def add_anonymous(self, slot: Slot) -> None:
-        """Put a slot into the anonymous pool, and evict another one if that is full."""
+        """Count a connection as anonymous, and abort one if there are too many."""
         self._anonymous[slot] = None
         if len(self._anonymous) > self.limits.anonymous:
             counts = Counter(other.source for other in self._anonymous)
@@ -204,7 +204,11 @@ class Slot:
         return self.is_authenticated
 
     def suspend(self) -> None:
-        """Exempt the connection from these limits while it is subject to others."""
+        """
+        Exempt the connection from the deadline and the connection limits.
+
+        The caller must apply limits of its own until it calls ``resume``.
+        """
         self._cancel_timer()
         self._slots.remove(self)
 

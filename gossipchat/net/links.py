@@ -144,7 +144,8 @@ MISMATCHES = {
     "team": "belongs to a team, and this node does not: ask for an invite",
     "no team": "is not in a team: it is alone or belongs to a shared-key cluster",
 }
-"""What each reason for rejecting a hello frame says about the node that rejected it."""
+"""Maps each reason for rejecting a hello frame to a description of the rejecting node,
+for use in error messages."""
 
 MAX_UNTRUSTED_BYTES = 2 * MAX_EVIDENCE_BYTES
 """Maximum number of bytes accepted from a peer in a team until it has been admitted."""
@@ -191,7 +192,11 @@ class LinkManager:
 
     @property
     def cluster_keys(self) -> tuple[bytes, ...]:
-        """The keys for hello frames, primary first. An empty key stands for none."""
+        """
+        The keys that authenticate hello frames, primary first.
+
+        A node without a cluster key uses one empty key.
+        """
         if self.net.team_id is not None:
             return (team_key(self.net.team_id, b"link"),)
         return (b"",) if self.net.keyring is None else self.net.keyring.keys
@@ -244,7 +249,9 @@ class LinkManager:
         link.dial()
 
     def trust(self, number: int) -> None:
-        """Lift the limits for unauthenticated peers from a link in a team."""
+        """
+        Exempt a link from the limits for unauthenticated peers, once it is admitted.
+        """
         link = self.open.get(number)
         if link is not None:
             link.trust()
@@ -501,7 +508,8 @@ class Link(TcpConnection):
             Hello(
                 version=LINK_VERSION,
                 mac=mac,
-                # The peer may be a stranger or a removed device.
+                # In a team, omit our name. The peer may be a stranger or a removed
+                # device.
                 name=NodeName("") if is_team else self.net.name,
                 has_log=self.net.has_log,
                 is_team=is_team,
@@ -677,7 +685,8 @@ class Link(TcpConnection):
             self.unread += data
         if not self.outcome.called:
             self._read_hello()
-        # TLS delivers a large frame in many pieces, and only the last needs a turn.
+        # TLS delivers a large frame in many pieces. Schedule a read only once the frame
+        # is complete.
         if self._manager.is_for_transfers and self._is_awaiting_rest_of_segment():
             return
         self._manager.scheduler.request_turn(self)

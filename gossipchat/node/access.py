@@ -20,7 +20,8 @@ from gossipchat.store.reader import ConversationScope, PartialRoom, Readable
 from gossipchat.types import AuthorKey
 
 MAX_FORMER_DEVICES = 32
-"""Number of a person's former devices for whose messages replies count as mentions."""
+"""Maximum number of a person's former devices that are checked for replies. A reply to
+a message from one of these devices counts as a mention of the person."""
 
 
 class Access:

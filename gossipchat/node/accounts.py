@@ -347,7 +347,11 @@ class Accounts:
         await self._save()
 
     def export(self, person: PersonId, data_dir: Path, *, new_id: PersonId) -> None:
-        """Write one person's credentials to another directory, under another ID."""
+        """
+        Copy a person's password and sessions to another data directory.
+
+        The copies are stored under the person ID ``new_id``.
+        """
         password = self._passwords.get(person)
         sessions = [
             _StoredSession(

@@ -201,7 +201,9 @@ class ChatNode(RunningMember):
         return self.file_service.usage() if self.has_chat else FileUsage()
 
     def start(self) -> None:
-        """Start the protocol, and resume any work that the stored roster asks for."""
+        """
+        Start the protocol and the file service, and act on pending leave requests.
+        """
         super().start()
         if self.has_chat:
             self.file_service.start()

@@ -98,7 +98,8 @@ class ConversationState(Struct, frozen=True, kw_only=True):
     last_ms: int | None = None
     """The time of the last message, or None if there is none."""
     revision: int = 0
-    """Changes whenever the removal of a device hides some of the messages."""
+    """A number that changes whenever some of the conversation's messages are hidden
+    because their device was removed from the team."""
 
     @property
     def sort_key(self) -> str:
@@ -240,7 +241,8 @@ class ConversationList:
         The next unread count can then start from there.
         """
         bookmark = self._preferences.bookmark(conversation)
-        # Adding a bookmark could evict one that the person has chosen.
+        # Update only an existing bookmark. The number of bookmarks is limited, so a new
+        # one could evict a bookmark that the person has chosen.
         if conversation in self._preferences.bookmarks and marker > bookmark.last_read:
             skipped = replace(bookmark, skipped_to=marker)
             self._preferences.set_bookmark(conversation, skipped)
@@ -435,7 +437,11 @@ def _count(
 def _closed_at(
     reader: Reader, summary: ConversationSummary, bookmark: Bookmark
 ) -> int | None:
-    """Return where a conversation was closed, even if that was on another device."""
+    """
+    Return the arrival number of a conversation's last message when it was closed.
+
+    If it was closed on another device, the number is derived from a timestamp.
+    """
     if bookmark.closed_at is not None or bookmark.closed_hlc is None:
         return bookmark.closed_at
     later = first_arrival_after(reader, summary.conversation, bookmark.closed_hlc)

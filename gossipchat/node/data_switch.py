@@ -1,5 +1,5 @@
 """
-Switch a data directory to or from a team, so that a crash leaves it old or new.
+Atomically replace a data directory's files when the node joins or leaves a team.
 
 A running node has its files open, so the switch has two halves:
 
@@ -43,8 +43,8 @@ _STAGING = "switch.new"
 _COMMITTED = "switch"
 
 _OUTGOING = "outgoing"
-"""Collects the old files inside the committed directory. While it exists, no new file
-has been moved into place."""
+"""The subdirectory of ``switch/`` that collects the old files. While it exists, no new
+file has been moved into place."""
 
 
 @contextmanager
@@ -76,19 +76,19 @@ def stage_switch(data_dir: Path, *, replaces_identity: bool) -> Iterator[Path]:
 
 
 def is_switch_pending(data_dir: Path) -> bool:
-    """Return whether a switch has been committed, but not finished."""
+    """Return whether staged files are waiting to be moved into the data directory."""
     return os.path.isdir(data_dir / _COMMITTED)
 
 
 def next_former_directory(data_dir: Path) -> Path:
-    """Return the directory to which the next switch moves the old files."""
+    """Return the directory that will receive the old files at the next team change."""
     candidates = (data_dir / FORMER_DIRECTORY / str(number) for number in count(1))
     return next(path for path in candidates if not path.exists())
 
 
 def finish_switch(data_dir: Path) -> None:
     """
-    Carry out a committed switch, if there is one. The directory must be locked.
+    Move any staged files into the data directory, which must be locked.
 
     Raises:
         StoreError: A file cannot be moved. The next start tries again.
@@ -110,7 +110,7 @@ def finish_switch(data_dir: Path) -> None:
 
 
 def pending_moves(data_dir: Path) -> list[tuple[Path, Path]]:
-    """Return the renames that a committed switch still needs, in order."""
+    """Return the renames still needed to move the staged files into place, in order."""
     if not is_switch_pending(data_dir):
         return []
     committed = data_dir / _COMMITTED

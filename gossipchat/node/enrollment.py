@@ -83,7 +83,7 @@ class Restart(Protocol):
 
 
 class OwnerServices(NamedTuple):
-    """The parts of a node with chat that know about its owner."""
+    """The chat services that hold the name and the sessions of the node's owner."""
 
     people: PeopleService
     accounts: Accounts
@@ -94,7 +94,8 @@ class Departure(NamedTuple):
     """The result of leaving a team."""
 
     needs_removal: bool
-    """Whether the device is still on the roster, and nobody knows that it left."""
+    """Whether an admin still has to remove this device, because it is on the roster and
+    no other node knows that it left."""
     former_data: Path
 
 
@@ -124,7 +125,7 @@ class Enrollment:
         self._configured = configured
         self._restart = restart
         self.is_busy = False
-        """Whether one of the methods is in progress."""
+        """Whether the node is in the middle of creating, joining or leaving a team."""
 
     def restore_owner_name(self) -> None:
         """Give the owner the name that they had before the restart, if any."""
@@ -279,7 +280,7 @@ class Enrollment:
         return self._node.key not in self._node.team.roster.devices
 
     def _is_dispensable(self) -> bool:
-        """Return whether this device has been removed, or is its team's only one."""
+        """Return whether this device has been removed, or is its team's only device."""
         return self._is_removed() or len(self._node.team.roster.devices) == 1
 
     def _require_free_to_join(self, code: JoinCode, *, may_leave: bool) -> None:
@@ -356,7 +357,11 @@ class Enrollment:
 
 
 def _contacts(client: JoinClient, welcome: JoinWelcome) -> list[Address]:
-    """Return the members to try first, starting with the one that is known to work."""
+    """
+    Return the addresses through which to reach the team after the restart.
+
+    The address that worked during the join comes first.
+    """
     contacts = [client.working_address] if client.working_address else []
     for text in welcome.addresses:
         with suppress(UsageError):

@@ -31,7 +31,8 @@ _KEY_PURPOSE = b"gossipchat file links 1"
 MAC_BYTES = 16
 
 MAX_NAME_CHARACTERS = 48
-"""Length of the name at the end of a link. A link has to fit on one IRC line."""
+"""Maximum length of the file name at the end of a link, which has to fit on one IRC
+line."""
 
 _UNSAFE_IN_NAME = re.compile(r"[^A-Za-z0-9._-]+")
 
@@ -42,7 +43,8 @@ class FileLink(NamedTuple):
     person: PersonId
     message: EntryId
     session: str | None = None
-    """The browser session that the link ends with, or None for an IRC user's link."""
+    """The browser session for whose lifetime the link is valid, or None for an IRC
+    user's link."""
 
 
 class FileLinks:
@@ -70,7 +72,9 @@ class FileLinks:
         return f"files/{token}/{safe_name or 'file'}"
 
     def check(self, token: bytes) -> FileLink | None:
-        """Return the link that a token stands for, or None if it is not one of ours."""
+        """
+        Return the link that a token encodes, or None if this node did not issue it.
+        """
         try:
             decoded = urlsafe_b64decode(token + b"==")
         except ValueError:

@@ -1,9 +1,10 @@
 """
 Connect a node's attachments on disk to its log, its transfers and its frontends.
 
-The log decides which files exist. Whenever entries are erased, trimmed or hidden, the
-service compares the files on disk with their records, and deletes those that are gone.
-The same comparison at startup completes whatever a crash has interrupted.
+The log decides which files exist: each file is announced by a log entry, its *record*.
+Whenever entries are erased, trimmed or hidden, the service looks up the record of each
+file on disk, and deletes the files whose records are gone. The same check at startup
+completes any deletion that a crash has interrupted.
 
 Nothing here checks who may read a file. Frontends use ``PersonFiles``, which does.
 """
@@ -68,23 +69,27 @@ MAX_UPLOADS = 64
 MAX_UPLOADS_PER_PERSON = 8
 
 MAX_WANTED_FILES = 256
-"""Maximum number of requested downloads. The oldest is canceled for a new one."""
+"""Maximum number of downloads that users have requested. At the limit, a new request
+cancels the oldest download."""
 
 MAX_FOLLOWED_FILES = 4096
 """Number of recently shown files whose changes are reported to clients."""
 
 FILES_PER_STEP = 64
-"""Number of files that are compared with their records in one reactor turn."""
+"""Number of files on disk that are checked against the log in one reactor turn."""
 
 CHECK_DELAY = 0.2
-"""Seconds for which deletions are collected before the files are compared again."""
+"""Seconds for which deletions are collected before the files on disk are checked
+against the log."""
 
 RECHECK_INTERVAL = 30.0
-"""Seconds between comparisons while some file has no record, or after a disk error."""
+"""Seconds between checks of the files on disk against the log, while a file's log entry
+is missing or after a disk error."""
 
 ORPHAN_GRACE = 86_400.0
-"""Seconds for which a file is kept without being served if its record is missing or
-hidden. A replaced database gets its records back, and a removal can become void."""
+"""Seconds for which a file stays on disk, without being served, if its log entry is
+missing or hidden. The entry may return: a replaced database is refilled from other
+nodes, and a device's removal can be overruled."""
 
 DELETED = "the file has been deleted"
 UNAVAILABLE = (
@@ -127,9 +132,11 @@ class FileStatus(Struct, frozen=True, kw_only=True):
     state: FileState
     received_bytes: int = 0
     reason: str = ""
-    """Why the file is unavailable, has failed to download, or cannot become safe."""
+    """Why the file is unavailable, has failed to download, or cannot get enough
+    copies."""
     copies: int | None = None
-    """If this node uploaded and still has the file, how many others have synced it."""
+    """The number of other members that have written the file to disk. This is None
+    unless this node uploaded the file and still has it."""
     is_safe: bool = False
     """Whether ``copies`` is enough to survive the loss of this node and one other."""
     is_replicated: bool = True
@@ -180,11 +187,14 @@ class FileService:
         self._loaded: Signal[None] = Signal()
         self._uploads: set[Upload] = set()
         self._recorded: set[FileRef] = set()
-        """The files on disk whose records have been seen since startup, and count."""
+        """The files on disk for which a valid log entry has been found since
+        startup."""
         self._stored: dict[FileRef, tuple[AuthorKey, ...]] = {}
-        """Those of them that are complete, with the other members that keep them."""
+        """The complete files in ``_recorded``, each with the other members that store a
+        copy."""
         self._stalled: set[FileRef] = set()
-        """Those of our own that lack a replica which no member is expected to make."""
+        """The files uploaded on this node that need another copy, which no member is
+        expected to make."""
         self._orphaned_at: dict[FileRef, float] = {}
         self._opening: dict[FileRef, events.OpenDownload] = {}
         self._wanted: dict[FileRef, Signal[None]] = {}
@@ -232,7 +242,7 @@ class FileService:
         return min(MAX_FILE_BYTES, self._config.max_bytes)
 
     def on_disk(self, work: Callable[[FileStore], T]) -> Deferred[T]:
-        """Run a function in the thread that owns the files, after all earlier ones."""
+        """Run a function in the file store's thread, after all earlier calls."""
         if self._is_closed:
             return fail(RefusedError("the node is shutting down"))
         result: Deferred[T] = Deferred()
@@ -286,9 +296,10 @@ class FileService:
         self, upload: Upload, drafts: Sequence[FileDraft], committed: Sequence[FileRef]
     ) -> None:
         """
-        Keep an upload's files if the log has their record, and otherwise delete them.
+        Keep an upload's files if the log refers to them, and otherwise delete them.
 
-        Only the log knows. A retry with the same token sends nothing, for example.
+        Only the log shows whether the files were sent. For example, a retry with the
+        same idempotency token succeeds without sending anything.
         """
 
         def release(disk: FileStore) -> None:
@@ -297,7 +308,7 @@ class FileService:
             disk.release(committed)
 
         self._uploads.discard(upload)
-        # If the node is shutting down, the next start does the same.
+        # If the node is shutting down, the files are cleaned up at the next start.
         with suppress(RefusedError):
             await self.on_disk(release)
             await self._check(dict.fromkeys(committed, b""))
@@ -308,7 +319,7 @@ class FileService:
         """Start reporting the status of a message's file, if any, to ``changes``."""
         if message.attachment is not None:
             file = message.attachment.ref(message.id.author)
-            # Only what the access checks need is retained.
+            # To save memory, retain only the fields that the access checks need.
             summary = ChatMessage(
                 id=message.id,
                 hlc=message.hlc,
@@ -425,7 +436,7 @@ class FileService:
         return False
 
     def _handle_progress(self, progress: DownloadProgress) -> None:
-        """Update the status of a download, and wake those who wait for it."""
+        """Update the status of a download, and wake the callers that wait for it."""
         file = progress.file
         if progress.stage in _STATE_OF_STAGE:
             self._progress.put(file, progress)
@@ -514,7 +525,8 @@ class FileService:
         finally:
             if self._opening.get(file) is effect:
                 del self._opening[file]
-        # A deletion that arrived after the lookup has not seen this file on disk.
+        # If the message was deleted after the lookup, the deletion missed this file
+        # because it was not on disk yet. Check again.
         await self._check({file: record.lock})
 
     async def _open_recorded(
@@ -565,7 +577,11 @@ class FileService:
     # --- Comparing the files with the log ---------------------------------------------
 
     def records_changed(self) -> None:
-        """React to entries having been erased, trimmed, hidden or restored."""
+        """
+        Schedule a check of the files on disk, because log entries have changed.
+
+        Call this after entries have been erased, trimmed, hidden or restored.
+        """
         if (self._worker or self._wanted) and not self._is_closed:
             self._check_timer.schedule(CHECK_DELAY)
 
@@ -580,7 +596,7 @@ class FileService:
                 await self._check(dict.fromkeys(self._wanted, b"") | on_disk)
 
     async def _check(self, locks: Mapping[FileRef, bytes]) -> None:
-        """Serve, withdraw or delete files, according to their records."""
+        """Look up each file's log entry, and serve, stop serving or delete the file."""
         needs_recheck = False
         for step in batched(list(locks.items()), FILES_PER_STEP):
             try:
@@ -605,9 +621,11 @@ class FileService:
         now = self.reactor.seconds()
         if file not in self._orphaned_at:
             self._orphaned_at[file] = now
-            # Other nodes still have a message that only our retention has removed.
+            # If only local retention removed the message, other nodes still have it, so
+            # treat the file as evicted.
             self._withdraw(file, is_evicted=is_trimmed)
-        # A file without a lock was never sent, or is not on disk yet.
+        # A file gets its lock (the hash of its deletion key) from its log entry. A file
+        # without a lock was never sent, or is not on disk yet.
         is_gone = record is NoRecord.DELETED or is_trimmed or (is_unknown and not lock)
         if is_gone or now - self._orphaned_at[file] >= ORPHAN_GRACE:
             await self.on_disk(lambda disk: disk.remove(file))
@@ -657,7 +675,8 @@ class FileService:
 
 def new_file_thread() -> Executor:
     """Create the single thread in which a ``FileService`` uses the disk."""
-    from concurrent.futures import ThreadPoolExecutor  # Most nodes never need this.
+    # Import lazily, because most nodes never handle a file.
+    from concurrent.futures import ThreadPoolExecutor
 
     return ThreadPoolExecutor(max_workers=1, thread_name_prefix="files")
 

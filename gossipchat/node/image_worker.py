@@ -25,10 +25,12 @@ MAX_SECONDS = 60
 MAX_MEMORY_BYTES = 2 << 30
 
 ANIMATION_FACTOR = 4
-"""All frames of an animation together may have this many times the pixel limit."""
+"""Limit on the total pixels in all frames of an animation, as a multiple of the pixel
+limit for one image."""
 
 THUMBNAIL_SIDES = (720, 360, 180)
-"""The longer side of a thumbnail. The first size that is small enough is used."""
+"""Candidate lengths of a thumbnail's longer side, in pixels. The first length whose
+thumbnail fits the size limit is used."""
 
 MAX_THUMBNAIL_PROFILE_BYTES = 64 * 1024
 

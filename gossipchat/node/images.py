@@ -110,7 +110,7 @@ class ImageProcess:
             size -= len(piece)
 
     def kill(self) -> None:
-        """End the child, so that the other methods return. This does not block."""
+        """Kill the child process without blocking, so that blocked calls return."""
         if self._child is not None:
             self._child.kill()
 

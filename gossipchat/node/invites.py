@@ -1,8 +1,9 @@
 """
-Create, list and revoke this device's invites, and respond to those who use them.
+Create, list and revoke this device's invites, and respond to join requests.
 
-The invites are stored in ``team/invites.json``, so they survive a restart. Those that
-can no longer be used stay there for a while, so that a latecomer is told why.
+The invites are stored in ``team/invites.json``, so they survive a restart. Used,
+revoked and expired invites stay there for a while, so that a person who tries one is
+told why it no longer works.
 """
 
 import os
@@ -66,7 +67,8 @@ MAX_CLOSED_INVITES = 256
 """Number of used, revoked and expired invites that are remembered."""
 
 MAX_QUEUED_APPLICATIONS = 16
-"""Maximum number of applications that wait for their turn to be signed."""
+"""Maximum number of join requests that can wait for this device to sign their
+admission."""
 
 SHARED_KEY_CLUSTER = (
     "this node is in a shared-key cluster, which has no invites; to add a host, copy"
@@ -106,7 +108,8 @@ class InviteManager:
         self._known_people = known_people
         self._path = member.settings.data / TEAM_DIRECTORY / INVITES_FILE
         self._invites = {invite.id: invite for invite in _read_invites(self._path)}
-        # Held from the check of an invite until the change to it is on disk.
+        # This lock is held from validating an invite until the updated invite is on
+        # disk.
         self._lock = DeferredLock()
 
     # --- The inviter's requests -------------------------------------------------------
@@ -282,9 +285,9 @@ class InviteManager:
         return Inviter(roster=team.roster, key=key, person=team.person)
 
     def _addresses(self) -> tuple[Address, ...]:
-        """Return this node's own address, and those of the most useful members."""
+        """Return the addresses to put in an invite code: ours, then other members'."""
         member = self._member
-        # An address on loopback is useful only if that is all that the user wants.
+        # Include loopback addresses only if this node itself listens on loopback.
         allows_loopback = is_loopback(member.bound.host)
         others = [
             other.address
@@ -308,7 +311,7 @@ class InviteManager:
         return tuple(usable[:MAX_CODE_ADDRESSES])
 
     async def _save(self, invite: IssuedInvite) -> None:
-        """Add or replace an invite, once the change is on disk."""
+        """Add or replace an invite, writing it to disk before updating memory."""
         invites = self._invites | {invite.id: invite}
         now_ms = wall_ms()
         closed = [

@@ -119,7 +119,9 @@ class JoinClient(Struct):
     def _ask_all(
         self, query: InviteQuery, exchange: JoinExchange
     ) -> Deferred[InviterMessage | None]:
-        """Ask through every address at once, and return the first valid response."""
+        """
+        Send a request to all addresses at once, and return the first valid response.
+        """
         requests = [
             send_invite_query(self.net, address, query, REQUEST_TIMEOUT).addCallback(
                 self._read_reply, address, exchange

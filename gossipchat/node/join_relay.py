@@ -31,17 +31,18 @@ FORWARD_TIMEOUT = 4.0
 """Seconds that a member waits for the inviter's response."""
 
 STRANGER_RATE = 2.0
-"""Requests per second from one site. A waiting joiner sends far fewer."""
+"""Maximum join requests per second from one network (see ``site_of``). A device that is
+waiting to join sends far fewer."""
 
 MEMBER_RATE = 20.0
-"""Requests per second that one member accepts from all strangers together, and
-therefore also from each link."""
+"""Maximum join requests per second that a member accepts from all non-members together.
+A member forwards no more than this, so the limit also applies to each link."""
 
 TOTAL_LINK_RATE = 100.0
-"""Requests per second from all links together. Each takes about 0.3 ms."""
+"""Maximum join requests per second from all links together. Each takes about 0.3 ms."""
 
 BURST_SECONDS = 5.0
-"""A burst may be as large as the requests of this many seconds."""
+"""Size of the burst that each rate limit allows, in seconds' worth of requests."""
 
 MAX_SOURCES = 1024
 
@@ -58,7 +59,7 @@ class RequestLimiter:
         self._sources = BoundedDict[Hashable, TokenBucket](MAX_SOURCES)
 
     def allows(self, source: Hashable, now: float) -> bool:
-        """Charge a request, unless it exceeds a limit."""
+        """Return whether a request is within the rate limits, and count it if so."""
         bucket = self._sources.get(source) or _bucket(self._rate_per_source)
         if bucket.time_until_token(now) or self._total.time_until_token(now):
             return False

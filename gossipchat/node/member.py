@@ -988,7 +988,8 @@ class RunningMember:
             keyring = self.keyring
             join: Callable[[Address], object] = self._seeds.join
             if self.transport.team_id is not None:
-                # A device that has been away does not have the current cluster key.
+                # Derive the beacon key from the team's ID, because a device that has
+                # been offline may not have the current cluster key.
                 keyring = KeyRing([team_key(self.transport.team_id, b"beacon")])
                 join = self._respond_to_beacon
             discovery = Discovery(
@@ -1073,7 +1074,8 @@ class RunningMember:
                 self._check_peer_version(event)
             case events.PacketRejected():
                 self.driver.counts["dropped.undecodable"] += 1
-                # In a team, unknown keys are normal, and a link resolves them.
+                # In a team, a packet with an unknown key is normal after a key
+                # rotation. The nodes exchange the new key over a link.
                 if self.peer.team is None or not event.unknown_key:
                     self._handle_event(event)
             case events.StreamReceived(message=PushPull()):

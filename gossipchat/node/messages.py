@@ -42,8 +42,8 @@ POLL_INTERVAL = 0.05
 """Seconds between progress checks while waiting for missing entries."""
 
 MAX_REVISIONS = 4096
-"""Number of conversations whose revision is remembered. Forgetting one only makes
-clients load its messages once more."""
+"""Maximum number of conversations whose revision number is remembered (see
+``revision_of``). Forgetting a revision only makes clients reload that conversation."""
 
 
 class MessageService:
@@ -70,7 +70,12 @@ class MessageService:
         self._revisions = BoundedDict[Conversation, int](MAX_REVISIONS)
 
     def revision_of(self, conversation: Conversation) -> int:
-        """Return a number that changes whenever a removal hides messages."""
+        """
+        Return a number that changes whenever a conversation's messages are hidden.
+
+        Messages are hidden when their device is removed from the team. Clients reload
+        the conversation when the number changes.
+        """
         return self._revisions.get(conversation, 0)
 
     def revise(self, conversation: Conversation) -> None:

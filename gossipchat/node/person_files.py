@@ -23,7 +23,8 @@ MAX_READ_BYTES = 1 << 20
 MAX_LISTED_FILES = 1000
 
 SendSay = Callable[[Conversation, Say, EntryId | None, str | None], Awaitable[EntryId]]
-"""Sends a message, given the message that it answers and its idempotency token."""
+"""A function that sends a message, given its conversation, its body, the message that
+it replies to and its idempotency token."""
 
 
 class FileUpdate(Struct, frozen=True, kw_only=True):
@@ -62,7 +63,9 @@ class FileReader:
 
     @deferred
     async def read(self, offset: int, length: int) -> bytes:
-        """Return up to ``MAX_READ_BYTES`` of verified content, or none at the end."""
+        """
+        Return up to ``MAX_READ_BYTES`` of verified content, or ``b""`` at the end.
+        """
         if self._is_closed or offset < 0:
             raise UsageError(f"cannot read {self.attachment.name} at {offset}")
         self._access.require(self._conversation)
@@ -171,7 +174,7 @@ class PersonFiles:
         if part is None:
             raise RefusedError(f"{attachment.name} has no thumbnail")
         await self._service.download(part.ref(message.id.author))
-        # The download may have taken minutes.
+        # Check access again, because the download may have taken minutes.
         await self._find(target)
         return FileReader(self._service, self._access, message, attachment, part)
 
@@ -184,7 +187,7 @@ class PersonFiles:
 
     @deferred
     async def cancel(self, target: EntryId) -> FileStatus:
-        """Stop a download. A later one continues where it has stopped."""
+        """Stop a download. A later download of the file resumes from that point."""
         file = await self._find_file(target)
         self._service.cancel(file)
         return self._service.status(file)

@@ -45,8 +45,8 @@ IDLE_TIMEOUT_VARIABLE = "GOSSIPCHAT_IDLE_TIMEOUT"
 ``gossipchat chat`` sets it for a node that it starts."""
 
 AWAIT_TEAM_VARIABLE = "GOSSIPCHAT_AWAIT_TEAM"
-"""Environment variable that makes a node without a team or a key keep to itself. Its
-network options are then meant for the team that it is about to create or join."""
+"""Environment variable that keeps a node off the network while it has neither a team
+nor a cluster key. Its network options take effect once it creates or joins a team."""
 
 CRASH_MESSAGE = (
     "the node is shutting down because of a bug in gossipchat; all acknowledged"

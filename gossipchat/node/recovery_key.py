@@ -1,4 +1,4 @@
-"""The file that holds a team's recovery key until its owner puts it away."""
+"""The file that holds a team's recovery key until the owner stores it elsewhere."""
 
 from contextlib import suppress
 from pathlib import Path

@@ -1,4 +1,4 @@
-"""Describe roster statements, and refusals to sign them, in words."""
+"""Generate the user-facing text for roster changes, and for refused changes."""
 
 import shlex
 from collections.abc import Iterable
@@ -20,7 +20,8 @@ from gossipchat.types import AuthorKey
 PERSON_PREFIX_DIGITS = 8
 
 KEY_PREFIX_DIGITS = 16
-"""A thief could find a key that shares a shorter prefix with the stolen one."""
+"""Number of hex digits shown of a device key. With fewer digits, an attacker could
+generate a key that looks the same as another device's."""
 
 MAX_DEVICE_NAME_CHARACTERS = 40
 
@@ -32,7 +33,7 @@ _ROLE_NAMES = {
 
 
 class RosterText:
-    """Put the contents of one roster into sentences."""
+    """Describe the statements and people in a team's roster as English sentences."""
 
     def __init__(self, roster: TeamRoster, people: PeopleService) -> None:
         self._roster = roster
@@ -58,7 +59,7 @@ class RosterText:
         return " ".join(sentences)
 
     def void(self, statement: RosterStatement, unmet: RosterEdit) -> str:
-        """Report the effect of a statement that has become void."""
+        """Describe the consequence of a statement being overruled by another change."""
         nick = self.nick(unmet.person, unmet.handle)
         if unmet.is_removal:
             effect = f"{nick} is back in the team"
@@ -111,7 +112,7 @@ class RosterText:
         )
 
     def nick(self, person: PersonId, given_handle: str = "") -> str:
-        """Name a person, who may never have been on this node's roster."""
+        """Return a person's nick, even if they were never on this node's roster."""
         known = self._people.get(person)
         if known.devices or known.is_removed:
             return known.nick
@@ -123,7 +124,9 @@ class RosterText:
     def _signer(self, statement: RosterStatement) -> str:
         if statement.body.authority is None:
             return "The recovery key"
-        # A kept grant can name someone else's authority, so go by the key that signed.
+        # Identify the signer by device key. The ``authority`` field is unreliable,
+        # because a grant that was kept after its signer's removal can name someone
+        # else's authority.
         device = statement.signer
         former = (
             person for person, key in self._roster.former_devices if key == device

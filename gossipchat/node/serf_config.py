@@ -28,10 +28,11 @@ DURATION_KEYS = {
     "reconnect_timeout": "dead_timeout",
     "tombstone_timeout": "left_timeout",
 }
-"""The keys that hold a duration, and their settings in the ``membership`` table."""
+"""The Serf configuration keys that hold a duration, each mapped to the equivalent
+setting in the ``membership`` table."""
 
 BUILT_IN_KEYS = {"snapshot_path", "rejoin_after_leave", "leave_on_terminate"}
-"""The keys that turn on something that a node always does."""
+"""The Serf configuration keys that enable a feature which is always on in a node."""
 
 _TYPE_DESCRIPTIONS: dict[type, str] = {
     list: "an array",

@@ -2,9 +2,10 @@
 Keep the owner's ``Preferences`` the same on all of the owner's devices.
 
 ``chat.handovers`` carries named values between the devices, and the latest value of
-each name wins. This module translates between those values and the local preferences.
-It compares both with the value that they last agreed on, which shows which side has
-changed. A change that a crash interrupted is therefore picked up at the next start.
+each name wins. This module translates between those shared values and the local
+preferences. It works like a three-way merge: comparing both sides with the last value
+that they had in common shows which side has changed. A change that a crash interrupted
+is therefore picked up at the next start.
 
 Each device publishes its read markers under names of its own. A message counts as read
 if any device has read it, so concurrent reading never conflicts.
@@ -51,7 +52,8 @@ SHARE_DELAY = 0.3
 """Seconds for which local changes are collected before they are shared."""
 
 SUBJECTS_PER_TURN = 32
-"""Number of conversations and people that are compared in one reactor turn."""
+"""Number of conversations and people whose preferences are synchronized in one reactor
+turn."""
 
 _DEFAULT = b""
 _MUTED = b"1"
@@ -112,7 +114,8 @@ class SharedPreferences:
         self._on_applied = on_applied
         self._timer = CoalescedCall(reactor, self._compare)
         self._stale: dict[str, None] = {}
-        """The subjects that have to be compared."""
+        """The conversations and people whose local and shared preferences may
+        differ."""
         self._outgoing: dict[bytes, bytes] = {}
         self._is_comparing = False
         self._is_stopped = False
@@ -120,7 +123,12 @@ class SharedPreferences:
         self.handle_changed(PreferencesChanged())
 
     def warnings(self) -> list[str]:
-        """Warn while removing the owner's other devices would lose messages."""
+        """
+        Return a warning if this device is still waiting for message keys.
+
+        The keys come from the owner's other devices, so removing those devices now
+        would lose messages.
+        """
         is_waiting = self._handovers.siblings and not self._handovers.is_complete
         return [_INCOMPLETE_WARNING] if is_waiting else []
 
@@ -143,7 +151,7 @@ class SharedPreferences:
         self._schedule(subjects, 0)
 
     def stop(self) -> None:
-        """Stop comparing. The next start picks up any remaining changes."""
+        """Stop synchronizing. The next start picks up any remaining changes."""
         self._is_stopped = True
         self._timer.cancel()
 
@@ -196,7 +204,9 @@ class SharedPreferences:
             self._share(name, local)
         elif stored is not None:
             self._apply(setting, target, stored)
-            # An invalid value changes nothing, and must not look like a local change.
+            # Record the resulting local value, not the received one. An invalid value
+            # is not applied, and the difference would otherwise look like a local
+            # change.
             self._preferences.set_agreed(name, self._local_value(setting, target))
             self._on_applied(target)
 
@@ -212,7 +222,9 @@ class SharedPreferences:
 
     def _apply(self, setting: _Setting, target: MuteTarget, value: bytes) -> None:
         if setting is _Setting.MUTE or not isinstance(target, Conversation):
-            with suppress(RefusedError):  # Too many are muted.
+            # This fails if the limit on muted conversations and people has been
+            # reached.
+            with suppress(RefusedError):
                 self._preferences.set_muted(
                     target, is_muted=value == _MUTED, must_save=False
                 )
@@ -243,7 +255,8 @@ class SharedPreferences:
             if position := self._position_of(device, subject):
                 positions.append(position)
         for device in people.former_devices_of(people.owner):
-            # A thief could have marked all future messages as read.
+            # Ignore read positions after the device's removal. Someone who stole the
+            # device could have marked all future messages as read.
             removed_ms = self._preferences.removal_time(
                 device.hex(), self._handovers.wall_ms
             )
@@ -293,7 +306,11 @@ class SharedPreferences:
         return None if room is None else f"&{room.id.hex()}"
 
     def _target_of(self, subject: str) -> MuteTarget | None:
-        """Resolve a subject. A private room is compared again once it is known."""
+        """
+        Return the conversation or person that a subject string names, or None.
+
+        The preferences of an unknown private room are synchronized once it is known.
+        """
         if subject.startswith("&"):
             rooms = self._chat.private_rooms.by_name
             for name, room in rooms.items():

@@ -1,4 +1,4 @@
-"""What a node needs to start over after it has joined or left a team."""
+"""Files that carry the owner's name and peer addresses across a change of team."""
 
 from collections.abc import Sequence
 from contextlib import suppress
@@ -15,7 +15,7 @@ CONTACTS_FILE = "contacts.json"
 
 
 class OwnerName(Struct, frozen=True, kw_only=True):
-    """The name that the node's person takes along to a new database."""
+    """The owner's name, saved so that it survives the switch to a new database."""
 
     handle: str
     display_name: str = ""

@@ -104,7 +104,8 @@ class TeamStatus(Struct, frozen=True, kw_only=True):
     """Whether this device is off the roster."""
     key_fingerprint: str
     roster_digest: str
-    """The start of a hash of the statements, for comparing nodes."""
+    """A prefix of the hash of the roster's statements. Nodes with the same statements
+    have the same digest."""
     device_count: int
 
     @classmethod
@@ -173,7 +174,7 @@ class NodeStatus(Struct, frozen=True):
 
 
 def team_warnings(team: TeamMachine | None) -> list[str]:
-    """Return warnings about this device's place in its team."""
+    """Return warnings if this device was removed or cannot save the team's state."""
     warnings = []
     if team is not None and team.is_removed:
         warnings.append(REMOVED_WARNING)

@@ -50,10 +50,12 @@ log = Logger()
 DISMISSED_FILE = "team/dismissed.json"
 
 MAX_REPORTS = 20
-"""Maximum number of void changes that are reported at a time."""
+"""Maximum number of overruled roster changes that are reported to the user at a
+time."""
 
 MAX_EXAMINED_VOID_STATEMENTS = 512
-"""Limits the CPU time of a report. A removed admin can sign thousands of statements."""
+"""Maximum number of overruled statements that are examined for one report. This limits
+CPU time, because a removed admin can sign thousands of statements."""
 
 MIN_ID_DIGITS = 4
 """The shortest prefix by which a user can name a device or a change."""
@@ -78,7 +80,8 @@ class PendingReview(NamedTuple):
     """What the user has to confirm before an edit is signed."""
 
     changes: list[DescribedChange]
-    """The earlier changes to keep or discard."""
+    """The earlier roster changes that the edit would undo unless the user keeps
+    them."""
     warning: str
     """A consequence that the user may not expect, or an empty string."""
 
@@ -107,7 +110,7 @@ class TeamAdmin:
         self._reactor = reactor
         self._dismissed_path = member.settings.data / DISMISSED_FILE
         self._dismissed = set(read_json(self._dismissed_path, list[str]) or ())
-        # Each statement must be signed on top of the previous one.
+        # Edits are serialized, because each statement must build on the previous one.
         self._lock = DeferredLock()
         self._watchers: Watchers[None] = Watchers()
         self._is_removing_leavers = False
@@ -157,7 +160,7 @@ class TeamAdmin:
         )
 
     def void_changes(self) -> list[DescribedChange]:
-        """Return the changes that were undone, and that the user has not dismissed."""
+        """Return the overruled roster changes that the user has not dismissed."""
         text = self._text()
         return [
             DescribedChange(statement, text.void(statement, edit))
@@ -174,7 +177,7 @@ class TeamAdmin:
         return str(path) if path.exists() else None
 
     def warnings(self) -> list[str]:
-        """Describe what this node's user should deal with."""
+        """Return warnings about the team that need this node's user to act."""
         warnings = [
             f"{change.text} See `gossipchat team`." for change in self.void_changes()
         ]
@@ -220,12 +223,12 @@ class TeamAdmin:
         raise RefusedError(reason)
 
     def edit_to_repeat(self, change: str) -> RosterEdit:
-        """Return the edit that repeats a void change, given a prefix of its ID."""
+        """Return the edit that redoes an overruled change, given a prefix of its ID."""
         return self._find_void(change)[1]
 
     @deferred
     async def dismiss(self, change: str) -> None:
-        """Stop reporting a void change, given a prefix of its ID."""
+        """Stop reporting an overruled change, given a prefix of its ID."""
         statement, _ = self._find_void(change)
         async with self._lock:
             await self._dismiss([statement.id.hex()])
@@ -233,7 +236,7 @@ class TeamAdmin:
     @deferred
     async def ask_for_removal(self) -> bool:
         """
-        Ask a higher rank to remove this node's person from the team.
+        Ask someone with a higher role to remove this node's person from the team.
 
         Returns:
             Whether another node has received the request. Only a primary device can
@@ -375,7 +378,7 @@ class TeamAdmin:
 
     @deferred
     async def _remove_leavers(self) -> None:
-        """Remove the people who asked for it, unless that needs a review."""
+        """Remove the people who asked to leave, unless the user must confirm first."""
         roster = self.roster
         is_waiting = False
         for person, tips in _leave_requests(roster).items():
@@ -404,7 +407,12 @@ class TeamAdmin:
         return is_admin and has_room_for_automatic_removal(self.roster, signer)
 
     def _has_entries(self, person: PersonId, tips: Iterable[KeptTip]) -> bool:
-        """Check that a removal signed now would keep a person's latest messages."""
+        """
+        Return whether this node has a person's log entries up to the given tips.
+
+        A removal preserves only the entries that its signer has, so signing it earlier
+        would hide the person's latest messages.
+        """
         kept_tips = self._member.peer.replication.kept_tips
         stored = {
             tip.epoch: tip.seq

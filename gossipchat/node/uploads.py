@@ -56,7 +56,9 @@ class UploadHost(Protocol):
     async def end_upload(
         self, upload: Upload, drafts: Sequence[FileDraft], committed: Sequence[FileRef]
     ) -> None:
-        """Keep an upload's files if they have been sent, and otherwise delete them."""
+        """
+        Keep an upload's files if their message was sent, and otherwise delete them.
+        """
 
 
 class Upload:
@@ -88,7 +90,8 @@ class Upload:
         self._received_bytes = 0
         self._start = b""
         self._drafts: list[FileDraft] = []
-        """The file as it was uploaded, followed by those that were made from it."""
+        """The file as it was uploaded, followed by any files derived from it, such as a
+        thumbnail."""
         self._committed: list[FileRef] = []
         self._attachment: Attachment | None = None
         self._process: ImageProcess | None = None
@@ -152,7 +155,8 @@ class Upload:
             return
         self._received_bytes += len(data)
         self._start += data[: MAGIC_BYTES - len(self._start)]
-        # HEIC, AVIF, MP4 and QuickTime share one container. Raw photos use TIFF's.
+        # Warn about formats whose metadata is not removed. ``ftyp`` marks HEIC, AVIF,
+        # MP4 and QuickTime files, and raw photos start like TIFF files.
         if self._start[4:8] == b"ftyp" or self._start.startswith(_TIFF_MAGIC):
             self.warning = METADATA_WARNING
         try:
@@ -265,9 +269,10 @@ class Upload:
 
 def _shielded(work: Deferred[T]) -> Deferred[T]:
     """
-    Return a Deferred for a result, which can be canceled without stopping the work.
+    Wrap a Deferred so that canceling the wrapper does not cancel the work.
 
-    A thread may be using the file, or its message may be on its way to the disk.
+    The work must finish, because a thread may be using the file, or the file's message
+    may be in the middle of being written.
     """
     result: Signal[T] = Signal()
     work.addBoth(result.fire)
@@ -275,10 +280,12 @@ def _shielded(work: Deferred[T]) -> Deferred[T]:
 
 
 def _guess_media_type(name: str) -> str:
-    import mimetypes  # This reads the system's tables.
+    # Import lazily, because this module reads the system's MIME tables.
+    import mimetypes
 
     media_type, encoding = mimetypes.guess_type(f"/{name}")
-    # Whether a file is an image depends on its content alone.
+    # Never derive an image type from the name. Images are recognized by their content
+    # alone.
     if media_type is None or encoding is not None or media_type in IMAGE_TYPES:
         return UNKNOWN_MEDIA_TYPE
     return media_type.lower()

@@ -31,7 +31,8 @@ MAX_GUEST_BOOKMARKS = 128
 """The same limit for a guest. It is lower because anyone can connect as many guests."""
 
 MAX_AGREED = 4096
-"""Maximum number of values that are remembered on behalf of linked devices."""
+"""Maximum number of entries in each of ``Preferences.agreed`` and
+``Preferences.read_elsewhere``, which track the state of linked devices."""
 
 SAVE_DELAY = 2.0
 """Seconds for which changes to bookmarks are collected before being written. Markers
@@ -48,16 +49,16 @@ class Bookmark(Struct, frozen=True, kw_only=True, omit_defaults=True):
     closed_at: int | None = None
     """The arrival number of the last message when the conversation was closed."""
     closed_hlc: int | None = None
-    """The timestamp of that message. If the conversation was closed on another device,
-    this is set and ``closed_at`` is not."""
+    """The timestamp of the last message when the conversation was closed. If it was
+    closed on another device, this is set and ``closed_at`` is not."""
     read_marker: int = 0
     """The arrival number of the last message that the person has read on this node."""
     skipped_to: int = 0
-    """The arrival number up to which other devices are known to have read on."""
+    """The arrival number up to which the person has read on their other devices."""
     read_until_ms: int | None = None
     """The read marker as a time, which is the form that IRC clients use."""
     notify: NotifyLevel | None = None
-    """The person's choice, or None if they have not made one."""
+    """The notification level that the person has chosen, or None for the default."""
 
     @property
     def last_read(self) -> int:
@@ -135,7 +136,7 @@ class Preferences:
         return max((time for time in times if time is not None), default=None)
 
     def is_muted(self, target: MuteTarget) -> bool:
-        """Return whether a conversation or a person is itself muted."""
+        """Return whether a conversation or a person is on the mute list."""
         return target in self.muted_conversations or target in self.muted_people
 
     def set_muted(
@@ -184,7 +185,11 @@ class Preferences:
         return [*self.bookmarks, *self.muted_conversations, *self.muted_people]
 
     def set_agreed(self, name: str, value: bytes) -> None:
-        """Record a value that all devices have. The default is the empty value."""
+        """
+        Record the last value of a preference that all linked devices had in common.
+
+        An empty value stands for the default, and is not stored.
+        """
         if value != self.agreed.get(name, b""):
             self.agreed.pop(name, None)
             if value:

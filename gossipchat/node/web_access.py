@@ -12,11 +12,13 @@ class WebAccess(Protocol):
 
     @property
     def is_fixed(self) -> bool:
-        """Whether the node's options keep the web UI open, so that it cannot close."""
+        """
+        Whether the node's options expose the web UI, so that ``close`` is refused.
+        """
 
     @property
     def fingerprint(self) -> str:
-        """The SHA-256 hash of the certificate that other devices see, if it is ours."""
+        """The SHA-256 hash of the web UI's self-signed TLS certificate, if in use."""
 
     def open(self) -> None:
         """

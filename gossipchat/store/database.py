@@ -70,8 +70,8 @@ IS_RULE_CHANGE = "kind IN ('mode', 'invite', 'kick', 'archive')"
 """An SQL condition on ``entries`` for the messages that change a room's rules."""
 
 MAY_HAVE_ATTACHMENT = f"instr(body, x'aa{b'attachment'.hex()}')"
-"""An SQL condition on ``entries`` for the bodies that have that key. A mention of
-someone with that name matches too."""
+"""An SQL condition on ``entries`` that matches bodies with the msgpack key
+``attachment``. It also matches a mention of someone named "attachment"."""
 
 # Epochs and hybrid logical times (hlc) are unsigned 64-bit integers, so their columns
 # hold the result of ``to_signed``.

@@ -1,8 +1,9 @@
 """
-Index the log entries that record attached files, so that they can be found by file ID.
+Index the log entries that announce attached files, so they can be found by file ID.
 
-A record has a target and a lock, so it also has a row in ``edits``. That row is deleted
-when the record is erased or trimmed, and a trigger then deletes the rows of its files.
+Such an entry is the file's *record*. It has a target (its message) and a lock (the hash
+of its deletion key), so it also has a row in ``edits``. That row is deleted when the
+record is erased or trimmed, and a trigger then deletes the rows of its files.
 """
 
 import sqlite3
@@ -23,7 +24,7 @@ _KEY_BYTES = 32
 
 
 class RecordedFile(NamedTuple):
-    """What the database knows about a file whose record it has."""
+    """The log entry that announced a file, and what is known about its copies."""
 
     entry: EntryId
     lock: bytes
@@ -32,7 +33,7 @@ class RecordedFile(NamedTuple):
 
 
 class NoRecord(Enum):
-    """The reason why the database has no record of a file."""
+    """The reason why the database has no log entry for a file."""
 
     DELETED = "deleted"
     UNKNOWN = "unknown"
@@ -47,7 +48,7 @@ class PersistReplicas(Struct, frozen=True):
 
 
 class PersistEviction(Struct, frozen=True):
-    """Remember that this node has evicted a file, and must not be its replica again."""
+    """Remember that this node has evicted a file, and must not replicate it again."""
 
     file: FileRef
 
@@ -68,7 +69,7 @@ def file_record_rows(batch: Batch, first_n: int) -> Iterator[tuple[object, ...]]
 def write_file_fact(
     database: sqlite3.Connection, fact: PersistReplicas | PersistEviction
 ) -> None:
-    """Add to a file's record, unless the record has been removed in the meantime."""
+    """Store a file's replicas or its eviction, unless its log entry is gone."""
     if isinstance(fact, PersistEviction):
         statement = "UPDATE file_records SET was_evicted = 1 WHERE id = ?"
         database.execute(statement, (fact.file.id,))
@@ -81,7 +82,7 @@ def find_records(
     database: sqlite3.Connection, locks: Mapping[FileRef, bytes]
 ) -> dict[FileRef, RecordedFile | NoRecord]:
     """
-    Look up the records of a few hundred files at most.
+    Look up the log entries that announce the given files (a few hundred at most).
 
     Args:
         database: The connection to read from.

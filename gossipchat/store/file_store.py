@@ -61,11 +61,11 @@ class FileRole(StrEnum):
     CACHED = "cached"
     """A local user has downloaded the file."""
     KEPT = "kept"
-    """The file is our own, or we are one of its replicas."""
+    """This node uploaded the file, or stores a replica of it for the uploader."""
 
 
 class SpacePurpose(Enum):
-    """What space is needed for, which decides whose files may be evicted."""
+    """The reason for reserving disk space, which decides which files may be evicted."""
 
     REPLICA = "replica"
     UPLOAD = "upload"
@@ -78,13 +78,14 @@ class DiskFile(Struct, frozen=True, kw_only=True):
     file: FileRef
     role: FileRole
     lock: bytes
-    """The lock of the file's record. It is empty until our own file has been sent."""
+    """The hash of the deletion key of the file's log entry. For a local upload, this is
+    empty until the message has been sent."""
     has_copies: bool = False
     """Whether another member is known to keep the file."""
 
 
 class _Writer:
-    """A file that is open for writing, and that leaves the disk's reserve alone."""
+    """A file that is open for writing. Writes must leave ``min_free_bytes`` free."""
 
     def __init__(self, path: Path, min_free_bytes: int, expected_bytes: int) -> None:
         self.fd = os.open(path, os.O_RDWR | os.O_CREAT, 0o600)
@@ -218,7 +219,7 @@ class FileStore:
         return self._files.get(file.uploader, {}).get(file)
 
     def locks(self) -> dict[FileRef, bytes]:
-        """Return the lock of every file, except those that are about to be sent."""
+        """Map each file to its ``DiskFile.lock``, except uploads not yet sent."""
         return {
             stored.file: stored.lock
             for files in self._files.values()
@@ -265,7 +266,7 @@ class FileStore:
         return draft
 
     def commit_draft(self, draft: FileDraft, file: FileRef) -> None:
-        """Give a finished draft its durable name. Call ``release`` once it is sent."""
+        """Move a finished draft into the store. Call ``release`` after sending it."""
         stored = DiskFile(file=file, role=FileRole.KEPT, lock=b"")
         with _explaining_errors(self._directory):
             directory = self._subdirectory(file.uploader.hex())
@@ -285,13 +286,17 @@ class FileStore:
                 draft.path.unlink()
 
     def release(self, files: Iterable[FileRef]) -> None:
-        """Record that the attempt to send some files has succeeded or been given up."""
+        """Mark committed uploads as no longer being sent, whatever the outcome."""
         self._unsent.difference_update(files)
 
     # --- Downloads --------------------------------------------------------------------
 
     def open_download(self, file: FileRef, lock: bytes, purpose: SpacePurpose) -> bytes:
-        """Prepare to write a file's blocks, and return ``find_missing_chunks``."""
+        """
+        Open a file for ``write_blocks``, and return which chunks are missing.
+
+        The result has the format of ``find_missing_chunks``.
+        """
         # Someone may have deleted or replaced the file since it was opened for reading.
         self._close_descriptors(file)
         stored = self.get(file)
@@ -383,7 +388,7 @@ class FileStore:
         return b"".join(pieces)[start : start + length]
 
     def mark_used(self, file: FileRef) -> None:
-        """Make a file the last of its uploader's to be evicted."""
+        """Mark a file as recently used, so that its uploader's other files go first."""
         stored = self.get(file)
         if stored is not None:
             files = self._files[file.uploader]
@@ -392,17 +397,23 @@ class FileStore:
                 os.utime(self._path_of(stored))
 
     def adopt(self, file: FileRef, lock: bytes, *, has_copies: bool) -> DiskFile | None:
-        """Update a file from its record, and return it if it is still on disk."""
+        """
+        Store a file's lock and whether it has copies, as found in the database.
+
+        The result is the updated file, or None if it is no longer on disk.
+        """
         self.set_has_copies(file, has_copies=has_copies)
         stored = self.get(file)
         if stored is not None and stored.lock != lock:
-            # The next start tries again.
+            # If the rename fails, it is retried at the next start.
             with suppress(OSError):
                 self._rename(stored, replace(stored, lock=lock))
         return self.get(file)
 
     def set_has_copies(self, file: FileRef, *, has_copies: bool) -> None:
-        """Record whether another member keeps a file, so that ours can be evicted."""
+        """
+        Record whether another member stores a file, which allows evicting it here.
+        """
         stored = self.get(file)
         if stored is not None:
             self._files[file.uploader][file] = replace(stored, has_copies=has_copies)
@@ -518,14 +529,17 @@ class FileStore:
         self, uploader: AuthorKey, charge: int, purpose: SpacePurpose
     ) -> Iterator[DiskFile]:
         """
-        Yield the files that may make way for a new one: downloads, then kept files.
+        Yield the files that may be evicted for a new one: downloads, then kept files.
 
-        In each group, the uploader who uses the most space loses a file first. Nothing
-        of a smaller uploader is given up for a replica, so a flood of uploads soon
-        displaces only itself. A local user's request can also take the space of any
-        download. A local download can take that of any kept file, but only while kept
-        files fill more than half of the quota. Otherwise one huge file that everyone
-        opens would displace every copy of every other file.
+        Kept files are our own uploads and the replicas that we store for other members.
+        In each group, the uploader who uses the most space loses a file first. A new
+        replica never evicts the files of an uploader who uses less space, so a member
+        who floods the cluster with uploads soon evicts only their own files.
+
+        A local user's request can also evict any download. A local download can evict
+        any kept file, but only while kept files fill more than half of the quota.
+        Otherwise one huge file that everyone opens would displace every copy of every
+        other file.
         """
         charges = self._charges + Counter({uploader: charge})
         for is_kept in (False, True):
@@ -546,7 +560,11 @@ class FileStore:
                     yield victim
 
     def _unprotected_bytes(self, purpose: SpacePurpose, *, is_kept: bool) -> int:
-        """Return how much of a group may be evicted regardless of who uploaded it."""
+        """
+        Return how many bytes may be evicted regardless of who uploaded them.
+
+        ``is_kept`` selects between the kept files and the downloads.
+        """
         if not is_kept:
             return 0 if purpose is SpacePurpose.REPLICA else self._used_bytes
         if purpose is not SpacePurpose.DOWNLOAD:

@@ -1,5 +1,7 @@
 """
-Store the items that the owner's devices share, and find the keys that they lack.
+Store the keys and preferences that the owner's linked devices share.
+
+This module also finds the direct messages whose keys those devices lack.
 
 ``chat.handovers`` drives this. The functions that write must be called inside a
 transaction.
@@ -45,13 +47,15 @@ from gossipchat.store.database import (
 from gossipchat.types import AuthorKey, EntryId, FeedId
 
 MAX_SCANNED_ROWS = 50_000
-"""Number of arrivals, in any conversation, that one step of a scan passes over."""
+"""Maximum range of arrival numbers that one step of the search for unshared keys
+covers."""
 
 MAX_OPENED_MESSAGES = 64
-"""Number of messages that one step decrypts. They are shown in one reactor turn."""
+"""Maximum number of direct messages that are decrypted in one step. The messages of a
+step are all delivered in one reactor turn."""
 
 MAX_STEP_BYTES = 256 * 1024
-"""Total size of the messages after which a step takes on no more."""
+"""Total size of the processed messages at which a step ends."""
 
 _DEVICE_BYTES = 32
 
@@ -70,7 +74,8 @@ class SharedItemTables:
 
     def __init__(self, database: sqlite3.Connection) -> None:
         self._database = database
-        # Most nodes never have a key, and this spares them a query for each batch.
+        # Most nodes never store a message key. This flag saves them a query for each
+        # batch.
         self._may_have_keys = bool(
             fetch_value(database, "SELECT 1 FROM message_keys LIMIT 1")
         )
@@ -130,7 +135,7 @@ class SharedItemTables:
         )
 
     def _message_key(self, name: bytes) -> tuple[bytes, frozenset[AuthorKey]]:
-        """Return a key that has been handed over and its holders, or empty values."""
+        """Return a stored message key and the devices that have it, or empty values."""
         row = self._database.execute(
             "SELECT key, holders FROM message_keys WHERE name = ?", (name,)
         ).fetchone()
@@ -157,7 +162,11 @@ class SharedItemTables:
     def find_unshared(
         self, request: FindUnsharedKeys, last_n: int
     ) -> UnsharedKeysFound:
-        """Examine the next few direct messages, up to arrival number ``last_n``."""
+        """
+        Find the next few direct messages whose keys a linked device lacks.
+
+        The search ends at arrival number ``last_n``.
+        """
         after = self._scan_start(request)
         end = min(after + MAX_SCANNED_ROWS, last_n)
         rows = self._database.execute(
@@ -198,7 +207,12 @@ class SharedItemTables:
         )
 
     def _scan_start(self, request: FindUnsharedKeys) -> int:
-        """Record the position in a request, or look it up if the request has none."""
+        """
+        Return the arrival number after which the search for unshared keys resumes.
+
+        A position in the request is saved and used. Otherwise the saved position is
+        used, unless the set of devices has changed.
+        """
         devices = sha256(_pack(request.devices)).digest()
         if request.after is not None:
             set_mark(self._database, "shared_with", devices)
@@ -228,12 +242,11 @@ class SharedItemTables:
         self, request: OpenMessages
     ) -> tuple[list[tuple[int, ChatMessage]], bool]:
         """
-        Decrypt the next few messages whose keys are due. The caller stores them.
+        Decrypt the next few direct messages for which a linked device sent the key.
 
-        A key whose message is missing becomes due again when that message arrives.
-
-        Returns:
-            Each message with the row ID of its feed, and whether keys remain.
+        The caller stores the messages. If a key's message has not arrived yet, the key
+        is tried again when it does. The result is a list of the messages, each with the
+        row ID of its feed, and whether more keys are waiting.
         """
         due = self._database.execute(
             "SELECT rowid, name, key FROM message_keys INDEXED BY due_message_keys"

@@ -34,15 +34,16 @@ from gossipchat.store.rows import SELECT_MESSAGES, message_from_row
 from gossipchat.types import AuthorKey, FeedId
 
 MAX_ROWS_PER_STEP = 256
-"""Number of messages and feeds after which a step ends."""
+"""Maximum number of messages and feeds that are processed in one step of hiding."""
 
 MAX_BYTES_PER_STEP = 256 * 1024
 
 MAX_NAMES_PER_DEVICE = 1024
-"""Maximum number of a device's people whose name statements are read again."""
+"""Maximum number of people on one device whose names are reloaded after its entries
+have been hidden or restored."""
 
 MAX_BRANCH_RECORDS = 4096
-"""Maximum number of a device's room records that are recognized in branches."""
+"""Maximum number of private-room records that are read from a device's forked feeds."""
 
 _NAME_HEADER_END = msgpack.encode([EntryKind.PERSON, None, None, None])[1:]
 """The last bytes of a name statement's header. Few other batches contain them."""
@@ -52,7 +53,7 @@ _ALL_ENTRIES = span(1, MAX_SEQ)
 
 class HidingStep:
     """
-    Do one step of an ``ApplyKept`` request.
+    One step of hiding a removed device's messages, or of restoring them.
 
     Attributes:
         hidden: The messages that have left ``entries``.
@@ -167,7 +168,11 @@ def read_restricted_devices(database: sqlite3.Connection) -> tuple[AuthorKey, ..
 def read_names(
     database: sqlite3.Connection, sources: Mapping[AuthorKey, KeptRanges | None]
 ) -> tuple[StoredName, ...]:
-    """Return the latest name statements of some devices among their kept entries."""
+    """
+    Return the latest name statements that the given devices wrote.
+
+    For a removed device, only the entries that its removal preserved are considered.
+    """
     names: list[StoredName] = []
     for device, kept in sources.items():
         latest: dict[object, StoredName] = {}
@@ -188,7 +193,11 @@ def read_names(
 def read_branch_records(
     database: sqlite3.Connection, device: AuthorKey, kept: KeptRanges | None
 ) -> frozenset[bytes]:
-    """Return the digests of a device's kept room records that are in branches."""
+    """
+    Return the digests of the room records in a removed device's forked feeds.
+
+    Only the records that the removal preserved (``kept``) are included.
+    """
     if kept is None:
         return frozenset()
     digests: set[bytes] = set()

@@ -22,7 +22,8 @@ from gossipchat.store.database import kind_in, to_signed, to_unsigned
 from gossipchat.store.reader import Reader, scope_filter
 
 MAX_AUTHORS = 32
-"""Number of devices that a position lists. Those that wrote most recently are kept."""
+"""Maximum number of authoring devices in a ``ReadPosition``. The devices that wrote
+most recently are retained."""
 
 MAX_EXAMINED_AFTER_CLOSING = 1000
 
@@ -34,7 +35,8 @@ IS_UNREAD_ELSEWHERE = f"""(
         json_extract(:read_positions, '$.floor')
     )
 )"""
-"""An SQL condition on ``entries`` and ``feeds``. See ``positions_parameter``."""
+"""An SQL condition on ``entries`` and ``feeds`` that matches the messages which the
+person has not read on another device. See ``positions_parameter``."""
 
 _Hlc = Annotated[int, Meta(ge=0)]
 _Prefix = Annotated[bytes, Meta(min_length=_PREFIX_BYTES, max_length=_PREFIX_BYTES)]
@@ -47,16 +49,18 @@ class ReadPosition(Struct, frozen=True, array_like=True):
     """What a person has read in one conversation on one device."""
 
     authors: Annotated[dict[_Prefix, _Hlc], Meta(max_length=MAX_AUTHORS)] = {}
-    """The last timestamp that has been read, by the start of each device's key."""
+    """For each authoring device, the timestamp of its last message that has been read.
+    The keys are prefixes of the device keys."""
     floor: _Hlc = 0
-    """The timestamp that applies to all other devices."""
+    """The timestamp up to which messages from devices not in ``authors`` count as
+    read."""
     until_ms: int | None = None
     """The read marker as a time, which is the form that IRC clients use."""
     marker: int = 0
     """The arrival number that this position was derived from on the reading device."""
 
     def capped(self, hlc: int) -> ReadPosition:
-        """Return a position that covers no message after a timestamp, and no time."""
+        """Return a copy with all timestamps limited to ``hlc``, and no ``until_ms``."""
         authors = {key: min(read, hlc) for key, read in self.authors.items()}
         return ReadPosition(authors=authors, floor=min(self.floor, hlc))
 
@@ -136,7 +140,7 @@ def newest_hlc(reader: Reader, conversation: Conversation) -> int:
 def first_arrival_after(
     reader: Reader, conversation: Conversation, hlc: int
 ) -> int | None:
-    """Return the lowest arrival number of the next messages after a timestamp."""
+    """Return the first arrival number among the messages newer than a timestamp."""
     in_conversation, parameters = scope_filter(conversation)
     first: int | None
     (first,) = reader.database.execute(

@@ -517,7 +517,9 @@ class Reader:
         return batches
 
     def lock_of(self, entry_id: EntryId) -> bytes | None:
-        """Return the lock of an entry, or None if it has none or cannot be read."""
+        """
+        Return the hash of an entry's deletion key, or None if absent or unreadable.
+        """
         seq = entry_id.seq
         with suppress(DecodeError):
             for batch in self.batches(entry_id.feed, seq, seq, max_bytes=0):

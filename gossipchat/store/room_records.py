@@ -59,7 +59,11 @@ _SELECT_ROOMS = """
 def read_private_rooms(
     database: sqlite3.Connection, local_author: AuthorKey | None
 ) -> tuple[tuple[StoredRoom, ...], tuple[RoomRecord, ...]]:
-    """Return the rooms of this node, and all records of as many of them as fit."""
+    """
+    Return this node's private rooms, and their records up to a size limit.
+
+    A room's records are either all included or all left out.
+    """
     parameters = {
         "welcome": EntryKind.ROOM_WELCOME,
         "local": local_author,

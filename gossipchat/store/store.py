@@ -388,7 +388,7 @@ class Store:
     def open_messages(
         self, request: events.OpenMessages, done: Callback[events.MessagesOpened]
     ) -> None:
-        """Show the next few direct messages whose keys have been handed over."""
+        """Decrypt the next few direct messages whose keys a linked device has sent."""
         self._queue_write(lambda: self._tables.open_messages(request), done)
 
     def rename(self, change: Rename) -> None:

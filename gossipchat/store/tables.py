@@ -424,7 +424,7 @@ class LogTables:
         return self._shared.find_unshared(request, last_n=self.next_n - 1)
 
     def open_messages(self, request: events.OpenMessages) -> events.MessagesOpened:
-        """Show the next few direct messages whose keys have been handed over."""
+        """Decrypt the next few direct messages whose keys a linked device has sent."""
         decrypted, has_more = self._shared.open_due(request)
         shown = []
         for feed_row, message in decrypted:
@@ -591,7 +591,8 @@ class LogTables:
             self.written_bytes += step.written_bytes
             self.written_bytes += WAL_BYTES_PER_ROW * len(step.hidden)
             self.clear_caches()
-            # The message with the highest arrival number may be among them.
+            # Save the highest arrival number, because the message that has it may just
+            # have been hidden.
             set_mark(self.database, "n", self.next_n - 1)
         applied = events.KeptApplied(
             hidden=tuple(step.hidden),
@@ -612,8 +613,9 @@ class LogTables:
     def _rules_to_apply_again(
         self, request: events.ApplyKept
     ) -> tuple[ChatMessage, ...]:
-        # Rules that have outlived their entries are not moved. Chat ignores the hidden
-        # ones, so it needs them again in case they count now.
+        # Hiding does not move the rule changes in ``old_rules``, whose entries
+        # retention has deleted. Chat ignores those of a removed device itself, so it
+        # must see them again in case they have become valid.
         query = "SELECT 1 FROM old_rules WHERE author = ?"
         if not request.rooms and not fetch_value(self.database, query, request.device):
             return ()
@@ -813,8 +815,9 @@ def _write_room_record(database: sqlite3.Connection, record: RoomRecord) -> None
     author, epoch, seq = record.id
     is_change = record.kind == EntryKind.ROOM_CHANGE
     change = try_decode(record.body, RoomChange) if is_change else None
-    # An author repeats a copy whenever retention deletes it, and only the latest is
-    # needed. An original keeps its own entry, which a removal from the team may keep.
+    # An author republishes a copy of a change whenever retention deletes it, so only
+    # the latest copy is stored. An original is stored under its entry ID, which decides
+    # whether it still counts after its author's removal from the team.
     place = author.hex() if change and change.is_copy else record.id
     digest = sha256(f"{place} {record.kind} ".encode() + record.body).digest()
     database.execute(

@@ -32,7 +32,8 @@ IDLE_TIMEOUT_VARIABLE = "GOSSIPCHAT_IDLE_TIMEOUT"
 """The environment variable that makes a node stop when idle (see ``node.process``)."""
 
 AWAIT_TEAM_VARIABLE = "GOSSIPCHAT_AWAIT_TEAM"
-"""The environment variable that keeps a node to itself (see ``node.process``)."""
+"""The environment variable that keeps a node off the network until it has a team (see
+``node.process``)."""
 
 STOP_TIMEOUT = 10.0
 

@@ -385,7 +385,8 @@ class FullScreenSession(ChatSession):
         super()._handle_conversation(conversation)
         if previous is None or previous.revision == conversation.revision:
             return
-        # The removal of a device has hidden messages, or the room with them.
+        # The revision has changed, so a device's removal has hidden some messages or
+        # the whole room. Drop what is cached.
         if self.alert is not None and self.alert.conversation == conversation.id:
             self.alert = None
         if conversation.id in self._timelines:

@@ -18,7 +18,8 @@ from gossipchat.tui.views import ALIVE, DEAD, LEFT, SUSPECT
 from gossipchat.types import escape_invisible
 
 SAME_FAILURE = timedelta(seconds=10)
-"""Devices that stop responding within this time have probably lost the same network."""
+"""Devices that stop responding within this time of each other have probably been cut
+off by the same network failure."""
 
 MAX_LISTED_NAMES = 4
 

@@ -8,8 +8,8 @@ from gossipchat.identity.person import PersonId
 
 REPEAT_INTERVAL = 3.0
 EXPIRY = 6.0
-"""Seconds between our own hints, and until someone else's expires. These are the values
-of IRCv3's ``+typing``."""
+"""Seconds after which another person's typing indicator expires. This value and
+``REPEAT_INTERVAL`` are those of IRCv3's ``+typing``."""
 
 MAX_NAMED_TYPISTS = 2
 

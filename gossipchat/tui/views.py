@@ -146,7 +146,8 @@ def _describe_person_change(
     if previous is None or not _is_present(previous, conversation):
         return _describe_arrival(person) if is_present else None
     if not is_present and not previous.reachable:
-        # Their presence has expired during a partition, or while their laptop sleeps.
+        # The person did not leave. Their presence expired because of a partition, or
+        # because their laptop is asleep.
         return None
     if not is_present:
         action = f"left {conversation.name}" if person.online else "went offline"

@@ -23,7 +23,7 @@ MAX_UPLOADS = 16
 MAX_QUEUED_STATUSES = 1024
 
 READ_BYTES = 512 * 1024
-"""Size of each item of a download."""
+"""Size in bytes of each piece in which a download is streamed to the client."""
 
 
 async def _upload(
@@ -35,7 +35,8 @@ async def _upload(
         conversation, request.name, request.size, original=request.original
     )
     incoming = IncomingFile(upload, request.size, view.id)
-    # These are checked last, because they can change while the node is waiting.
+    # Check the connection and its upload count only now, because both can change during
+    # ``start_upload``.
     if caller.is_closed or len(caller.uploads) >= MAX_UPLOADS:
         incoming.abort()
         raise RefusedError(
@@ -153,8 +154,9 @@ async def _find_message(caller: Caller, target: str) -> ChatMessage:
 class _FileContent(ItemStream):
     """Stream a file, reading one piece ahead of the client."""
 
-    # A client that has exited looks like one that has only closed its sending side. The
-    # node would fetch the whole file before it noticed the difference.
+    # Setting ``follows`` ends the stream when the client closes its sending side. That
+    # is the only sign that the client has exited, and the node would otherwise fetch
+    # the whole file before it noticed.
     follows = True
 
     def __init__(self, open_file: Callable[[], Deferred[FileReader]]) -> None:
@@ -205,6 +207,7 @@ class _FileContent(ItemStream):
         self._wake()
 
     def _fail(self, failure: Failure) -> None:
-        # The request's ID may already belong to another stream.
+        # Do not fail a finished stream. Its request ID may have been reused by another
+        # stream.
         if not self.finished:
             super()._fail(failure)

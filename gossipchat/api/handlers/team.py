@@ -21,7 +21,8 @@ def team_info(caller: Caller) -> schema.TeamInfo:
     is_owner = caller.access >= schema.Access.OWNER
     return schema.TeamInfo(
         mode=node.admission_mode,
-        # The full ID is the secret that keeps strangers from opening a link.
+        # Do not reveal the full team ID. It is the secret that keeps strangers from
+        # opening a link.
         id=roster.team.id.hex()[:TEAM_ID_DIGITS],
         name=roster.name,
         role=caller.person.role,
@@ -83,7 +84,8 @@ async def _primary_device(
 async def _owner(caller: Caller, request: schema.OwnerRequest) -> schema.RosterReview:
     node = caller.node
     _admin(caller)
-    # A thief with the owner's laptop may have removed the person who is to take over.
+    # Look among removed people too. Someone who stole the owner's laptop may have
+    # removed the intended new owner.
     person = caller.resolve_person(request.user)
     is_local = person.id == node.people.owner
     if person.role is Role.OWNER and not is_local:

@@ -32,7 +32,7 @@ from gossipchat.client.formatting import escape_controls, files_table
 from gossipchat.errors import RefusedError
 
 POLL_INTERVAL = 0.2
-"""Seconds between checks on a file's copies."""
+"""Seconds between checks of whether other members have stored an uploaded file."""
 
 TOO_LARGE_TO_COPY = (
     "this file is too large to be copied to other members automatically; keep this node"
@@ -145,7 +145,9 @@ def files(session: NodeSession, room: str | None, limit: int) -> None:
 def _wait_until_safe(client: Client, message_id: str) -> None:
     if sys.stderr.isatty():
         _print_note("sent; waiting for other members to store the file")
-    client.output_fd = None  # The reader may exit as soon as it has the ID.
+    # Stop watching standard output. The program that reads it may exit as soon as it
+    # has the message ID.
+    client.output_fd = None
     while not (status := _status_of(client, message_id)).is_safe:
         if status.state is not schema.Availability.STORED:
             raise RefusedError("the file was sent, but this node no longer has it")

@@ -140,7 +140,8 @@ def accept(
     from gossipchat.tui.main import run_chat
 
     if any(option.startswith("gossipchat:") for option in node_options):
-        # Other users of this computer could read it from the list of processes.
+        # Refuse an invite code in the arguments, where other users of this computer
+        # could read it from the process list.
         raise click.UsageError("run the command without the code, and then paste it")
     request = schema.AcceptRequest(code=_read_code(), nick=nick, leave_team=yes)
     accept_invite(data_dir, node_options, request, stop_when_idle=not no_open)

@@ -21,7 +21,8 @@ from gossipchat.identity.person import Role
 SHORT_ID_DIGITS = 12
 
 DISCARD_ALL = "all"
-"""An admin can sign more changes than anyone could read, or a removal can keep."""
+"""The value of ``--discard`` that discards every earlier change. An admin can sign more
+changes than anyone could review, or than one removal can preserve."""
 
 MAX_KEY_FILE_BYTES = 4096
 
@@ -41,14 +42,14 @@ nick_argument = click.argument(
 
 
 class _ReviewOptions(NamedTuple):
-    """The answers to a review that were given on the command line."""
+    """The ``--yes`` and ``--discard`` options, which answer prompts in advance."""
 
     yes: bool
     discard: tuple[str, ...]
 
 
 def review_options(command: Command) -> Command:
-    """Add the options that answer a review in advance."""
+    """Add ``--yes`` and ``--discard``, which answer a roster edit's prompts."""
     yes = click.option(
         "--yes", "-y", is_flag=True, help="Keep the earlier changes without asking."
     )
@@ -226,7 +227,7 @@ def _read_key(path: Path) -> str:
 def _change(
     session: NodeSession, request: RosterRequest, options: _ReviewOptions, outcome: str
 ) -> None:
-    """Send a request, and send it again after the review if it needs one."""
+    """Send a roster request, and resend it with the user's confirmation if needed."""
     result = session.client.request(request)
     if not result.is_done:
         keep = _review(result, options)
@@ -236,9 +237,10 @@ def _change(
 
 def _review(review: schema.RosterReview, options: _ReviewOptions) -> tuple[str, ...]:
     """
-    Return the IDs of the earlier changes to keep.
+    Ask the user which earlier roster changes to keep, and return their IDs.
 
-    A script cannot be asked, so it keeps the roster as it is apart from ``--discard``.
+    Without a terminal, or with ``--yes``, every change is kept except those named by
+    ``--discard``.
     """
     ids = [change.id for change in review.changes]
     if DISCARD_ALL in options.discard:

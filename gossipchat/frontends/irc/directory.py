@@ -75,7 +75,8 @@ class UserDirectory:
         """All connected clients, including those that have not registered yet."""
 
         self._charged: dict[PersonId, AuthorKey] = {}
-        """The device whose part of ``budget`` each remote user counts toward."""
+        """For each remote user, the device that ``budget`` charges for the user's
+        memory."""
         self._subscribers: dict[Room, dict[LocalUser, None]] = {}
         self._monitors: dict[str, dict[IrcClient, None]] = {}
         self._topic_positions: dict[Conversation, tuple[int, EntryId]] = {}
@@ -115,7 +116,8 @@ class UserDirectory:
 
     def charge(self, user: User) -> list[User]:
         """Account for a user's update, and return the users who no longer fit."""
-        # A person's first device changes when they replace it.
+        # Release the charge from the device that it was made to. A user's device
+        # changes when the person replaces it.
         charged = self._charged.pop(user.id, None)
         if charged is not None and (charged != user.device or not user.is_online):
             self.budget.release(charged, user.id)
@@ -183,7 +185,11 @@ class UserDirectory:
         return True
 
     def forget_topic(self, message: ChatMessage) -> None:
-        """Accept any topic again, if a hidden message had set the current one."""
+        """
+        Forget when a room's topic was set, if this now hidden message set it.
+
+        An older topic can then take its place.
+        """
         room = message.conversation
         if self._topic_positions.get(room) == (message.hlc, message.id):
             del self._topic_positions[room]

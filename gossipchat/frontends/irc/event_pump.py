@@ -37,7 +37,8 @@ MAX_MESSAGES_AHEAD = 32
 Their senders cannot run another command until they have been delivered."""
 
 MAX_WAITING_REDACTIONS = 2048
-"""Number of hidden messages that wait to be redacted. Earlier ones are skipped."""
+"""Maximum number of hidden messages that are queued to be redacted in IRC clients.
+Beyond this, the oldest are skipped."""
 
 
 class _Arrivals:

@@ -186,7 +186,8 @@ class RpcSession:
         body: protocol.QueryBody = request.body
         if body.name == PING_QUERY:
             return await self._ping(request.seq)
-        # The local node replies before the response has been queued.
+        # The local node replies to the query before the RPC response has been queued,
+        # so buffer its records until then.
         early_records: list[bytes] = []
         send: Callable[[bytes], object] = early_records.append
 

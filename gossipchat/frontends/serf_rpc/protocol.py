@@ -18,7 +18,8 @@ from gossipchat.node.api import Member, Status
 RPC_VERSION = 1
 
 MAX_MESSAGE_BYTES = 65_536
-"""Maximum size of a header or a body. A real one is limited by a gossip packet."""
+"""Maximum size of a request's header or body. Legitimate requests are much smaller,
+because their payloads must fit in a gossip packet."""
 
 MAX_ITEMS = 256
 """Maximum length of an array or a map. msgpack allocates them before reading items."""
@@ -194,7 +195,7 @@ class RpcDecoder:
                 if request is not None:
                     yield request
         except (msgpack.UnpackException, ValueError, TypeError) as exc:
-            # The details could quote a token or a key.
+            # Omit the decoder's error message, which could quote a token or a key.
             raise MalformedRpcError(type(exc).__name__) from None
         if self._received_bytes - self._decoded_bytes > MAX_MESSAGE_BYTES:
             raise MalformedRpcError("the request is too large")

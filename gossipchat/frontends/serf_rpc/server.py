@@ -119,7 +119,7 @@ class RpcConnection(Protocol):
         self._closed: Deferred[None] = Deferred()
 
     def connectionMade(self) -> None:
-        """Take a slot among the clients that have not authenticated yet."""
+        """Count the connection toward the limit on unauthenticated clients."""
         server = self._server
         server.connections.add(self)
         self._input = PacedInput(self.transport, server.pacer, self._parse)
@@ -189,7 +189,8 @@ class RpcConnection(Protocol):
             await self._output.respond(await self._session.run(request))
             return
         else:
-            # There is no telling whether a body follows.
+            # The rest of the input cannot be parsed, because a body may or may not
+            # follow.
             error = "Unsupported command"
             is_fatal = True
         await self._output.respond([encode_response(request.seq, error=error)])
@@ -197,7 +198,7 @@ class RpcConnection(Protocol):
             self.close()
 
     def _handshake(self, body: protocol.HandshakeBody) -> str:
-        """Return an error message, or an empty string on success."""
+        """Handle ``handshake``, and return an error message or an empty string."""
         if body.version != protocol.RPC_VERSION:
             return "Unsupported IPC version"
         if self._has_handshake:
@@ -207,7 +208,7 @@ class RpcConnection(Protocol):
         return error
 
     async def _authenticate(self, body: protocol.AuthBody) -> str:
-        """Return an error message, or an empty string on success."""
+        """Handle ``auth``, and return an error message or an empty string."""
 
         async def check() -> bool:
             expected = protocol.to_bytes(self._server.token or "")

@@ -60,7 +60,8 @@ MAGIC_BYTES = 64
 
 MAX_TRANSFERS_PER_PERSON = 16
 MAX_TRANSFERS_OF_ALL_ACCOUNTS = 48
-"""Maximum number of transfers of everyone but the owner, who is never locked out."""
+"""Maximum number of concurrent transfers by all users together, except the node's
+owner. The owner is exempt, so that other users cannot lock them out."""
 
 STALL_TIMEOUT = 60.0
 """Seconds after which a client that neither sends nor reads is disconnected."""
@@ -169,7 +170,9 @@ class AttachmentRoutes:
             await exchange.write(piece)
 
     def _view_for(self, link: FileLink) -> PersonView:
-        """Return the view of a link's person, unless the link has been revoked."""
+        """
+        Return the ``PersonView`` that a file link acts for, unless it was revoked.
+        """
         if link.session is not None:
             sessions = self._node.accounts.sessions(link.person)
             if all(session.id != link.session for session in sessions):

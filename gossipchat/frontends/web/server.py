@@ -63,7 +63,8 @@ DEFAULT_LAN_PORT = 8443
 CERTIFICATE_FILE = "web.pem"
 
 LAN_PORT_FILE = "web-lan-port.json"
-"""Holds the port that the owner has opened to other devices, or null."""
+"""The file that stores the port which the owner has opened to other devices. It
+contains null if no port is open."""
 
 TLS_HANDSHAKE = b"\x16"
 """The first byte of a TLS connection (RFC 8446, section 5.1)."""
@@ -179,7 +180,7 @@ class WebFrontend(Service):
 
     @property
     def fingerprint(self) -> str:
-        """The SHA-256 hash of the certificate that other devices see, if it is ours."""
+        """The SHA-256 hash of the web UI's self-signed TLS certificate, if in use."""
         certificate = None if self.factory.tls is None else self.factory.tls.certificate
         if certificate is None or self._public_url or not self.is_open:
             return ""
