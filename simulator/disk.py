@@ -258,7 +258,9 @@ class SimulatedDisk:
         return result
 
     def _keys_for(self, batch: Batch) -> dict[bytes, bytes]:
-        """Return the known keys for the bodies in a batch, by their locks."""
+        """
+        Return the known deletion keys for a batch's entries, by the hash of each key.
+        """
         if not self._deletion_keys:
             return {}
         keys = {}

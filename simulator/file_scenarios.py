@@ -26,8 +26,8 @@ class FileScenario(NatScenario):
     A ``NatScenario`` that also checks the guarantees about files.
 
     A member is reported as a replica only if it has the file. After the repairs, every
-    surviving uploader sees its files as safe, and every node can fetch each file that
-    was ever shown as safe or whose uploader has survived.
+    surviving uploader sees its files as *safe* (sufficiently replicated), and every
+    node can fetch each file that was ever shown as safe or whose uploader has survived.
 
     Attributes:
         uploads: The plaintext of each file.
@@ -49,7 +49,9 @@ class FileScenario(NatScenario):
         return [Violation(Guarantee.DURABILITY, problem, now) for problem in problems]
 
     def is_safe(self, file: FileRef) -> bool:
-        """Return whether a file's uploader shows it as safe."""
+        """
+        Return whether a file's uploader reports that the file has enough replicas.
+        """
         nodes = self.cluster.nodes.values()
         return any(n.key == file.uploader and n.files.is_safe(file) for n in nodes)
 
@@ -105,7 +107,7 @@ def download(scenario: FaultScenario) -> None:
 
 
 def corrupt_block(scenario: FaultScenario) -> None:
-    """Corrupt one copy of a file that is safe."""
+    """Corrupt one copy of a file that has enough replicas."""
     assert isinstance(scenario, FileScenario)
     store = scenario.random_node().files
     for file in store.complete:

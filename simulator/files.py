@@ -39,7 +39,7 @@ class SimulatedFiles:
 
     Attributes:
         contents: The stored form of each complete or partial file.
-        complete: Whether each complete file is kept, as opposed to cached.
+        complete: For each complete file, True if it is retained and False if cached.
         replicas: The last reported replicas of each kept file.
         refusal: If set, the reason with which every download is refused.
         latency: The seconds that each operation on the disk takes.
@@ -98,7 +98,9 @@ class SimulatedFiles:
         return file in self.complete
 
     def is_safe(self, file: FileRef) -> bool:
-        """Return whether the node shows one of its own files as safe."""
+        """
+        Return whether the node reports that a file it uploaded has enough replicas.
+        """
         return events.ReplicasChanged(file, self.replicas.get(file, ())).is_safe
 
     def plaintext(self, file: FileRef) -> bytes | None:
@@ -190,5 +192,7 @@ class SimulatedFiles:
 
 
 def _key_for(size: int) -> bytes:
-    """Return a key that every simulated node knows, in place of one in a message."""
+    """
+    Derive a file's encryption key from its size, so that every node knows the key.
+    """
     return sha256(size.to_bytes(8)).digest()

@@ -117,7 +117,7 @@ class InvariantChecker:
         self._true_since: dict[Hashable, float] = {}
 
     def shared_entries(self, node: SimulatedNode) -> list[tuple[int, EntryId, bytes]]:
-        """Return those of a node's entries that every node must eventually have."""
+        """Return the entries on a node's disk that every node must eventually have."""
         return node.disk.entries()
 
     # --- Observer callbacks -----------------------------------------------------------

@@ -86,7 +86,7 @@ class Bottleneck:
 
     bytes_per_second: float
     max_delay: float
-    """The length of the queue in seconds. Datagrams that do not fit are dropped."""
+    """The maximum queueing delay in seconds. Datagrams beyond it are dropped."""
     busy_until: float = 0.0
 
     def enqueue(self, size: int, now: float) -> float:
@@ -96,7 +96,7 @@ class Bottleneck:
         return self.busy_until - now
 
     def is_full(self, now: float) -> bool:
-        """Return whether the queue has reached its length."""
+        """Return whether the queueing delay exceeds ``max_delay``."""
         return self.busy_until - now > self.max_delay
 
 

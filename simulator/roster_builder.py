@@ -66,7 +66,9 @@ class RosterBuilder:
 
     @classmethod
     def of(cls, owner: str, *members: str, admins: Collection[str] = ()) -> Self:
-        """Create a team of people with one device each. ``admins`` are among them."""
+        """
+        Create a team of people with one device each, of whom ``admins`` are admins.
+        """
         team = cls(owner)
         for name in members:
             team.invite(name, TeamRank.ADMIN if name in admins else TeamRank.MEMBER)
@@ -107,7 +109,9 @@ class RosterBuilder:
         view: TeamRoster | None = None,
         key: Ed25519PrivateKey | None = None,
     ) -> RosterStatement:
-        """Link a device to the primary device ``to``. Only a thief reuses a key."""
+        """
+        Link a new device to the primary device ``to``. Pass ``key`` to model a theft.
+        """
         view = view or self.roster
         key = key or self._new_key()
         consent = sign_consent(self.team, key, self.person(to))
@@ -140,7 +144,9 @@ class RosterBuilder:
         view: TeamRoster | None = None,
         tips: TipsByDevice | None = None,
     ) -> RosterStatement:
-        """Remove a device's person, keeping everything that they have signed."""
+        """
+        Remove the person who owns a device, leaving their roster statements valid.
+        """
         return self._grant(by, name, None, [], view=view, tips=tips)
 
     def remove_device(
@@ -167,7 +173,9 @@ class RosterBuilder:
     # --- Stored state -----------------------------------------------------------------
 
     def cluster_key(self) -> ClusterKey:
-        """Return the owner's key for the current label. It is created only once."""
+        """
+        Return a cluster key for the current roster, signed by the owner and cached.
+        """
         roster = self.roster
         if roster.label not in self._cluster_keys:
             secret = self.rng.randbytes(SECRET_BYTES)

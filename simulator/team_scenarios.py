@@ -29,8 +29,9 @@ MAX_HOSTS = 9
 """Number of hosts at which a scenario stops adding devices."""
 
 TEAM_DEADLINE = 20.0
-"""Seconds after the repairs within which the team must have settled. A device whose
-only contacts were removed or unreachable waits up to 15 s to retry its seeds."""
+"""Seconds after all faults end within which the devices must agree on the roster and
+key. A device whose only contacts were removed or unreachable waits up to 15 s to retry
+its seeds."""
 
 
 class TeamChecker(InvariantChecker):
@@ -42,7 +43,7 @@ class TeamChecker(InvariantChecker):
         """The hostnames of the devices that any node has ever considered removed."""
 
     def shared_entries(self, node: SimulatedNode) -> list[tuple[int, EntryId, bytes]]:
-        """Leave out the entries of former devices that no removal has kept."""
+        """Return a node's entries, except those that a device's removal invalidated."""
         roster = node.team.roster
         last_kept: Counter[FeedId] = Counter()
         for (_, device), former in roster.former_devices.items():
@@ -76,7 +77,9 @@ class TeamChecker(InvariantChecker):
     def send_refused(
         self, node: SimulatedNode, request_id: Hashable, reason: str
     ) -> None:
-        """Allow a refusal if the node has been removed or has lost its authority."""
+        """
+        Report a refused request, unless it is a roster change or the node was removed.
+        """
         if node.hostname in self.removed or isinstance(request_id, RosterChangeId):
             return
         super().send_refused(node, request_id, reason)
@@ -104,7 +107,7 @@ class TeamScenario(FaultScenario):
         self.cluster.start(node.hostname, seeds)
 
     def check_recovery(self) -> list[Violation]:
-        """Check that the team settles, and then check its members as usual."""
+        """Check that roster and key converge, then run the usual recovery checks."""
         cluster = self.cluster
         started_at = self._now
         while self._now < started_at + RECOVERY_TIMEOUT and not self._has_settled():
@@ -237,4 +240,5 @@ TEAM_SCRIPT: dict[Action, int] = {
     remove: 3,
     change_role: 3,
 }
-"""Roster changes, with enough partitions that many of them are concurrent."""
+"""The weights of a team scenario's actions. Partitions are frequent enough that many
+roster changes are concurrent."""

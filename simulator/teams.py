@@ -105,7 +105,9 @@ class SimulatedTeam:
         self._submit(by, statement, "unlink", name)
 
     def remove(self, name: str, *, by: str = OWNER_HOST) -> None:
-        """Remove a device's person, keeping all that the signer has of theirs."""
+        """
+        Remove a device's person, keeping all of their entries that the signer has.
+        """
         view = self.roster_of(by)
         statement = self.builder.remove(name, by=by, view=view, tips=self._tips(by))
         self._submit(by, statement, "remove", name)
@@ -183,15 +185,17 @@ class SimulatedTeam:
         return [node for node in self.cluster.nodes.values() if node.key not in devices]
 
     def has_converged(self) -> bool:
-        """Return whether ``disagreements`` finds nothing."""
+        """
+        Return whether all members agree on the roster, the key and the member list.
+        """
         return next(self.disagreements(), None) is None
 
     def disagreements(self) -> Iterator[str]:
         """
-        Describe how the team differs from one that has settled.
+        Yield a description of each way in which the team has not yet converged.
 
-        In a settled team, the members have the same statements and the same key, which
-        no outsider has seen. Each lists exactly the members as alive.
+        In a converged team, the members have the same statements and the same key,
+        which no outsider has seen. Each lists exactly the members as alive.
         """
         owner = self.cluster.nodes[OWNER_HOST].team
         members = self.members

@@ -1,1 +1,1 @@
-"""Admit only a team's devices to links, and join a team without its cluster key."""
+"""Accept links only from a team's devices, and fetch the cluster key before a join."""

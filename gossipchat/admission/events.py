@@ -1,4 +1,4 @@
-"""The events that link admission handles, and the effects that it adds."""
+"""Events that the link admission state machine handles, and effects that it returns."""
 
 from msgspec import Struct
 
@@ -13,7 +13,7 @@ from gossipchat.types import Address
 
 
 class BeaconReceived(Struct, frozen=True):
-    """A node on the LAN has asked to be contacted. It may have been removed."""
+    """A LAN discovery beacon has arrived. Its sender may be a removed device."""
 
     address: Address
 
@@ -50,7 +50,7 @@ class TrustLink(Struct, frozen=True):
 
 
 class Release(Struct, frozen=True):
-    """Hand an event to the other state machines. ``Peer`` carries this out."""
+    """Pass an event that admission intercepted on to the other state machines."""
 
     event: (
         replication.LinkOpened

@@ -11,12 +11,12 @@ device does too. The other state machines learn of a link after this exchange:
    sends a second ``Verdict`` or closes the link.
 
 Evidence names people, so a node sends it only to a device on its own roster. If neither
-side knows the other, one has to go first. The dialer does, but only for a seed, whose
-address its user has chosen.
+side knows the other, the dialer sends its evidence first, but only to a seed, because
+the user chose that address.
 
-A removal can become void, so a device that believes that it was removed keeps trying.
-It presents its removal as evidence, and a peer that knows better responds with the
-statements that overrule it.
+Another roster statement can invalidate a removal, so a device that believes that it was
+removed keeps trying. It presents its removal as evidence, and a peer that has the
+invalidating statements responds with them.
 
 A join needs the cluster key, which travels over links. A node therefore links to a
 seed, waits until the two share a key, and only then lets membership join through it.
@@ -51,11 +51,13 @@ ADMISSION_TIMEOUT = 10.0
 """Seconds that both sides have to admit each other, including verifying evidence."""
 
 MAX_EVIDENCE_FRAMES = 2
-"""A peer sends evidence about itself, and about this node if there is a dispute."""
+"""Maximum number of ``Evidence`` frames accepted per link: one about the peer, and one
+that disputes this node's removal."""
 
 MAX_APPLICANTS_PER_DEVICE = 4
-"""Maximum number of waiting links to one roster device, to which the transport's limits
-do not apply. A dial, a join and an identity check can legitimately overlap."""
+"""Maximum number of links to one roster device that can await admission. The
+transport's limits do not cover these links. More than one is allowed because a dial, a
+join and an identity check can overlap."""
 
 KEY_POLL_INTERVAL = 0.02
 """Seconds between checks of whether this node shares a key with a seed."""
@@ -103,7 +105,7 @@ class _JoinDue(Struct, frozen=True):
 
 
 class _Applicant(Struct, kw_only=True):
-    """A link that is not in service yet."""
+    """The state of an open link whose two sides have not yet admitted each other."""
 
     opened: LinkOpened
     seed: Address | None
@@ -111,9 +113,10 @@ class _Applicant(Struct, kw_only=True):
     is_admitted: bool = False
     """Whether we have told the peer that it is on our roster."""
     has_admitted_us: bool | None = None
-    """The peer's latest verdict, or None before its first."""
+    """Whether the peer has said that we are on its roster, or None if it has not
+    said."""
     needs_rebuttal: bool = False
-    """Whether the peer believes that it was removed, and has had no response."""
+    """Whether the peer claims that it was removed, and we have not yet responded."""
     signers: tuple[AuthorKey, ...] = ()
     """The keys that claim to have signed the peer's latest evidence."""
     has_our_evidence: bool = False
@@ -122,9 +125,9 @@ class _Applicant(Struct, kw_only=True):
 
 class LinkAdmission:
     """
-    Decide which links a node in a team puts into service, without any I/O.
+    Decide which peers a node in a team may use links with, without any I/O.
 
-    The transport limits the number of links that are waiting here.
+    The transport limits the number of links that are awaiting admission.
 
     Args:
         team: The team state machine. Admission only queries it.
@@ -220,7 +223,9 @@ class LinkAdmission:
         return effects + self._advance(applicant, now)
 
     def _advance(self, applicant: _Applicant, now: float) -> list[Effect]:
-        """Take whichever steps the roster and the peer's verdict now allow."""
+        """
+        Admit the peer, refuse it or send it evidence, given the roster and its verdict.
+        """
         is_on_roster = applicant.opened.peer in self._team.roster.devices
         if applicant.is_admitted and not is_on_roster:
             return self._refuse_outsider(applicant)
@@ -242,7 +247,8 @@ class LinkAdmission:
             evidence = self._team.evidence_for(self._team.device)
             effects.append(_send(applicant, Evidence(statements=evidence)))
         elif applicant.opened.dialed and applicant.has_admitted_us is False:
-            # The listener never goes first, so both sides would wait for the timeout.
+            # The listener never sends evidence first, so both sides would wait for the
+            # timeout.
             effects += self._refuse_outsider(applicant)
         return effects
 
@@ -264,7 +270,7 @@ class LinkAdmission:
         return effects
 
     def _refuse_outsider(self, applicant: _Applicant) -> list[Effect]:
-        """Refuse a peer that is not on the roster. A former device is shown why."""
+        """Refuse a peer that is not on the roster, with evidence if it was removed."""
         peer = applicant.opened.peer
         if not self._was_removed(peer):
             return self._refuse(applicant, UNKNOWN_DEVICE)
@@ -287,7 +293,9 @@ class LinkAdmission:
         return self._abandon(applicant, problem)
 
     def _abandon(self, applicant: _Applicant, problem: str) -> list[Effect]:
-        """Forget a link that has closed, and tell whoever asked for it."""
+        """
+        Forget a link that closed before admission, and report the failed dial or join.
+        """
         opened = applicant.opened
         del self._applicants[opened.link]
         if self._team.is_removed:
@@ -337,7 +345,8 @@ class LinkAdmission:
         self, event: events.SeedReached, now: float
     ) -> list[Effect]:
         if self._team.shares_key_with(event.opened.peer):
-            # There is a link already. A second one would replace it on every retry.
+            # A link to this peer already exists. A second link would replace it on
+            # every retry.
             ending = EndLink(event.opened.link, "spare")
             return [ending, StartTimer(_JoinDue(event.address), SETTLE_DELAY)]
         return self._start(event.opened, seed=event.address, now=now)

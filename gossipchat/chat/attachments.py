@@ -4,7 +4,8 @@ Describe a file that is attached to a message.
 A file appears twice in its uploader's log. The message has an ``Attachment``, with the
 name and the key, which is encrypted wherever the message is. The next entry is a
 ``FileRecord``, which is never encrypted and tells every node that the file exists. The
-record has the message's lock, as an edit does, so one deletion erases both.
+record has the same lock (the hash of a deletion key) as the message, so deleting the
+message erases both entries.
 """
 
 import re
@@ -20,7 +21,8 @@ from gossipchat.types import AuthorKey, is_blank
 MAX_FILE_NAME_BYTES = 255
 
 MAX_THUMBNAIL_BYTES = 512 * 1024
-"""Clients fetch thumbnails without being asked to, so they have to be small."""
+"""Maximum size of a thumbnail. It is small because clients fetch thumbnails
+automatically."""
 
 MAX_IMAGE_PIXELS = 64_000_000
 """Number of pixels above which an image counts as a decompression bomb."""
@@ -37,8 +39,9 @@ _MAX_EXTENSION_BYTES = 16
 _MEDIA_TYPE = re.compile(r"[a-z0-9][a-z0-9.+-]*/[a-z0-9][a-z0-9.+_-]*")
 
 _UNSAFE_CATEGORIES = ("Cc", "Cf", "Cs", "Zl", "Zp")
-"""Controls, surrogates, line breaks and format characters. The last include the
-right-to-left override, which can disguise a file's extension."""
+"""Unicode categories that are stripped from file names: controls, surrogates, line
+breaks and format characters. Format characters include the right-to-left override,
+which can disguise a file's extension."""
 
 _Bytes32 = Annotated[bytes, Meta(min_length=32, max_length=32)]
 _FileSize = Annotated[int, Meta(ge=0, le=MAX_FILE_BYTES)]
@@ -56,33 +59,40 @@ class Thumbnail(Struct, frozen=True, kw_only=True):
         return f"Thumbnail(size={self.size})"
 
     def ref(self, uploader: AuthorKey) -> FileRef:
-        """Return the stored file, given the device that signed the message."""
+        """
+        Return a reference to the stored thumbnail, given the device that uploaded it.
+        """
         return FileRef(uploader=uploader, size=self.size, digest=self.digest)
 
 
 class Attachment(Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """A file in a message. The key must never reach a client or a log."""
+    """
+    A file attached to a message. Its encryption key must not reach clients or logging.
+    """
 
     size: _FileSize
     digest: _Bytes32
     key: _Bytes32
     name: Annotated[str, Meta(max_length=MAX_FILE_NAME_BYTES)]
     media_type: Annotated[str, Meta(max_length=127)] = UNKNOWN_MEDIA_TYPE
-    """The sender's claim. Use ``image_type_of`` to decide how to serve the file."""
+    """The media type that the sender claims, which is not verified. Use
+    ``image_type_of`` to decide how to serve the file."""
     width: _Dimension = 0
     height: _Dimension = 0
-    """The size of an upright image in pixels, or 0 for other files."""
+    """An image's height in pixels after EXIF rotation, or 0 for other files."""
     thumbnail: Thumbnail | None = None
 
     def __repr__(self) -> str:
         return f"Attachment(size={self.size})"
 
     def ref(self, uploader: AuthorKey) -> FileRef:
-        """Return the stored file, given the device that signed the message."""
+        """Return a reference to the stored file, given the device that uploaded it."""
         return FileRef(uploader=uploader, size=self.size, digest=self.digest)
 
     def record(self) -> "FileRecord":
-        """Return the part of the attachment that every node may know."""
+        """
+        Return the sizes and digests of the file and thumbnail, which are not secret.
+        """
         files = [(self.size, self.digest)]
         if self.thumbnail is not None:
             files.append((self.thumbnail.size, self.thumbnail.digest))
@@ -110,7 +120,7 @@ def clean_attachment(attachment: Attachment) -> Attachment:
 
 
 def clean_file_name(name: str) -> str:
-    """Return a visible name without directories, controls or leading dots."""
+    """Return a non-blank file name without directories, controls or leading dots."""
     base = name.replace("\\", "/").rpartition("/")[2]
     if not base.isprintable():
         base = "".join(

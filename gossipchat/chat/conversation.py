@@ -24,7 +24,7 @@ _DIRECT_ID = re.compile(r"@([0-9a-f]{32}):([0-9a-f]{32})")
 
 
 class NotifyLevel(StrEnum):
-    """The messages of a conversation that a person wants notifications for."""
+    """Which messages in a conversation trigger a notification for a person."""
 
     ALL = "all"
     MENTIONS = "mentions"

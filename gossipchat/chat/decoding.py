@@ -73,7 +73,8 @@ def build_message(
     """
     Build a message from a remote entry, cleaning and parsing its text.
 
-    Without ``sender_of``, the entry can amend only messages of its own device.
+    Without ``sender_of``, the entry can edit or delete only messages that were signed
+    by the same device.
     """
     is_forged = _is_forged(id, payload.body, sender, sender_of)
     is_valid = is_allowed_in(entry, payload.body) and not is_forged
@@ -101,8 +102,8 @@ def build_direct_message(
     payload = decode_payload(plaintext)
     if payload is None or payload.to is None or isinstance(payload.body, RoomOnlyBody):
         return None
-    # The sender follows from the signature, so an author can write only to the
-    # conversations of its own people.
+    # The sender is derived from the signature, so a node can write only to the
+    # conversations of the people who use that node.
     sender = sender_of(id.author, payload.account, payload.person)
     if sender is None:
         return None
@@ -130,8 +131,8 @@ def _is_forged(
     """
     Return whether a body edits or deletes a message from someone else's device.
 
-    The store would not apply it, but IRC clients and scripts that follow new messages
-    cannot tell, and would remove or replace the message.
+    The store would not apply such a change, but IRC clients and scripts that follow new
+    messages cannot tell, and would remove or replace the message.
     """
     if not isinstance(body, Edit | Redaction) or body.target.id.author == id.author:
         return False

@@ -120,7 +120,7 @@ class Locksmith:
 
     def _key_for(self, request: SendRequest, reference: Reference) -> bytes | None:
         """
-        Return the deletion key that matches the target's lock, or None.
+        Return the deletion key that matches the lock of the target message, or None.
 
         If the lock is unknown, this returns the most likely key.
         """
@@ -144,8 +144,9 @@ def erasable_devices(people: People, batch: Batch) -> frozenset[AuthorKey] | Non
     Return the devices whose messages a batch may erase in a team.
 
     A removed device still knows some of its person's deletion secrets, and could pass
-    them to a member. A key therefore counts only if the person's own device signed it.
-    The member could also link the removed key, so a disputed device is nobody's own.
+    them to a member. A deletion key is therefore honored only if one of that person's
+    devices published it. The member could also claim the removed device as theirs, so
+    devices that several people claim are excluded.
 
     Returns:
         None in the usual case that the batch concerns only its author's messages.
@@ -169,7 +170,7 @@ def erasable_devices(people: People, batch: Batch) -> frozenset[AuthorKey] | Non
 
 def deletions_in(stored: StoredBatch) -> Iterator[tuple[EntryId, bytes]]:
     """
-    Yield each deletion key that counts in a batch, with the ID of its message.
+    Yield the message ID and deletion key for each authorized deletion in a batch.
 
     An erased entry counts too, because the entry that deleted it may have expired.
     """

@@ -78,8 +78,8 @@ class Envelope(Struct, frozen=True):
 
         Args:
             reader: This node's key.
-            keep: Whether to keep the note and the names of the other readers. In a
-                team, the key may yet be handed to or from a linked device.
+            keep: Whether to retain the encrypted payload and the list of readers, which
+                are needed in a team to share the key with a linked device.
         """
         if keep:
             keys = {key: self.keys[key] if key == reader else b"" for key in self.keys}
@@ -94,7 +94,8 @@ class RoomKey(Struct, frozen=True):
 
     room: RoomId
     by: Bytes32
-    """The ID of the grant of the member who created the key or is being welcomed."""
+    """The ID of the statement that granted room membership to the key's creator or, in
+    a welcome, to the invitee."""
     envelope: Envelope
     hlc: Unsigned = 0
     """The hybrid timestamp at which a key was created."""
@@ -118,7 +119,8 @@ class NodeCipher:
         self.local_key = author.feed.author
         self.random_bytes = random_bytes
         self.handed_keys: dict[bytes, bytes] = {}
-        """The keys of private rooms that linked devices have handed over, by hash."""
+        """The private room keys received from the owner's other devices, by key
+        hash."""
         self._key = author.exchange_key()
 
     def make_envelope(
@@ -145,7 +147,9 @@ class NodeCipher:
         return key, Envelope(pen=public, keys=keys, sum=sha256(key).digest(), box=box)
 
     def can_open(self, envelope: Envelope) -> bool:
-        """Return whether an envelope names this node, or its key was handed over."""
+        """
+        Return whether this node is a recipient, or got the key from a linked device.
+        """
         return self.local_key in envelope.keys or envelope.sum in self.handed_keys
 
     def open_envelope(
@@ -233,7 +237,7 @@ def key_seq(body: bytes) -> int:
 
 
 def open_with_key(context: bytes, by: bytes, envelope: Envelope, key: bytes) -> bytes:
-    """Return an envelope's note, or empty bytes if ``key`` is not its key."""
+    """Decrypt an envelope's payload, or return empty bytes if ``key`` is wrong."""
     return _open_box(context, by, envelope, key) or b""
 
 

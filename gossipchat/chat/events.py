@@ -128,9 +128,9 @@ class StoredBatch(Struct, frozen=True):
     broadcasts: tuple[Broadcast, ...] = ()
     """The store ignores these, because a broadcast is delivered only on arrival."""
     shared: tuple[HeldItem, ...] = ()
-    """The items that the batch hands to or from the owner's devices."""
+    """The keys and preferences that the batch shares among the owner's devices."""
     may_erase: frozenset[AuthorKey] | None = None
-    """The devices whose messages the batch may erase. None stands for its author."""
+    """The devices whose messages the batch may erase, or None for only its author's."""
 
 
 class StoredName(NamedTuple):
@@ -141,11 +141,11 @@ class StoredName(NamedTuple):
 
 
 class StoredRoom(NamedTuple):
-    """A private room that this node has been welcomed to."""
+    """A private room for which this node has received an invitation."""
 
     id: bytes
     inviter: AuthorKey
-    """The node that published its first record or welcome."""
+    """The node that published the room's first record or welcome seen by this node."""
     is_joined: bool
     """Whether this node has published a record in the room."""
 
@@ -164,7 +164,7 @@ class StoredChat(Struct, frozen=True, kw_only=True):
     people: Sequence[PersonRecord] = ()
     """Everyone that this node knows, in any order."""
     restricted_devices: tuple[AuthorKey, ...] = ()
-    """The devices whose messages an ``ApplyKept`` may have hidden."""
+    """The devices whose stored messages may be hidden because they left the roster."""
     next_due_ms: int | None = None
     """The time at which the next future-dated entry is due, or None if there is
     none."""
@@ -206,13 +206,13 @@ class SendRequest(Struct, frozen=True):
 
 
 class SharePreferences(Struct, frozen=True):
-    """The owner has changed some preferences, which their other devices should get."""
+    """A request to send changed preferences to the owner's other devices."""
 
     values: Mapping[bytes, bytes]
 
 
 class LocalTyping(Struct, frozen=True):
-    """A local person is typing, which the others in the conversation should see."""
+    """A request to tell a conversation's participants that a local person is typing."""
 
     person: PersonId
     conversation: Conversation
@@ -298,7 +298,8 @@ class Persisted(Struct, frozen=True):
     """The arrival numbers of the messages that had been deleted before they arrived.
     Their content was not written, and must not be shown."""
     has_new_keys: bool = False
-    """Whether ``OpenMessages`` has new work to do."""
+    """Whether the write stored new keys with which ``OpenMessages`` can decrypt
+    messages."""
 
 
 class PersistFailed(Struct, frozen=True):
@@ -339,11 +340,14 @@ class KeptApplied(Struct, frozen=True, kw_only=True):
     next_due_ms: int | None = None
     """The time at which the next message is due. Restored messages are usually due."""
     rules: tuple[ChatMessage, ...] = ()
-    """In the last step, the rule changes of the device and of the requested rooms."""
+    """The room rule changes made by the device or in the requested rooms. Only the last
+    step returns them."""
     names: tuple[StoredName, ...] = ()
-    """In the last step, the latest kept statements of the requested devices."""
+    """The latest name statements of the requested devices that are not hidden. Only the
+    last step returns them."""
     branch_records: frozenset[bytes] = frozenset()
-    """In the last step, the digests of the device's kept room records in branches."""
+    """The digests of the device's private room records that remain valid but are stored
+    in a branch of a forked feed. Only the last step returns them."""
     failed: bool = False
 
 
@@ -442,16 +446,20 @@ class Reread(Struct, frozen=True):
 
 class ApplyKept(Struct, frozen=True, kw_only=True):
     """
-    Hide some of a device's messages that are not kept, and restore some that are.
+    Ask the store to update which of a device's messages are hidden.
+
+    Removing a device from the team hides its messages, except for the entries that the
+    removal keeps. Each request processes a limited number of messages.
 
     The store responds with ``KeptApplied``.
     """
 
     device: AuthorKey
     kept: KeptRanges | None
-    """The entries that count, or None if all of them do."""
+    """The device's entries that remain valid, or None if all of them do."""
     position: int = 0
-    """0 at the start, and then the ``resume_from`` of the previous response."""
+    """Where to resume: 0 at first, then the ``resume_from`` of the previous
+    response."""
     rooms: frozenset[str] = frozenset()
     """The names of the rooms whose rule changes the last step reads."""
     name_sources: Mapping[AuthorKey, KeptRanges | None] = field(default_factory=dict)
@@ -483,8 +491,9 @@ class FindUnsharedKeys(Struct, frozen=True, kw_only=True):
     person: PersonId
     devices: frozenset[AuthorKey]
     after: int | None
-    """The arrival number up to which all keys have been sent. The store remembers it,
-    and resumes from there if a later request for the same devices has None."""
+    """The arrival number of the last message whose key has been sent to the devices.
+    The store persists this position, and resumes from it when a later request for the
+    same devices passes None."""
     key_of: Callable[[AuthorKey, Envelope], bytes]
     """Returns the key of an author's envelope, or empty bytes if it is not for us."""
 

@@ -1,5 +1,5 @@
 """
-Keep the devices of this node's owner supplied with each other's keys and preferences.
+Share keys and preferences among the devices of this node's owner.
 
 There is one rule. A device sends an item (see ``shared_items``) if one of the owner's
 other current devices, its *siblings*, is not known to hold it. The item travels in a
@@ -57,33 +57,36 @@ SEND_DELAY = 0.1
 """Seconds for which items are collected before they are sent."""
 
 SCAN_DELAY = 1.0
-"""Seconds after a direct message until the store checks that every sibling can read
-it."""
+"""Seconds between a direct message and the check that the owner's other devices can
+decrypt it."""
 
 RETRY_DELAY = 5.0
 """Seconds before a step is repeated after a disk error."""
 
 PREFERENCE_BURST = 10
 PREFERENCE_INTERVAL = 15.0
-"""Seconds between two entries with changed preferences, once the burst is used up. A
-read marker moves with every message, and every node stores every entry."""
+"""Minimum seconds between log entries that share changed preferences, after an initial
+burst. The rate is limited because read markers change with every message, and every
+node stores every entry."""
 
 MAX_ITEM_BYTES_PER_ENTRY = 32 * 1024
 
 OFFERS_PER_TURN = 16
-"""Number of envelopes of private rooms that are opened in one reactor turn."""
+"""Maximum number of private room keys that are decrypted per reactor turn for
+sharing."""
 
 MAX_OFFERS = MAX_ITEMS[ItemKind.ROOM_KEY]
 
 SPARE_GENERATIONS = 16
-"""Number of our own deletion secrets beyond the current one that may have been used.
-The generation falls when a removal becomes void."""
+"""Number of deletion secrets beyond the current generation to try when deleting a local
+message. The generation decreases when a device's removal is invalidated, so later
+secrets may have been used."""
 
 _ItemId = tuple[ItemKind, bytes]
 
 
 class _Offer(NamedTuple):
-    """An envelope of a private room, whose key a sibling lacks."""
+    """An encrypted private room key that another of the owner's devices lacks."""
 
     room: bytes
     author: AuthorKey
@@ -92,7 +95,7 @@ class _Offer(NamedTuple):
 
 class Handovers:
     """
-    The items that this device shares with its siblings. Outside a team, there are none.
+    Share keys and preferences with the owner's other devices (*siblings*) in a team.
 
     Args:
         state: The shared chat state.
@@ -129,14 +132,15 @@ class Handovers:
         self._sending_to = self.siblings
         self._shared_generation = 0
         self._scan_position: int | None = None
-        """The arrival number up to which direct messages have been examined, or None
-        if only the store knows. It is given to the store once their keys are sent."""
+        """The arrival number of the last direct message checked for unshared keys, or
+        None to resume from the store's saved position. The store saves the position
+        once the keys have been sent."""
         self._needs_scan = True
         self._is_scanning = False
         self._needs_opening = self._people.roster is not None
         self._is_opening = False
         self.has_new_offers = False
-        """Whether ``advance`` has to be called because of ``offer``."""
+        """Whether ``offer`` has queued room keys since ``advance`` was last called."""
         for held in stored:
             self._hold(held)
 
@@ -144,7 +148,9 @@ class Handovers:
 
     @property
     def is_complete(self) -> bool:
-        """Whether this device has been sent the keys from before it was linked."""
+        """
+        Whether this device has received all keys that predate its linking to the owner.
+        """
         is_first_device = self._people.linked_to is None
         return is_first_device or self.local_key in self._held[ItemKind.COMPLETION]
 
@@ -171,7 +177,9 @@ class Handovers:
         return latest.value
 
     def room_keys(self) -> dict[bytes, set[bytes]]:
-        """Return the hashes of all keys that have been handed over, by room."""
+        """
+        Return the hashes of the room keys shared among the owner's devices, by room.
+        """
         return _by_room(held.item for held in self._held[ItemKind.ROOM_KEY].values())
 
     def deletion_secrets(self, sender: PersonId, device: AuthorKey) -> Iterator[bytes]:
@@ -193,10 +201,12 @@ class Handovers:
         return self._state.author.deletion_secret(account, generation)
 
     def _generation(self) -> int:
-        # A removed device knows the earlier secrets, so each removal starts a new one.
+        # A removed device knows the earlier secrets, so each removal starts a new
+        # secret.
         former = self._people.former_devices_of(self._people.owner)
         generation = len(former)
-        # If an earlier removal has become void, that secret may have been handed out.
+        # If an earlier removal was invalidated, the count has decreased, and a removed
+        # device may already know this generation's secret.
         while former and not self._holders_of_secret(generation).isdisjoint(former):
             generation += 1
         return generation
@@ -215,9 +225,9 @@ class Handovers:
 
     def start(self) -> list[Effect]:
         """
-        Queue every item that a sibling lacks.
+        Queue every key and preference that another of the owner's devices lacks.
 
-        Call this again whenever the set of siblings changes.
+        Call this again whenever the owner's set of devices changes.
         """
         self._share_own_secrets()
         if self.siblings:
@@ -234,7 +244,9 @@ class Handovers:
                 self._queue(deletion_secret_item(self.local_key, secret))
 
     def handle_roster_changed(self) -> list[Effect]:
-        """Start over if the owner has gained or lost a device."""
+        """
+        Restart the sharing of keys and preferences if the owner's devices changed.
+        """
         siblings = self._find_siblings()
         if siblings != self.siblings:
             self.siblings = siblings
@@ -246,7 +258,7 @@ class Handovers:
 
     def offer(self, room: bytes, author: AuthorKey, envelope: Envelope) -> None:
         """
-        Hand over the key of an envelope in a private room, if a sibling lacks it.
+        Queue a private room key for any of the owner's other devices that lack it.
 
         The caller has checked that the owner may read the envelope. It must offer the
         envelope again after a restart, and when the owner has gained a device.
@@ -260,7 +272,9 @@ class Handovers:
             self.has_new_offers = True
 
     def set_preferences(self, changed: events.SharePreferences) -> list[Effect]:
-        """Give preferences new values, which win over all that this device knows."""
+        """
+        Set preferences, with versions that supersede every value this device has seen.
+        """
         for name, value in changed.values.items():
             latest = self._latest_preference(name)
             if latest is not None and latest.value == value:
@@ -273,9 +287,11 @@ class Handovers:
 
     def advance(self) -> list[Effect]:
         """
-        Decrypt, send or scan the next group of items, unless that is in progress.
+        Start the next step of sharing keys, unless that step is already running.
 
-        A scan starts only when nothing is waiting to be sent.
+        The steps are decrypting messages with received keys, sending queued items, and
+        scanning direct messages for unshared keys. A scan starts only when nothing is
+        waiting to be sent.
         """
         self.has_new_offers = False
         result = self._open_messages()
@@ -319,7 +335,7 @@ class Handovers:
             self._unsent[item.kind, item.name] = item
 
     def _is_needed(self, item: SharedItem) -> bool:
-        """Return whether a sibling may lack an item, and nothing has replaced it."""
+        """Return whether an item is current and another device may still lack it."""
         held = self._held.get(item.kind, {}).get(item.name)
         if held is None or item.supersedes(held.item):
             return True
@@ -355,7 +371,9 @@ class Handovers:
     # --- Writes -----------------------------------------------------------------------
 
     def items_in(self, batch: Batch) -> tuple[HeldItem, ...]:
-        """Return the items in a local batch, for the store."""
+        """
+        Return the shared keys and preferences in a local batch, for the store to save.
+        """
         if not self._sending:
             return ()
         author = batch.feed.author
@@ -401,7 +419,9 @@ class Handovers:
         return _by_room(new), result + self.advance()
 
     def handle_write_failed(self) -> list[Effect]:
-        """Try again later, because a failed local write discards all queued entries."""
+        """
+        Schedule a retry of sending, as a failed write discards all queued entries.
+        """
         if not self._sending:
             return []
         self._sending = []
@@ -439,14 +459,18 @@ class Handovers:
     # --- The keys of direct messages --------------------------------------------------
 
     def handle_messages(self, messages: Sequence[ChatMessage]) -> list[Effect]:
-        """Schedule a scan if a direct message has become visible."""
+        """
+        Schedule a search for unshared keys if any of the messages is a direct message.
+        """
         conversations = (message.conversation for message in messages)
         if self.siblings and DirectConversation in map(type, conversations):
             return self._state.call_later(SCAN_DELAY, self._request_scan)
         return []
 
     def handle_keys_found(self, found: events.UnsharedKeysFound) -> list[Effect]:
-        """Queue the keys that a step of the scan has found."""
+        """
+        Queue the direct message keys that the store found other devices to be missing.
+        """
         self._is_scanning = False
         if found.failed:
             return self._state.call_later(RETRY_DELAY, self._request_scan)
@@ -527,7 +551,7 @@ def _read_message(
     seq: int,
     key: bytes,
 ) -> ChatMessage | None:
-    """Decrypt one of the owner's direct messages with a key from a sibling."""
+    """Decrypt a direct message with a key from another of the owner's devices."""
     entry = batch.entries()[seq - batch.first]
     envelope = try_decode(entry.body, Envelope)
     if entry.kind != EntryKind.DIRECT_MESSAGE or envelope is None:

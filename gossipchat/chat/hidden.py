@@ -16,7 +16,7 @@ from gossipchat.types import AuthorKey, EntryId
 
 class HiddenEntries:
     """
-    The entries that do not count. Outside a team, there are none.
+    Track which log entries are hidden because their device left the team's roster.
 
     Replication checks the hash chains and reports which entries are kept. Until it has,
     as at startup, the answers rely on the sequence numbers in the roster alone. That is
@@ -31,10 +31,12 @@ class HiddenEntries:
         self._local_key = local_key
         self._limits: DeviceLimits | None = None
         self._from_roster: dict[AuthorKey, KeptRanges] = {}
-        """A cache of the ranges that follow from the tips alone."""
+        """A cache of each device's valid ranges, computed from the sequence numbers in
+        its removal without checking hashes."""
         self._reported: dict[AuthorKey, KeptRanges | None] = {}
         self._branch_records: dict[AuthorKey, frozenset[bytes]] = {}
-        """The digests of the kept room records that a fork has moved to a branch."""
+        """For each device, the digests of its private room records that remain valid
+        but are stored in a branch of a forked feed."""
         if roster is not None:
             self.follow(roster)
 
@@ -46,7 +48,8 @@ class HiddenEntries:
         """
         Return whether a record of a private room is hidden.
 
-        A record has the ID that it was signed with, which a thief's fork can share.
+        The record's ID is not enough to decide, because a thief with the device's key
+        can sign another record with the same ID.
         """
         if not self.hides(record.id):
             return False
@@ -59,7 +62,7 @@ class HiddenEntries:
         return is_former and self.hides(entry)
 
     def kept(self, device: AuthorKey) -> KeptRanges | None:
-        """Return the entries of a device that count, or None if all of them do."""
+        """Return a device's entries that are not hidden, or None if none are hidden."""
         if device in self._reported:
             return self._reported[device]
         if self._limits is None or not self._limits.restricts(device):
@@ -84,24 +87,30 @@ class HiddenEntries:
         return changed
 
     def set_kept(self, device: AuthorKey, kept: KeptRanges | None) -> bool:
-        """Record a report from replication, and return whether it changes anything."""
+        """
+        Record which of a device's entries are valid, and return whether that changed.
+        """
         is_new = device not in self._reported or self._reported[device] != kept
         self._reported[device] = kept
         return is_new
 
     def forget_report(self, device: AuthorKey) -> None:
-        """Rely on the roster again, until replication has made its next report."""
+        """
+        Discard replication's report on a device, and use the roster until the next.
+        """
         self._reported.pop(device, None)
 
     def is_reported(self, device: AuthorKey) -> bool:
-        """Return whether the answers for a device are based on its hash chains."""
+        """
+        Return whether replication has reported which of a device's entries are valid.
+        """
         return device in self._reported
 
     def set_branch_records(self, device: AuthorKey, digests: frozenset[bytes]) -> bool:
         """
-        Store the digests of a device's kept room records that are in forks.
+        Store the digests of a device's valid room records in branches of forked feeds.
 
-        The result is whether the digests have changed.
+        Returns True if the digests have changed.
         """
         previous = self._branch_records.pop(device, frozenset())
         if digests:
@@ -110,7 +119,7 @@ class HiddenEntries:
 
 
 def kept_names(batch: Batch, kept: KeptRanges | None) -> Iterator[StoredName]:
-    """Yield the valid name statements among the kept entries of a batch."""
+    """Yield the valid name statements in a batch, skipping entries outside ``kept``."""
     for seq, entry in enumerate(batch.entries(), batch.first):
         entry_id = batch.feed.entry(seq)
         if entry.kind != EntryKind.PERSON or not is_kept(kept, entry_id):

@@ -1,11 +1,13 @@
 """
-Take a removed device's entries out of everything that was derived from them.
+Undo the effects of a removed device's hidden entries on messages, rules and names.
 
-``hidden`` says which entries do not count. This module makes the stored messages, the
-rules of rooms and the names of people agree with that, for one device at a time:
+The ``hidden`` module decides which entries are hidden. This module makes the stored
+messages, the rules of rooms and the names of people agree with that, for one device at
+a time:
 
 1. The store moves the hidden messages to the table of future-dated messages, where no
-   query sees them. Messages that count again are released from there, and are then
+   query sees them. Messages that are no longer hidden are released from there, and are
+   then
    delivered like future-dated messages that have become due.
 2. The store reads the rule changes and name statements that the hidden ones overrode,
    and chat applies them again.
@@ -61,16 +63,19 @@ class Hiding:
         self._hidden = state.hidden
         self._on_change = on_change
         self._restricted = dict.fromkeys(restricted)
-        """The devices of which the store may have hidden something."""
+        """The devices that may have hidden messages in the store."""
         self._queue: dict[AuthorKey, int] = {}
         """The devices with work left, and the position from which each continues."""
         self._running: ApplyKept | None = None
         self._is_outdated = False
-        """Whether the running step has been overtaken by a change."""
+        """Whether the device's hidden entries changed after the running step was
+        requested."""
         self._needs_names: set[AuthorKey] = set()
-        """The devices whose name statements may count although they were ignored."""
+        """The devices whose name statements must be read again, because statements that
+        were ignored may now be valid."""
         self._rooms: set[RoomName] = set()
-        """The rooms that have lost a rule, which an earlier change has to replace."""
+        """The rooms in which a rule change was hidden, so earlier changes must be
+        reapplied."""
         self._repairs: deque[Callable[[], None]] = deque()
 
     @property
@@ -79,7 +84,9 @@ class Hiding:
         return not self._queue
 
     def start(self) -> list[Effect]:
-        """Restore the devices whose removal became void just before the last stop."""
+        """
+        Unhide the messages of devices whose removal was invalidated before a restart.
+        """
         effects: list[Effect] = []
         for device in list(self._restricted):
             if self._hidden.kept(device) is None:
@@ -92,7 +99,7 @@ class Hiding:
         self._needs_names.update(self._restricted.keys() & changed)
 
     def handle_report(self, report: KeptEntriesChanged) -> list[Effect]:
-        """Handle replication's report on which of a device's entries count."""
+        """Handle replication's report of which entries of a device remain valid."""
         device = report.device
         if not self._hidden.set_kept(device, report.kept):
             return []
@@ -105,13 +112,17 @@ class Hiding:
         return [*self._on_change(device), *self.recheck(device)]
 
     def handle_rename(self, device: AuthorKey) -> None:
-        """Pause the work on a device until replication has traced its new branches."""
+        """
+        Pause hiding a device's messages after a fork, until replication reports again.
+        """
         if self._hidden.kept(device) is not None:
             self._hidden.forget_report(device)
             self._needs_names.add(device)
 
     def recheck(self, device: AuthorKey) -> list[Effect]:
-        """Examine all stored messages of a device again, if it is restricted."""
+        """
+        Queue a recheck of a device's stored messages, if any of them may be hidden.
+        """
         if device not in self._restricted:
             return []
         self._queue[device] = 0
@@ -171,9 +182,9 @@ class Hiding:
 
     def _misnamed(self, device: AuthorKey) -> list[PersonId]:
         """
-        Return the people whose current name a device signed in an invalid entry.
+        Return the people whose current name comes from an invalid entry of a device.
 
-        This happens when the device's removal does not keep the name statement.
+        This happens when the device's removal hides or disqualifies the name statement.
         """
         records = self._state.people.records_signed_by(device)
         return [record.id for record in records if self._is_invalid(record)]

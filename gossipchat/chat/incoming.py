@@ -164,8 +164,9 @@ class BatchDecoder:
         if entry.is_erased:
             return
         if self._state.hidden.hides(id):
-            # Replication accepts no hidden entries, but this one was on its way.
-            # A message is stored without being shown, in case the removal becomes void.
+            # Replication rejects hidden entries, but this entry was accepted before the
+            # removal. Its message is stored without being shown, in case the removal is
+            # invalidated.
             if message := self._decode_message(current.incoming.batch, id, entry):
                 self._microseconds_left -= _markup_microseconds(message)
                 current.messages.append(postponed(message))

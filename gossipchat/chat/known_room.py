@@ -24,16 +24,17 @@ from gossipchat.types import AuthorKey, EntryId, RoomName
 
 OWNER_BYTES = 4 * MIB
 ADMIN_BYTES = 1 * MIB
-"""Memory, within one room, for the statements of the owner and of each admin. With an
-allowance for each, nobody's flood can cause another's removals to be refused."""
+"""Memory limits, per room, for the membership statements signed by the owner and by
+each admin. The limits are separate so that one signer's flood cannot cause another
+signer's removals to be refused."""
 
 LAPSED_BYTES = 1 * MIB
-"""Memory, within one room, for the lapsed statements of each former device. They may be
-a thief's, so they do not use the allowance of the device's person."""
+"""Memory limit, per room, for the statements of each device that was removed from the
+team. A thief may have signed them, so they are not charged to the device's owner."""
 
 LEAVE_BYTES = 2 * MIB
 OPENED_WELCOME_BYTES = 2 * MIB
-"""Memory, within one room, for all leaves, and for all decrypted welcomes."""
+"""Memory limits, per room, for all leave statements and for all decrypted welcomes."""
 
 ROOM_BYTES = 6000
 """Approximate memory for a room without any records."""
@@ -42,8 +43,8 @@ RECORD_OVERHEAD_BYTES = 1200
 """Approximate memory that a record uses in addition to its body."""
 
 MIN_STATEMENT_BYTES = 3072
-"""The least that a statement is charged. This limits the number of statements, and with
-it the time that an evaluation takes."""
+"""Minimum size that a statement is counted as in memory budgets. This limits the number
+of statements, and so the time needed to compute a room's members."""
 
 SPAN_BYTES = 200
 HASH_BYTES = 80
@@ -64,7 +65,8 @@ class RoomWelcome(Struct, frozen=True, kw_only=True, omit_defaults=True):
     keys: tuple[Bytes32, ...] = ()
     """The keys of earlier messages, if the inviter shares the history."""
     vouched: tuple[Bytes32, ...] = ()
-    """The IDs of the statements that the new member can get only as copies."""
+    """The IDs of membership statements whose original log entries have expired. The
+    inviter republishes these statements and vouches that they are valid."""
 
 
 class KnownRoom:
@@ -91,30 +93,39 @@ class KnownRoom:
         self.is_joined = False
         """Whether the owner's devices have published a record in the room."""
         self.is_loading = False
-        """Whether stored statements may be missing. If so, nothing can be sent."""
+        """Whether statements may still be on disk only. If so, no message can be
+        sent."""
         self.has_skipped = False
-        """Whether a record was left on disk that another statement could admit."""
+        """Whether a stored record was skipped that a later statement could make
+        valid."""
         self.needs_load = False
-        """Whether that may have happened since the latest load began."""
+        """Whether a skipped record may have become valid since the latest load
+        began."""
 
         self.statements: dict[bytes, RoomStatement] = {}
-        """The admitted statements, in order of arrival."""
+        """The membership statements that were accepted into memory, in order of
+        arrival."""
         self.by_encoding: dict[bytes, RoomStatement] = {}
-        """The same statements, so that a copy need not be verified again."""
+        """The accepted statements by their encoded bytes, to avoid verifying
+        duplicates."""
         self.sources: dict[bytes, RoomRecord] = {}
-        """For each statement, the record on whose strength it was admitted."""
+        """For each statement, the log record that justified accepting it."""
         self.local_copies: dict[bytes, EntryId] = {}
         """The latest local entry that carries each statement, if there is one."""
         self.hidden: set[bytes] = set()
         """The statements whose signers have since been removed from the team."""
         self.lapsed: set[bytes] = set()
-        """Like ``hidden``, but these statements can still end a membership."""
+        """The statements from devices since removed from the team that can still end a
+        membership, but have no other effect."""
         self.kept: set[bytes] = set()
-        """The admins' grants that the owner has kept."""
+        """The IDs of admins' statements that the room's owner has declared still
+        valid."""
         self.vouchers: dict[RoomRecord, frozenset[bytes]] = {}
-        """The welcomes that may vouch for statements, each with those that it lists."""
+        """For each welcome that may vouch for statements, the statement IDs that it
+        lists."""
         self.trusted_vouchers: set[RoomRecord] = set()
-        """Those that are known to come from an inviter or from the owner's devices."""
+        """The welcomes in ``vouchers`` that came from an inviter or the owner's
+        devices."""
         self.devices: set[AuthorKey] = set()
         """The current and former devices of everyone who was ever invited."""
         self.has_stale_signers = False
@@ -123,16 +134,16 @@ class KnownRoom:
         """The statements that had been admitted when ``roster`` was computed."""
         empty = evaluate(Team(id=id, root_keys=frozenset()), ())
         self.roster = RoomRoster(empty, {}, people, local_key)
-        """The members. Each evaluation replaces this with a new instance."""
+        """The room's members. Each recomputation replaces this with a new instance."""
 
         self.keys: dict[tuple[bytes, AuthorKey], dict[RoomRecord, RoomKey]] = {}
         """The published keys, by grant ID and author."""
         self.key_records: dict[RoomRecord, RoomKey] = {}
         """Every key and welcome of the room that is in memory."""
         self.unoffered: dict[RoomRecord, RoomKey] = {}
-        """Those that have yet to be offered to the owner's other devices."""
+        """The keys and welcomes not yet offered to the owner's other devices."""
         self.accepted: set[MembershipId] = set()
-        """The memberships in which a key was published."""
+        """The memberships whose member has joined the room by publishing a key."""
         self.has_evicted_keys = False
         self.unopened_welcomes: dict[RoomRecord, RoomKey] = {}
         self.opened_welcomes: dict[MembershipId, dict[EntryId, RoomWelcome]] = {}
@@ -143,7 +154,7 @@ class KnownRoom:
 
         self._statement_bytes = 0
         self._usage = Counter[str]()
-        """The size of the statements that are not hidden, by ``_allowance_for``."""
+        """The total bytes of statements that are not hidden, for each memory budget."""
         self._lapsed_usage = Counter[AuthorKey]()
         self._left: set[MembershipId] = set()
 
@@ -157,12 +168,14 @@ class KnownRoom:
         return ROOM_BYTES + self._statement_bytes + self.welcome_bytes + voucher_bytes
 
     def counts(self, id: bytes) -> bool:
-        """Return whether an admitted statement is neither hidden nor lapsed."""
+        """
+        Return whether a statement is unaffected by its signer's removal from the team.
+        """
         return id not in self.hidden and id not in self.lapsed
 
     def holder_of(self, statement: RoomStatement) -> RoomStatement | None:
         """
-        Return the grant under which a statement was signed, if it allows the statement.
+        Return the grant that authorizes a statement's signer, or None if there is none.
 
         This does not check that the grant is in force, which is up to ``evaluate``.
         """
@@ -186,7 +199,9 @@ class KnownRoom:
         return holder if is_by_holder else None
 
     def has_space_for(self, statement: RoomStatement, share: float = 1.0) -> bool:
-        """Return whether a statement fits in a share of its signer's allowance."""
+        """
+        Return whether a statement fits in a fraction of its signer's memory budget.
+        """
         if statement.id in self.kept:
             return True
         if statement.terms.is_leave and statement.membership in self._left:
@@ -195,14 +210,14 @@ class KnownRoom:
         return self._usage[payer] + _size_of(statement) <= share * limit
 
     def has_space_for_lapsed(self, statement: RoomStatement) -> bool:
-        """Return whether a lapsed statement fits in ``LAPSED_BYTES``."""
+        """Return whether a removed device's statement fits in that device's budget."""
         used = self._lapsed_usage[statement.signed.signer]
         return used + _size_of(statement) <= LAPSED_BYTES
 
     def admit(
         self, statement: RoomStatement, source: RoomRecord, *, is_lapsed: bool = False
     ) -> None:
-        """Add a statement that ``holder_of`` has accepted, and that fits."""
+        """Add a statement. The caller must have checked its authority and its size."""
         if statement.id not in self.statements:
             self._statement_bytes += _size_of(statement)
         self.statements[statement.id] = statement
@@ -216,7 +231,9 @@ class KnownRoom:
         self._index(statement)
 
     def hide(self, hidden: set[bytes], lapsed: set[bytes]) -> None:
-        """Replace the hidden and lapsed statements, and look up everyone's devices."""
+        """
+        Set which statements are hidden or lapsed, and rebuild the indexes and budgets.
+        """
         self.hidden = hidden
         self.lapsed = lapsed
         self._usage.clear()

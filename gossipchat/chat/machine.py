@@ -165,7 +165,9 @@ class Chat:
         return result
 
     def is_hidden(self, entry: EntryId) -> bool:
-        """Return whether an entry does not count, because its device was removed."""
+        """
+        Return whether an entry is hidden because its device was removed from the team.
+        """
         return self._state.hidden.hides(entry)
 
     def memory_usage(self) -> list[MemoryUsage]:
@@ -433,7 +435,9 @@ class Chat:
     # --- Entries of devices that have left a team's roster ----------------------------
 
     def _hidden_entries_changed(self, device: AuthorKey) -> list[Effect]:
-        """Update what depends on which of a device's entries are hidden."""
+        """
+        Update private rooms after the set of a device's hidden entries has changed.
+        """
         self.private_rooms.handle_signers_changed(device)
         return self._continue_room_changes()
 
@@ -449,7 +453,9 @@ class Chat:
         return [effect for key in devices for effect in self._hiding.recheck(key)]
 
     def _has_or_skips(self, entry: EntryId) -> bool:
-        """Return whether there is no need to wait for an entry."""
+        """
+        Return whether an entry is stored or will never arrive, so nothing need wait.
+        """
         return self._log.holds(entry) or self._state.hidden.will_never_arrive(entry)
 
     # --- Private rooms ----------------------------------------------------------------
@@ -536,7 +542,9 @@ class Chat:
     # --- Linked devices ---------------------------------------------------------------
 
     def _apply_handovers(self, write: Persist, done: events.Persisted) -> list[Effect]:
-        """Take in the items of a persisted write, including keys of private rooms."""
+        """
+        Apply the keys and preferences that linked devices shared in a persisted write.
+        """
         if self.people.roster is None:
             return []
         room_keys, result = self.handovers.handle_persisted(write, done)

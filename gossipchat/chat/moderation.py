@@ -169,7 +169,13 @@ class Moderation:
             self._check_may_hide(sender, room, body)
 
     def _check_may_hide(self, operator: PersonId, room: PublicRoom, body: Hide) -> None:
-        """Keep someone who claims an unattended room from wiping out its history."""
+        """
+        Stop untrusted operators from hiding messages that predate their promotion.
+
+        Anyone can claim a room that has no operator, and could otherwise hide its whole
+        history. The restriction applies to guests and, in a team, to operators whom no
+        admin appointed.
+        """
         people = self._state.people
         rank = self.rules(room).registers[RuleKey(name="o", person=operator)]
         promoted_hlc, _ = rank.position
@@ -228,7 +234,8 @@ class Moderation:
         Return whether a room has an operator, so that nobody else can claim it.
 
         Outside a team, only an operator who is in the room and reachable counts, since
-        there is no other way to replace one who has gone. A team has its admins.
+        there is no other way to replace one who has gone. In a team, an admin can
+        replace an absent operator.
         """
         rules = self.rules(room)
         people = self._state.people

@@ -108,7 +108,8 @@ class Names:
     def _republish_missing(self) -> list[Effect]:
         for record in self._people.local_records():
             if record.entry is None:
-                # A linked device has nothing to add to the handle from the roster.
+                # A linked device need not publish a handle that it only read from the
+                # roster.
                 is_missing = record.device == self._state.local_key
             else:
                 is_missing = not self._is_retained(record.entry)

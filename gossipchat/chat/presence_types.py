@@ -54,7 +54,7 @@ class Presence(SessionState, frozen=True, kw_only=True):
 
     person: PersonId
     node: NodeName
-    """Of the person's reachable devices, the one that has been online the longest."""
+    """The person's reachable device that has been online the longest."""
     since_ms: int = 0
     """The time at which the person came online, according to their node's clock."""
     reachable: bool = True

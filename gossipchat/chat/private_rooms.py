@@ -64,8 +64,8 @@ RECORD_KINDS = (EntryKind.ROOM_CHANGE, EntryKind.ROOM_KEY, EntryKind.ROOM_WELCOM
 """The kinds of entry that are stored as ``RoomRecord``."""
 
 MAX_JOINED_BYTES = 24 * MIB
-"""Memory for the changes and welcomes of all rooms that a local person has joined. An
-invitation takes about 3 kB."""
+"""Memory limit for the membership statements and welcomes of all rooms that a local
+person has joined. An invitation takes about 3 kB."""
 
 MAX_ROOM_BYTES = 8 * MIB
 """Size at which a room is unloaded, because its members are computed in one turn."""
@@ -92,12 +92,13 @@ CHECKS_PER_TURN = 32
 records of one event. Any further records are read back from disk in pages."""
 
 CHECKS_PER_ADMIN = 4
-"""Number of further signatures that are verified for each admin's device, so that
-nobody else's flood can delay a removal."""
+"""Number of signatures per turn that are verified for each admin's device beyond
+``CHECKS_PER_TURN``, so that a flood from other members cannot delay a removal."""
 
 STATEMENT_STEPS_PER_TURN = 1500
-"""Amount of evaluation after which the rest waits for the next turn. An evaluation has
-about eight steps, each of which takes a few microseconds per statement."""
+"""Limit on the work of computing room members per reactor turn, in steps times
+statements. A computation has about eight steps, each of which takes a few microseconds
+per statement."""
 
 LOAD_PASSES = 4
 """Number of passes over a room's records at startup: one for each rank that signs
@@ -107,7 +108,8 @@ WELCOME_EXPANSION = 8
 """Approximate memory for each byte of a decrypted welcome."""
 
 BYTES_PER_CHECK = 16 * 1024
-"""Size of a decrypted welcome that takes about as long to apply as one check."""
+"""Number of bytes of a decrypted welcome that take about as long to process as
+verifying one signature."""
 
 MAX_ROOM_NAMES = 4096
 """Maximum number of names that are remembered as taken. Further rooms get a suffix that
@@ -225,7 +227,8 @@ class PrivateRooms:
             else:
                 self._loads.pop(room, None)
             self.refresh(room)
-        # The node may have stopped before it could open a welcome that was handed over.
+        # The node may have stopped after receiving a welcome's key from a linked
+        # device, but before decrypting the welcome.
         for id in sorted(self._handovers.room_keys().keys() - self._rooms.keys()):
             self._start_loading(id, self._local_key)
 
@@ -252,7 +255,9 @@ class PrivateRooms:
         return to_store
 
     def to_store(self, records: Iterable[RoomRecord]) -> tuple[RoomRecord, ...]:
-        """Return records without the parts that are of no use to this node."""
+        """
+        Return the records in their stored form, without the parts this node cannot use.
+        """
         return tuple(filter(None, map(self._stored_form, records)))
 
     def add_stored(self, records: Iterable[RoomRecord]) -> None:
@@ -283,7 +288,7 @@ class PrivateRooms:
         return record._replace(body=body)
 
     def _notice_welcome(self, record: RoomRecord, *, is_local: bool) -> None:
-        """Start tracking a room if a welcome for this node is the first sign of it."""
+        """Start tracking an unknown room if this node can decrypt a welcome to it."""
         welcome = msgpack.decode(record.body, type=RoomKey)
         if welcome.room in self._rooms or not self.cipher.can_open(welcome.envelope):
             return
@@ -294,7 +299,7 @@ class PrivateRooms:
             self._start_loading(welcome.room, record.id.author)
 
     def _add_change(self, room: KnownRoom, record: RoomRecord) -> None:
-        """Admit a statement to its room, unless it has to stay on disk."""
+        """Add a record's statement to a room, if it is valid and fits in memory."""
         change = try_decode(record.body, RoomChange)
         if change is None:
             return
@@ -318,7 +323,9 @@ class PrivateRooms:
     def _admit(
         self, room: KnownRoom, statement: RoomStatement, record: RoomRecord
     ) -> bool:
-        """Admit a statement if its record allows it, and return whether it did."""
+        """
+        Add a statement to a room if it is authorized and fits. Return True if added.
+        """
         if self._counts(room, statement, record) and room.has_space_for(statement):
             room.admit(statement, record)
             return True
@@ -365,9 +372,10 @@ class PrivateRooms:
         """
         Return whether a record shows that a statement's signer was allowed to sign it.
 
-        The statement of a device that has left the team counts only if the device's
-        own entry is kept. Otherwise, any accomplice could publish it. Once retention
-        has deleted that entry, a new member has to take its inviter's word instead.
+        A statement from a device that has left the team is valid only if it is in an
+        entry of that device's log that the removal keeps. Otherwise, an accomplice
+        could publish new statements for the device. Once retention has deleted that
+        entry, a new member relies on the inviter to vouch for the statement.
         """
         holder = room.holder_of(statement)
         if holder is None:
@@ -391,11 +399,12 @@ class PrivateRooms:
         self, room: KnownRoom, statement: RoomStatement, record: RoomRecord
     ) -> bool:
         """
-        Return whether a statement that does not count can still end a membership.
+        Return whether a removed device's hidden statement can still end a membership.
 
-        That takes the signer's own entry, which a node accepts only until it learns of
-        the device's removal. People can disown the changes of a device that they have
-        unlinked, but not its leave, or they could return to a room whenever they liked.
+        The statement must be in an entry of the signer's own log, which a node accepts
+        only until it learns of the device's removal. People can disown the changes made
+        by a device that they have unlinked, but not a leave, or they could return to a
+        room whenever they liked.
         """
         holder = room.holder_of(statement)
         is_original = record.id.author == statement.signed.signer
@@ -406,7 +415,7 @@ class PrivateRooms:
         return not self._people.has_disowned(holder.person, record.id)
 
     def _add_key(self, room: KnownRoom, record: RoomRecord) -> None:
-        """Admit a key or a welcome to its room, unless it has to stay on disk."""
+        """Add a key or a welcome to a room, if the room's statements authorize it."""
         room_key = try_decode(record.body, RoomKey)
         if room_key is None or record in self._key_records:
             return
@@ -476,10 +485,10 @@ class PrivateRooms:
 
     def handle_signers_changed(self, device: AuthorKey | None = None) -> None:
         """
-        Follow a change in the team. Call ``apply_changes`` next.
+        Mark rooms for rechecking after the team changed. Call ``apply_changes`` next.
 
         Args:
-            device: The device of which other entries are hidden now, or None if the
+            device: The device whose set of hidden entries has changed, or None if the
                 team's roster has changed.
         """
         for room in self._rooms.values():
@@ -494,7 +503,8 @@ class PrivateRooms:
             self._start_loading(room_id, self._local_key)
             return
         self._reread_keys(room, lambda room_key: room_key.envelope.sum in hashes)
-        # The keys may also be those of welcomes, or of keys that were evicted.
+        # The new keys may also decrypt welcomes, or key records that were evicted from
+        # memory.
         self._schedule_load(room)
 
     @property
@@ -520,7 +530,9 @@ class PrivateRooms:
         return effects
 
     def refresh(self, room: KnownRoom) -> None:
-        """Compute a room's members now, if they are waiting for ``apply_changes``."""
+        """
+        Finish computing a room's members now, without waiting for ``apply_changes``.
+        """
         while room in self._updates or self._dirty_rooms.get(room):
             self._advance(room)
 
@@ -548,7 +560,9 @@ class PrivateRooms:
         self._charge_room(room)
 
     def _check_signers(self, room: KnownRoom) -> Iterator[None]:
-        """Hide the statements that a removal from the team did not keep."""
+        """
+        Hide the statements that their signer's removal from the team has invalidated.
+        """
         room.has_stale_signers = False
         previous = room.hidden | room.lapsed
         kept = set(room.kept)
@@ -558,8 +572,8 @@ class PrivateRooms:
             if not self._counts(room, statement, room.sources[id])
         }
         if failed - previous:
-            # Another record on disk may still make such a statement count. That
-            # matters because the statement could be a removal.
+            # Another record on disk may still make such a statement valid. That matters
+            # because the statement could be a removal.
             room.is_loading = True
             self._schedule_load(room)
         lapsed = {
@@ -590,11 +604,12 @@ class PrivateRooms:
     def _offer_keys(
         self, room: KnownRoom, records: Mapping[RoomRecord, RoomKey]
     ) -> None:
-        """Let the owner's other devices read what the owner can read on this one."""
+        """Offer the owner's other devices the room keys that the owner may use."""
         owner = self._people.owner
         if not self._handovers.siblings or not room.roster.may_read(owner):
             return
-        # Anything older, and any other welcome, is meant only for an account here.
+        # Older keys, and welcomes for other people, are meant only for other accounts
+        # on this node.
         start = room.roster.history_start(owner)
         for record, room_key in records.items():
             if record.kind == EntryKind.ROOM_WELCOME:
@@ -724,11 +739,11 @@ class PrivateRooms:
         self, room: KnownRoom, record: RoomRecord, room_key: RoomKey
     ) -> bool:
         """
-        Note the statements that a welcome vouches for, or return False to defer it.
+        Record the statements that a welcome vouches for. Return False to retry later.
 
-        Only the first inviter may vouch, and each of the owner's other devices. A later
-        inviter therefore cannot change what this node believes. Until an inviter is
-        known, one welcome from each person is a candidate.
+        Only the first inviter and the owner's other devices may vouch. A later inviter
+        therefore cannot change what this node believes. Until an inviter is known, one
+        welcome from each person is a candidate.
         """
         people = self._people
         if people.roster is None:
@@ -785,7 +800,9 @@ class PrivateRooms:
     def _decrypt_welcome(
         self, room: KnownRoom, record: RoomRecord, room_key: RoomKey
     ) -> tuple[RoomWelcome | None, int]:
-        """Return a welcome, if it is valid and fits in memory, and its size there."""
+        """
+        Return a decrypted welcome (None if invalid or too large) and its memory size.
+        """
         author = record.id.author
         _, plaintext = self.cipher.open_envelope(room.id, author, room_key.envelope)
         size = RECORD_OVERHEAD_BYTES + WELCOME_EXPANSION * len(plaintext)

@@ -79,7 +79,7 @@ def combine_devices(devices: Collection[Presence]) -> Presence | None:
     Combine a person's presence on their devices, or return None if there are none.
 
     A device that has become unreachable keeps the person in its rooms until its grace
-    period ends, but has no other say while another device is reachable.
+    period ends, but is otherwise ignored while another device is reachable.
     """
     if len(devices) <= 1:
         return next(iter(devices), None)

@@ -64,7 +64,9 @@ class ReplyParent(Struct, frozen=True, kw_only=True):
         return f"{line} (edited)" if self.state is ParentState.EDITED else line
 
     def excerpt_text(self, nick_of: Callable[[PersonId], str]) -> str:
-        """Return the start of the parent's text, or nothing if it is not visible."""
+        """
+        Return the start of the replied-to message's text, or "" if it is not visible.
+        """
         return plain_text(with_current_nicks(self.excerpt, nick_of)).strip()
 
 

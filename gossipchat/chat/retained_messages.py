@@ -19,7 +19,7 @@ from gossipchat.log.feed import Feed
 from gossipchat.types import FeedId
 
 TIP_BYTES = 16
-"""Length of the hash prefix that identifies the end of a span."""
+"""Length in bytes of the hash prefix that identifies the last entry of a range."""
 
 MAX_SPANS = 64
 """Maximum number of spans per epoch in a removal. An unforked feed has far fewer."""
@@ -41,7 +41,7 @@ SpansByDevice = Mapping[bytes, Sequence[HeldSpan]]
 
 
 class HashChain(NamedTuple):
-    """The batches that lead to the end of a span, as far back as this node has them."""
+    """The stored batches whose hash chain leads to the last entry of a ``HeldSpan``."""
 
     tips: frozenset[bytes]
     first: int
@@ -63,7 +63,7 @@ def held_spans(feed: Feed) -> Iterator[HeldSpan]:
 
 
 def spans_in(spans: SpansByDevice, feed: FeedId) -> tuple[HeldSpan, ...]:
-    """Return those of a removal's spans that belong to one feed."""
+    """Return the entry ranges in a removal that belong to the given feed."""
     of_device = spans.get(feed.author, ())
     return tuple(span for span in of_device if span.epoch == feed.epoch)[:MAX_SPANS]
 

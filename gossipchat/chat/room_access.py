@@ -69,7 +69,9 @@ class RoomAccess:
         return is_local and self.known(room).roster.may_read(person)
 
     def history_start(self, room: PrivateRoom, person: PersonId) -> int:
-        """Return the hybrid timestamp before which a local member may read nothing."""
+        """
+        Return the hybrid timestamp from which a local member may read a room's history.
+        """
         return self.known(room).roster.history_start(person)
 
     def readable_rooms(self, person: PersonId) -> list[PrivateRoom]:
@@ -197,7 +199,7 @@ class RoomAccess:
 
 
 def _is_void_invitation(known: KnownRoom, void: RoomStatement) -> bool:
-    """Return whether a void statement invited someone, and nothing has followed it."""
+    """Return whether an invalidated statement is an invitation not since superseded."""
     if void.grant.role is None or void.person in known.roster.members:
         return False
     decision = known.roster.decisions.get(void.person)
@@ -207,7 +209,7 @@ def _is_void_invitation(known: KnownRoom, void: RoomStatement) -> bool:
 
 
 def _is_void_removal(known: KnownRoom, void: RoomStatement) -> bool:
-    """Return whether a void statement would have ended a current membership."""
+    """Return whether an invalidated statement would have removed a current member."""
     grant = known.roster.members.get(void.person)
     if grant is None or void.grant.role is not None:
         return False

@@ -63,16 +63,19 @@ from gossipchat.memory import MIB
 from gossipchat.types import AuthorKey, EntryId, FeedId, batched, new_private_room_name
 
 MAX_LOCAL_CHANGE_BYTES = 8 * MIB
-"""Limit on the statements that this node signs, which every node has to store."""
+"""Limit on the total size of the room statements that this node signs. Every node has
+to store them."""
 
 ADDITION_SHARE = 0.7
 REMOVAL_SHARE = 0.9
-"""How much of that limit, and of a signer's allowance in a room, can be in use before
-each type of change is refused. A node at its limit can thus still remove members."""
+"""Fractions of ``MAX_LOCAL_CHANGE_BYTES``, and of a signer's budget in a room, above
+which additions and removals are refused. Removals get more, so that a node that can no
+longer add members can still remove them."""
 
 MAX_COPY_BYTES = 3 * MIB
-"""Limit on the copies that this process publishes without being asked to. Strangers
-could otherwise make it write by inviting it to large rooms."""
+"""Limit on the bytes of expired room statements that this process republishes
+automatically. Otherwise, strangers could make the node write without limit by inviting
+it to large rooms."""
 
 HOSTED_SHARE = 0.5
 """The fraction of those shares that applies to everyone but the node's owner. An
@@ -80,8 +83,8 @@ account could otherwise use up the limit, and so prevent its own removal from a 
 
 MAX_KEPT_GRANTS = 400
 MAX_REMOVAL_BYTES = 30_000
-"""A removal must fit in one entry, so it keeps at most ``MAX_KEPT_GRANTS`` grants
-and as many of the newest epochs as fit in this size."""
+"""Maximum size of the entry ranges in a removal, which must fit in one log entry. The
+oldest epochs are omitted first. ``MAX_KEPT_GRANTS`` exists for the same reason."""
 
 MAX_WELCOMES = 400
 """Maximum number of welcomes per invitation, which lists the hash of each."""
@@ -99,7 +102,7 @@ once the entry's ID is known."""
 class _SenderKey(NamedTuple):
     cipher: MessageCipher
     roster: weakref.ref[RoomRoster]
-    """The evaluation of the room that the key was created for."""
+    """The room's member list at the time when the key was created."""
 
 
 def changes_members(request: SendRequest) -> bool:
@@ -131,7 +134,8 @@ class RoomActions:
         self._keys: dict[tuple[bytes, PersonId], _SenderKey] = {}
         """The current key of each local member. A restart always creates new keys."""
         self._queued: set[Hashable] = set()
-        """The reasons for which automatic changes and copies have been queued."""
+        """Identifiers of the automatic changes already queued, so that none is queued
+        twice."""
         self._copy_bytes = 0
 
     # --- Messages ---------------------------------------------------------------------
@@ -181,7 +185,7 @@ class RoomActions:
         self, known: KnownRoom, sender: PersonId, feed: FeedId
     ) -> bool:
         """
-        Return whether all members, and nobody else, can get a member's last key.
+        Return whether a sender's latest key is usable and for the current members.
 
         Comparing the readers would not be enough. Someone who came and went in the
         meantime may have received the key along with the history.
@@ -367,7 +371,7 @@ class RoomActions:
             raise RefusedError(f"{room.name} is archived; restore it to invite people")
 
     def _host_of(self, person: PersonId) -> AccountHost | None:
-        """Return the node of a person whose devices are not on a team's roster."""
+        """Return a person's node and account, unless the team's roster lists them."""
         for device in self._people.devices_of(person):
             account = self._people.account_on(person, device)
             if account is not None and (
@@ -433,9 +437,10 @@ class RoomActions:
 
     def _hosted_invitees(self, known: KnownRoom, host: PersonId) -> Iterator[PersonId]:
         """
-        Yield the accounts that a remote node of a person has invited to a room itself.
+        Yield the accounts that a person's remote nodes both host and have invited.
 
-        They are removed with that person, who could otherwise read through them.
+        These accounts are removed along with the person, who could otherwise use them
+        to keep reading the room.
         """
         devices = set(self._people.devices_of(host)) - {self._local_key}
         for person, grant in known.roster.members.items():
@@ -530,10 +535,11 @@ class RoomActions:
         self, known: KnownRoom, founder: PersonId
     ) -> Iterator[EntryDraft]:
         """
-        Take the admins who have left off the roster, which ends their authority.
+        Yield removals of the admins who have left a room, which ends their authority.
 
-        A leave cannot do that itself. It would have to name the grants that it keeps,
-        and admins could then undo their own removals, or withhold grants for later.
+        A leave statement cannot end that authority. It would have to list which of the
+        admin's grants stay valid, and admins could then undo the removals that they had
+        signed, or withhold grants for later.
         """
         roster = known.roster
         for person, decision in roster.decisions.items():
@@ -545,7 +551,11 @@ class RoomActions:
     def _removals_that_lapsed(
         self, known: KnownRoom, remover: PersonId
     ) -> Iterator[EntryDraft]:
-        """Repeat the lapsed removals and leaves, which other nodes cannot fetch."""
+        """
+        Sign again the removals and leaves that came from devices since removed.
+
+        Other nodes can no longer fetch the original entries.
+        """
         roster = known.roster
         for membership in roster.lapsed_endings:
             person, _ = membership
@@ -556,9 +566,10 @@ class RoomActions:
         self, room: PrivateRoom, grant: RoomStatement
     ) -> Iterator[EntryDraft]:
         """
-        Repeat what retention has deleted, if the owner has linked another device.
+        Republish a room's expired statements and welcome for a newly linked device.
 
-        Otherwise, the keys that are handed over are all that the device needs.
+        If nothing has expired, the device needs only the keys, which ``Handovers``
+        sends.
         """
         known = self.access.known(room)
         devices = self._people.devices_of(grant.person)
@@ -604,7 +615,7 @@ class RoomActions:
     def _copies(
         self, known: KnownRoom, statements: Iterable[RoomStatement]
     ) -> Iterator[EntryDraft]:
-        """Yield a copy of each statement, unless our own log still has one."""
+        """Yield an entry that republishes each statement that our log no longer has."""
         for statement in statements:
             latest = known.local_copies.get(
                 statement.id, known.sources[statement.id].id
@@ -626,9 +637,10 @@ class RoomActions:
         terms: RoomTerms,
     ) -> RosterStatement:
         """
-        Sign a grant for a person that keeps the known grants they have signed.
+        Sign a statement that gives a person a role in a room, or removes them.
 
-        The grant is refused if it does not fit in the signer's allowance.
+        The known statements that the person has signed are listed as still valid. The
+        change is refused if it exceeds the signer's memory budget.
         """
         statement = sign_grant(
             known.roster.roster,
@@ -654,7 +666,8 @@ class RoomActions:
         candidates = {statement.id for statement in review}
         if lapsed := roster.lapsed_removal_of(person):
             candidates.intersection_update(lapsed.grant.kept)
-        # Prefer those in force that arrived first, which a flood cannot displace.
+        # Prefer the grants that are in force and arrived first, which a flood cannot
+        # displace.
         in_force = {decision.id for decision in roster.decisions.values()}
         by_arrival = [StatementId(id) for id in known.statements if id in candidates]
         by_arrival.sort(key=lambda id: id not in in_force)
@@ -673,7 +686,12 @@ class RoomActions:
     def _leave_entries(
         self, known: KnownRoom, grant: RoomStatement
     ) -> list[EntryDraft]:
-        """Build a leave. An admin's grants precede it, so that a removal keeps them."""
+        """
+        Build the entries with which a member leaves a room.
+
+        A departing admin's grants are republished first, so that whoever then removes
+        the admin has them and can declare them still valid.
+        """
         terms = replace(
             self._ending_terms(known, grant, MAX_REMOVAL_BYTES),
             hlc=self._state.clock.value,
@@ -701,7 +719,9 @@ class RoomActions:
     def _check_space(
         self, known: KnownRoom, signer: PersonId, signed: RosterStatement, share: float
     ) -> None:
-        """Refuse a statement that other nodes would leave on disk."""
+        """
+        Refuse a statement that exceeds our quota, or that other nodes would not load.
+        """
         self._check_quota(signer, share)
         change = RoomChange(room=known.id, statement=signed.encoded)
         statement = RoomStatement.parse(change)
@@ -730,7 +750,11 @@ class RoomActions:
     def _ending_terms(
         self, known: KnownRoom, grant: RoomStatement, free_bytes: int
     ) -> RoomTerms:
-        """Return terms that retain a member's known messages, or the newest of them."""
+        """
+        Return the terms of a removal or leave, which list the messages that stay valid.
+
+        If the list exceeds ``free_bytes``, the oldest ranges are omitted.
+        """
         spans: dict[bytes, list[HeldSpan]] = {}
         unique = dict.fromkeys(self._spans_to_retain(known, grant))
         for device, span in islice(unique, MAX_RETAINED_SPANS):

@@ -35,7 +35,8 @@ class ReadableKey(NamedTuple):
     person: PersonId
     was_admin: bool
     spans: tuple[HeldSpan, ...] | None
-    """The valid parts of the key's feed, or None if the membership has not ended."""
+    """The ranges of the key author's feed that remain valid after their membership
+    ended, or None if they are still a member."""
 
 
 def key_seq_of(entry: Entry) -> int | None:

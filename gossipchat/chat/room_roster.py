@@ -1,10 +1,11 @@
 """
 Compute the members of a private room from its signed statements.
 
-A room's statements are grants of ``identity.roster``, which decides who is in the room
-and in which role. The creator is the owner, and IRC's operators are the admins. This
-module adds what only a room needs, in the ``RoomTerms`` of each grant: how much history
-a member may read, which messages survive a removal, and leaving.
+A room's statements are *grants*, which give a person a role or remove them. From these,
+``identity.roster`` decides who is in the room and in which role. The creator is the
+owner, and IRC's operators are the admins. This module adds what only a room needs, in
+the ``RoomTerms`` of each grant: how much history a member may read, which messages
+survive a removal, and whether the member left voluntarily.
 
 A *leave* is a removal that a person signs for themselves. It gives nobody any authority
 and takes none away, so it is not passed to ``evaluate``. The person stops being a
@@ -47,11 +48,11 @@ MAX_READERS = 256
 in one entry."""
 
 MAX_CHANGE_BYTES = 32_000
-"""Maximum size of a change. It leaves room for the entry of any member who republishes
-the change."""
+"""Maximum size of an encoded membership statement. It is below the entry size limit, so
+that any member can republish the statement in an entry of their own."""
 
 MAX_RETAINED_SPANS = 500
-"""Maximum number of spans in one removal or leave."""
+"""Maximum number of entry ranges that one removal or leave can list as still valid."""
 
 _SHARED_KEY_CLUSTER = Team(
     id=sha256(b"gossipchat shared-key cluster 1\0").digest(), root_keys=frozenset()
@@ -84,34 +85,41 @@ class AccountHost(Struct, frozen=True, array_like=True):
 
 
 class RoomTerms(Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """The part of a room's grant that the roster code does not interpret."""
+    """
+    The room-specific data in a membership statement, which the roster code ignores.
+    """
 
     hlc: Unsigned = 0
-    """The hybrid timestamp. It is not evidence of when the grant was signed."""
+    """The signer's hybrid timestamp. The signer can forge it, so it proves nothing."""
     host: AccountHost | None = None
     """The node of a person who is not on a team's roster. With this, a room does not
     depend on name statements, which can arrive late or be evicted."""
     nonce: Annotated[bytes, Meta(max_length=16)] = b""
-    """In the owner's grant, the value that the room's ID is derived from."""
+    """The nonce that the room's ID is derived from. Only the owner's grant has one."""
     invitation: Annotated[bytes, Meta(max_length=32)] = b""
     """The ID of the invitation whose membership this grant changes or ends. It is empty
     in the invitation itself."""
     history_start: Unsigned = 0
     """The hybrid timestamp of the earliest message that the person may read."""
     welcomes: tuple[Bytes32, ...] = ()
-    """In an invitation, the SHA-256 of each welcome's box, so none can be added."""
+    """In an invitation, the SHA-256 of each encrypted welcome, so that no welcome can
+    be added later."""
     spans: dict[Bytes32, tuple[HeldSpan, ...]] = {}
     """In a removal or a leave, the messages that remain valid, by device."""
     is_leave: bool = False
 
     @property
     def span_count(self) -> int:
-        """The number of spans, counting a device without any as one."""
+        """
+        The number of entry ranges in ``spans``. A device with no ranges counts as one.
+        """
         return sum(len(spans) or 1 for spans in self.spans.values())
 
 
 class RoomStatement(Struct, frozen=True, kw_only=True):
-    """A verified statement of a room, with its decoded terms."""
+    """
+    A private room's verified membership statement, with its decoded ``RoomTerms``.
+    """
 
     signed: RosterStatement
     grant: RosterGrant
@@ -119,7 +127,7 @@ class RoomStatement(Struct, frozen=True, kw_only=True):
 
     @classmethod
     def parse(cls, change: RoomChange) -> RoomStatement | None:
-        """Verify a statement's signature, or return None if it is invalid."""
+        """Decode a statement and verify its signature. Return None if it is invalid."""
         if len(change.statement) > MAX_CHANGE_BYTES:
             return None
         try:
@@ -151,7 +159,7 @@ class RoomStatement(Struct, frozen=True, kw_only=True):
 
     @property
     def invitation(self) -> bytes:
-        """The ID of the invitation whose membership the statement is about."""
+        """The ID of the invitation that began the membership this statement affects."""
         return self.terms.invitation or self.id
 
     @property
@@ -173,7 +181,9 @@ class RoomStatement(Struct, frozen=True, kw_only=True):
         return self._host()
 
     def creates(self, room_id: bytes, people: People) -> bool:
-        """Return whether a room's ID is derived from this statement's person."""
+        """
+        Return whether a room's ID was derived from this statement's person and nonce.
+        """
         nonce = self.terms.nonce
         # Someone who creates a team keeps the rooms that they had before.
         candidates = (
@@ -200,11 +210,12 @@ class Standing(NamedTuple):
     person: PersonId
     was_admin: bool
     spans: SpansByDevice | None
-    """The only messages that are valid, or None if the membership has not ended."""
+    """The entry ranges that remain valid after the membership ended, or None if it has
+    not ended."""
 
 
 def new_room(people: People, creator: PersonId, nonce: bytes) -> Team:
-    """Return the room that a creator and a nonce identify, without any signers."""
+    """Derive a room's identity from its creator and a nonce, with no signers yet."""
     team = _SHARED_KEY_CLUSTER if people.roster is None else people.roster.team
     return team.room(creator, nonce, signers={})
 
@@ -212,7 +223,7 @@ def new_room(people: People, creator: PersonId, nonce: bytes) -> Team:
 def evaluate_room(
     room_id: bytes, statements: Mapping[bytes, RoomStatement], people: People
 ) -> Iterator[TeamRoster | None]:
-    """Run ``evaluate_in_steps`` on a room's grants, with everyone's devices."""
+    """Compute a room's roster in steps, yielding None at pauses and the roster last."""
     grants = [item for item in statements.values() if not item.terms.is_leave]
     signers: dict[PersonId, set[AuthorKey]] = {}
     root_keys: set[AuthorKey] = set()
@@ -234,7 +245,8 @@ class RoomRoster:
         statements: The statements that ``KnownRoom.admit`` has accepted, by ID.
         people: Supplies the devices.
         local_key: The key of this node.
-        with_lapsed: The members if the lapsed statements counted, if there are any.
+        with_lapsed: The members as computed with the statements of devices since
+            removed from the team, or None if there are no such statements.
 
     Attributes:
         roster: The roster, which includes the people who have left.
@@ -309,12 +321,16 @@ class RoomRoster:
         return (self.role_of(person) or 0) > (self.role_of(other) or TeamRank.MEMBER)
 
     def inviter_of(self, grant: RoomStatement) -> PersonId:
-        """Return who began a grant's membership. The creator invited themselves."""
+        """
+        Return who sent the invitation behind a grant. The creator counts as their own.
+        """
         invitation = self.statements.get(grant.invitation, grant)
         return self._authority_of(invitation).person
 
     def granted_start(self, grant: RoomStatement) -> int:
-        """Return the start of the history that a grant gives access to."""
+        """
+        Return the hybrid timestamp from which a grant lets its member read history.
+        """
         # An inviter cannot share more history than it has, even by backdating.
         limit = self._authority_of(grant).terms.history_start
         return max(grant.terms.history_start, limit)
@@ -333,7 +349,7 @@ class RoomRoster:
 
     def history_start(self, person: PersonId) -> int:
         """
-        Return the hybrid timestamp before which a local member may read nothing.
+        Return the hybrid timestamp from which a local member may read the history.
 
         Encryption keeps a node from reading what was sent before its invitation. That
         does not separate the people on one node, because they share its keys and its
@@ -349,7 +365,7 @@ class RoomRoster:
         return 0
 
     def standing_of(self, grant: RoomStatement) -> Standing:
-        """Return the ``Standing`` of the messages that were sent under a grant."""
+        """Return the facts that decide which messages sent under a grant are valid."""
         person = grant.person
         decision = self.decisions.get(person)
         if decision is None:
@@ -365,7 +381,9 @@ class RoomRoster:
         )
 
     def lapsed_removal_of(self, person: PersonId) -> RoomStatement | None:
-        """Return the lapsed removal that keeps out someone on the roster, if any."""
+        """
+        Return a person's removal if it applies although its signer has left the team.
+        """
         decision = self.decisions.get(person)
         ending = decision and self.lapsed_endings.get(decision.membership)
         return None if ending is None or ending.terms.is_leave else ending
@@ -385,13 +403,14 @@ class RoomRoster:
         return self.leaves.get(membership) or self.lapsed_endings.get(membership)
 
     def _keep_ended(self, with_lapsed: RoomRoster) -> None:
-        """Find the memberships that only lapsed statements have ended."""
+        """Record the memberships that were ended only by devices since removed."""
         for person, grant in self.decisions.items():
             if self._ending_of(grant) or person in with_lapsed.members:
                 continue
             ending = with_lapsed._past_ending_of(grant)
             if ending is None and grant.grant.rank is TeamRank.ADMIN:
-                # A removed admin is back on the roster, and could invite an accomplice.
+                # Without the lapsed removal, the admin is back on the roster and could
+                # invite an accomplice.
                 ending = with_lapsed._past_ending_of(self._authority_of(grant))
             if ending is not None:
                 self.lapsed_endings[grant.membership] = ending
@@ -405,9 +424,10 @@ class RoomRoster:
 
     def _replaced_removals(self, person: PersonId) -> dict[MembershipId, RoomStatement]:
         """
-        Return the removals that led up to the decision about a person.
+        Return the removals in the chain that leads to a person's current statement.
 
-        Any other removal may have been signed by someone who did not outrank them.
+        Only these removals are trusted. Any other may have been signed by someone who
+        did not outrank the person.
         """
         if person in self._removals:
             return self._removals[person]
@@ -427,7 +447,9 @@ class RoomRoster:
 
 
 def _earliest_starts(grants: list[RoomStatement]) -> dict[PersonId, int]:
-    """Return the earliest timestamp that each person's keys may have covered."""
+    """
+    Return, per person, the timestamp of the oldest message their keys may decrypt.
+    """
     starts: dict[PersonId, int] = {}
     for grant in grants:
         terms = grant.terms
@@ -440,10 +462,10 @@ def _earliest_starts(grants: list[RoomStatement]) -> dict[PersonId, int]:
 
 def _require_proof(spans: SpansByDevice) -> dict[bytes, tuple[HeldSpan, ...]]:
     """
-    Give an unmatchable tip to each span of a leave that has no tip.
+    Fill in a hash that matches no entry wherever a leave's range lacks an end hash.
 
-    A span without a hash would let the person who left keep writing. With a tip that no
-    entry has, the messages that are already shown stay, and no others are added.
+    A range without a hash would let the person who left keep writing. With the
+    placeholder, messages that are already shown remain, and no others are accepted.
     """
     return {
         device: tuple(span._replace(tip=span.tip or _UNPROVABLE_TIP) for span in held)

@@ -1,5 +1,5 @@
 """
-The items that a person's devices hand to each other, and the entries that carry them.
+The keys and preferences that a person's devices share, and their encoding in the log.
 
 An item is a small named value, such as the key of a direct message or a read marker.
 It never contains the text of a message, so deleting a message leaves no second copy.
@@ -27,8 +27,9 @@ MAX_NAME_BYTES = 256
 MAX_VALUE_BYTES = 1024
 
 MAX_VERSION_LEAD_MS = 366 * 24 * 3_600_000
-"""How far an item's version can be ahead of the clock. Without a limit, a thief could
-give a preference the highest possible version, and nobody could change it again."""
+"""Maximum milliseconds by which a preference's version timestamp may be ahead of our
+clock. Without a limit, a thief could give a preference the highest possible version,
+and nobody could change it again."""
 
 _CONTEXT = b"handover 1\0"
 _PADDING = 128
@@ -37,18 +38,20 @@ _DIGEST_BYTES = 8
 
 
 class ItemKind(StrEnum):
-    """The kinds of item. See docs/reference/wire-format.md for names and values."""
+    """
+    The kinds of value that a person's devices share. See docs/reference/wire-format.md.
+    """
 
     MESSAGE_KEY = "message"
     """The key of one direct message."""
     ROOM_KEY = "room"
-    """The key of an envelope in a private room."""
+    """The key that decrypts a private room's messages from one sender, or a welcome."""
     DELETION_SECRET = "deletion"  # noqa: S105
     """The secret from which a device derives the keys that delete its messages."""
     PREFERENCE = "preference"
     """A read marker, a mute or another choice of the person."""
     COMPLETION = "complete"
-    """A note that the named device has been sent all earlier keys."""
+    """A marker that says a newly linked device has been sent all earlier keys."""
 
 
 MAX_ITEMS = {
@@ -57,9 +60,9 @@ MAX_ITEMS = {
     ItemKind.PREFERENCE: 4096,
     ItemKind.COMPLETION: 64,
 }
-"""The number of items of each kind that a node retains, in memory and on disk. The one
-that changed longest ago is evicted. Message keys are only on disk, and are deleted with
-the batch that carried them."""
+"""The number of items of each kind that a node retains, in memory and on disk. The
+least recently changed item is evicted. Message keys are only on disk, and are deleted
+with the batch that carried them."""
 
 
 class SharedItem(Struct, frozen=True, array_like=True):
@@ -81,13 +84,15 @@ class SharedItem(Struct, frozen=True, array_like=True):
 
 
 class HeldItem(NamedTuple):
-    """An item, and the devices that have it or can read it from the log."""
+    """A shared key or preference, and the devices that have it or can decrypt it."""
 
     item: SharedItem
     holders: frozenset[AuthorKey]
 
     def merge(self, known: HeldItem | None) -> HeldItem:
-        """Combine this with an item of the same name. The order does not matter."""
+        """
+        Return the newer of two items of one name, or merge their holders if equal.
+        """
         if known is None or self.item.supersedes(known.item):
             return self
         if known.item == self.item:
@@ -108,18 +113,18 @@ def message_key_item(signed_id: EntryId, key: bytes) -> SharedItem:
 
 
 def message_key_name(signed_id: EntryId, key_hash: bytes) -> bytes:
-    """Return the name of a message's key. Names sort by feed and sequence number."""
+    """Return the item name for a direct message's key, which sorts in log order."""
     # The hash tells apart the messages that share an ID after a fork.
     return _ENTRY_ID.pack(*signed_id) + key_hash[:_DIGEST_BYTES]
 
 
 def message_id_in(name: bytes) -> EntryId:
-    """Return the ID in the name of a message's key."""
+    """Extract the message's entry ID from the result of ``message_key_name``."""
     return EntryId(*_ENTRY_ID.unpack_from(name))
 
 
 def room_key_item(room: bytes, key: bytes) -> SharedItem:
-    """Build the item for the key of an envelope in a private room."""
+    """Build the item that shares a private room key with the owner's other devices."""
     return SharedItem(ItemKind.ROOM_KEY, sha256(key).digest() + room, key)
 
 
@@ -172,7 +177,11 @@ def _context(people: People) -> bytes:
 
 
 def _is_valid(item: SharedItem, now_ms: int) -> bool:
-    """Check an item. A key is named after its hash, so nobody can overwrite it."""
+    """
+    Return whether an item is valid.
+
+    A key's name must contain its hash, so that no other value can overwrite the key.
+    """
     name = item.name
     if item.kind is ItemKind.PREFERENCE:
         return item.version <= now_ms + MAX_VERSION_LEAD_MS

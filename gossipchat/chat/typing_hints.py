@@ -48,7 +48,8 @@ from gossipchat.wire.datagrams import SendDatagram, TypingDatagram
 KEY_DOMAIN = b"gossipchat typing 1\0"
 
 MAX_RECIPIENTS = 32
-"""Maximum number of devices that get a hint. A larger conversation has no indicator."""
+"""Maximum number of devices that are sent a typing hint. A conversation with more
+devices has no typing indicator."""
 
 MIN_HINT_INTERVAL = 1.0
 """Minimum seconds between two of a person's hints. Any others are dropped."""
@@ -64,7 +65,7 @@ PLAINTEXT_BYTES = 256
 
 
 class _Hint(Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """The plaintext of a datagram. One of the last three fields is set."""
+    """The plaintext of a typing hint. Exactly one of the last three fields is set."""
 
     person: PersonId
     sent_ms: int
@@ -75,7 +76,9 @@ class _Hint(Struct, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class TypingHints:
-    """Send the hints of local people, and report those of everyone."""
+    """
+    Send typing hints for local people, and notify clients of anyone who is typing.
+    """
 
     def __init__(
         self,
@@ -98,7 +101,7 @@ class TypingHints:
         self._cipher = lru_cache(maxsize=MAX_TRACKED)(self._derive_cipher)
 
     def handle_local(self, typing: LocalTyping) -> list[Effect]:
-        """Send a hint, unless the person could not send a message there."""
+        """Send a typing hint, unless the person may not write in the conversation."""
         person = typing.person
         conversation = typing.conversation
         if not self._is_due(person) or not self._may_send(person, conversation):
@@ -121,7 +124,9 @@ class TypingHints:
     def handle_datagram(
         self, sender: AuthorKey, datagram: TypingDatagram
     ) -> list[Effect]:
-        """Report a hint if it is recent and comes from a device of its person."""
+        """
+        Notify clients of a typing hint, if it is recent and from the typist's device.
+        """
         hint = self._decrypt(sender, datagram.box)
         if hint is None or abs(hint.sent_ms - self._state.reference_ms) > MAX_AGE_MS:
             return []
@@ -185,7 +190,8 @@ class TypingHints:
         if hint.private_room is not None:
             for name, known in self._rooms.by_name.items():
                 if known.id == hint.private_room:
-                    # ``PersonView`` checks the members, as its reader sees them.
+                    # Room membership is not checked here. ``PersonView`` checks it for
+                    # each reader.
                     return PrivateRoom(name)
             return None
         presence = self._presence.get(hint.person)

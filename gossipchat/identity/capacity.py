@@ -63,7 +63,9 @@ class Capacity:
         return dropped
 
     def remove(self, record: PersonRecord) -> None:
-        """Stop counting a person that ``add`` has counted and has not dropped."""
+        """
+        Release the capacity used by a person whom ``add`` accepted and has not evicted.
+        """
         if record.id in self._recent:
             self._drop(record.id)
             return

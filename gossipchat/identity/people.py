@@ -256,7 +256,7 @@ class People:
         return self.get(id).devices
 
     def former_devices_of(self, id: PersonId) -> tuple[AuthorKey, ...]:
-        """Return the devices that a person had before they left the team's roster."""
+        """Return a person's devices that are no longer on the team's roster."""
         if self._team is None:
             return ()
         record = self._records.get(id)
@@ -273,21 +273,25 @@ class People:
         """
         Return whether a device is on the roster. Outside a team, every device is.
 
-        A removed key stays out even if a member links it again. Otherwise, the accounts
-        that it hosted would return to their private rooms.
+        A removed device is not admitted even if a member links it again. Otherwise, the
+        accounts that it hosted would return to their private rooms.
         """
         return self._team is None or self._team.is_admitted(device)
 
     def is_disputed(self, device: AuthorKey) -> bool:
-        """Return whether several people have listed a device, so its key was stolen."""
+        """
+        Return whether several people claim a device, which means its key was stolen.
+        """
         return self._team is not None and self._team.is_disputed(device)
 
     def has_disowned(self, person: PersonId, entry: EntryId) -> bool:
-        """Return whether a person unlinked a device without keeping a given entry."""
+        """
+        Return whether a person unlinked an entry's device and invalidated the entry.
+        """
         return self._team is not None and self._team.has_disowned(person, entry)
 
     def is_disqualified(self, statement: NameStatement, device: AuthorKey) -> bool:
-        """Return whether a former device's statement would block later renames."""
+        """Return whether a removed device's name statement would block renames."""
         is_too_high = statement.number > MAX_FORMER_DEVICE_NUMBER
         return is_too_high and not self.is_admitted(device)
 
@@ -303,7 +307,9 @@ class People:
         return None if record is None else record.device_names.get(device)
 
     def knows_device(self, device: AuthorKey) -> bool:
-        """Return whether a node has introduced itself, which shows that it has chat."""
+        """
+        Return whether a device has published an introduction, which shows it runs chat.
+        """
         if self._team is not None:
             return self.device_name(device) is not None
         return person_id(device, OWNER) in self._records
@@ -356,7 +362,9 @@ class People:
         return self._records.get(id)
 
     def records_signed_by(self, device: AuthorKey) -> list[PersonRecord]:
-        """Return the records whose current statement is from a device."""
+        """
+        Return the records of the people whose current name statement a device signed.
+        """
         return [record for record in self._records.values() if record.device == device]
 
     def local_records(self) -> list[PersonRecord]:
@@ -389,7 +397,7 @@ class People:
 
     def require_may_host(self, kind: PersonKind) -> None:
         """
-        Check that this node may let another person in. Anyone may run bots.
+        Check that this node may host an account or guest. Any node may host bots.
 
         Raises:
             RefusedError: The node is in a team, and its owner is not an admin.
@@ -547,7 +555,9 @@ class People:
             self._chosen_handle = None
 
     def follow(self, roster: TeamRoster) -> None:
-        """Switch to a new version of the team's roster."""
+        """
+        Update people's devices, roles and handles from a new version of the roster.
+        """
         if self._team is None:
             raise ValueError("this node is not in a team")
         previous = self._team.roster
@@ -567,10 +577,10 @@ class People:
 
     def retract(self, id: PersonId) -> None:
         """
-        Discard a person's current statement, because a removal has invalidated it.
+        Discard a person's name statement, because a device's removal invalidated it.
 
-        A person on the roster gets their handle from there again, and anyone else is
-        forgotten. The caller then applies the statements that still count.
+        A person on the roster reverts to the handle in the roster, and anyone else is
+        forgotten. The caller then applies the statements that are still valid.
         """
         team = self._team
         if team is None:
@@ -610,7 +620,8 @@ class People:
         """Include a local person's current statement in the next changes."""
         record = self._records[id]
         if record.device != self._local_key:
-            # Another of the owner's devices signed it, and this one now takes it over.
+            # Another of the owner's devices signed the statement, so this device issues
+            # its own with a higher number.
             statement = record.statement
             self._revise(statement, replace(statement, number=statement.number + 1))
             return
@@ -710,7 +721,8 @@ class People:
         self._put(self._updated_record(known, team.first_devices[id], statement))
 
     def _supersedes(self, statement: NameStatement, known: NameStatement) -> bool:
-        # Number 0 is a default, and the handle from the roster is a better one.
+        # A statement with number 0 holds only a default handle. In a team, the handle
+        # from the roster takes precedence.
         is_default = statement.number == 0 and self._team is not None
         return not is_default and statement.supersedes(known)
 
@@ -879,7 +891,8 @@ class People:
             insort(self._known_as.setdefault(key, []), id)
         self._refresh(self._claims.add(self._claim_of(record)))
 
-        # The roster limits its own people, and none of them may be dropped.
+        # The roster has its own size limit, and people on the roster must never be
+        # evicted.
         is_on_roster = self._team is not None and record.statement.account == OWNER
         if record.device == self._local_key or id == self.owner:
             self._local[id] = record.statement.account

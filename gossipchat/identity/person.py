@@ -67,8 +67,8 @@ class Person(Struct, frozen=True, kw_only=True):
     role: Role | None = None
     """The person's role, or None if they are not on a team's roster."""
     is_removed: bool = False
-    """Whether the person has been removed from the team, or their account or its
-    device has. Their messages remain."""
+    """Whether the person was removed from the team, their account was removed, or the
+    device that hosts the account was removed. Their messages remain."""
     has_changed_key: bool = False
     """Whether this node knew the handle as someone else's, and its user has not yet
     accepted the change."""

@@ -64,7 +64,9 @@ class RosterIndex:
         return None if listed is None else listed.primary
 
     def former_devices_of(self, person: PersonId) -> tuple[AuthorKey, ...]:
-        """Return the devices that have left a person, sorted by key."""
+        """
+        Return the devices that a person no longer has on the roster, sorted by key.
+        """
         return tuple(self._former_devices.get(person, ()))
 
     def user_of(self, device: AuthorKey) -> PersonId:
@@ -78,15 +80,21 @@ class RosterIndex:
         return is_current or (person, device) in self.roster.former_devices
 
     def is_admitted(self, device: AuthorKey) -> bool:
-        """Return whether a device is on the roster, and has never left a person."""
+        """
+        Return whether a device is on the roster and has never been removed or unlinked.
+        """
         return device in self.roster.devices and device not in self._former_users
 
     def is_disputed(self, device: AuthorKey) -> bool:
-        """Return whether several people have listed a device, so its key was stolen."""
+        """
+        Return whether several people claim a device, which means its key was stolen.
+        """
         return device in self._disputed
 
     def has_disowned(self, person: PersonId, entry: EntryId) -> bool:
-        """Return whether a person unlinked a device without keeping a given entry."""
+        """
+        Return whether a person unlinked an entry's device and invalidated the entry.
+        """
         tips = self._unlinked.get((person, entry.author))
         return tips is not None and not any(
             tip.epoch == entry.epoch and tip.seq >= entry.seq for tip in tips
@@ -94,9 +102,10 @@ class RosterIndex:
 
     @cached_property
     def _unlinked(self) -> dict[tuple[PersonId, AuthorKey], set[KeptTip]]:
-        """The tips that people have kept of the devices that they unlinked."""
+        """The last valid entries of each unlinked device, by person and device."""
         unlinked: dict[tuple[PersonId, AuthorKey], set[KeptTip]] = {}
-        # A list stops counting when its signer gets a new grant, but stays retained.
+        # A device list stops applying when its signer gets a new grant, but it is still
+        # stored.
         for statement in self.roster.retained.values():
             if isinstance(statement.body, DeviceList):
                 for former in statement.body.former:

@@ -22,8 +22,9 @@ from gossipchat.types import AuthorKey, EntryId
 MAX_STATEMENT_NUMBER = 2**53
 
 MAX_FORMER_DEVICE_NUMBER = MAX_STATEMENT_NUMBER // 2
-"""The highest statement number that counts once its device has left a team's roster. A
-removal can keep a thief's statement, and the person must still be able to rename."""
+"""The highest name statement number that stays valid after its device leaves a team's
+roster. A removal can keep a thief's statement, so higher numbers are reserved to let
+the person rename."""
 
 
 class NameStatement(Struct, frozen=True, kw_only=True, omit_defaults=True):

@@ -138,7 +138,8 @@ def expire_address_warning(state: MembershipState, now: float) -> list[Effect]:
 
 def update_alone_warning(state: MembershipState) -> list[Effect]:
     """Raise or clear the ``alone`` warning after the number of live members changes."""
-    # A removed device is alone for a reason that has nothing to do with its network.
+    # A removed device has no peers because of its removal, not because of a network
+    # problem.
     is_alone = state.members.live_count == 1 and not state.is_removed
     if is_alone == state.symptoms.alone_warning:
         return []

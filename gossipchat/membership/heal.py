@@ -100,8 +100,8 @@ KEY_EXCHANGE_DELAYS = (0.4, 0.8, 1.6)
 A ping cannot succeed until the link has brought the two nodes to the same key."""
 
 REMOVED_DIAL_INTERVAL = 3.0
-"""Minimum seconds between the dials of a device that was removed from its team. It
-keeps trying, because a removal can become void."""
+"""Minimum seconds between dials by a device that was removed from its team. The device
+keeps trying, because its removal can be invalidated."""
 
 UNKNOWN_KEY_INTERVAL = 0.1
 """Minimum seconds between searches for the sender of an undecryptable packet."""

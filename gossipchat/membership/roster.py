@@ -15,7 +15,7 @@ from gossipchat.membership.updates import DEFERRED_CLAIM_TTL, apply_alive, remov
 def handle_roster_changed(
     state: MembershipState, change: RosterChanged, now: float
 ) -> list[Effect]:
-    """Forget the devices that have left, and add those whose gossip arrived early."""
+    """Forget removed devices, and apply saved alive messages from newly added ones."""
     devices = change.roster.devices
     state.devices = devices
     effects: list[Effect] = []

@@ -40,7 +40,8 @@ MAX_HEALTH_SCORE = 7
 """Worst local health score. At this score, a probe takes eight times as long."""
 
 MAX_EARLY_CLAIMS = 256
-"""Maximum number of alive messages that wait for their device to join the roster."""
+"""Maximum number of alive messages saved from devices that are not on the roster
+yet."""
 
 MAX_PENDING_PINGS = 4096
 """Maximum number of unanswered pings for which a late ack is still recognized."""

@@ -128,7 +128,7 @@ def apply_alive(
 
 
 def _is_on_roster(state: MembershipState, claim: Alive, now: float) -> bool:
-    """Check a claim against the roster, if any, and save it for later if it fails."""
+    """Return whether an alive message passes the roster check, or else save it."""
     if state.devices is None:
         return True
     key = verified_key(claim.meta, claim.node, state.label)
@@ -151,8 +151,9 @@ def _apply_in_team(
     """
     Apply a new alive message from a roster device, within the limits of a team.
 
-    A device has only a few names. It also needs a handshake to use the address of
-    another live device, because routing would send that device's packets to it.
+    A device may have at most ``MAX_NAMES_PER_DEVICE`` member names. To take over the
+    address of another live device, it must prove its identity with a handshake, because
+    it would receive that device's packets.
     """
     key = verified_key(claim.meta, claim.node, state.label)
     if member is not None and member.is_live and member.key == key and not verified:

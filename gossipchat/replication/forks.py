@@ -173,8 +173,8 @@ class ForkedFeed:
         self._effects.append(change)
         moved = span(part.first, part.last)
         for neighbor in self._state.neighbors:
-            # What the neighbor has under the old ID may belong to a different branch.
-            # A restricted device's entries are always offered under the signed ID.
+            # What the neighbor has under the old ID may belong to a different branch. A
+            # removed device's entries are always offered under the signed ID.
             if not self._inventory.is_restricted(self._signed.author):
                 neighbor.unlearn(source.id, moved)
             queued = neighbor.outbox.queued(source.id).intersection(moved)

@@ -127,7 +127,9 @@ def publish(state: ReplicationState, batch: Batch, now: float) -> list[Effect]:
 
 
 def insert_verified(state: ReplicationState, batch: Batch, now: float) -> list[Effect]:
-    """Insert a batch that the caller has verified, and for which it has made room."""
+    """
+    Insert a batch. The caller must have verified it and checked the memory limits.
+    """
     return _insert(state, Arrival(batch, FROM_DISK, EncodedBatch.of(batch)), now)
 
 

@@ -77,7 +77,7 @@ class Inventory:
             These claims are unverified and only influence what we request.
         limit_reached: Whether the limit on authors has been hit since startup.
         lacks_registers: Whether a register has been rejected or evicted since startup.
-        kept: In a team, the kept feeds of former devices. Otherwise None.
+        kept: In a team, the state of removed devices' logs. Otherwise None.
     """
 
     def __init__(
@@ -304,20 +304,24 @@ class Inventory:
     # --- Devices that are not on a team's roster --------------------------------------
 
     def is_restricted(self, author: AuthorKey) -> bool:
-        """Return whether an author's entries count only if a removal keeps them."""
+        """
+        Return whether an author is removed or unknown, so a signature is not enough.
+        """
         return self.kept is not None and self.kept.limits.restricts(author)
 
     def limit_for(self, author: AuthorKey, limit: int) -> int:
         """
-        Return a limit on branches or segments, as it applies to an author.
+        Return a limit on branches or segments, raised if the author was removed.
 
-        A thief may have used up the limit before the removal. Only kept entries are
-        accepted afterward, so they get room of their own.
+        A thief may have used up the limit before the removal. Afterward, only the
+        entries that the removal keeps are accepted, so they get extra capacity.
         """
         return 3 * limit if self.is_restricted(author) else limit
 
     def refresh_digest(self, feed_id: FeedId) -> None:
-        """Rehash a feed after its author's status or its trace has changed."""
+        """
+        Recompute a feed's digest after a change in which of its entries are valid.
+        """
         if self.kept is None or not self.is_restricted(feed_id.author):
             self._hash_segments(self[feed_id])
             return
@@ -329,7 +333,7 @@ class Inventory:
         self.buckets.put(feed_id, summary)
 
     def kept_parts(self, signed: FeedId, ranges: Ranges) -> dict[FeedId, Ranges]:
-        """Return the kept entries in some ranges, by the feed that holds them."""
+        """Return a removed device's valid entries in the given ranges, by branch."""
         feed = None if self.kept is None else self.kept.get(signed)
         if feed is None or feed.trace is None:
             return {}
@@ -339,7 +343,12 @@ class Inventory:
         }
 
     def _missing_kept(self, kept: KeptLogs, signed: FeedId, offered: Ranges) -> Ranges:
-        """Return the next entries of a kept chain, if the last of them is offered."""
+        """
+        Return the next entries of a removed device to request from an offer.
+
+        Hash chains are verified backward, so the offer must include the latest entry
+        that is still missing.
+        """
         feed = kept.get(signed)
         if feed is None or kept.is_stale(signed) or not self.has_room_for(signed):
             return NO_RANGES
@@ -349,8 +358,8 @@ class Inventory:
             )
             if window.highest != anchor.seq:
                 continue
-            # Stored entries before a gap are usually the right ones. If they are not,
-            # the frontier stops among them, and they are requested in the next step.
+            # Stored entries before a gap usually belong to the chain. If they do not,
+            # verification stops at them, and they are requested in the next step.
             absent = window.minus(self[signed].ranges)
             return Ranges([(absent if absent.highest == anchor.seq else window)[-1]])
         return NO_RANGES

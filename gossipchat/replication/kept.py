@@ -19,22 +19,23 @@ from gossipchat.memory import MIB, Budget
 from gossipchat.types import AuthorKey, FeedId
 
 MAX_TIPS_PER_FEED = 32
-"""Number of a feed's kept tips that count, starting with the highest. An honest node
-names one for each segment of each branch."""
+"""Maximum number of last valid entries (kept tips) honored per feed of a removed
+device, highest first. An honest remover names one for each segment of each branch."""
 
 MAX_UNVERIFIED_BYTES = 2 * MIB
-"""Memory for batches that wait for the later batch that proves them to be kept."""
+"""Memory limit for a removed device's batches that await verification by a later
+batch."""
 
 _BatchEnd = tuple[FeedId, Anchor]
 
 
 class KeptFeed:
     """
-    The state of one signed feed that has kept tips.
+    The progress of verifying and fetching one feed of a removed device.
 
     Attributes:
-        tips: The kept tips, highest first.
-        trace: The latest result of following them, or None before the first.
+        tips: The last entries that the removal keeps, highest first.
+        trace: The latest result of tracing their hash chains, or None before the first.
         wanted: The entries to fetch next: the frontier, and the ends of kept batches
             that are corrupt on disk.
         offered: The stored entries that are known to be kept, in all branches.
@@ -56,7 +57,7 @@ class KeptFeed:
 
 class KeptLogs:
     """
-    The kept feeds of all former devices.
+    The verification state of the logs of all devices removed from the team.
 
     Attributes:
         limits: The restricted devices and their tips, from the current roster.
@@ -72,7 +73,9 @@ class KeptLogs:
         self.unverified = UnverifiedBatches()
 
     def get(self, signed: FeedId) -> KeptFeed | None:
-        """Return the state of a feed, or None if it has no kept tips."""
+        """
+        Return a removed device's feed state, or None if no entries of it are kept.
+        """
         return self.feeds.get(signed.author, {}).get(signed.epoch)
 
     def mark_stale(self, signed: FeedId) -> None:
@@ -90,7 +93,9 @@ class KeptLogs:
             feed.hashes.clear()
 
     def reset(self, author: AuthorKey) -> None:
-        """Start over with an author's current tips."""
+        """
+        Discard an author's verification state, and rebuild it from the current roster.
+        """
         for epoch in self.feeds.pop(author, {}):
             self.mark_stale(FeedId(author, epoch))
         anchors: dict[int, list[Anchor]] = {}
@@ -104,14 +109,16 @@ class KeptLogs:
         self.stale.setdefault(author, {})
 
     def offered(self, signed: FeedId) -> Ranges:
-        """Return the entries of a restricted feed that we can send to others."""
+        """
+        Return the entries of a removed device's feed that are verified and can be sent.
+        """
         feed = self.get(signed)
         return NO_RANGES if feed is None else feed.offered
 
 
 class UnverifiedBatches:
     """
-    Batches of former devices that arrived ahead of the batch that vouches for them.
+    Batches of removed devices that await the later batch whose hash verifies them.
 
     Chains are verified backward, but a neighbor sends each requested range in ascending
     order. An evicted batch is simply requested again.
@@ -138,7 +145,9 @@ class UnverifiedBatches:
             del self._batches[evicted]
 
     def take_before(self, batch: Batch) -> Batch | None:
-        """Remove and return the batch that a batch continues, if it is held."""
+        """
+        Remove and return the batch that directly precedes the given one, if it is held.
+        """
         end = (batch.signed, Anchor(batch.first - 1, batch.prev))
         held = self._batches.pop(end, None)
         if held is None:

@@ -216,7 +216,7 @@ class Replication:
 
     def kept_tips(self, device: AuthorKey) -> list[KeptTip]:
         """
-        Return the tips with which a removal keeps all that we have of a device.
+        Return the last stored entries of a device, for a removal to list as valid.
 
         There is one for each segment, and the most recently changed feed comes first.
         """

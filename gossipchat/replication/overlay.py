@@ -518,7 +518,11 @@ class Overlay:
         return self.close(spare, "spare", now)
 
     def close_excess_link(self, now: float) -> list[Effect]:
-        """Close the newest settled inbound link if a team's node has too many."""
+        """
+        Close one inbound link if a node in a team has too many.
+
+        The newest link that has reached its minimum lifetime is closed.
+        """
         if not self._is_team:
             return []
         inbound = [

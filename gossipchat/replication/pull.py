@@ -352,7 +352,8 @@ def _fill_window(state: ReplicationState, neighbor: Neighbor, now: float) -> Non
     wanted, urgent = _choose_requests(state, neighbor, free_feeds)
     for feed, ranges in wanted.items():
         if state.inventory.is_restricted(feed.author):
-            # The other entries are useless without the last one, which proves them.
+            # Request the end of the range, because its last entry is needed to verify
+            # the others.
             ranges = ranges.within(ranges.highest - free_entries + 1, ranges.highest)
         chosen = Ranges(ranges[:MAX_SEGMENTS]).take(free_entries)
         if chosen:

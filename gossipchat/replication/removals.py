@@ -1,8 +1,9 @@
 """
-Replicate only the kept history of the devices that are not on a team's roster.
+Replicate the logs of removed devices only up to the entries that their removal names.
 
-A stolen key can sign anything, so a signature no longer shows that an entry counts.
-Only the hash chain from a kept tip does. That changes replication in three ways:
+A stolen key can sign anything, so a signature no longer shows that an entry is valid.
+Only the hash chain back from a *kept tip*, an entry that the removal names, does. That
+changes replication in three ways:
 
 - **Fetching runs backward.** A node accepts a batch only if it contains an entry whose
   hash the node already knows. It then knows the hash of the entry before that batch.
@@ -12,7 +13,7 @@ Only the hash chain from a kept tip does. That changes replication in three ways
 - **Feeds are named by the ID that they were signed for.** Nodes that saw a thief's fork
   store the kept entries in a branch, which other nodes never hear of.
 
-Chat learns from ``KeptEntriesChanged`` which of the stored entries count.
+Chat learns from ``KeptEntriesChanged`` which of the stored entries are valid.
 """
 
 from collections.abc import Iterable
@@ -33,13 +34,14 @@ from gossipchat.replication.state import Neighbor, ReplicationState, TimerKey
 from gossipchat.types import AuthorKey, FeedId
 
 FOR_TRACING: Link = -2
-"""Placeholder link for the disk reads that compare a stored entry with a kept tip."""
+"""Placeholder link for disk reads that check a removed device's hash chain."""
 
 MAX_WORK_PER_EVENT = 64
-"""Number of feeds and tips that are traced in one event. The rest wait for a timer."""
+"""Limit on the feeds and hash chains of removed devices that are checked per event. The
+rest wait for a timer."""
 
 TRACE_DELAY = 0.02
-"""Seconds after which tracing continues."""
+"""Seconds before the checking of removed devices' hash chains resumes."""
 
 MAX_FAILED_LOADS = 50
 """Number of times that a read is tried before the entry counts as unreadable. A read
@@ -48,7 +50,7 @@ finds nothing while the store is still moving the entry to a branch."""
 
 class Removals:
     """
-    Follow the roster, and apply the rules for restricted devices.
+    Apply the replication rules for devices that are not on the team's roster.
 
     Args:
         state: The replication state, which is updated in place.
@@ -67,7 +69,9 @@ class Removals:
     # --- Changes to the roster --------------------------------------------------------
 
     def follow(self, limits: DeviceLimits) -> list[Effect]:
-        """Switch to the limits from a new roster."""
+        """
+        Apply a new roster, restarting replication for devices whose status changed.
+        """
         changed = limits.changed_since(self._kept.limits)
         self._kept.limits = limits
         effects: list[Effect] = []
@@ -102,9 +106,10 @@ class Removals:
 
     def receive(self, sender: Neighbor, encoded: bytes, now: float) -> list[Effect]:
         """
-        Handle a batch by a restricted device.
+        Handle a batch whose author was removed from the team or is unknown.
 
-        Dropping it is not the sender's fault, because its roster may differ from ours.
+        The sender is not penalized for a dropped batch, because its roster may differ
+        from ours.
 
         Raises:
             DecodeError: The batch is malformed or its signature is invalid.
@@ -139,7 +144,9 @@ class Removals:
         return self._accept(batch.excerpt(batch.first, matches[0].seq), now)
 
     def _accept(self, last: Batch, now: float) -> list[Effect]:
-        """Insert a batch that is known to be kept, and any held ones before it."""
+        """
+        Insert a verified batch of a removed device, and the held batches it verifies.
+        """
         if not self._inventory.has_room_for(last.signed):
             return [Count("dropped.feed_limit")]
         chain = [last]
@@ -156,7 +163,9 @@ class Removals:
     # --- Tracing ----------------------------------------------------------------------
 
     def update(self) -> list[Effect]:
-        """Trace some of the stale feeds. Call this after every event."""
+        """
+        Recheck the hash chains of a few changed feeds. Call this after every event.
+        """
         self._work_left = MAX_WORK_PER_EVENT
         effects: list[Effect] = []
         for author, stale in list(self._kept.stale.items()):
@@ -190,7 +199,9 @@ class Removals:
         return []
 
     def _update_feed(self, feed_id: FeedId) -> list[Effect]:
-        """Bring a feed's trace and digest up to date, unless that needs a disk read."""
+        """
+        Recheck a feed's hash chains and update its digest, or start a disk read first.
+        """
         feed = self._kept.get(feed_id)
         if feed is not None:
             is_retry_pending = (

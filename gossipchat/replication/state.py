@@ -62,7 +62,7 @@ class TimerKey(Enum):
     COMPARE = auto()
     """Continue to compare queued batches with stored entries."""
     TRACE = auto()
-    """Continue to find out which entries of former devices are kept."""
+    """Resume checking which log entries of removed devices are valid."""
 
 
 class Parent(NamedTuple):

@@ -121,7 +121,9 @@ def handle_dial_failed(
 def handle_roster_changed(
     state: RoutingState, change: RosterChanged, now: float
 ) -> list[Effect]:
-    """Stop using a removed seed as a relay. Membership reports the removed members."""
+    """
+    Stop using removed seeds as relays. Removed members are reported by membership.
+    """
     devices = change.roster.devices
     state.devices = devices
     for key in [key for key in state.seed_addresses if key not in devices]:

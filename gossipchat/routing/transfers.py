@@ -37,7 +37,9 @@ class TransferRoutes:
         return member is not None and member.is_live and self.is_member(key)
 
     def absence_of(self, key: AuthorKey, now: float) -> float:
-        """Return the seconds since a member was live, or infinity for a stranger."""
+        """
+        Return the seconds since a member was last live, or infinity for a non-member.
+        """
         if not self.is_member(key):
             return inf
         return 0.0 if self.is_live(key) else now - self._state.members.changed_at(key)

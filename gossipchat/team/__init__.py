@@ -1,1 +1,1 @@
-"""A node's part in a team: spreading the roster, admitting devices and sharing keys."""
+"""The team protocol: replicate the roster, admit devices and agree on cluster keys."""

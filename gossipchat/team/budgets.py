@@ -33,7 +33,7 @@ class StatementClass(Enum):
     ADMIN = "admin"
     DEVICE_LIST = "device_list"
     VOID = "void"
-    """Statements that do not count, such as anything that a removed device signs."""
+    """Statements that have no effect, such as anything that a removed device signs."""
 
 
 StatementLimits = Mapping[StatementClass, int]
@@ -49,9 +49,10 @@ DEFAULT_LIMITS: StatementLimits = {
 invitations. The statements take at most a quarter as much space on disk."""
 
 MAX_AUTOMATIC_REMOVAL_BYTES = MIB // 2
-"""The space that a grant's removals may take, about 200 typical ones, before its holder
-stops acting on requests to leave. An admin can invent people who ask to leave, and must
-not use up the space that the owner needs to remove that admin."""
+"""Once the removals that an admin has signed reach this size (about 200 removals),
+their node stops acting on requests to leave automatically. A malicious admin can invent
+people who ask to leave, and must not use up the space that the owner needs to remove
+that admin."""
 
 _GRANT_CLASSES = {
     TeamRank.ROOT: StatementClass.ROOT,
@@ -71,7 +72,7 @@ class LimitedRoster(NamedTuple):
 def evaluate_within(
     team: Team, statements: Iterable[RosterStatement], limits: StatementLimits
 ) -> LimitedRoster:
-    """Compute the roster from those of the statements that fit the budgets."""
+    """Compute the roster, dropping the statements that exceed the memory budgets."""
     roster = evaluate(team, statements)
     dropped = 0
     # Dropping a statement can change which of the lower ranks' statements count, so
@@ -87,7 +88,7 @@ def fits(
     signed: Sequence[RosterStatement], before: TeamRoster, after: TeamRoster
 ) -> bool:
     """
-    Return whether a local change was stored without displacing its signer's others.
+    Return whether new statements were stored without evicting any by the same signer.
 
     Removals are dropped last, so one that does not fit would otherwise take the place
     of an invitation, and put that person out of the team. The recovery key is exempt,
@@ -139,7 +140,7 @@ def _class_of(roster: TeamRoster, statement: RosterStatement) -> StatementClass:
 
 
 def _excess(statements: Iterable[RosterStatement], limit: int) -> set[StatementId]:
-    """Divide a budget fairly among the signers' grants, and return what is left out."""
+    """Share a memory budget fairly among signers, and return the statements to drop."""
     used_by: dict[StatementId | None, int] = defaultdict(int)
     positions = []
     for statement in sorted(statements, key=_importance):
@@ -157,10 +158,11 @@ def _excess(statements: Iterable[RosterStatement], limit: int) -> set[StatementI
 
 
 def _importance(statement: RosterStatement) -> tuple[int, bytes]:
-    """Return a sort key that puts a grant's most important statements first."""
+    """Return a sort key that puts a signer's most important statements first."""
     body = statement.body
     if body.authority is None:
-        # The root's highest number names the owner.
+        # Of the statements signed with the recovery key, the highest-numbered one names
+        # the owner.
         return -body.number, statement.id
     is_removal = not body.devices or any(former.is_removed for former in body.former)
     return (0 if is_removal else 1), statement.id

@@ -29,7 +29,7 @@ class AddStatementsRequest(Struct, frozen=True, kw_only=True):
 
 class OfferStatementsRequest(Struct, frozen=True, kw_only=True):
     """
-    Consider untrusted statements from a peer that has not been admitted.
+    Verify and add roster statements from a peer that has not been admitted.
 
     The request completes with None once the valid statements are in the roster. It is
     rejected if too many offers are waiting.
@@ -76,7 +76,7 @@ Event = (
 
 
 class VerifyStatements(Struct, frozen=True):
-    """Run a task outside the reactor thread, and respond with its result."""
+    """Verify roster statements in a worker thread, then send ``StatementsVerified``."""
 
     task: VerificationTask
 
@@ -93,7 +93,7 @@ class UseKeys(Struct, frozen=True):
     keys: tuple[bytes, ...]
     """The keys that decrypt, starting with the one that encrypts."""
     retired: frozenset[bytes] = frozenset()
-    """Those of the keys that a removed device may know."""
+    """The subset of ``keys`` that a removed device may know."""
 
     def __repr__(self) -> str:
         return f"UseKeys({len(self.keys)} keys)"

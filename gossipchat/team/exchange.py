@@ -34,11 +34,12 @@ LAST_ID = b"\xff" * 32
 
 
 class Exchange(Struct):
-    """The state of the exchange with one linked peer."""
+    """The state of synchronizing roster statements and cluster keys with one peer."""
 
     key: ClusterKey | None = None
-    """The peer's latest choice. It is retained even if its label is not ours, because
-    a key can arrive before the removal that it was made for has been verified."""
+    """The cluster key that the peer last announced. It is retained even if it does not
+    match our roster, because a key can arrive before the removal that prompted it has
+    been verified."""
     digest: bytes | None = None
     """The peer's latest digest."""
     query: RosterQuery | None = None
@@ -46,15 +47,18 @@ class Exchange(Struct):
     _sent_key: ClusterKey | None = None
     _sent_digest: bytes | None = None
     _compared: tuple[bytes, bytes] | None = None
-    """Our digest and the peer's when the latest pass began."""
+    """Our digest and the peer's when the latest comparison of statements began."""
     _cursor: bytes = LAST_ID
-    """The ID up to which the current pass is complete."""
+    """The highest statement ID that the current comparison with the peer has
+    covered."""
     is_awaiting_response: bool = False
 
     def announcements(
         self, snapshot: RosterSnapshot, key: ClusterKey | None
     ) -> list[TeamFrame]:
-        """Return our key and our digest, unless the peer already has them."""
+        """
+        Return frames announcing our cluster key and roster digest, if they changed.
+        """
         frames: list[TeamFrame] = []
         if key is not None and key != self._sent_key:
             self._sent_key = key
@@ -85,7 +89,9 @@ class Exchange(Struct):
         )
 
     def finish_query(self, through: bytes | None) -> None:
-        """Continue after the ID ``through``, or repeat the query if that is None."""
+        """
+        Record that a query was answered up to the ID ``through``, or None to retry it.
+        """
         self.is_awaiting_response = False
         if through is not None:
             self._cursor = through

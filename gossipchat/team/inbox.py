@@ -12,16 +12,18 @@ SMALL_BYTES = 8 * KIB
 A typical removal takes less than 1 KiB."""
 
 MAX_LARGE_ITEMS = 16
-"""Maximum number of larger frames from linked peers that are waiting. Each person can
-have one, because a member can link new devices at will."""
+"""Maximum number of queued frames from linked peers that exceed ``SMALL_BYTES``. The
+slots are one per person, not per device, because a member can link new devices at
+will."""
 
 MAX_OFFER_BYTES = 1 * MIB
 MAX_OFFERS = 32
-"""Limits on the waiting offers. All peers that have not been admitted share them."""
+"""Maximum number of queued sets of statements from peers that have not been admitted.
+All such peers share this limit and ``MAX_OFFER_BYTES``."""
 
 
 class StatementInbox:
-    """Unverified statements, within limits that no member can use up for the others."""
+    """A queue of unverified roster statements that no single member can fill."""
 
     def __init__(self) -> None:
         self._small: list[ReceivedStatements] = []
@@ -49,7 +51,9 @@ class StatementInbox:
         return True
 
     def add_offer(self, offer: ReceivedStatements) -> bool:
-        """Queue a stranger's statements, and return whether there was room."""
+        """
+        Queue statements from an unadmitted peer, and return whether there was room.
+        """
         waiting = [*self._small, *self._large.values()]
         sizes = [item.size for item in waiting if item.peer is None]
         if len(sizes) >= MAX_OFFERS or sum(sizes) + offer.size > MAX_OFFER_BYTES:
@@ -62,9 +66,9 @@ class StatementInbox:
 
     def take(self) -> tuple[ReceivedStatements, ...]:
         """
-        Remove and return the input for one task.
+        Remove and return the statements for the next verification task.
 
-        That is everything small and the oldest large item, so a flood of large
+        The result has all small items and the oldest large item, so a flood of large
         statements delays a typical removal by at most two tasks.
         """
         taken = self._small

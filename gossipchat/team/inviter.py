@@ -62,7 +62,7 @@ class IssuedInvite(Struct, frozen=True, kw_only=True):
 
 class Inviter(Struct, frozen=True, kw_only=True):
     """
-    Check invites and sign admissions against one version of the roster.
+    Check invites and sign the statements that admit new devices, for one roster.
 
     An instance is immutable, so any thread can use it.
     """
@@ -72,7 +72,9 @@ class Inviter(Struct, frozen=True, kw_only=True):
     person: PersonId
 
     def require_authority(self, *, is_for_device: bool) -> None:
-        """Raise ``RefusedError`` unless this device can sign for such an invite."""
+        """
+        Raise ``RefusedError`` unless this device may invite a person or link a device.
+        """
         device = public_key_of(self.key)
         if self.roster.devices.get(device) != self.person:
             raise RefusedError(
@@ -117,7 +119,9 @@ class Inviter(Struct, frozen=True, kw_only=True):
         return None
 
     def is_authentic(self, application: JoinApplication, header: bytes) -> bool:
-        """Return whether the device itself sent the request with the given header."""
+        """
+        Return whether an application is signed by the device that it asks to admit.
+        """
         claim = application_claim(self.roster.team, header, application.handle)
         return is_valid_signature(application.device, application.signature, claim)
 
@@ -136,7 +140,8 @@ class Inviter(Struct, frozen=True, kw_only=True):
             handles_in_use: The handles that people have chosen since their admission.
         """
         if self._is_known(application.device):
-            # A grant for a known key would replace that of the person who has the key.
+            # A grant for a known device would replace the grant of the person who has
+            # that device.
             return DenialReason.INVALID
         try:
             if invite.is_for_device:

@@ -1,7 +1,7 @@
 """
 The invite code, which tells a new device where to find its inviter and how to trust it.
 
-A code holds no cluster key. Its secret means something only to the inviter's node.
+A code holds no cluster key. Only the inviter's node can check its secret.
 """
 
 import ipaddress
@@ -20,7 +20,8 @@ CODE_VERSION = 2
 SECRET_BYTES = 16
 
 MAX_CODE_ADDRESSES = 3
-"""There are several, because a member may be offline by the time the code is used."""
+"""Maximum number of member addresses in an invite code. A code has several, because a
+member may be offline by the time the code is used."""
 
 MAX_CODE_CHARACTERS = 1000
 """Maximum length of a pasted code. The longest code has 162 characters."""
@@ -39,7 +40,8 @@ class JoinCode(Struct, frozen=True, kw_only=True):
     """The fingerprint of the inviter's device."""
     secret: bytes
     addresses: tuple[Address, ...]
-    """Members that accept connections. Each of them forwards to the inviter."""
+    """Addresses of members that accept connections and forward requests to the
+    inviter."""
     is_for_device: bool = False
     """Whether the code links a device to the inviter, instead of adding a person."""
 
@@ -48,7 +50,7 @@ class JoinCode(Struct, frozen=True, kw_only=True):
         return f"JoinCode(inviter={self.inviter.hex()}, addresses={self.addresses})"
 
     def format(self) -> str:
-        """Return the text that the inviter passes on."""
+        """Return the invite code as text for the inviter to share."""
         flags = _DEVICE_FLAG if self.is_for_device else 0
         content = bytes([CODE_VERSION | flags]) + self.inviter + self.secret
         for address in self.addresses:
@@ -94,7 +96,7 @@ class JoinCode(Struct, frozen=True, kw_only=True):
 
 
 def fingerprint_of(key: AuthorKey) -> bytes:
-    """Return the prefix of a device's key by which a code names it."""
+    """Return the prefix of a device's key that identifies it in an invite code."""
     return key[:FINGERPRINT_BYTES]
 
 

@@ -86,20 +86,20 @@ class _Message(Struct, frozen=True, array_like=True, kw_only=True):
 
 
 class JoinInquiry(_Message, frozen=True, kw_only=True, tag=1):
-    """Ask what an invite offers."""
+    """A joining device's request for the team and person that an invite is for."""
 
     device: Key
 
 
 class JoinApplication(_Message, frozen=True, kw_only=True, tag=2):
-    """Use an invite."""
+    """A joining device's request to redeem an invite and be added to the roster."""
 
     device: Key
     consent: _Signature
     handle: _Name
     signature: _Signature
-    """The device's signature on ``application_claim``. Every member knows the consent,
-    so that alone does not prove who is asking."""
+    """The device's signature on ``application_claim``. The ``consent`` signature is
+    public within the team, so it does not prove who sent this request."""
 
 
 class JoinOffer(_Message, frozen=True, kw_only=True, tag=3):
@@ -119,11 +119,12 @@ class JoinWelcome(_Message, frozen=True, kw_only=True, tag=4):
     handle: _Name
     """The current handle of the device's person."""
     addresses: Annotated[tuple[_Name, ...], Meta(max_length=MAX_CODE_ADDRESSES)]
-    """Members that accept connections now, which those in the code may no longer do."""
+    """Addresses of members that accept connections now. The addresses in the invite
+    code may be out of date."""
 
 
 class JoinDenial(_Message, frozen=True, kw_only=True, tag=5):
-    """The response to a request that is turned down. It has changed nothing."""
+    """The inviter's refusal of a join request. The invite and roster are unchanged."""
 
     reason: DenialReason
 
@@ -158,13 +159,13 @@ def derive_device_key(identity: Ed25519PrivateKey, code: JoinCode) -> Ed25519Pri
 
 
 def application_claim(team: Team, header: bytes, handle: str) -> bytes:
-    """Return what a device signs in the request that starts with the given header."""
+    """Return the bytes that a joining device signs to authenticate its application."""
     return _APPLICATION_DOMAIN + team.id + header + handle.encode()
 
 
 class JoinExchange:
     """
-    The joiner's side of one round trip. Use a new instance for each message.
+    The joining device's side of one request and response. Use an instance only once.
 
     Attributes:
         header: The part of the request that is not encrypted.
@@ -213,7 +214,7 @@ class JoinExchange:
 
 
 class EncryptedJoinRequest(Struct, frozen=True):
-    """The inviter's side of one round trip."""
+    """A joining device's encrypted request, which the inviter decrypts and answers."""
 
     encoded: bytes
 
@@ -264,7 +265,8 @@ def _derive(material: bytes, purpose: bytes) -> bytes:
 
 
 def _request_cipher(secret: bytes, inviter: bytes, header: bytes) -> ChaCha20Poly1305:
-    # The joiner does not know the team yet. The inviter's device is in only one.
+    # The key is not bound to the team, because the joiner does not know it yet. The
+    # inviter's device belongs to only one team, so its fingerprint is enough.
     return ChaCha20Poly1305(_derive(secret, _REQUEST_DOMAIN + inviter + header))
 
 

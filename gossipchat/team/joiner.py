@@ -26,7 +26,7 @@ from gossipchat.team.stored import StoredTeam
 def found_team(
     recovery_key: Ed25519PrivateKey, key: Ed25519PrivateKey, *, name: str, handle: str
 ) -> StoredTeam:
-    """Return a new team whose owner has the device with the given key."""
+    """Create a team whose owner uses the device with the given key."""
     recovery_public_key = public_key_of(recovery_key)
     team = Team.from_recovery_key(recovery_public_key)
     proof = prove_first_device(team, key)
@@ -69,7 +69,7 @@ def verify_welcome(
     offer: JoinOffer, welcome: JoinWelcome, key: Ed25519PrivateKey
 ) -> StoredTeam:
     """
-    Return the team that a device has joined.
+    Verify that the inviter's welcome admits this device, and return the team's state.
 
     Raises:
         DecodeError: The statements are invalid, or do not admit the device as offered.

@@ -1,14 +1,15 @@
 """
 Agree on a team's cluster key without a leader.
 
-Each key is signed by its maker and carries the roster's label, which changes with every
-removal. A node *chooses* the lowest-hashed key that has the current label and a maker
-on the roster, and creates one if there is none. It tells its peers about its choice, so
-connected nodes with the same roster end up with the same key, whatever they were given.
+Each key is signed by the device that made it, and carries the roster's *label*, a value
+that changes with every removal. A node *chooses* the lowest-hashed key that has the
+current label and a maker on the roster, and creates one if there is none. It tells its
+peers about its choice, so connected nodes with the same roster end up with the same
+key, whatever they were given.
 
 A node decrypts with a key as soon as it knows it, but encrypts with it only after it
-has been the choice for ``SETTLE_DELAY``. By then the other nodes have it as well, so no
-packet is lost to a change of key.
+has been the chosen key for ``SETTLE_DELAY``. By then the other nodes have it as well,
+so no packet is lost to a change of key.
 """
 
 from __future__ import annotations
@@ -27,14 +28,17 @@ from gossipchat.types import AuthorKey, BoundedDict
 from gossipchat.wire.frames import SIGNED_KEY_BYTES
 
 SETTLE_DELAY = 0.3
-"""Seconds for which a key must remain the choice before the node encrypts with it."""
+"""Seconds between choosing a cluster key and encrypting with it, so that peers can
+receive the key first."""
 
 OLD_KEY_LIFETIME = 10.0
-"""Seconds for which a key that is not in use still decrypts."""
+"""Seconds for which a replaced or unchosen cluster key is still accepted for
+decryption."""
 
 MAX_OLD_KEYS = 8
-"""Maximum number of keys that still decrypt, of those that the node has encrypted with
-and again of those that it has not. A flood of the second kind spares the first."""
+"""Maximum number of old keys accepted for decryption. The limit applies separately to
+keys that this node has encrypted with and to keys that it has only received, so a flood
+of received keys cannot evict the former."""
 
 SECRET_BYTES = 32
 
@@ -50,7 +54,7 @@ class ClusterKey(Struct, frozen=True, kw_only=True):
     label: bytes
     secret: bytes
     encoded: bytes
-    """The maker, the label, the secret and the signature, as stored and sent."""
+    """The creator's key, roster label, secret and signature, as stored and sent."""
 
     @classmethod
     def parse(cls, team: Team, encoded: bytes) -> ClusterKey:
@@ -79,13 +83,15 @@ class ClusterKey(Struct, frozen=True, kw_only=True):
     def sign(
         cls, roster: TeamRoster, identity: Ed25519PrivateKey, secret: bytes
     ) -> ClusterKey:
-        """Create a key with a roster's label from ``SECRET_BYTES`` random bytes."""
+        """
+        Create and sign a cluster key for a roster from ``SECRET_BYTES`` random bytes.
+        """
         body = public_key_of(identity) + roster.label + secret
         signature = identity.sign(_KEY_DOMAIN + roster.team.id + body)
         return cls.parse(roster.team, body + signature)
 
     def is_valid_for(self, roster: TeamRoster) -> bool:
-        """Return whether a node with this roster may choose the key."""
+        """Return whether the key was made for this roster by one of its devices."""
         return self.label == roster.label and self.maker in roster.devices
 
     def __repr__(self) -> str:
@@ -136,7 +142,9 @@ class TeamKeys:
 
     @property
     def outdated(self) -> frozenset[bytes]:
-        """The secrets with an earlier label, once the node has stopped using them."""
+        """
+        The secrets that predate the latest removal and are now used only to decrypt.
+        """
         return self._outdated.intersection(self.ring[1:])
 
     @property
@@ -150,7 +158,9 @@ class TeamKeys:
     def choose(
         self, roster: TeamRoster, offered: Iterable[ClusterKey], now: float
     ) -> None:
-        """Reconsider the choice, because the roster changed or peers offered keys."""
+        """
+        Choose the cluster key again, after a roster change or new keys from peers.
+        """
         valid = [key for key in offered if key.is_valid_for(roster)]
         if roster.label != self._label:
             self._label = roster.label
@@ -174,7 +184,7 @@ class TeamKeys:
                 self._unused.put(key.secret, now + OLD_KEY_LIFETIME)
 
     def advance(self, now: float) -> None:
-        """Switch to the chosen key if it has settled, and forget expired keys."""
+        """Switch to the chosen key after ``SETTLE_DELAY``, and drop expired keys."""
         chosen = self.chosen
         if chosen and chosen.secret != self.in_use and now >= self._settles_at:
             self._retired.put(self.in_use, now + OLD_KEY_LIFETIME)

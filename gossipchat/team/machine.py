@@ -52,11 +52,13 @@ SEND_INTERVAL = 0.02
 cannot make this node send faster by sending faster itself."""
 
 MIN_VERIFY_PAUSE = 0.05
-"""Minimum seconds between two tasks that verify received statements. After a longer
-task, the pause is as long as the task was, to leave the CPU to the rest of the node."""
+"""Minimum seconds between two tasks that verify received statements. After a task that
+took longer than this, the pause equals the task's duration, to leave the CPU to the
+rest of the node."""
 
 WRITE_INTERVAL = 0.25
-"""Minimum seconds between writes, unless a local change is waiting for one."""
+"""Minimum seconds between writes of the team's state to disk, unless a locally signed
+change is waiting."""
 
 WRITE_RETRY_INTERVAL = 5.0
 """Seconds until a failed write is repeated."""
@@ -154,7 +156,9 @@ class TeamMachine:
 
     @property
     def is_removed(self) -> bool:
-        """Whether this device is off the roster. A void removal can bring it back."""
+        """
+        Whether this device is off the roster. Its removal can still be invalidated.
+        """
         return self.device not in self.roster.devices
 
     @property
@@ -164,7 +168,7 @@ class TeamMachine:
 
     @property
     def key_fingerprint(self) -> str:
-        """A name for the key that encrypts, which reveals nothing about the key."""
+        """A short hash of the cluster key in use, which is safe to display and log."""
         return fingerprint_of(self._keys.in_use)
 
     def evidence_for(
@@ -174,7 +178,7 @@ class TeamMachine:
         return self._snapshot.evidence_for(device, disputed)
 
     def is_shared(self, statement: StatementId) -> bool:
-        """Return whether some linked peer says that it has a statement too."""
+        """Return whether a linked peer's digest shows that it also has a statement."""
         digests = (exchange.digest for exchange in self._exchanges.values())
         return statement in self.roster.retained and self._snapshot.digest in digests
 
@@ -186,7 +190,7 @@ class TeamMachine:
         return exchange.key.secret == self._keys.in_use
 
     def stored(self) -> StoredTeam:
-        """Return the state from which this device could start again."""
+        """Return the team state to persist so that this device can restart."""
         return self._stored_with(self._snapshot)
 
     def memory_usage(self) -> list[MemoryUsage]:
@@ -354,15 +358,17 @@ class TeamMachine:
                 flood = frames.RosterStatements(statements=added)
                 effects.append(SendOverLinks(flood, to=staying))
 
-        # Keys go only to the peers in ``_exchanges``, so this must come before the
-        # choice of a key for the new label.
+        # Cluster keys are sent only to the peers in ``_exchanges``, so removed peers
+        # must be dropped before a new key is chosen.
         effects += self._close_links_off_roster()
         offered = [exchange.key for exchange in self._exchanges.values()]
         self._choose_key([key for key in offered if key is not None], now)
         return [*effects, RosterChanged(roster=self.roster, previous=previous)]
 
     def _close_links_off_roster(self) -> list[Effect]:
-        """Close the links to removed devices, after telling each why."""
+        """
+        Close the links to removed devices, after sending each the proof of removal.
+        """
         effects: list[Effect] = []
         for peer in list(self._exchanges):
             if peer in self.roster.devices and not self.is_removed:
@@ -451,7 +457,9 @@ class TeamMachine:
     # --- Sending ----------------------------------------------------------------------
 
     def _send(self) -> list[Effect]:
-        """Send each peer what it is due, unless the previous round was too recent."""
+        """
+        Send pending keys, digests and statements to each peer, subject to a rate limit.
+        """
         if _Pause.SENDING in self._paused:
             return []
         effects: list[Effect] = []
@@ -473,7 +481,9 @@ class TeamMachine:
     def _next_transfers(
         self, peer: AuthorKey, exchange: Exchange
     ) -> tuple[list[frames.TeamFrame], int]:
-        """Return a due response and a due query, and the bytes that they involve."""
+        """
+        Return a peer's pending response and query frames, and their size in bytes.
+        """
         transfers: list[frames.TeamFrame] = []
         size = 0
         if exchange.query is not None:

@@ -66,7 +66,7 @@ class RosterSnapshot:
         """
         Return whether an unverified statement is new and could be stored.
 
-        This checks no signature, so it is safe to call with anything.
+        This checks no signature, so it is cheap enough for untrusted input.
         """
         key = statement_id(self.roster.team, encoded)
         if key in self.roster.retained:
@@ -94,8 +94,9 @@ class RosterSnapshot:
         for signer in disputed:
             for person in self._signers.get(signer, ()):
                 pending += self._grants_in_force(person)
-        # A void removal is included for the sake of the statements that end its
-        # signer's grant. Without those, the other node may think that it counts.
+        # An invalidated removal is included so that the statements that revoke its
+        # signer's authority are included too. Without them, the other node may consider
+        # the removal valid.
         pending += self._departures.get(device, [])[:MAX_DEPARTURES]
         if pending:
             pending += self._owner_grants
@@ -113,7 +114,7 @@ class RosterSnapshot:
         return tuple(found.values())
 
     def _support_for(self, statement: RosterStatement) -> list[RosterStatement]:
-        """Return the statements that decide whether a statement counts."""
+        """Return the other statements that are needed to judge whether one is valid."""
         support = []
         if statement.id in self._keepers:
             support.append(self._keepers[statement.id])
@@ -138,7 +139,7 @@ def _owner_grants(roster: TeamRoster) -> list[RosterStatement]:
 
 
 def _find_keepers(roster: TeamRoster) -> dict[StatementId, RosterStatement]:
-    """Map each kept statement to the grant that keeps it."""
+    """Map each statement to the higher-ranked grant that declares it still valid."""
     owner_grants = {statement.id for statement in _owner_grants(roster)}
     keepers: dict[StatementId, RosterStatement] = {}
     for winner in chain.from_iterable(roster.in_force.values()):
@@ -150,9 +151,11 @@ def _find_keepers(roster: TeamRoster) -> dict[StatementId, RosterStatement]:
 
 
 def _find_departures(roster: TeamRoster) -> dict[AuthorKey, list[RosterStatement]]:
-    """Map each device to its removals, and to the void statements that admit it."""
+    """
+    Map each device to its removals, and to invalidated statements that admitted it.
+    """
     departures = defaultdict(list)
-    # Those that count come first, so that a removed device cannot crowd them out.
+    # Valid statements come first, so that a removed device cannot crowd them out.
     for key in sorted(
         roster.retained, key=lambda key: (key not in roster.counting, key)
     ):

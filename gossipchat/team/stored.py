@@ -10,7 +10,7 @@ class StoredTeam(Struct, frozen=True, kw_only=True):
     """Everything that a device needs to start as a member of a team."""
 
     recovery_public_key: AuthorKey
-    """Determines the team's ID. See ``Team.from_recovery_key``."""
+    """The public half of the recovery key, from which the team's ID is derived."""
     person: PersonId
     """The person whom this device belongs to."""
     statements: tuple[bytes, ...]

@@ -24,13 +24,14 @@ rank, and an honest chain needs at most five."""
 
 
 class ReceivedStatements(Struct, frozen=True, kw_only=True):
-    """Unverified statements from one frame or one offer."""
+    """Unverified roster statements from one frame or one ``OfferStatementsRequest``."""
 
     statements: tuple[bytes, ...]
     peer: AuthorKey | None = None
-    """The linked peer that sent the statements, or None for an offer."""
+    """The linked peer that sent the statements, or None if the peer is not admitted
+    yet."""
     request_id: Hashable = None
-    """For an offer, the request to complete."""
+    """The ID of the ``OfferStatementsRequest`` to complete, if there is one."""
 
     @property
     def size(self) -> int:
@@ -51,7 +52,7 @@ class VerificationResult(Struct, frozen=True, kw_only=True):
 
 
 class VerificationTask(Struct, frozen=True, kw_only=True):
-    """The work of adding statements to a snapshot."""
+    """A job that verifies statements and computes the new roster in a worker thread."""
 
     snapshot: RosterSnapshot
     limits: StatementLimits
@@ -60,7 +61,7 @@ class VerificationTask(Struct, frozen=True, kw_only=True):
     received: tuple[ReceivedStatements, ...] = ()
 
     def run(self) -> VerificationResult:
-        """Do the work. Statements whose signers are unknown are left out."""
+        """Verify the statements and compute the roster, skipping unknown signers."""
         snapshot = self.snapshot
         team = snapshot.roster.team
         valid = list(self.received)
@@ -77,8 +78,8 @@ class VerificationTask(Struct, frozen=True, kw_only=True):
                     invalid.append(received)
             if not new:
                 break
-            # Earlier rounds' statements are included, because one that was of no use
-            # then may have been kept by a statement that came later.
+            # Statements from earlier rounds are included, because a later statement may
+            # have declared one of them valid.
             statements = [
                 *self.snapshot.roster.retained.values(),
                 *self.signed,
@@ -116,7 +117,7 @@ def _verify_wanted(
     statements: Iterable[bytes],
     verified: dict[bytes, RosterStatement],
 ) -> list[RosterStatement]:
-    """Verify the statements that a snapshot wants, and add them to ``verified``."""
+    """Verify the new statements from known signers, and add them to ``verified``."""
     new = {
         encoded: RosterStatement.parse(snapshot.roster.team, encoded)
         for encoded in dict.fromkeys(statements)

@@ -95,7 +95,9 @@ class TypingDatagram(ArrayMessage, frozen=True, tag=5):
 
 
 class TransferCall(ArrayMessage, frozen=True, tag=6):
-    """Ask a member that the sender cannot dial to open a transfer connection."""
+    """
+    Ask a member that the sender cannot dial to open a connection for file transfers.
+    """
 
     hop: Key
     """The node to connect to: the sender, or the relay that it has chosen."""

@@ -73,7 +73,8 @@ MAX_QUERY_IDS = 512
 
 MAX_STATEMENTS_PER_FRAME = 128
 MAX_STATEMENT_FRAME_BYTES = 262_144
-"""Maximum total size of the statements in a frame, which is that of the largest one."""
+"""Maximum total size of the roster statements in a frame. It equals the maximum size of
+one statement."""
 
 SIGNED_KEY_BYTES = 160
 
@@ -408,7 +409,8 @@ class RosterQuery(ArrayMessage, frozen=True, tag=49):
     after: Hash
     through: Hash
     held: Annotated[bytes, Meta(max_length=32 * MAX_QUERY_IDS)]
-    """The concatenated IDs in that range that the sender already has."""
+    """The concatenated statement IDs in the requested range that the sender already
+    has."""
 
 
 class RosterStatements(ArrayMessage, frozen=True, tag=50):
@@ -419,7 +421,8 @@ class RosterStatements(ArrayMessage, frozen=True, tag=50):
         Meta(max_length=MAX_STATEMENTS_PER_FRAME),
     ]
     through: Hash | None = None
-    """In the response to a ``RosterQuery``, the ID up to which it is complete."""
+    """In a response to ``RosterQuery``, the highest statement ID that the response
+    covers."""
 
     def is_valid(self) -> bool:
         """Check the total size of the statements."""
@@ -450,7 +453,8 @@ class InviteQuery(ArrayMessage, frozen=True, tag=60):
     ticket: _U32 = 0
     """On a link, a number chosen by the sender, which the reply repeats."""
     is_forwarded: bool = False
-    """Whether a member sent the request, so that it may continue only over a link."""
+    """Whether a member has already forwarded the request. If so, it may be forwarded
+    again only over an existing link."""
 
 
 class InviteDelivery(IntEnum):

@@ -55,8 +55,9 @@ class KeyRing:
     It is safe to decrypt in another thread while the keys are being changed.
 
     Attributes:
-        retired: The installed keys that a removed device may have. Only probes are
-            accepted under them. Replace the set instead of modifying it.
+        retired: The installed keys that a removed device may have. Only probe messages
+            are accepted if they are encrypted with these keys. Replace the set instead
+            of modifying it.
     """
 
     def __init__(

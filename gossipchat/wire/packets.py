@@ -117,7 +117,8 @@ class PacketCodec:
         """
         Decode the messages in a packet, in order.
 
-        Under a retired key, everything but probes is dropped, which may leave nothing.
+        If the packet's key may be known to a removed device, only probe messages are
+        returned, so the result can be empty.
 
         Raises:
             DecodeError: The label, key or checksum is wrong, or no message is valid.

@@ -176,7 +176,8 @@ def sign_device_list(
         person: The person whose devices change.
         devices: The person's devices from now on, starting with the primary device.
         tips: The entries to keep of the devices that are removed.
-        leaving: Makes the list a request to be removed. See ``DeviceList``.
+        leaving: If not None, the statement also asks for the person's removal. See
+            ``DeviceList``.
 
     Raises:
         UsageError: The change is invalid, exceeds a limit, or would not take effect.
@@ -208,7 +209,9 @@ def sign_device_list(
 def approved_roster(
     roster: TeamRoster, person: PersonId, rank: TeamRank, keep: Collection[StatementId]
 ) -> TeamRoster:
-    """Return the roster as it would be without the statements that were not kept."""
+    """
+    Return the roster without the reviewed statements that the user did not approve.
+    """
     while True:
         review = statements_to_review(roster, person, rank)
         discard = {statement.id for statement in review}.difference(keep)

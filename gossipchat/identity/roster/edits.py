@@ -36,10 +36,10 @@ from gossipchat.types import AuthorKey
 
 class RosterEdit(Struct, frozen=True, kw_only=True):
     """
-    A change to one person. Whatever it does not mention stays as it is.
+    A requested change to one person's role or devices. Unset fields change nothing.
 
-    It is a difference and not a final state, because the person's devices depend on
-    which of their earlier statements the user decides to keep.
+    The edit describes a difference instead of a final state, because the person's
+    devices depend on which of their earlier statements the user decides to keep.
     """
 
     person: PersonId
@@ -54,7 +54,7 @@ class RosterEdit(Struct, frozen=True, kw_only=True):
 
 class NotPermittedError(RefusedError):
     """
-    This device cannot make an edit.
+    The local person's rank is too low to make a roster change.
 
     Attributes:
         needed: The lowest rank that can make it.
@@ -66,18 +66,20 @@ class NotPermittedError(RefusedError):
 
 
 class NotPrimaryDeviceError(RefusedError):
-    """The person could make an edit, but only on their primary device."""
+    """The person may make this roster change, but only on their primary device."""
 
 
 class RosterEditor(Struct, frozen=True, kw_only=True):
-    """Sign edits on one device. The methods change nothing, and are thread-safe."""
+    """
+    Sign roster changes with one device's key. The methods are pure and thread-safe.
+    """
 
     roster: TeamRoster
     person: PersonId
     """The person whom the device belongs to."""
     key: Ed25519PrivateKey
     tips: TipsByDevice
-    """The entries to keep of any device that leaves the roster."""
+    """For any device that the edit removes, the last log entries that stay valid."""
     recovery_key: Ed25519PrivateKey | None = None
 
     def review(self, edit: RosterEdit) -> list[RosterStatement]:
@@ -130,7 +132,8 @@ class RosterEditor(Struct, frozen=True, kw_only=True):
         """
         Return the owner whom an edit would remove from the team, if any.
 
-        Only the owner can sign the grant that lets them stay after a handover.
+        Only the owner can sign the grant that lets them stay in the team after
+        ownership is transferred.
         """
         if not self._is_handover(edit) or self._is_owner:
             return None
@@ -163,10 +166,11 @@ class RosterEditor(Struct, frozen=True, kw_only=True):
 
     def _is_stepping_down(self, statement: RosterStatement) -> bool:
         """
-        Recognize a grant with which the current owner would stay after a handover.
+        Return whether the current owner signed a statement to demote themselves.
 
-        A real one is published together with its handover. Any other is a thief's, and
-        must not be kept, or the stolen device would survive a takeover.
+        A genuine one is published together with the transfer of ownership. Any other
+        was signed by a thief and must be discarded, or the stolen device would stay in
+        the team after the recovery key names a new owner.
         """
         body = statement.body
         is_by_owner = isinstance(body, RosterGrant) and body.rank is TeamRank.OWNER
@@ -178,7 +182,9 @@ class RosterEditor(Struct, frozen=True, kw_only=True):
         return current in edit.unlink or edit.primary not in (None, current)
 
     def _signing_rank(self, edit: RosterEdit) -> TeamRank | None:
-        """Return the rank that signs the grant, or None if a device list is enough."""
+        """
+        Return the rank needed to sign an edit, or None if a device list is enough.
+        """
         is_own_device_list = (
             edit.person == self.person
             and edit.role is None
@@ -266,7 +272,7 @@ class RosterEditor(Struct, frozen=True, kw_only=True):
 
 def void_in_fair_order(roster: TeamRoster) -> list[RosterStatement]:
     """
-    Return the void statements, ordered so that a flood cannot hide another signer's.
+    Return the invalidated statements, ordered so that no signer can crowd out others.
 
     Grants come before device lists, which any member can sign. Within each kind, the
     signers take turns.
@@ -285,7 +291,7 @@ def void_in_fair_order(roster: TeamRoster) -> list[RosterStatement]:
 
 def unmet_intent(roster: TeamRoster, statement: RosterStatement) -> RosterEdit | None:
     """
-    Return the edit that would achieve what a void statement was meant to.
+    Return the edit that would redo the change in an invalidated statement.
 
     Returns:
         The edit, or None if there is nothing to repeat. For example, two admins may
@@ -330,10 +336,10 @@ def _restorable(
     roster: TeamRoster, reviewed: Collection[RosterStatement]
 ) -> list[RosterStatement]:
     """
-    Return the statements that do not count, but could after a review's discards.
+    Return the inactive statements that discarding a reviewed one could activate.
 
-    A thief can keep a statement in one grant and overrule that grant with another, so
-    that discarding the second one brings the statement in.
+    A thief can approve a statement in one grant and overrule that grant with another.
+    Discarding the second grant would then activate the statement.
     """
     kept = {
         key

@@ -85,7 +85,7 @@ class TeamRoster(Struct, frozen=True, kw_only=True):
 
     team: Team
     name: str
-    """The team's name, as the root signed it. It has not been validated."""
+    """The team's name, as signed with the recovery key. It has not been validated."""
     people: Mapping[PersonId, RosterPerson]
     devices: Mapping[AuthorKey, PersonId]
     former_devices: Mapping[tuple[PersonId, AuthorKey], FormerDevice]
@@ -119,7 +119,9 @@ def evaluate(team: Team, statements: Iterable[RosterStatement]) -> TeamRoster:
 def evaluate_in_steps(
     team: Team, statements: Iterable[RosterStatement]
 ) -> Iterator[TeamRoster | None]:
-    """Yield None wherever the caller can pause ``evaluate``, and finally the roster."""
+    """
+    Compute a roster in steps. Yield None at each pause point, and the roster last.
+    """
     return _Evaluation(team, statements).run()
 
 

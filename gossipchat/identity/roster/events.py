@@ -1,4 +1,4 @@
-"""The event through which the rest of a node follows the roster."""
+"""The event that notifies a node's state machines of a new team roster."""
 
 from msgspec import Struct
 

@@ -8,10 +8,11 @@ from gossipchat.types import AuthorKey
 
 class DeviceLimits:
     """
-    The devices whose entries count only in part, or not at all.
+    The devices for which the roster invalidates some or all log entries.
 
-    A device is *restricted* if it is not on the roster, or if it has ever left a
-    person. Its entries then count only if they lead to one of its kept tips.
+    A device is *restricted* if it is not on the roster, or was ever removed or
+    unlinked. Its entries are then valid only if their hash chain leads to a *kept
+    tip*, an entry that the removal names.
 
     Args:
         roster: The team's roster.
@@ -28,19 +29,23 @@ class DeviceLimits:
         for (person, device), former in roster.former_devices.items():
             if (person, device) in overruled:
                 continue
-            # Only a stolen key belongs to two people. Whoever links it as their own
-            # must not be able to uncover entries by keeping them in turn.
+            # Only a stolen key belongs to two people. A thief who links the key must
+            # not be able to unhide entries by removing it again with later tips.
             tips = frozenset(former.tips)
             self.tips[device] = tips & self.tips.get(device, tips)
         self.tips.pop(local_key, None)
         self._unrestricted = (roster.devices.keys() - self.tips.keys()) | {local_key}
 
     def restricts(self, device: AuthorKey) -> bool:
-        """Return whether a device's entries count only if they lead to a kept tip."""
+        """
+        Return whether only the entries that a removal keeps are valid for a device.
+        """
         return device not in self._unrestricted
 
     def changed_since(self, previous: "DeviceLimits") -> list[AuthorKey]:
-        """Return the devices whose limits differ from before, sorted by key."""
+        """
+        Return the devices whose valid entries differ from ``previous``, sorted by key.
+        """
         changed = self._unrestricted ^ previous._unrestricted
         changed.update(
             device for device, _ in self.tips.items() ^ previous.tips.items()
@@ -55,7 +60,7 @@ def _overruled_claims(roster: TeamRoster) -> set[tuple[PersonId, AuthorKey]]:
     A claim is a pair of a person and a device. A claim on a linked device loses if the
     same key was someone else's first device, because only an admin can admit a first
     device. The claims of current and former admins never lose, or an admin could admit
-    their stolen linked device as a new person and uncover its entries.
+    their stolen linked device as a new person and unhide its entries.
     """
     records = roster.former_devices
     first = {key for (_, key), former in records.items() if former.proof.first == key}

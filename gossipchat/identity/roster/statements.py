@@ -171,7 +171,7 @@ class RosterGrant(_Change, frozen=True, kw_only=True, tag=1):
     handle: Annotated[str, Meta(max_length=MAX_NAME_CHARACTERS)] = ""
     """The handle that the person was given at admission. It is empty in a room."""
     team_name: Annotated[str, Meta(max_length=MAX_NAME_CHARACTERS)] = ""
-    """The team's name. Only that in the owner's grant counts."""
+    """The team's name. It is used only from the grant that names the owner."""
     terms: bytes = b""
     """Data that a room attaches to a grant. It has no effect on the roster."""
 
@@ -180,8 +180,9 @@ class DeviceList(_Change, frozen=True, kw_only=True, tag=2):
     """A primary device's update to the list of its person's other devices."""
 
     leaving: Annotated[tuple[KeptTip, ...], Meta(max_length=MAX_DEVICES)] | None = None
-    """If this is not None, the person asks a higher rank to remove them. It lists their
-    latest entries, which the remover waits for, so that the removal hides nothing."""
+    """If not None, the person asks a higher rank to remove them. The value lists their
+    latest log entries. The remover waits to receive those entries, so that the removal
+    hides no messages."""
 
 
 class RosterStatement(Struct, frozen=True, kw_only=True):
