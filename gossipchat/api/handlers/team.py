@@ -84,8 +84,8 @@ async def _primary_device(
 async def _owner(caller: Caller, request: schema.OwnerRequest) -> schema.RosterReview:
     node = caller.node
     _admin(caller)
-    # Look among removed people too. Someone who stole the owner's laptop may have
-    # removed the intended new owner.
+    # Do not require the person to be on the roster. Someone who stole the owner's
+    # laptop may have removed the intended new owner.
     person = caller.resolve_person(request.user)
     is_local = person.id == node.people.owner
     if person.role is Role.OWNER and not is_local:

@@ -131,7 +131,10 @@ def test_private_files_reach_only_their_readers_on_any_node(lab: Lab) -> None:
 def test_commands_handle_hostile_names_cancellation_and_a_missing_holder(
     lab: Lab,
 ) -> None:
-    """Neither node has a web UI. Anna's first file has no copy when she leaves."""
+    """
+    Neither node has a web UI. Anna's node stops before any other node has a copy of her
+    first file.
+    """
     anna = lab.start("anna", "--nick", "anna", "--web", "none")
     large = lab.home / "large.bin"
     with large.open("wb") as file:

@@ -13,7 +13,10 @@ pytestmark = pytest.mark.processes
 def test_newcomer_reads_a_removed_persons_history_but_not_what_came_after(
     lab: Lab,
 ) -> None:
-    """Anna's node is down while Carl writes to Bert, and removes Carl on its own."""
+    """
+    Anna's node is down while Carl writes to Bert. It then removes Carl without having
+    seen those messages.
+    """
     team = TeamBuilder.of("anna", "bert", "carl")
     anna, bert, carl = lab.start_team(team)
     carl.request("nick", name="Carl Jones")

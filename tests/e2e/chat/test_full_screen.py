@@ -71,7 +71,10 @@ def test_status_bar_reports_a_stalled_node_until_it_resumes(lab: Lab) -> None:
 def test_removal_is_shown_on_both_sides_and_leaving_the_team_ends_the_session(
     lab: Lab,
 ) -> None:
-    """The node has a new identity afterward, so unsent text must not be sent there."""
+    """
+    A node has a new identity after leaving its team, so the UI must exit instead of
+    sending its unsent text through that node.
+    """
     anna, bert = lab.start_team(TeamBuilder.of("anna", "bert"))
     with (
         closing(Tmux(lab, anna, (100, 24))) as admin,

@@ -43,7 +43,10 @@ def lines_from(client: Irc, nick: str, command: str) -> list[str]:
 def test_person_links_a_device_behind_nat_and_then_replaces_the_first(
     internet: NatLab,
 ) -> None:
-    """Anna's desktop, at home, gets everything from her laptop and then replaces it."""
+    """
+    Anna links a desktop that is behind NAT. The desktop receives her history from her
+    laptop, and then replaces the laptop.
+    """
     bert = found_team(internet, "bert", "--nick", "bert", *WITH_IRC)
     laptop = invite(bert, "laptop", "--nick", "anna", *WITH_IRC)
     internet.wait_for(lambda: "anna" in [row["nick"] for row in bert.stream("people")])

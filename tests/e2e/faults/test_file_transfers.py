@@ -51,8 +51,11 @@ def wait_until_safe(node: NodeProcess, message_id: str) -> None:
     )
 
 
-def test_safe_file_outlives_its_sender_a_replica_and_a_corrupt_chunk(lab: Lab) -> None:
-    """The two replicas are damaged in different chunks."""
+def test_replicated_file_survives_node_failures_and_corrupt_chunks(lab: Lab) -> None:
+    """
+    The sender is killed, and a different chunk is corrupted on each of the two
+    replicas. One replica repairs its copy from the other, and then serves it alone.
+    """
     contents = os.urandom(MIB)
     sender, first, second = lab.cluster("anna", "ben", "cleo")
     message_id = upload(sender, contents)

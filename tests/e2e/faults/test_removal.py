@@ -70,10 +70,14 @@ def test_removed_device_cannot_rejoin_or_read_even_with_a_modified_program(
     assert count_reports([anna, bert], "left") == 0
 
 
-def test_removals_on_both_sides_of_a_partition_end_in_a_key_that_neither_has_seen(
+def test_removals_on_both_sides_of_a_partition_cause_a_new_key_after_the_heal(
     wired: NamespaceLab,
 ) -> None:
-    """Each removed device stays on the side that does not know of its removal."""
+    """
+    Each side of the partition removes a device that is on the other side. Both removed
+    devices therefore learn a new cluster key, and neither key may be used after the
+    heal.
+    """
     team = TeamBuilder.of("anna", "bert", "carl", "dora", admins=["bert"])
     anna, bert, carl, dora = wired.start_team(team)
     seen = [wait_for_common_key([anna, bert, carl, dora])]

@@ -243,7 +243,9 @@ class Browser:
         assert not violations, "\n".join(violations)
 
     def assert_accessible_in_all_layouts(self) -> None:
-        """Run axe-core in the dark, phone and light layouts, ending in the last."""
+        """
+        Run axe-core in the dark, phone and light layouts, and stay in the light one.
+        """
         self.set_theme("dark")
         self.assert_accessible()
         self.set_theme("light")

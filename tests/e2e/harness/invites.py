@@ -28,7 +28,7 @@ class UnconfiguredNode(NodeProcess):
 
     @contextmanager
     def restarting(self) -> Iterator[None]:
-        """Wait, after the block, until the node has restarted by itself."""
+        """Wait for the node to restart itself when the ``with`` block ends."""
         self._log_start = self.log.stat().st_size
         yield
         self.wait_until_up()

@@ -300,7 +300,9 @@ class Attacker:
         return msgpack.encode(payload)
 
     def attachment(self, size: int) -> bytes:
-        """Return a message with a file that does not exist, and a costly name."""
+        """
+        Return a message with a nonexistent file whose name is expensive to process.
+        """
         key = self.rng.randbytes(32)
         attachment = Attachment(
             size=self.rng.randrange(MAX_FILE_BYTES),
@@ -336,7 +338,7 @@ class Attacker:
         return self._cipher.encrypt(msgpack.encode(payload), [self.target.key])
 
     def handover(self, size: int) -> bytes:
-        """Return an envelope for the target, which is not the attacker's own device."""
+        """Return a key handover for the target, although it is not a linked device."""
         return self._cipher.encrypt(self.rng.randbytes(size), [self.target.key])
 
     def room_message(self, size: int) -> bytes:

@@ -22,7 +22,7 @@ from tests.interop.fake_member import FakeMember
 
 
 class RemovedDevice(FakeMember):
-    """Everything that a device knew before its removal, without its scruples."""
+    """An attacker who has all the keys and state that a removed device had."""
 
     def __init__(self, name: str, data: Path) -> None:
         stored = read_team(data)
@@ -61,7 +61,7 @@ class RemovedDevice(FakeMember):
         return received
 
     def gossip_lies(self, node: NodeProcess, victim: str) -> None:
-        """Announce this device, and that a member has left."""
+        """Gossip that this device is alive, and that another member has left."""
         name = NodeName(victim)
         self.send_packet(node.address, self._alive())
         self.send_packet(node.address, Dead(incarnation=100, node=name, by=name))

@@ -33,7 +33,7 @@ class HostileSigner:
         self._number = 0
 
     def invent_former_device(self, tips: Iterable[tuple[int, int]]) -> FormerDevice:
-        """Make up a removed device whose feeds end at the given epochs and numbers."""
+        """Make up a removed device whose feeds end at the given (epoch, seq) pairs."""
         team = self._team.team
         key = Ed25519PrivateKey.generate()
         consent = sign_consent(team, key, self._proof.person)
@@ -48,7 +48,7 @@ class HostileSigner:
     def device_list(
         self, former: Sequence[FormerDevice] = (), *, is_leaving: bool = False
     ) -> RosterStatement:
-        """Sign a list that beats the previous one."""
+        """Sign a list of this person's devices that supersedes the previous list."""
         self._number += 1
         body = DeviceList(
             authority=self._grant,

@@ -20,12 +20,13 @@ from tests.teams import TeamBuilder
 pytestmark = pytest.mark.processes
 
 MANY_FEEDS = [(2**40 + epoch, 1) for epoch in range(1000)]
-"""Kept tips that make a statement about 50 kB long."""
+"""Enough (epoch, seq) feed positions to make a roster statement about 50 kB long."""
 
 EXTREME_FEEDS = [(0, 1), (2**63, 2**63), (2**64 - 1, 2**64 - 1)]
 
 FLOOD_INTERVAL = 0.003
-"""Seconds between statements, which is far less than a node takes for one task."""
+"""Seconds between the attacker's statements, which is far less than a node needs to
+process one."""
 
 MEMORY_LIMIT = 200_000_000
 
@@ -81,8 +82,12 @@ def test_member_who_floods_every_node_with_team_frames_is_removed(lab: Lab) -> N
     assert all(node.peak_memory() < MEMORY_LIMIT for node in nodes)
 
 
-def test_admins_invented_leavers_do_not_use_up_the_owners_budget(lab: Lab) -> None:
-    """Each removal repeats its person's former devices, and takes about 200 kB."""
+def test_fake_leave_requests_do_not_exhaust_the_owners_quota(lab: Lab) -> None:
+    """
+    A malicious admin invites fake people who ask to leave. Each removal has to list the
+    person's former devices and takes about 200 kB, so the owner's node must stop
+    removing them automatically while it still has room for other roster changes.
+    """
     team = TeamBuilder.of("anna", "bert", "evil", admins=["evil"])
     for number in range(8):
         team.invite(f"puppet{number}", by="evil")
@@ -103,7 +108,7 @@ def test_admins_invented_leavers_do_not_use_up_the_owners_budget(lab: Lab) -> No
     assert nicks_on(anna) == {"anna", "bert"}
 
 
-def test_device_named_after_another_devices_id_does_not_protect_it(lab: Lab) -> None:
+def test_removal_by_id_ignores_a_device_that_is_named_after_that_id(lab: Lab) -> None:
     team = TeamBuilder.of("anna", "bert")
     team.link("stolen", to="bert")
     stolen = team.device("stolen").hex()

@@ -310,7 +310,7 @@ def test_muting_hides_a_flood_and_renaming_updates_loaded_messages(
         wait_for_messages(ui, "before", "after @mal")
 
 
-def test_rooms_are_created_explicitly_and_joined_from_the_browser(scene: Scene) -> None:
+def test_rooms_are_created_by_dialog_and_joined_from_room_list(scene: Scene) -> None:
     ui, anna, ben, _ = scene
     ben.request("create_room", room="garden", topic="Tomatoes")
 
@@ -378,7 +378,7 @@ def test_notifications_are_offered_after_a_mention_and_follow_each_rooms_level(
     assert notified_after("@anna look") == ["done"]
 
 
-def test_enter_that_confirms_an_input_methods_text_does_nothing_else(
+def test_enter_that_ends_an_ime_composition_does_not_submit(
     scene: Scene,
 ) -> None:
     ui, anna, ben, room = scene
@@ -413,7 +413,7 @@ def test_enter_that_confirms_an_input_methods_text_does_nothing_else(
     assert "#b" not in [row["room"] for row in anna.stream("rooms")]
 
 
-def test_phone_shows_one_screen_at_a_time_and_reads_only_what_it_shows(
+def test_phone_layout_marks_a_room_read_only_while_it_is_on_screen(
     scene: Scene,
 ) -> None:
     ui, anna, ben, room = scene

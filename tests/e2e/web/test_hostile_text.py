@@ -38,7 +38,7 @@ IS_NICK_VISIBLE = """
 
 
 def assert_inert(ui: Browser) -> None:
-    """Assert that no text has become an element, a request or an override."""
+    """Assert that no text has injected an element, a request or a bidi override."""
     script = ui.driver.execute_script
     assert not ui.texts("img:not(.logo), iframe, body script, [onerror]")
     assert script("return window.injected") is None

@@ -61,7 +61,10 @@ def wait_for_row(ui: Browser, nick: str, words: str) -> None:
 def test_owner_changes_roles_and_removes_people_with_the_keyboard_alone(
     lab: Lab, ui: Browser
 ) -> None:
-    """Bert is an admin who has invited Cara and Mallory. Only Cara is kept."""
+    """
+    Bert is an admin who has invited Cara and Mallory. When the owner removes Bert, she
+    keeps only Cara's invitation.
+    """
     team = TeamBuilder.of("anna", "bert", "dan", admins=["bert"])
     team.invite("cara", by="bert")
     team.invite("mallory", by="bert")
@@ -157,7 +160,10 @@ def confirm_any_review(ui: Browser, label: str) -> None:
 def test_undone_removals_and_requests_to_leave_are_reported(
     lab: Lab, ui: Browser
 ) -> None:
-    """Bert removed Cara and Dan while Anna was removing Bert, so both are back."""
+    """
+    Bert removed Cara and Dan while Anna was removing Bert. Bert's removals are
+    overruled, so Cara and Dan are back in the team.
+    """
     team = TeamBuilder.of("anna", "bert", "cara", "dan", admins=["bert"])
     team.invite("eve", TeamRank.ADMIN)
     team.invite("finn", by="eve")

@@ -79,7 +79,11 @@ def test_text_meant_for_another_conversation_is_never_posted(
 
 
 def take_back_refused_text(ui: Browser) -> None:
-    """On a slow host, a refusal comes too late to return the text by itself."""
+    """
+    Move a refused message back into the composer, if it is not there already.
+
+    On a slow host, the refusal arrives too late for the UI to do that automatically.
+    """
     if ui.texts(".send-failure"):
         activate(ui, "Edit", ".send-failure")
 

@@ -20,7 +20,7 @@ def start_upload(client: InMemoryClient, size: int) -> str:
     return upload
 
 
-def test_content_is_not_parsed_as_requests_but_what_follows_it_is() -> None:
+def test_upload_content_is_not_parsed_but_the_requests_after_it_are() -> None:
     client = InMemoryClient(FakeNode())
     upload = start_upload(client, len(REQUEST_LINE))
     send = {"v": 1, "id": 1, "do": "send_file", "upload": upload}
@@ -63,7 +63,10 @@ def test_download_ends_when_the_client_closes_its_side() -> None:
 
 
 def test_upload_belongs_to_its_connection_and_ends_with_it() -> None:
-    """A person can have only eight uploads, so leaked ones would be noticed."""
+    """
+    A person can have only eight uploads at a time, so the test would hit that limit if
+    closed connections leaked their uploads.
+    """
     node = FakeNode()
     other = InMemoryClient(node)
     for _ in range(20):

@@ -55,7 +55,7 @@ def test_stored_file_decrypts_to_its_plaintext(size: int) -> None:
     assert b"".join(chunks) == plaintext
 
 
-def test_chunk_fits_only_its_own_position_and_key() -> None:
+def test_chunk_is_rejected_at_another_position_or_with_another_key() -> None:
     file, stored = encrypt(bytes(2 * CHUNK_BYTES))
     chunk = block_of(file, 0, stored)
     page = block_of(file, file.page_of(0), stored)
@@ -81,7 +81,7 @@ def test_damage_is_confined_to_a_chunk_or_to_the_chunks_of_a_page() -> None:
     assert numbers == [7, CHUNKS_PER_PAGE, CHUNKS_PER_PAGE + 1]
 
 
-def test_copying_a_digest_names_a_different_file() -> None:
+def test_same_digest_with_another_uploader_or_size_gives_another_file_id() -> None:
     file, _ = encrypt(b"contents")
 
     copies = [file._replace(uploader=AuthorKey(b"m" * 32)), file._replace(size=9)]

@@ -120,7 +120,7 @@ class Device(FakeNode):
         return [Batch.parse(encoded) for (encoded,) in rows]
 
     def receive(self, batches: Iterable[Batch]) -> None:
-        """Receive those of some batches that are new to this node."""
+        """Receive the given batches, skipping any that this node already has."""
         for batch in batches:
             if not self._log.holds(batch.feed.entry(batch.first)):
                 self.receive_batch(batch)
@@ -133,7 +133,9 @@ class Device(FakeNode):
         self.settle()
 
     def see(self, other: Device, *, is_reachable: bool = True) -> None:
-        """Receive another node's health and its latest presence."""
+        """
+        Tell this node that another node is alive, and pass on its latest presence.
+        """
         other.settle()
         member = MemberIdentified(
             name=other.name,
@@ -188,14 +190,14 @@ class Devices:
         self.all = [self.laptop, self.bert]
 
     def link(self, name: str, *, unaware: Iterable[Device] = ()) -> Device:
-        """Link a device to Anna. Some nodes may not hear of it yet."""
+        """Link a device to Anna. The nodes in ``unaware`` do not learn of it yet."""
         self.team.link(name, to="anna")
         self.spread_roster(unaware)
         self.all.append(Device(self.team, name))
         return self.all[-1]
 
     def unlink(self, device: Device) -> None:
-        """Remove one of Anna's devices, which does not hear of that."""
+        """Remove one of Anna's devices without telling the removed device."""
         self.team.unlink(device.name, by="anna")
         self.spread_roster(unaware=[device])
 

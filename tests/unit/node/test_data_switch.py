@@ -1,4 +1,4 @@
-"""Tests that a crash leaves a data directory either before or after a switch."""
+"""Tests that joining or leaving a team changes the data directory atomically."""
 
 from pathlib import Path
 

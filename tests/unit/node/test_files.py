@@ -212,7 +212,7 @@ def test_deletion_is_completed_after_a_crash(devices: Devices) -> None:
     assert count_files(devices.bert) == 0
 
 
-def test_member_who_names_another_members_file_cannot_delete_it(
+def test_deleting_a_forged_copy_of_an_attachment_keeps_the_original_file(
     devices: Devices,
 ) -> None:
     anna, bert = devices.laptop, devices.bert
@@ -231,7 +231,7 @@ def test_member_who_names_another_members_file_cannot_delete_it(
         assert result_of(read_file(device.owner, sent)) == CONTENT
 
 
-def test_file_without_a_record_is_not_accepted(devices: Devices) -> None:
+def test_file_without_a_log_entry_is_refused(devices: Devices) -> None:
     sent = result_of(send_file(devices.laptop.owner, LOBBY, CONTENT))
 
     copy_file(devices.laptop, devices.bert, file_of(devices.laptop, sent))

@@ -49,7 +49,7 @@ def warnings_of(device: Device) -> list[str]:
 
 
 def exchange_through(carrier: Device, devices: list[Device]) -> None:
-    """Let some devices exchange everything, without ever talking to each other."""
+    """Sync some devices through an intermediary, never directly with each other."""
     for _ in range(3):
         carrier.pull(*devices)
         for device in devices:
@@ -57,7 +57,7 @@ def exchange_through(carrier: Device, devices: list[Device]) -> None:
 
 
 def keys_known_to(device: Device, sender: Device, id: EntryId) -> list[bytes]:
-    """Derive every deletion key for a message that a modified program could."""
+    """Return every deletion key for a message that modified software could derive."""
     handovers = device.peer.chat.handovers
     secrets = handovers.deletion_secrets(device.people.owner, sender.key)
     hlc = sender.entry(id).hlc
@@ -105,7 +105,7 @@ def test_earlier_messages_reach_a_device_that_is_never_online_with_the_first(
     assert phone.state(direct).unread == 1
 
 
-def test_message_from_a_sender_who_missed_the_new_device_is_handed_over(
+def test_new_device_can_read_a_message_from_a_sender_who_is_unaware_of_it(
     team: Devices,
 ) -> None:
     phone = team.link("phone", unaware=[team.bert])
@@ -181,7 +181,7 @@ def test_second_device_passes_keys_on_to_a_third(team: Devices) -> None:
     assert tablet.entry(first).is_erased
 
 
-def test_messages_of_an_account_on_the_laptop_are_not_handed_over(
+def test_linked_device_gets_no_keys_for_a_hosted_accounts_messages(
     team: Devices,
 ) -> None:
     laptop = team.laptop
@@ -441,7 +441,9 @@ def test_private_room_has_the_same_state_and_can_be_amended_on_a_new_device(
     assert laptop.entry(message).is_erased
 
 
-def test_latest_change_wins_on_both_devices_and_survives_a_crash(team: Devices) -> None:
+def test_latest_preference_wins_on_both_devices_and_survives_a_crash(
+    team: Devices,
+) -> None:
     laptop = team.laptop
     bert = team.bert.people.owner
     phone = team.link("phone")

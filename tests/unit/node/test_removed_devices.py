@@ -70,7 +70,10 @@ def nicks(node: TeamNode) -> list[str]:
 def test_newcomer_gets_the_kept_history_of_a_removed_device_and_nothing_later(
     team: InlineTeam,
 ) -> None:
-    """The history spans two feeds and several requests, and Bert has more than it."""
+    """
+    Carl's history before his removal spans two feeds and takes several requests to
+    fetch. Bert's node, which serves it, also has Carl's later messages.
+    """
     kept = [f"kept {number}" for number in range(3 * KEPT_ENTRIES_PER_REQUEST)]
     team["carl"].restart()
     team.connect(*team.nodes)
@@ -96,7 +99,7 @@ def test_newcomer_gets_the_kept_history_of_a_removed_device_and_nothing_later(
     assert erik.driver.counts["dropped.not_kept"] == 0
 
 
-def test_node_that_knows_of_a_removal_stores_nothing_that_the_key_signs(
+def test_node_stores_no_new_entries_from_a_device_after_its_removal(
     team: InlineTeam,
 ) -> None:
     continuation = team.thief("carl")
@@ -135,13 +138,13 @@ def test_thief_cannot_displace_the_history_that_a_newcomer_is_fetching(
 
 @pytest.mark.parametrize("forks", [1, 2 * MAX_BRANCHES])
 @pytest.mark.parametrize("has_real_entries", [True, False])
-def test_forks_that_arrived_before_the_removal_are_hidden_and_poison_nothing(
+def test_forks_received_before_a_removal_are_replaced_by_the_real_history(
     team: InlineTeam, forks: int, has_real_entries: bool
 ) -> None:
     """
-    A thief shows Bert other entries with the sequence numbers of Carl's kept messages.
-
-    With many forks, Bert's node stops accepting and forwarding anything by Carl.
+    A thief with Carl's key sends Bert forged entries that reuse the sequence numbers of
+    Carl's real messages. With many such forks, Bert's node blocks Carl entirely. After
+    the removal, it must still get and serve the real messages.
     """
     fork_point = team.thief("carl")
     if not has_real_entries:
@@ -206,10 +209,13 @@ def test_nodes_with_different_amounts_of_hidden_entries_stop_exchanging_frames(
     assert not any(team.frame_counts[kind] for kind in (Digest, Want, Batches))
 
 
-def test_tip_that_nobody_can_supply_causes_no_endless_requests(
+def test_removal_that_names_a_nonexistent_entry_causes_no_endless_requests(
     team: InlineTeam,
 ) -> None:
-    """What the nodes have shown stays, because nothing contradicts it."""
+    """
+    Carl's removal names a last entry that no node has. His earlier messages stay
+    visible, because nothing shows that they are forged.
+    """
     carl = team["carl"]
     tip = KeptTip(carl.author.feed.epoch, seq=carl.author.next_seq + 5, hash=bytes(32))
     team.builder.remove("carl", tips={carl.key: [tip]})
@@ -223,7 +229,7 @@ def test_tip_that_nobody_can_supply_causes_no_endless_requests(
     assert team["bert"].texts() == ["hello"]
 
 
-def test_entries_that_outrun_their_grant_are_fetched_as_soon_as_it_arrives(
+def test_newcomers_entries_are_fetched_as_soon_as_their_admission_arrives(
     team: InlineTeam,
 ) -> None:
     erik = admit_newcomer(team, via="anna")
@@ -353,7 +359,10 @@ UNDONE = {
 
 @pytest.fixture
 def vandalized(team: InlineTeam) -> InlineTeam:
-    """Dora has removed Carl in a partition, and the others have seen his vandalism."""
+    """
+    Dora has removed Carl during a partition. The other nodes do not know that yet, and
+    have received the entries from ``vandalize``.
+    """
     team["carl"].api.call("nick", nick="carlo", name="Carl Jones")
     team.run()
     team["anna"].say("welcome")
@@ -507,7 +516,7 @@ def test_flood_is_hidden_in_small_steps(team: InlineTeam) -> None:
     assert team["bert"].texts() == ["hello"]
 
 
-def test_forged_room_record_is_told_apart_from_the_kept_one_with_its_id(
+def test_forged_room_record_is_hidden_but_the_real_one_with_its_id_is_not(
     team: InlineTeam,
 ) -> None:
     writers = [team.thief("carl"), team.thief("carl")]
@@ -532,7 +541,11 @@ def test_forged_room_record_is_told_apart_from_the_kept_one_with_its_id(
 def test_name_from_a_stolen_linked_device_is_undone_for_the_other_devices(
     number: int, is_kept: bool
 ) -> None:
-    """No rename could beat the highest number, so it is undone even if it is kept."""
+    """
+    A thief renames Bert from his stolen phone. If the thief uses the highest statement
+    number, no later rename could supersede it, so it is undone even if the phone's
+    removal preserves that entry.
+    """
     builder = TeamBuilder.of("anna", "bert")
     builder.link("phone", to="bert")
     team = InlineTeam(builder)

@@ -40,7 +40,7 @@ def test_request_to_leave_does_not_hide_the_devices_that_it_lists() -> None:
     assert "planted" in text_on_owners_node(team).statement(request)
 
 
-def test_report_warns_that_a_removed_device_can_have_signed_afterward() -> None:
+def test_report_warns_that_a_device_may_have_signed_after_its_removal() -> None:
     team = TeamBuilder.of("anna", "bert", "carl", admins=["bert"])
     before = team.roster
     team.remove("bert")

@@ -23,7 +23,7 @@ def settings_from(directory: Path, config: object, *arguments: str) -> NodeSetti
     return settings
 
 
-def test_keys_of_an_agent_become_the_nodes_settings(tmp_path: Path) -> None:
+def test_serf_configuration_keys_become_node_settings(tmp_path: Path) -> None:
     config = {
         "node_name": "web1",
         "bind": "10.0.0.1:7947",

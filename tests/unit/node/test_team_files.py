@@ -14,7 +14,9 @@ from gossipchat.node.team_files import read_team, update_team, write_team
 from tests.teams import TeamBuilder
 
 
-def test_state_is_private_and_survives_the_leftovers_of_a_crash(tmp_path: Path) -> None:
+def test_team_state_is_private_and_readable_despite_files_left_by_a_crash(
+    tmp_path: Path,
+) -> None:
     team = TeamBuilder()
     (tmp_path / "team.new").mkdir()
     (tmp_path / "team.new" / "state.msgpack").write_bytes(b"half")

@@ -193,7 +193,7 @@ def test_file_that_cannot_fit_evicts_nothing(disk: Disk) -> None:
     assert not disk.evicted
 
 
-def test_reserve_of_the_disk_is_never_used(disk: Disk) -> None:
+def test_files_are_refused_if_free_space_is_below_the_minimum(disk: Disk) -> None:
     file, blocks = encrypted(b"partial")
     disk.store.open_download(file, LOCK, SpacePurpose.REPLICA)
     disk.receive(ANNA)

@@ -347,7 +347,10 @@ def test_removal_keeps_the_same_messages_however_they_were_batched() -> None:
 
 
 def test_member_promoted_by_the_founder_survives_removal_of_the_inviter() -> None:
-    """Bob invites Eve during a partition, so his removal does not keep that."""
+    """
+    Bob invited Dan, whom the founder then promoted, so Dan stays when Bob is kicked.
+    Bob's invitation of Eve is concurrent with the kick, so it is undone.
+    """
     nodes = family("ann mode +o bob; sync; bob invite dan; sync; ann mode +o dan")
     ann, _, cat, *_ = nodes
     play("bob invite eve; ann kick bob; sync", *nodes)
@@ -372,7 +375,7 @@ def test_leaving_keeps_earlier_actions_and_invalidates_later_ones() -> None:
     assert cat.texts() == ["goodbye"]
 
 
-def test_leaving_stops_keys_even_if_no_operator_is_online() -> None:
+def test_member_who_left_gets_no_new_keys_even_if_no_operator_is_online() -> None:
     _, bob, cat, *_ = family("bob say hello; cat say hi; sync")
 
     play("bob leave; sync; cat say without bob; sync", bob, cat)
@@ -405,7 +408,7 @@ def test_promotion_does_not_bring_back_a_member_who_has_left_meanwhile() -> None
     assert ann.members() == cat.members() == "ann cat"
 
 
-def test_operators_go_on_after_the_founder_has_left_but_can_no_longer_change() -> None:
+def test_operators_can_invite_and_kick_but_not_promote_after_founder_leaves() -> None:
     nodes = family(
         "ann mode +o bob; ann leave; sync; bob invite dan; bob kick cat; sync"
     )
@@ -422,7 +425,10 @@ def test_operators_go_on_after_the_founder_has_left_but_can_no_longer_change() -
 
 
 def test_member_cannot_keep_writing_after_leaving() -> None:
-    """Bob's leave claims that retention has deleted his future entries."""
+    """
+    Bob forges a leave statement that covers entries which he has not written yet, by
+    claiming that retention has deleted them.
+    """
     ann, bob, *_ = family()
     spans = {bob.key: (HeldSpan(bob.author.feed.epoch, 1, 999, b""),)}
     ann.receive([bob.forge(bob.change(bob, None, is_leave=True, spans=spans))])
@@ -696,10 +702,11 @@ def test_invalid_second_invitation_does_not_silence_a_member() -> None:
 @pytest.mark.parametrize("leaves_first", [False, True])
 def test_kicked_member_cannot_return(role: str, leaves_first: bool) -> None:
     """
-    Bob prepares ways back, and uses all of them after each of two removals.
+    Bob is kicked twice, and tries several prepared ways to return each time.
 
-    He invites himself and a puppet, lets the puppet leave so that it is in no list,
-    and has both invite him again. His padded leaves are meant to use up any quota.
+    He invites himself and a fake member, and has the fake member leave so that no
+    removal lists it. Both identities then invite him again. He also pads his leave
+    statements to use up any quota.
     """
     ann, bob, cat, _, puppet = family(f"ann mode {role} bob; sync")
     own_grant = bob.access.known(ROOM).roster.members[bob.owner]
@@ -780,7 +787,10 @@ def test_change_too_large_to_republish_is_ignored() -> None:
 
 
 def test_removed_member_cannot_hide_the_removal_from_new_members() -> None:
-    """Bob publishes a copy of it, which the new member will never receive."""
+    """
+    Bob republishes his own removal. The new member never receives Bob's copy, so Ann
+    must not rely on that copy and has to publish her own.
+    """
     ann, bob, cat, *_ = family("ann kick bob")
     removal = latest_statement(ann)
     ann.trim()

@@ -58,7 +58,11 @@ class Office:
         by_primary: str | None = None,
         tips: TipsByDevice | None = None,
     ) -> Node:
-        """Remove a person or a linked device, by default keeping ``tips_of`` it."""
+        """
+        Remove a person or a linked device from the team.
+
+        By default, the removal preserves the entries that Cat's node has (``tips_of``).
+        """
         tips = tips or self.tips_of(name)
         removed = self.nodes.pop(name)
         if by_primary is None:
@@ -74,7 +78,7 @@ class Office:
 
 
 def welcome_for(reader: Node, sender: Node, welcome: RoomWelcome) -> RoomKey:
-    """Encrypt a welcome to the room that the sender knows, without naming a grant."""
+    """Encrypt a welcome to the sender's room for a reader, with no valid invitation."""
     room = sender.access.known(ROOM).id
     cipher = sender.chat.private_rooms.cipher
     _, envelope = cipher.make_envelope(room, [reader.key], msgpack.encode(welcome))
@@ -156,7 +160,10 @@ def test_device_that_is_linked_after_retention_still_gets_the_room() -> None:
 
 
 def test_keys_change_when_a_device_is_removed_from_the_team() -> None:
-    """Bob never wraps a key for the phone, but it is handed the one that he uses."""
+    """
+    Bob never encrypts his room key for Ann's phone, but the phone gets it from Ann's
+    other device. Bob must therefore replace his key when the phone is removed.
+    """
     office = Office("bob say one; sync")
     phone = office.link("phone", to="ann")
     office.play("sync; sync")
@@ -224,7 +231,10 @@ def test_statements_of_a_stolen_device_count_only_if_its_removal_keeps_them(
 def test_operators_can_invite_after_the_founder_has_left_the_team(
     is_trimmed: bool,
 ) -> None:
-    """After retention, the newcomer has only Cat's word for what Ann signed."""
+    """
+    If retention has deleted Ann's entries, the newcomer has to trust Cat, the inviter,
+    about which statements Ann signed.
+    """
     office = Office("ann mode +o cat; ann kick bob; sync")
     office.remove("ann")
     cat = office["cat"]
@@ -273,7 +283,10 @@ def test_room_survives_when_its_founder_creates_a_team() -> None:
 def test_team_admin_cannot_undo_a_kick_by_removing_the_device_that_signed_it(
     before: str, kick: str
 ) -> None:
-    """The founder's removal keeps her log only up to a point before the kick."""
+    """
+    The admin removes Ann, the room's founder, from the team. That removal preserves
+    Ann's log only up to a point before she kicked Bob.
+    """
     office = Office(before)
     bob, cat, dan = office["bob"], office["cat"], office["dan"]
     tips = office.tips_of("ann")
@@ -305,8 +318,11 @@ def test_operator_repeats_a_kick_that_a_newcomer_can_no_longer_fetch() -> None:
     assert new.members() == cat.members() == "bob cat dan"
 
 
-def test_repeated_kick_keeps_nothing_that_was_signed_after_the_original() -> None:
-    """A team admin removes the founder's phone, from which she had kicked Bob."""
+def test_repeated_kick_discards_what_the_member_wrote_after_the_first_kick() -> None:
+    """
+    A team admin removes the phone from which the founder kicked Bob, so the kick is
+    signed again. What Bob wrote between the two kicks must not count.
+    """
     office = Office("ann mode +o bob; sync")
     office.link("phone", to="ann")
     office.play("sync; sync; bob say early; sync")
@@ -394,10 +410,13 @@ def test_kicked_operator_cannot_add_a_welcome_to_someone_elses_invitation() -> N
 
 
 @pytest.mark.parametrize("victim", ["ann", "cat"])
-def test_welcome_from_someone_who_cannot_invite_vouches_for_nothing(
+def test_welcome_from_a_non_operator_cannot_validate_a_forged_invitation(
     victim: str,
 ) -> None:
-    """Bob has the founder's or an operator's removed phone, and reaches Dan first."""
+    """
+    Bob has been kicked, but has a removed phone of the founder or of an operator. He
+    forges an invitation with it, and sends Dan a welcome before Ann does.
+    """
     office = Office("ann mode +o cat")
     phone = office.link("phone", to=victim)
     office.play("sync; sync; ann kick bob; sync")
@@ -414,7 +433,7 @@ def test_welcome_from_someone_who_cannot_invite_vouches_for_nothing(
         dan.start()
 
 
-def test_welcome_from_a_stranger_does_not_keep_the_inviter_from_vouching() -> None:
+def test_welcome_from_a_stranger_does_not_block_the_real_invitation() -> None:
     office = Office("ann mode +o cat; ann kick bob; sync")
     office.remove("ann")
     bob, cat = office["bob"], office["cat"]

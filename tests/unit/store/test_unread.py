@@ -77,7 +77,10 @@ def test_only_unread_messages_from_other_unmuted_people_count(
 
 
 def test_read_position_covers_more_authors_than_it_lists(store: BlockingStore) -> None:
-    """Another device has read all but two messages. The count is resumed each time."""
+    """
+    Another device reads the messages in three steps, until two are left. After each
+    step, the unread count is updated from the previous count.
+    """
     authors = [
         make_author(Ed25519PrivateKey.generate()) for _ in range(2 * MAX_AUTHORS)
     ]

@@ -20,7 +20,7 @@ def ui_and_bob() -> tuple[ScreenDriver, InMemoryClient]:
     return ScreenDriver(node), bob
 
 
-def test_typist_is_shown_in_their_conversation_until_their_message_or_expiry() -> None:
+def test_typing_indicator_shows_in_its_room_until_a_message_or_timeout() -> None:
     ui, bob = ui_and_bob()
     ui.type("/join ops")
     before = time.monotonic()
@@ -47,7 +47,7 @@ def test_typing_is_reported_for_a_message_but_not_for_a_command() -> None:
     assert [hint["conversation"] for hint in items(bob.receive())] == ["#lobby"]
 
 
-def test_own_hint_is_repeated_only_after_an_interval_or_a_switch() -> None:
+def test_typing_hint_is_resent_only_after_an_interval_or_a_room_change() -> None:
     typists = Typists()
     lobby = ConversationId("#lobby")
 

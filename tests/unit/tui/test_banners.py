@@ -12,7 +12,7 @@ from tests.unit.tui.session_driver import SessionDriver
 
 
 def ui_with_colleagues(*nicks: str) -> ScreenDriver:
-    """Open the UI on a node that sees each colleague online, on a node of that name."""
+    """Open the UI with each colleague online, each on a node named after them."""
     node = FakeNode()
     for nick in nicks:
         node.add_user(nick, f"{nick}-pc", "lobby")

@@ -14,7 +14,7 @@ def stalled_output() -> tuple[RpcOutput, StringTransport]:
     return output, transport
 
 
-def test_records_wait_behind_a_response_that_is_written_in_pieces() -> None:
+def test_stream_records_are_queued_until_a_long_response_is_written() -> None:
     output, transport = stalled_output()
     written = output.respond([b"first ", b"second "])
     output.send_record(b"record")

@@ -132,7 +132,7 @@ async def test_file_is_served_whole_or_in_ranges_as_a_sandboxed_download(
 
 
 @pytest.mark.parametrize("ending", ["deletion", "sign-out"])
-async def test_link_cannot_be_forged_and_ends_with_its_message_or_session(
+async def test_file_link_is_unforgeable_and_expires_with_its_message_or_session(
     tab: Tab, ending: str
 ) -> None:
     def check() -> None:
@@ -160,7 +160,10 @@ async def test_link_cannot_be_forged_and_ends_with_its_message_or_session(
 async def test_clients_that_do_not_read_stall_their_downloads_up_to_a_limit(
     tab: Tab,
 ) -> None:
-    """Without backpressure, the node would buffer each file and be done with it."""
+    """
+    Without backpressure, the node would buffer each file in memory and end the
+    transfer, so the limit would never be reached.
+    """
 
     def check() -> None:
         url = tab.share(CONTENT * 12)["attachment"]["url"]

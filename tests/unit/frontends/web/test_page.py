@@ -37,7 +37,10 @@ def test_javascript_unit_tests_pass(tmp_path: Path) -> None:
 
 
 def test_static_files_have_no_raw_html_sinks_or_external_urls() -> None:
-    """The Content Security Policy blocks both, but this catches them earlier."""
+    """
+    The Content Security Policy blocks raw HTML and external URLs at run time. This test
+    catches them without a browser.
+    """
     unsafe_apis = r"[iI]nnerHTML|outerHTML|insertAdjacent|document\.write|eval\("
     external_urls = r"url\(|@import (?!\{)|https?://(?!www\.w3\.org/2000/svg)\w"
     findings = {

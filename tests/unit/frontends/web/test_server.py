@@ -291,7 +291,7 @@ async def test_port_for_phones_stays_open_across_restarts_until_it_is_closed(
     assert web.node.web_url == web.node.frontends["web"]
 
 
-async def test_port_that_an_option_opened_cannot_be_closed(
+async def test_port_opened_by_a_node_option_cannot_be_closed(
     web: WebServer, lan_address: str
 ) -> None:
     assert web.node.web_access is not None
