@@ -42,10 +42,12 @@ from gossipchat.wire.datagrams import SendDatagram, TransferCall
 from gossipchat.wire.frames import SegmentAck, TransferSegment
 
 MAX_CONNECTIONS = 64
-"""Maximum number of transfer connections. At the limit, the idlest one is closed."""
+"""Maximum number of transfer connections. At the limit, the connection that has been
+idle longest is closed."""
 
 MAX_BACKLOG_BYTES = 8 << 20
-"""Maximum size of all queued messages. At the limit, the longest lane is dropped."""
+"""Maximum size of all queued messages. At the limit, the largest queue (see
+``PacedConnection``) is discarded."""
 
 MAX_WAITING_MESSAGES = 256
 """Maximum number of messages that wait for a path to one member."""
@@ -54,13 +56,15 @@ IDLE_TIMEOUT = 30.0
 """Seconds after which an unused connection is closed."""
 
 ROUTE_TIMEOUT = IDLE_TIMEOUT / 2
-"""Seconds after its last message for which a member is assumed to be at its relay."""
+"""Seconds after a member's last relayed message during which the member is assumed to
+be reachable through the same relay."""
 
 ACK_TIMEOUT = 15.0
 """Seconds after which an unacknowledged segment closes its connection."""
 
 HOP_TIMEOUT = 4.0
-"""Seconds after which the next hop is tried."""
+"""Seconds after which an attempt to reach a member is abandoned for the next route:
+direct, by callback or through a relay."""
 
 CALL_INTERVAL = 1.0
 """Seconds between ``TransferCall`` datagrams, which can be lost."""
@@ -87,7 +91,8 @@ class _RelayRoute(NamedTuple):
 
 class _PathSearch(Struct):
     hops: list[AuthorKey]
-    """The hop that is being tried, followed by the remaining ones."""
+    """The nodes through which the member may be reachable. The first is being tried
+    now."""
     messages: list[TransferMessage]
     deadline: float = inf
     called_at: float = -inf
@@ -122,7 +127,9 @@ class TransferChannels:
 
     @property
     def is_active(self) -> bool:
-        """Whether ``tick`` has anything to watch."""
+        """
+        Whether any connection or path search exists, so ``tick`` has to be called.
+        """
         return bool(self._connections or self._searches)
 
     def memory_usage(self) -> MemoryUsage:
@@ -144,7 +151,9 @@ class TransferChannels:
         return peer in self._direct
 
     def room_for(self, peer: AuthorKey) -> int:
-        """Return how many more bytes of blocks are worth queueing for a member."""
+        """
+        Return how many more bytes of blocks fit into the send window for a member.
+        """
         connection = self._connection_toward(peer)
         if connection is None:
             return 0
@@ -293,7 +302,7 @@ class TransferChannels:
         return sum(connection.backlog for connection in self._connections.values())
 
     def _drop_longest_lane(self) -> None:
-        """Make room. The member that was waiting for the messages will time out."""
+        """Discard the largest outgoing queue. Its recipient will time out."""
         lanes: list[tuple[int, PacedConnection, Hashable]] = [
             (size, connection, lane)
             for connection in self._connections.values()
@@ -383,7 +392,8 @@ class TransferChannels:
         ack = SegmentAck(token=segment.token)
         self._effects.append(SendTransferFrame(connection.number, ack))
         if hop not in self._direct:
-            # The other of two simultaneous connections has closed.
+            # Both sides dialed at once, and the connection that we were using has
+            # closed. Switch to this one.
             self._direct[hop] = connection
             self._path_found(hop, now)
 

@@ -1,9 +1,9 @@
 """
-Schedule the downloads of wanted files, replicas and repairs, and retry them.
+Schedule the downloads of requested files, replicas and repairs, and retry them.
 
 Only a few downloads run at a time. The limits are per uploader, so that a member whose
-files arrive slowly, or do not exist, delays only its own. Replicas have separate limits
-and never delay a file that a user is waiting for.
+files arrive slowly, or do not exist, delays only downloads of its own files. Replicas
+have separate limits and never delay a file that a user is waiting for.
 """
 
 from collections import Counter
@@ -22,12 +22,14 @@ from gossipchat.files.reference import FileRef
 from gossipchat.types import AuthorKey
 
 MAX_RUNNING = 12
-"""Maximum number of running downloads that users want, and again of other ones."""
+"""Maximum number of running downloads. The limit applies separately to the downloads
+that users have requested and to background replication."""
 
 MAX_RUNNING_PER_UPLOADER = 4
 
 MAX_BLOCKS_IN_MEMORY = 128
-"""Number of requested or unwritten blocks, which the running downloads share."""
+"""Maximum number of blocks that are requested or not yet written, across all running
+downloads."""
 
 MAX_QUEUED_REPLICAS = 1024
 MAX_QUEUED_REPLICAS_PER_MEMBER = 64
@@ -63,7 +65,7 @@ class PendingDownload(Struct):
     retry_delay: float = INITIAL_RETRY_DELAY
     is_stored_as_replica: bool = False
     progress: DownloadProgress | None = None
-    """The most recent notification."""
+    """The progress that was last reported for this download."""
 
 
 class DownloadQueue:
@@ -92,7 +94,7 @@ class DownloadQueue:
 
     @property
     def next_start_at(self) -> float:
-        """When a waiting download may be able to start."""
+        """The earliest time at which a waiting download may be able to start."""
         return self._next_start_at
 
     def want(self, file: FileRef, *, is_replica: bool = False) -> None:
@@ -106,7 +108,7 @@ class DownloadQueue:
             self._report(download, DownloadStage.SEARCHING)
 
     def cancel(self, file: FileRef) -> None:
-        """Stop fetching a file, unless it is a replica or is being synced already."""
+        """Stop fetching a file, unless it is a replica or is already being fsynced."""
         download = self._downloads.get(file)
         if download is None or download.phase is _Phase.FINISHING:
             return
@@ -147,7 +149,7 @@ class DownloadQueue:
         return download
 
     def retry_soon(self, now: float) -> None:
-        """Shorten the wait of every unavailable file, because a member has appeared."""
+        """Retry the unavailable files sooner, because a member has come online."""
         soon = now + INITIAL_RETRY_DELAY
         for download in self._downloads.values():
             download.due_at = min(download.due_at, soon)
@@ -256,8 +258,9 @@ class DownloadQueue:
     def _finish(self, download: PendingDownload) -> None:
         del self.fetches[download.file]
         download.phase = _Phase.FINISHING
-        # If a replica was requested in the meantime, the store has not agreed to it.
-        # The requester asks again, and the cached file is then opened as a replica.
+        # If a replica was requested during the download, the store has not reserved
+        # space for it, so finish the file as a cached download. The requester asks
+        # again, and the cached file is then opened as a replica.
         finishing = events.FinishDownload(download.file, download.is_stored_as_replica)
         self._effects.append(finishing)
 
@@ -295,5 +298,5 @@ class DownloadQueue:
 
 
 def _slots_of(download: PendingDownload) -> list[tuple[bool, AuthorKey | None]]:
-    """Return the two limits that a download counts toward."""
+    """Return the keys of a download's concurrency limits: total and per uploader."""
     return [(download.is_wanted, None), (download.is_wanted, download.file.uploader)]

@@ -30,7 +30,8 @@ class FileStored(Struct, frozen=True):
     is_kept: bool
     """True for our own file or a replica, and False for a cached download."""
     replicas: tuple[AuthorKey, ...] = ()
-    """The members in the last ``ReplicasChanged`` before the restart."""
+    """The members that were known to have a replica before the restart, from the last
+    ``ReplicasChanged``."""
 
 
 class FileWanted(Struct, frozen=True):
@@ -44,7 +45,7 @@ class FileWanted(Struct, frozen=True):
 
 
 class FileUnwanted(Struct, frozen=True):
-    """A user has canceled a download. A replica is still fetched."""
+    """A user has canceled a download. It continues if the file is also a replica."""
 
     file: FileRef
 
@@ -134,7 +135,8 @@ class DownloadFailed(Struct, frozen=True):
     reason: str
     """An explanation that can be shown to the user."""
     is_unknown: bool = False
-    """Whether the only problem is that the uploader's record has not arrived yet."""
+    """Whether the only problem is that the log entry which announces the file has not
+    arrived yet."""
 
 
 class ReadBlocks(Struct, frozen=True):
@@ -150,8 +152,8 @@ class BlocksRead(Struct, frozen=True):
 
     request: ReadBlocks
     blocks: tuple[bytes | None, ...]
-    """One item for each number. None stands for a block that is corrupt or cannot be
-    read, and has the same consequences as ``FileDamaged``."""
+    """The contents of each requested block, in order. None stands for a block that is
+    corrupt or cannot be read, and has the same consequences as ``FileDamaged``."""
 
 
 # --- Notifications, which are wrapped in Notify ---------------------------------------
@@ -191,7 +193,8 @@ class ReplicasChanged(Struct, frozen=True):
 
     file: FileRef
     replicas: tuple[AuthorKey, ...]
-    """The members, other than this node and the uploader, that have synced the file."""
+    """The members, other than this node and the uploader, that have the file on
+    disk."""
     is_stalled: bool = False
     """Whether the file lacks a replica, and no member is expected to become one."""
 
@@ -202,7 +205,7 @@ class ReplicasChanged(Struct, frozen=True):
 
 
 REPLICA_COUNT = 2
-"""Number of members that keep a file in addition to its uploader."""
+"""Number of members that store a copy of a file in addition to its uploader."""
 
 # --- Transfer connections -------------------------------------------------------------
 

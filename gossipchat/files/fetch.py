@@ -23,7 +23,8 @@ from gossipchat.files.reference import CHUNK_BYTES, FileRef
 from gossipchat.types import AuthorKey
 
 QUERIES_PER_ROUND = 3
-"""Number of members asked at a time. The first are the uploader and the replicas."""
+"""Number of members that are asked at a time whether they have the file. The uploader
+and the replicas are asked first."""
 
 QUERY_INTERVAL = 1.0
 """Seconds after which more members are asked, even if a source has been found."""
@@ -34,7 +35,8 @@ TRIAL_DURATION = 2.0
 """Seconds for which the speed of a source is measured before choosing again."""
 
 TRIALS_PER_RETRIAL = 5
-"""Every this many trials go to the source that was measured longest ago."""
+"""One in this many speed trials measures the source that was measured longest ago, in
+case it has become faster."""
 
 SOURCE_TIMEOUT = 30.0
 """Seconds after which a source that has delivered nothing is dropped."""
@@ -45,7 +47,8 @@ MAX_REQUESTED = 32
 is 2 MiB, and limits what is fetched twice after a crash."""
 
 MAX_REQUESTED_BY_RELAY = 8
-"""The limit if the blocks pass through a relay, which may have to buffer them."""
+"""Replaces ``MAX_REQUESTED`` if the blocks pass through a relay, which may have to
+buffer them."""
 
 MAX_BLOCK_LATENCY = 1.0
 """Seconds between a request and its block above which fewer blocks are requested."""
@@ -57,7 +60,8 @@ class _Source(Struct):
     window: int = MIN_REQUESTED
     active_at: float = 0.0
     speed: float = inf
-    """The blocks delivered in the last trial, or infinity before the first."""
+    """The number of blocks that the source delivered when its speed was last measured,
+    or infinity if it has not been measured."""
     measured_at: float = -inf
 
 
@@ -121,7 +125,9 @@ class FileFetch:
 
     @property
     def is_exhausted(self) -> bool:
-        """Whether there is nobody left to ask, and nothing left to write."""
+        """
+        Whether no member is left to ask for the file, and no block awaits writing.
+        """
         has_hope = self._sources or self._asked_at or self._candidates
         return not has_hope and self._is_flushed
 
@@ -226,7 +232,12 @@ class FileFetch:
             del self._pages[page]
 
     def _needed_blocks(self) -> Iterator[int]:
-        """Iterate over the missing chunks, up to and including a missing page."""
+        """
+        Yield the numbers of the blocks to request next.
+
+        These are the missing chunks. A chunk cannot be verified without its index page,
+        so the sequence ends with the first page that is missing.
+        """
         chunk = self._missing.find(1)
         while chunk >= 0:
             page = self.file.page_of(chunk)

@@ -94,14 +94,15 @@ class FileTransfers:
         return effects
 
     def _advance(self, now: float) -> None:
-        """Do whatever the event has made possible."""
+        """Handle the received messages, advance the downloads, and send what fits."""
         inbox = self._channels.inbox
         while True:
             while inbox:
                 peer, message = inbox.popleft()
                 self._handle_message(peer, message, now)
             self._downloads.advance(now)
-            # Sending to a member fails immediately if there is no conceivable path.
+            # A send fails immediately if a member has no possible route. That puts a
+            # failure into the inbox, so repeat until the inbox is empty.
             if not inbox:
                 break
         self._effects += self._channels.sender.send(now)

@@ -54,7 +54,7 @@ def rank_members(members: MemberView, file: FileRef, count: int) -> list[AuthorK
 
 
 def ranks_within(members: MemberView, file: FileRef, count: int) -> bool:
-    """Return whether this node is among the first ``count`` in line to keep a file."""
+    """Return whether this node is among a file's top ``count`` replica candidates."""
     file_id = file.id
     our_score = _score(file_id, members.local)
     ahead = (

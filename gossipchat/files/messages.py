@@ -84,7 +84,7 @@ class FileBlock(_FileMessage, frozen=True, tag=3):
 
 
 class PathReady(_Message, frozen=True, tag=4):
-    """Show the receiver a path on which it can reach the sender."""
+    """An empty message that tells the receiver by which route to reach the sender."""
 
 
 PeerMessage = FileQuery | FileReport | BlockRequest | FileBlock | PathReady

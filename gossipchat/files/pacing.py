@@ -37,18 +37,21 @@ TARGET_DELAY = 0.05
 """Seconds of queueing that all of a node's transfers may cause together."""
 
 MAX_BASE_DELAY = 0.35
-"""Longest round trip, in seconds, that is attributed to distance. A receiver could
-otherwise delay its first acks, and then hide a queue of that length."""
+"""Upper limit, in seconds, on the estimated round-trip time with empty queues. Without
+it, a malicious receiver could delay its first acks to inflate the estimate, and make us
+build up a queue of that length."""
 
 MAX_DISTANT_WINDOW = 65_536
-"""Window up to which a longer round trip is believed, for satellite links."""
+"""Window size in bytes up to which ``MAX_BASE_DELAY`` is not enforced, so that
+satellite links still work."""
 
 MIN_WINDOW = 4096
 INITIAL_WINDOW = 8192
 MAX_WINDOW = 2 << 20
 
 MAX_TOTAL_WINDOW = 4 << 20
-"""Bytes that are divided evenly among the connections that are sending."""
+"""Limit in bytes on the sum of all send windows. It is divided evenly among the
+connections that are sending."""
 
 WINDOW_INCREMENT = 2048
 """Bytes added to a window per round trip. This makes competing windows converge."""
@@ -314,7 +317,8 @@ class SegmentSender:
         if not uncalibrated:
             return False
         if sum(connection.in_flight for connection in self._connections) < MIN_WINDOW:
-            # The queue is empty anyway, but only until the first of them has sent.
+            # The network queue is already empty, so no pause is needed. That holds only
+            # for the first connection to send, so only that one counts as calibrated.
             uncalibrated[0].window.is_calibrated = True
             return False
         return now >= self._paused_at + MIN_PAUSE_INTERVAL

@@ -1,10 +1,11 @@
 """
 Keep two replicas of each file, on the members that rank first for it.
 
-The uploader and the replicas all do the same thing: when one of them knows of fewer
-than two replicas, it asks the next live members in the ranking to keep the file. They
-use the same ranking, so they ask the same members, and the file is repaired even after
-its uploader is gone. Surplus replicas, which a partition can cause, are left to expire.
+The uploader and the replicas all follow the same rule: a node that knows of fewer than
+two replicas asks the next live members in the ranking (see ``rank_members``) to keep
+the file. All nodes use the same ranking, so they ask the same members, and a lost
+replica is replaced even after the uploader is gone. Surplus replicas, which a partition
+can cause, are left to expire.
 """
 
 from collections import deque
@@ -26,19 +27,23 @@ MAX_ABSENCE = 24 * HOUR
 """Seconds for which a replica can be unreachable before it is replaced."""
 
 MAX_CANDIDATE_RANK = 6
-"""Number of members that may be asked to keep a file, if those before them refuse."""
+"""Number of top-ranked members that may be asked to store a replica. Each is asked only
+if those before it do not provide enough replicas."""
 
 MAX_ACCEPTED_RANK = 8
-"""A node refuses a file unless it ranks this high, so that nobody can make every member
-store everything. The margin allows for member lists that differ."""
+"""A node stores a replica only if it is among this many top-ranked members for the
+file, so that nobody can make every member store everything. This exceeds
+``MAX_CANDIDATE_RANK`` to allow for member lists that differ."""
 
 RESPONSE_PATIENCE = 30.0
-"""Seconds that a member has to agree before another is asked as well."""
+"""Seconds to wait for a member to agree to store a replica before another member is
+asked as well."""
 
 FETCH_PATIENCE = 600.0
 SLOWEST_FETCH = 20_000
-"""A member that has agreed gets ``FETCH_PATIENCE`` seconds, plus the time that the file
-takes at this many bytes per second."""
+"""The slowest expected download speed, in bytes per second. A member that has agreed to
+store a replica gets ``FETCH_PATIENCE`` seconds, plus the download time at this
+speed."""
 
 REFUSAL_MEMORY = 6 * HOUR
 """Seconds for which a member that has refused a file is not asked again."""
@@ -101,7 +106,7 @@ class ReplicaPlanner:
 
     @property
     def due_at(self) -> float:
-        """When ``tick`` next has something to do."""
+        """The time at which ``tick`` next has to be called."""
         return -inf if self._to_review else min(self._retry_at, self._audit_at)
 
     def add(self, file: FileRef, replicas: tuple[AuthorKey, ...], now: float) -> None:
@@ -127,13 +132,15 @@ class ReplicaPlanner:
             self._channels.send(peer, FileReport(file, Holding.REFUSED), now)
 
     def retry_soon(self, now: float) -> None:
-        """Review the files that lack replicas, because a member has appeared."""
+        """
+        Recheck the files that lack replicas soon, because a member has come online.
+        """
         self._retry_delay = MIN_RETRY_DELAY
         if self._short:
             self._retry_at = min(self._retry_at, now + MIN_RETRY_DELAY)
 
     def audit_now(self) -> None:
-        """Review all files, because a device was removed from the team."""
+        """Recheck every file's replicas, because a device was removed from the team."""
         if self._placements:
             self._audit_at = -inf
 
@@ -165,7 +172,7 @@ class ReplicaPlanner:
             self.retry_soon(now)
 
     def tick(self, now: float) -> None:
-        """Review a few of the files that are due."""
+        """Check the replicas of a few files that are due, and request missing ones."""
         if not self._to_review and now >= self._audit_at:
             self._audit_at = now + AUDIT_INTERVAL if self._placements else inf
             self._to_review.extend(self._placements)
@@ -212,7 +219,7 @@ class ReplicaPlanner:
             self._notify(file)
 
     def _ask_candidates(self, file: FileRef, placement: _Placement, now: float) -> int:
-        """Ask members to keep a file, and return how many of them are expected to."""
+        """Ask members to store a replica, and return how many are expected to do so."""
         ranked = rank_members(self._members, file, MAX_CANDIDATE_RANK)
         placement.candidates = {
             peer: candidacy

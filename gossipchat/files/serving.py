@@ -16,7 +16,8 @@ MAX_REQUESTED_BLOCKS = 256
 """Maximum number of blocks that one member can be waiting for."""
 
 MAX_BLOCKS_PER_READ = 8
-"""Limits the time that the reactor spends on the result of one read."""
+"""Maximum number of blocks in one disk read. This limits the time that the reactor
+spends on the result."""
 
 MAX_READING_PER_PEER = 16
 MAX_READING = 64
