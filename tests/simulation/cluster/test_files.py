@@ -40,7 +40,7 @@ def contents(size: int = 200_000) -> bytes:
 
 
 def upload_safely(node: SimulatedNode, size: int = 200_000) -> FileRef:
-    """Upload a file, and wait until it is shown as safe."""
+    """Upload a file, and wait until the uploader reports enough replicas."""
     file = node.files.upload(contents(size))
     assert node.cluster.run_until(lambda: node.files.is_safe(file), timeout=30)
     return file
@@ -97,7 +97,7 @@ def worst_latency(cluster: SimulatedCluster, sender: str, seconds: float) -> flo
 
 @seeds(2)
 @pytest.mark.parametrize("size", [0, 200_000])
-def test_new_member_gets_a_safe_file_after_the_sender_and_a_replica_vanish(
+def test_new_member_gets_replicated_file_after_sender_and_one_replica_fail(
     seed: int, size: int
 ) -> None:
     cluster = start_cluster(seed, size=6)
@@ -124,7 +124,7 @@ def test_file_is_copied_to_exactly_two_members_and_then_traffic_stops() -> None:
     assert not [item for item in effects if isinstance(item, events.ConnectionEffect)]
 
 
-def test_file_is_not_safe_until_two_other_members_exist() -> None:
+def test_file_is_not_fully_replicated_until_two_other_members_exist() -> None:
     cluster = start_cluster(seed=0, size=2)
     sender = cluster.nodes["n0"]
     file = sender.files.upload(contents())
@@ -325,10 +325,13 @@ def test_canceled_download_stops_and_later_continues_where_it_was() -> None:
         pytest.param(125_000, 0.02, 1.3, marks=pytest.mark.soak),
     ],
 )
-def test_three_receivers_fill_a_bloated_uplink_without_delaying_chat(
+def test_three_downloads_saturate_a_slow_uplink_without_delaying_chat(
     seed: int, rate: int, latency: float, stagger: float
 ) -> None:
-    """A receiver that starts late must not take the others' queue for distance."""
+    """
+    Queueing delay caused by earlier receivers must not look like path latency to a
+    receiver that starts late.
+    """
     conditions = NetworkConditions.uniform(latency, spread=latency / 10)
     cluster = start_cluster(seed, size=4, conditions=conditions)
     sender, *receivers = cluster.running_nodes
@@ -414,7 +417,7 @@ def test_relay_with_a_slow_uplink_stays_responsive_while_it_forwards() -> None:
     assert count_suspicions(cluster) == 0
 
 
-def test_removed_device_gets_nothing_more_and_its_replica_is_replaced() -> None:
+def test_removed_device_gets_no_file_blocks_and_its_replica_is_replaced() -> None:
     team = SimulatedTeam(SimulatedCluster(seed=1))
     cluster = team.cluster
     team.start_all(4)
@@ -524,7 +527,7 @@ def test_requester_that_never_acks_ties_up_little_memory_and_delays_nobody() -> 
 
 
 def test_requester_that_fakes_a_long_round_trip_cannot_fill_the_uplink() -> None:
-    """Late acks would make a two-second queue look like distance."""
+    """Delayed acks would make two seconds of queueing look like path latency."""
     cluster = start_cluster(seed=0, size=3, conditions=INTERNET)
     victim, attacker, other = cluster.running_nodes
     attacker.files.refusal = other.files.refusal = "the disk is full"
@@ -535,7 +538,8 @@ def test_requester_that_fakes_a_long_round_trip_cannot_fill_the_uplink() -> None
     for _ in range(4):
         peer.send(BlockRequest(file, tuple(range(64))))
 
-    # The attacker removes its own delay as the queue takes over.
+    # The attacker reduces its ack delay as real queueing delay builds up, so that the
+    # round-trip time appears constant.
     worst = 0.0
     peer.ack_delay = 2.0
     for _ in range(40):

@@ -38,7 +38,8 @@ TEAM_KINDS = (*get_args(frames.TeamFrame), *get_args(frames.AdmissionFrame))
 TRANSFER_KINDS = (frames.TransferSegment, frames.SegmentAck)
 
 INVITE_KINDS = get_args(frames.InviteFrame)
-"""Joins are not simulated. A joiner repeats its request until it has a response."""
+"""Invite frames, which are not simulated. A joining device repeats its request until it
+gets a response, so it tolerates lost frames."""
 
 OTHER_KINDS = [
     kind

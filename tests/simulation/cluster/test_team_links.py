@@ -16,7 +16,9 @@ def settled_team(size: int, seed: int = 1) -> SimulatedTeam:
 
 
 def accusations(team: SimulatedTeam) -> list[MemberChanged]:
-    """Return each time that a remaining member saw any member as other than alive."""
+    """
+    Return the notifications in which a current member saw any member as not alive.
+    """
     names = {node.name for node in team.members}
     return [
         event
@@ -25,7 +27,7 @@ def accusations(team: SimulatedTeam) -> list[MemberChanged]:
     ]
 
 
-def test_seed_admits_a_crowd_and_then_returns_to_its_usual_number_of_links() -> None:
+def test_seed_exceeds_its_link_limit_for_many_joins_and_then_returns_to_it() -> None:
     team = settled_team(20)
     seed = team.cluster.nodes["n0"].running_peer.replication
     limit = team.cluster.replication_config.inbound_for(20)

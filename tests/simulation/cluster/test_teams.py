@@ -50,14 +50,14 @@ def linked_to(team: SimulatedTeam, name: str) -> list[str]:
 
 
 def give_each_peer_a_key(attacker: SimulatedNode, keys: list[ClusterKey]) -> None:
-    """Send the last of the keys over each link, and remove it from the list."""
+    """Send a different key over each of the attacker's links, popping from ``keys``."""
     for link in attacker.running_peer.replication.state.links:
         frame = SignedKey(encoded=keys.pop().encoded)
         attacker.perform([SendFrames(link=link, frames=(frame,))])
 
 
 def grind_keys(attacker: SimulatedNode, count: int) -> list[ClusterKey]:
-    """Return keys that all beat the current one, with the lowest hash first."""
+    """Return keys whose hashes are lower than the current key's, lowest first."""
     rng = Random(0)
     roster = attacker.team.roster
     current = ClusterKey.parse(roster.team, attacker.team.stored().keys[0])
@@ -105,10 +105,12 @@ def is_accusation_of_a_member(event: object) -> bool:
 
 @seeds(2)
 @pytest.mark.parametrize("duration", [3, 40])
-def test_people_removed_on_both_sides_of_a_partition_are_out_soon_after_it_heals(
+def test_removals_on_both_sides_of_a_partition_apply_soon_after_it_heals(
     seed: int, duration: float
 ) -> None:
-    """Each of the two is on the other side, where it goes on receiving keys."""
+    """
+    Each removed device is across the partition from its remover, and gets new keys.
+    """
     team = start_team(seed, size=8, admins=("n4",))
     cluster = team.cluster
     cluster.partition(["n0", "n1", "n2", "n3"], ["n4", "n5", "n6", "n7"])
@@ -205,7 +207,7 @@ def test_member_who_gives_each_node_a_different_key_does_not_split_the_team(
 
 
 @seeds(1)
-def test_member_who_keeps_supplying_lower_keys_causes_no_false_positive(
+def test_stream_of_lower_hashed_cluster_keys_gets_no_member_declared_dead(
     seed: int,
 ) -> None:
     """The attack outlasts the lifetime of the key that the nodes had before it."""

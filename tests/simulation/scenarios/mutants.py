@@ -74,7 +74,7 @@ class Mutant:
 
 
 class KeepsLinksToRemoved(TeamMachine):
-    """Never close a link."""
+    """A faulty team state machine that keeps its links to removed devices open."""
 
     def handle(self, event: team.Event, now: float) -> list[team.Effect]:
         effects = super().handle(event, now)
@@ -82,7 +82,9 @@ class KeepsLinksToRemoved(TeamMachine):
 
 
 class ReusesItsSecret(TeamMachine):
-    """Sign the same secret for every label."""
+    """
+    A faulty team state machine that reuses the cluster key's secret after a removal.
+    """
 
     def __init__(
         self, identity: Ed25519PrivateKey, stored: StoredTeam, **kwargs: Any
@@ -91,7 +93,9 @@ class ReusesItsSecret(TeamMachine):
 
 
 class NeverComparesRosters(TeamMachine):
-    """Rely on flooding alone."""
+    """
+    A faulty team state machine that ignores digests, and so misses lost statements.
+    """
 
     def handle(self, event: team.Event, now: float) -> list[team.Effect]:
         match event:

@@ -151,7 +151,9 @@ def test_devices_that_know_each_other_exchange_only_verdicts() -> None:
 
 
 @pytest.mark.parametrize("does_newcomer_dial", [True, False])
-def test_new_device_proves_itself_to_a_stale_one(does_newcomer_dial: bool) -> None:
+def test_new_device_is_admitted_by_a_peer_with_an_outdated_roster(
+    does_newcomer_dial: bool,
+) -> None:
     team = TeamBuilder.of("anna", "bert")
     stale = Device(team, "bert")
     team.invite("carl", TeamRank.ADMIN)
@@ -244,8 +246,10 @@ def test_device_whose_removal_is_void_is_admitted_again(
     assert anna.is_linked
 
 
-def test_void_removal_is_rebutted_even_if_the_peer_has_no_room_for_it() -> None:
-    """Bert removes Carl, is removed himself, and then fills Anna's budget."""
+def test_device_learns_its_removal_is_void_from_peer_that_cannot_store_it() -> None:
+    """
+    Bert removes Carl and is removed by Anna, who has no space for void statements.
+    """
     team = TeamBuilder.of("anna", "bert", "carl", admins=["bert"])
     before = list(team.statements)
     removal = team.remove("carl", by="bert")

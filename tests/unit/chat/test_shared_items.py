@@ -1,4 +1,4 @@
-"""Tests for the items that a person's devices hand to each other."""
+"""Tests for the keys and preferences that a person's devices share."""
 
 import os
 from functools import reduce
@@ -54,7 +54,7 @@ def read(team: TeamBuilder, reader: str, author: str, body: bytes) -> list[Share
     return [each.item for each in held]
 
 
-def test_only_the_persons_own_devices_can_read_or_write_a_handover(
+def test_only_a_persons_own_devices_can_read_or_write_their_shared_keys(
     team: TeamBuilder,
 ) -> None:
     anna, annas_cipher = device(team, "anna")
@@ -67,14 +67,16 @@ def test_only_the_persons_own_devices_can_read_or_write_a_handover(
     assert read(team, "phone", "bert", forged) == []
 
 
-def test_removed_device_supplies_keys_but_no_preferences(team: TeamBuilder) -> None:
+def test_keys_from_a_removed_device_are_accepted_but_preferences_are_not(
+    team: TeamBuilder,
+) -> None:
     body = write_handover(*device(team, "phone"), [MUTE, *KEYS]).body
     team.unlink("phone", by="anna")
 
     assert read(team, "anna", "phone", body) == KEYS
 
 
-def test_keys_cannot_be_overwritten_and_preferences_cannot_be_frozen(
+def test_mismatched_keys_and_far_future_preference_versions_are_dropped(
     team: TeamBuilder,
 ) -> None:
     invalid = [

@@ -54,7 +54,9 @@ def test_hint_cannot_be_read_redirected_reflected_or_altered() -> None:
 
 
 def test_modified_node_cannot_send_a_hint_for_someone_else() -> None:
-    """Carl's node skips its own checks by believing that Ann has an account there."""
+    """
+    Carl's node is modified to treat Ann as its owner, so it sends a hint in her name.
+    """
     ann, bob, carl = acquainted_nodes(ANN, BOB, CARL)
     carl.chat.people.owner = ann.owner
 

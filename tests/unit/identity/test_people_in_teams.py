@@ -114,7 +114,7 @@ def test_changes_of_role_and_devices_are_reported(team: TeamBuilder) -> None:
     assert anna.people.former_devices_of(bert.id) == (team.device("phone"),)
 
 
-def test_highest_statement_from_any_of_a_persons_devices_names_them(
+def test_highest_numbered_name_statement_wins_across_a_persons_devices(
     team: TeamBuilder,
 ) -> None:
     anna = Device(team, "anna")
@@ -168,7 +168,7 @@ def test_rename_on_another_device_is_not_undone(team: TeamBuilder) -> None:
     assert laptop.people.take_changes().statements == []
 
 
-def test_entry_counts_only_for_a_person_whom_its_device_belongs_to(
+def test_entry_is_attributed_only_to_a_person_who_owns_its_device(
     team: TeamBuilder,
 ) -> None:
     anna = Device(team, "anna")
@@ -189,7 +189,9 @@ def test_entry_counts_only_for_a_person_whom_its_device_belongs_to(
     assert sender_of(phone, OWNER, bert) == bert
 
 
-def test_person_field_gives_no_power_outside_a_team(team: TeamBuilder) -> None:
+def test_person_field_cannot_impersonate_anyone_outside_a_team(
+    team: TeamBuilder,
+) -> None:
     people = People(team.device("anna"))
     bert = team.person("bert")
     carl = team.device("carl")
@@ -200,7 +202,7 @@ def test_person_field_gives_no_power_outside_a_team(team: TeamBuilder) -> None:
     assert people.sender_of(carl, OWNER, bert) == team.person("carl")
 
 
-def test_only_the_handle_from_the_roster_has_the_highest_rank(
+def test_handle_from_the_roster_wins_over_an_earlier_self_declared_claim(
     team: TeamBuilder,
 ) -> None:
     """Carl's statement claims that he joined as dora, before the real Dora arrives."""
@@ -286,7 +288,9 @@ def test_bot_is_removed_with_its_device_and_returns_with_it(team: TeamBuilder) -
 
 
 @pytest.mark.parametrize("kind", [PersonKind.ACCOUNT, PersonKind.GUEST])
-def test_only_admins_host_other_people(team: TeamBuilder, kind: PersonKind) -> None:
+def test_only_admins_can_create_accounts_and_guests(
+    team: TeamBuilder, kind: PersonKind
+) -> None:
     bert = Device(team, "bert").people
     bert.create(AccountId("b0"), PersonKind.BOT, "cron")
 

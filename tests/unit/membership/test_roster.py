@@ -38,7 +38,7 @@ DEAD_TIMEOUT = 20.0
 
 
 def roster_of(*names: str, includes_us: bool = True) -> TeamRoster:
-    """Return a roster with these devices. Membership looks at nothing else."""
+    """Return a roster with the named devices. Membership uses no other roster field."""
     keys = [key_of(name) for name in names]
     if includes_us:
         keys.append(local_node().key)
@@ -80,7 +80,7 @@ def test_members_without_a_roster_identity_are_ignored() -> None:
     assert effects.counters() == ["dropped.not_on_roster"]
 
 
-def test_removed_device_vanishes_without_a_verdict_and_cannot_return() -> None:
+def test_removed_device_is_forgotten_not_declared_dead_and_cannot_return() -> None:
     node = team_node("bert", "carl")
 
     effects = change_roster(node, roster_of("bert"))
@@ -98,7 +98,7 @@ def test_removed_device_vanishes_without_a_verdict_and_cannot_return() -> None:
     assert address_of("carl") not in node.effects.destinations()
 
 
-def test_device_whose_gossip_outruns_its_grant_appears_with_the_grant() -> None:
+def test_early_alive_message_is_applied_once_its_device_joins_the_roster() -> None:
     node = team_node("bert")
     node.receive(signed_alive("dora"))
 
@@ -163,7 +163,7 @@ def test_removed_device_keeps_dialing_slowly() -> None:
     assert 10 <= len(dials) <= 1 + 60 / REMOVED_DIAL_INTERVAL
 
 
-def test_removed_device_does_not_blame_its_network_for_being_alone() -> None:
+def test_removed_device_with_no_live_peers_gives_no_network_warning() -> None:
     node = team_node("bert")
     change_roster(node, roster_of("bert", includes_us=False))
 

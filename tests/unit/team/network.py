@@ -1,4 +1,4 @@
-"""Team state machines that are connected directly, with a random order of events."""
+"""A test network of team state machines that runs events in a random order."""
 
 from collections import Counter, deque
 from collections.abc import Callable, Hashable, Iterable
@@ -52,7 +52,9 @@ class Device:
         return request.request_id
 
     def offer(self, statements: Iterable[bytes]) -> Hashable:
-        """Offer statements as a stranger, and return the ID of the request."""
+        """
+        Submit statements as an unadmitted peer would, and return the request's ID.
+        """
         request = events.OfferStatementsRequest(
             request_id=object(), statements=tuple(statements)
         )
@@ -112,7 +114,9 @@ class Device:
 
 
 class TeamNetwork:
-    """Devices whose links, disks and workers each keep order, but race one another."""
+    """
+    A set of devices whose events are ordered within each link, disk and worker only.
+    """
 
     def __init__(
         self, team: TeamBuilder, seed: int = 0, limits: StatementLimits = DEFAULT_LIMITS

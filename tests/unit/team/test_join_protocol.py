@@ -75,7 +75,7 @@ def test_substitution_omission_or_truncation_at_any_position_is_detected() -> No
                 JoinCode.parse(mistyped)
 
 
-def test_text_that_is_no_code_is_refused() -> None:
+def test_text_that_is_not_an_invite_code_is_refused() -> None:
     for text in ("", "hello", "gossipchat:ü", "gossipchat:" + "a" * 9999):
         with pytest.raises(RefusedError, match="invite code"):
             JoinCode.parse(text)
@@ -102,7 +102,10 @@ def test_device_key_is_repeatable_but_differs_by_invite_and_by_node() -> None:
 
 
 def test_inviter_cannot_get_a_newcomers_consent_to_be_its_own_device() -> None:
-    """With that consent, it could later silence the newcomer, whatever their role."""
+    """
+    With that consent, the inviter could later remove the newcomer's device as its own,
+    whatever the newcomer's role.
+    """
     team = TeamBuilder()
     as_device = JoinOffer(
         recovery_public_key=public_key_of(team.recovery_key),
@@ -181,7 +184,7 @@ def admit(
     return inviter_in(team, "anna").admit(INVITE, application, handles_in_use=["bot"])
 
 
-def test_invite_is_valid_until_its_expiry_and_afterward_only_for_its_user() -> None:
+def test_expired_invite_works_only_for_the_device_that_already_used_it() -> None:
     inviter = inviter_in(TeamBuilder(), "anna")
     device = INQUIRY.device
     used = replace(INVITE, used_by=device)
@@ -192,7 +195,7 @@ def test_invite_is_valid_until_its_expiry_and_afterward_only_for_its_user() -> N
     assert inviter.check(used, public_key_of(new_key()), 0) is DenialReason.USED
 
 
-def test_used_invite_is_closed_to_its_user_after_their_removal() -> None:
+def test_removed_device_cannot_reuse_its_invite() -> None:
     team = TeamBuilder.of("anna", "bert")
     team.remove("bert")
     used = replace(INVITE, used_by=team.device("bert"))

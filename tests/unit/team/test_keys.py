@@ -82,9 +82,7 @@ def test_link_to_a_device_off_the_roster_is_closed_without_sending_a_key() -> No
     assert key_recipients(anna) == set()
 
 
-def test_new_key_decrypts_at_once_and_the_old_one_for_10_seconds_after_the_switch() -> (
-    None
-):
+def test_new_key_decrypts_immediately_and_old_key_for_10_more_seconds() -> None:
     team = TeamBuilder.of("anna", "bert", "carl")
     network, (anna, bert, _) = start_mesh(team)
     (old_key,) = bert.machine.keys
@@ -103,14 +101,15 @@ def test_new_key_decrypts_at_once_and_the_old_one_for_10_seconds_after_the_switc
     assert bert.machine.keys == (new_key,)
 
 
-def test_key_that_arrives_before_its_removal_is_used_instead_of_a_new_one() -> None:
+def test_key_received_before_the_removal_that_prompted_it_is_adopted() -> None:
     team = TeamBuilder.of("anna", "bert", "carl")
     network = TeamNetwork(team)
     anna = network.start("anna")
     bert = network.start("bert")
     bert.handle(LinkMade(team.device("anna")))
     removal = team.remove("carl")
-    # With the highest of many hashes, it would lose to any key that Bert created.
+    # This key has the highest of many hashes, so it would lose to any key that Bert
+    # created.
     key = make_keys(team, "anna", team.roster, 100)[0]
 
     bert.receive(anna, SignedKey(encoded=key.encoded))
@@ -122,7 +121,9 @@ def test_key_that_arrives_before_its_removal_is_used_instead_of_a_new_one() -> N
 
 
 @pytest.mark.parametrize("flaw", ["removed maker", "earlier label"])
-def test_lower_key_that_a_removed_device_could_know_is_ignored(flaw: str) -> None:
+def test_lower_hashed_key_that_a_removed_device_could_know_is_ignored(
+    flaw: str,
+) -> None:
     team = TeamBuilder.of("anna", "bert", "carl", "dora")
     before = team.roster
     team.remove("dora")
@@ -153,7 +154,7 @@ def test_key_is_bound_to_its_team_and_cannot_be_altered() -> None:
             ClusterKey.parse(team.team, bytes(altered))
 
 
-def test_stream_of_ever_lower_keys_causes_limited_work() -> None:
+def test_flood_of_keys_with_decreasing_hashes_causes_limited_work() -> None:
     """A thousand keys arrive within one second."""
     team = TeamBuilder.of("anna", "bert", "carl")
     network, (anna, bert, carl) = start_mesh(team)
@@ -173,7 +174,7 @@ def test_stream_of_ever_lower_keys_causes_limited_work() -> None:
     assert anna.machine.keys == bert.machine.keys == (keys[-1].secret,)
 
 
-def test_member_who_keeps_changing_the_label_can_still_be_removed() -> None:
+def test_member_who_keeps_forcing_key_rotations_can_still_be_removed() -> None:
     team = TeamBuilder.of("anna", "bert", "carl")
     network, (anna, bert, carl) = start_mesh(team)
 
@@ -190,7 +191,7 @@ def test_member_who_keeps_changing_the_label_can_still_be_removed() -> None:
     assert anna.machine.keys == bert.machine.keys
 
 
-def test_secret_is_in_the_representation_of_no_effect() -> None:
+def test_cluster_key_does_not_appear_in_the_repr_of_any_effect() -> None:
     team = TeamBuilder.of("anna", "bert", "carl")
     network, (anna, _, _) = start_mesh(team)
 

@@ -31,7 +31,7 @@ from tests.unit.identity.roster.builders import FakeTeam
 from tests.unit.team.network import Device, TeamNetwork
 
 SMALL_LIMITS = dict.fromkeys(StatementClass, 40_000)
-"""Room for about 14 statements in each class."""
+"""Memory budgets that hold about 14 statements in each class."""
 
 
 def flood_device_lists(
@@ -144,7 +144,9 @@ def test_received_removal_takes_effect_despite_a_full_disk_and_is_written_later(
 
 @pytest.mark.parametrize("seed", range(20))
 def test_devices_converge_however_the_statements_are_scattered(seed: int) -> None:
-    """Each device knows only the others, and a random part of the later history."""
+    """
+    Each device starts with the four initial grants and a random subset of the rest.
+    """
     team = TeamBuilder.of("anna", "bert", "carl", "dora")
     shared = list(team.statements)
     team.invite("admin", TeamRank.ADMIN)
@@ -173,7 +175,7 @@ def test_devices_converge_however_the_statements_are_scattered(seed: int) -> Non
     assert len({device.machine.keys for device in devices}) == 1
 
 
-def test_statement_of_an_unknown_signer_is_fetched_once_the_signer_counts() -> None:
+def test_statement_of_unknown_signer_is_fetched_once_the_signer_is_admitted() -> None:
     team = TeamBuilder.of("anna", "bert")
     network, anna, bert = linked_pair(team)
     promotion = team.invite("admin", TeamRank.ADMIN)
@@ -209,7 +211,7 @@ def test_roster_larger_than_a_query_is_transferred_in_bounded_pages() -> None:
     assert all(sum(map(len, page)) <= PAGE_BYTES for page in pages)
 
 
-def test_kept_statement_is_accepted_although_its_signer_is_unknown() -> None:
+def test_statement_from_unknown_signer_is_accepted_if_a_removal_keeps_it() -> None:
     team = TeamBuilder.of("anna", "bert")
     shared = list(team.statements)
     team.invite("admin", TeamRank.ADMIN)
@@ -280,7 +282,7 @@ def test_forged_statement_closes_the_link_without_losing_other_input() -> None:
     assert bert.has(invitation)
 
 
-def test_strangers_cannot_queue_without_limit_or_keep_out_a_peers_removal() -> None:
+def test_flood_from_unadmitted_peers_is_limited_and_does_not_block_a_removal() -> None:
     team = TeamBuilder.of("anna", "bert", "carl")
     network, anna, bert = linked_pair(team)
     removal = team.remove("carl")
@@ -294,7 +296,7 @@ def test_strangers_cannot_queue_without_limit_or_keep_out_a_peers_removal() -> N
     assert bert.has(removal)
 
 
-def test_peer_that_floods_statements_gets_little_verified_per_task() -> None:
+def test_each_task_verifies_only_a_limited_part_of_a_peers_statement_flood() -> None:
     team = TeamBuilder.of("anna", "bert")
     network, anna, bert = linked_pair(team)
 
@@ -331,7 +333,7 @@ def test_large_frames_from_one_persons_devices_leave_room_for_other_people() -> 
     assert Count("dropped.statements_busy") not in effects
 
 
-def test_burst_of_queries_gets_two_responses() -> None:
+def test_burst_of_roster_queries_is_coalesced_into_two_responses() -> None:
     team = TeamBuilder.of("anna", "bert")
     network, anna, bert = linked_pair(team)
     anna.effects.clear()
@@ -413,10 +415,8 @@ def test_local_statement_that_does_not_fit_is_rejected() -> None:
     assert "no room" in str(anna.outcomes[request])
 
 
-def test_local_statement_that_would_displace_its_signers_earlier_ones_is_rejected() -> (
-    None
-):
-    """Removals are dropped last, so this one would take the place of an invitation."""
+def test_local_statement_is_rejected_if_it_would_evict_the_signers_others() -> None:
+    """Removals are evicted last, so the new removal would evict an invitation."""
     team = TeamBuilder.of("anna", "bert", "carl", "dora")
     full = sum(map(size_of, team.statements[1:]))
     network = TeamNetwork(team, limits={**DEFAULT_LIMITS, StatementClass.OWNER: full})

@@ -1,4 +1,4 @@
-"""Tests for what is still accepted under a key that a removed device has."""
+"""Tests for which messages are accepted under a key that a removed device knows."""
 
 import pytest
 

@@ -304,7 +304,12 @@ def test_limit_flood_undoes_a_removal_even_if_it_is_discarded(team: FakeTeam) ->
 def test_member_cannot_hide_a_removed_persons_history_with_their_first_key(
     role: TeamRank,
 ) -> None:
-    """An admin's claim still counts, because the other one may be another admin's."""
+    """
+    Mallory claims removed Bert's device as her own, to hide his messages.
+
+    The claim fails if she is a member. It succeeds if she is an admin, because an
+    admin's claim on a device is never overruled.
+    """
     team = TeamBuilder.of("anna", "bert")
     team.invite("mallory", role)
     device = team.device("bert")

@@ -1,4 +1,4 @@
-"""Tests of what users can ask for: who may make an edit, and what it achieves."""
+"""Tests for roster edits: who may make each edit, and the roster that results."""
 
 from collections.abc import Collection
 
@@ -134,7 +134,9 @@ def test_role_change_keeps_linked_devices(team: FakeTeam) -> None:
     assert roster.people[member.person].devices == (member, desktop)
 
 
-def test_edit_names_the_rank_that_it_needs(team: FakeTeam) -> None:
+def test_edit_by_too_low_a_rank_raises_an_error_with_the_required_rank(
+    team: FakeTeam,
+) -> None:
     admin = team.invite(team.owner, TeamRank.ADMIN)
     other_admin = team.invite(team.owner, TeamRank.ADMIN)
     member = team.invite(admin, TeamRank.MEMBER)
@@ -169,7 +171,7 @@ def test_linked_device_cannot_change_the_roster(team: FakeTeam) -> None:
 def test_recovery_key_undoes_what_a_thief_did_with_the_owners_laptop(
     team: FakeTeam,
 ) -> None:
-    """The thief removes a colleague and the other device, and links a new one."""
+    """The thief removes a colleague and the owner's desktop, and links a new device."""
     laptop = team.owner
     colleague = team.invite(laptop, TeamRank.ADMIN)
     desktop = link(team, laptop)
@@ -193,7 +195,9 @@ def test_recovery_key_undoes_what_a_thief_did_with_the_owners_laptop(
 def test_discarding_a_thiefs_grant_restores_what_the_owner_had_kept(
     team: FakeTeam,
 ) -> None:
-    """A thief's grant replaces the one that kept a demoted admin's invitation."""
+    """
+    A thief replaces the owner's grant, which had kept a demoted admin's invitation.
+    """
     desktop = link(team, team.owner)
     admin = team.invite(team.owner, TeamRank.ADMIN)
     colleague = team.invite(admin, TeamRank.MEMBER)
@@ -238,7 +242,7 @@ def test_owner_cannot_lose_their_last_device(team: FakeTeam) -> None:
 
 
 @pytest.mark.parametrize("is_on_primary", [True, False])
-def test_owner_who_hands_over_stays_as_an_admin(
+def test_owner_who_transfers_ownership_stays_as_an_admin(
     team: FakeTeam, is_on_primary: bool
 ) -> None:
     successor = team.invite(team.owner, TeamRank.ADMIN)
@@ -260,7 +264,9 @@ def test_owner_who_hands_over_stays_as_an_admin(
     assert not any(unmet_intent(roster, void.statement) for void in roster.void)
 
 
-def test_takeover_without_the_owner_removes_the_owner(team: FakeTeam) -> None:
+def test_claiming_ownership_with_the_recovery_key_removes_the_old_owner(
+    team: FakeTeam,
+) -> None:
     successor = team.invite(team.owner, TeamRank.MEMBER)
     member = team.invite(team.owner, TeamRank.MEMBER)
     editor = editor_on(team, successor, has_recovery_key=True)
@@ -276,7 +282,9 @@ def test_takeover_without_the_owner_removes_the_owner(team: FakeTeam) -> None:
 def test_thief_cannot_survive_a_takeover_by_stepping_down_in_advance(
     team: FakeTeam,
 ) -> None:
-    """The user is told that the owner will be removed, and keeps the whole review."""
+    """
+    The user approves every statement under review, and the owner is still removed.
+    """
     successor = team.invite(team.owner, TeamRank.MEMBER)
     team.grant(team.owner, team.owner.person, TeamRank.ADMIN, [team.owner])
     editor = editor_on(team, successor, has_recovery_key=True)
@@ -288,7 +296,7 @@ def test_thief_cannot_survive_a_takeover_by_stepping_down_in_advance(
     assert set(roster.devices) == {successor.device}
 
 
-def test_changes_whose_signer_was_removed_elsewhere_can_be_repeated(
+def test_changes_voided_by_concurrent_removal_of_their_signer_can_be_redone(
     team: FakeTeam,
 ) -> None:
     admin = team.invite(team.owner, TeamRank.ADMIN)
@@ -310,7 +318,9 @@ def test_changes_whose_signer_was_removed_elsewhere_can_be_repeated(
     assert not any(unmet_intent(roster, void.statement) for void in roster.void)
 
 
-def test_two_removals_of_one_person_leave_nothing_to_repeat(team: FakeTeam) -> None:
+def test_duplicate_removal_of_a_person_does_not_need_to_be_redone(
+    team: FakeTeam,
+) -> None:
     admins = [team.invite(team.owner, TeamRank.ADMIN) for _ in range(2)]
     member = team.invite(team.owner, TeamRank.MEMBER)
 
@@ -321,7 +331,9 @@ def test_two_removals_of_one_person_leave_nothing_to_repeat(team: FakeTeam) -> N
     assert unmet_intent(roster, void.statement) is None
 
 
-def test_floods_of_void_statements_do_not_bury_a_void_removal(team: FakeTeam) -> None:
+def test_void_removal_is_listed_near_the_top_despite_other_signers_floods(
+    team: FakeTeam,
+) -> None:
     admin = team.invite(team.owner, TeamRank.ADMIN)
     other_admin = team.invite(team.owner, TeamRank.ADMIN)
     member = team.invite(team.owner, TeamRank.MEMBER)

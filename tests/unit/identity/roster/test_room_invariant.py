@@ -1,4 +1,4 @@
-"""The roster's invariant in random histories of private rooms."""
+"""Check in random room histories that only admins can affect who is a member."""
 
 import inspect
 import runpy
@@ -46,7 +46,7 @@ Evaluate = Callable[[Team, Iterable[RosterStatement]], TeamRoster]
 
 
 class RoomOracle(Oracle):
-    """The oracle, with the exceptions that the specification makes for rooms."""
+    """The reference implementation of the roster rules, adapted for private rooms."""
 
     def roles(self) -> dict[PersonId, int]:
         return {
@@ -145,7 +145,9 @@ class RoomHistory:
         self.statements.append(statement)
 
     def _forge(self, signer: PersonId) -> RosterStatement:
-        """Sign a plausible grant under any grant so far, usually the signer's own."""
+        """
+        Forge a plausible grant that cites an earlier one, usually the signer's own.
+        """
         rng = self._rng
         own = [each for each in self.statements if each.body.person == signer]
         holder = rng.choice(own if own and rng.random() < 0.8 else self.statements)
@@ -223,8 +225,8 @@ PLANTED_BUGS = {
 
 
 @pytest.mark.parametrize("bug", PLANTED_BUGS)
-def test_histories_of_rooms_catch_a_planted_bug(bug: str, tmp_path: Path) -> None:
-    """The bug is planted in a private copy of the module."""
+def test_random_room_histories_detect_a_planted_bug(bug: str, tmp_path: Path) -> None:
+    """Each bug is inserted into a temporary copy of the ``evaluation`` module."""
     correct, wrong = PLANTED_BUGS[bug]
     source = inspect.getsource(evaluation)
     assert source.count(correct) == 1
