@@ -492,8 +492,8 @@ class FakeNode(ChatNode):
         ]
         for reply in replies:
             on_reply(reply)
-        acks = sum(reply.ack for reply in replies)
-        return succeed(QueryResult(acks=acks, responses=len(replies) - acks))
+        ack_count = sum(reply.ack for reply in replies)
+        return succeed(QueryResult(acks=ack_count, responses=len(replies) - ack_count))
 
     def keys(self, operation: str, key: bytes | None = None) -> Deferred[KeysResult]:
         return execute(self._apply_key_operation, operation, key)
