@@ -93,7 +93,8 @@ Effect = (
 )
 
 InternalEffect = routing.Effect | team_events.Effect | admission.Effect
-"""Effects of routing, the team and admission, some of which never leave ``Peer``."""
+"""The effects of the routing, team and admission state machines. ``Peer`` handles some
+of them itself instead of returning them to the driver."""
 
 MEMBERSHIP = "membership"
 REPLICATION = "replication"
@@ -104,8 +105,9 @@ ADMISSION = "admission"
 FILES = "files"
 
 ROSTER_FOLLOWERS = (CHAT, REPLICATION, MEMBERSHIP, ROUTING, ADMISSION, FILES)
-"""The state machines that handle ``RosterChanged``, in the order of delivery. Chat
-must know the new roster before replication reports which entries it keeps."""
+"""The state machines that handle ``RosterChanged``, in the order of delivery. Chat must
+know the new roster before replication reports which of a removed device's entries are
+still valid."""
 
 ROUTES: dict[type, str] = {
     # Effects of chat.
@@ -490,7 +492,12 @@ class Peer:
         return result + self._deliver(identified, moment, REPLICATION, FILES)
 
     def _stop_dialing(self, name: NodeName, moment: Moment) -> list[Effect]:
-        """Tell replication about a team device that is forgotten without dying."""
+        """
+        Tell replication to stop dialing a device that was dropped from the member list.
+
+        A device that is removed from the team is never declared dead, so replication
+        would not find out otherwise.
+        """
         key = self._keys_by_name.get(name)
         if key is None or len(self._members_by_key[key]) > 1:
             return []

@@ -13,20 +13,32 @@ from gossipchat.types import Address
 
 
 class BeaconReceived(Struct, frozen=True):
-    """A LAN discovery beacon has arrived. Its sender may be a removed device."""
+    """
+    A LAN discovery beacon has arrived, so the node should try to join its sender.
+
+    The sender may be a device that was removed from the team.
+    """
 
     address: Address
 
 
 class SeedReached(Struct, frozen=True, kw_only=True):
-    """The link that ``DialSeed`` requested is open. This replaces ``LinkOpened``."""
+    """
+    A link has opened to a seed, the address through which the node wants to join.
+
+    The driver responds to ``DialSeed`` with this event instead of ``LinkOpened``.
+    """
 
     address: Address
     opened: replication.LinkOpened
 
 
 class SeedNotReached(Struct, frozen=True, kw_only=True):
-    """The link that ``DialSeed`` requested could not be opened."""
+    """
+    The node could not open a link to a seed, the address that it wants to join.
+
+    This is the driver's response to a ``DialSeed`` effect that failed.
+    """
 
     address: Address
     reason: str
@@ -50,7 +62,12 @@ class TrustLink(Struct, frozen=True):
 
 
 class Release(Struct, frozen=True):
-    """Pass an event that admission intercepted on to the other state machines."""
+    """
+    Pass an event on to the other state machines, once admission has checked it.
+
+    In a team, link events and join requests go to the admission state machine first, so
+    that the others never see a link to a device that is not on the roster.
+    """
 
     event: (
         replication.LinkOpened

@@ -51,8 +51,8 @@ ADMISSION_TIMEOUT = 10.0
 """Seconds that both sides have to admit each other, including verifying evidence."""
 
 MAX_EVIDENCE_FRAMES = 2
-"""Maximum number of ``Evidence`` frames accepted per link: one about the peer, and one
-that disputes this node's removal."""
+"""Maximum number of ``Evidence`` frames accepted per link. A peer may need one to prove
+that it is on the roster, and one to show that this node's removal is invalid."""
 
 MAX_APPLICANTS_PER_DEVICE = 4
 """Maximum number of links to one roster device that can await admission. The
@@ -84,7 +84,12 @@ _THEIR_REFUSALS = {
 
 
 class EvidenceOffer(Struct, frozen=True):
-    """The ID of a request to add a peer's evidence to the roster."""
+    """
+    Identifies a request to add the roster statements that a new link's peer sent.
+
+    A peer that this node does not recognize sends those statements as evidence that it
+    belongs to the team.
+    """
 
     link: Link
     number: int
@@ -116,7 +121,8 @@ class _Applicant(Struct, kw_only=True):
     """Whether the peer has said that we are on its roster, or None if it has not
     said."""
     needs_rebuttal: bool = False
-    """Whether the peer claims that it was removed, and we have not yet responded."""
+    """Whether the peer believes that it was removed from the team, and we have yet to
+    send it the roster statements that show otherwise."""
     signers: tuple[AuthorKey, ...] = ()
     """The keys that claim to have signed the peer's latest evidence."""
     has_our_evidence: bool = False
@@ -125,7 +131,9 @@ class _Applicant(Struct, kw_only=True):
 
 class LinkAdmission:
     """
-    Decide which peers a node in a team may use links with, without any I/O.
+    Hold back each new link until both ends find each other on the team's roster.
+
+    This state machine performs no I/O.
 
     The transport limits the number of links that are awaiting admission.
 
@@ -224,7 +232,10 @@ class LinkAdmission:
 
     def _advance(self, applicant: _Applicant, now: float) -> list[Effect]:
         """
-        Admit the peer, refuse it or send it evidence, given the roster and its verdict.
+        Take the next step in admitting a new link.
+
+        Depending on our roster and on whether the peer has recognized us, this accepts
+        the peer, closes the link, or sends proof that this device is in the team.
         """
         is_on_roster = applicant.opened.peer in self._team.roster.devices
         if applicant.is_admitted and not is_on_roster:
@@ -270,7 +281,11 @@ class LinkAdmission:
         return effects
 
     def _refuse_outsider(self, applicant: _Applicant) -> list[Effect]:
-        """Refuse a peer that is not on the roster, with evidence if it was removed."""
+        """
+        Close the link to a peer that is not on the roster.
+
+        A removed device is first sent the roster statements that prove its removal.
+        """
         peer = applicant.opened.peer
         if not self._was_removed(peer):
             return self._refuse(applicant, UNKNOWN_DEVICE)

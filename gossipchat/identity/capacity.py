@@ -64,7 +64,9 @@ class Capacity:
 
     def remove(self, record: PersonRecord) -> None:
         """
-        Release the capacity used by a person whom ``add`` accepted and has not evicted.
+        Stop counting a person toward the limit on remote people.
+
+        The person must have been accepted by ``add``, and not evicted since.
         """
         if record.id in self._recent:
             self._drop(record.id)

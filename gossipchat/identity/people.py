@@ -271,7 +271,7 @@ class People:
 
     def is_admitted(self, device: AuthorKey) -> bool:
         """
-        Return whether a device is on the roster. Outside a team, every device is.
+        Return whether a device is on the team's roster. Outside a team, this is true.
 
         A removed device is not admitted even if a member links it again. Otherwise, the
         accounts that it hosted would return to their private rooms.
@@ -286,12 +286,19 @@ class People:
 
     def has_disowned(self, person: PersonId, entry: EntryId) -> bool:
         """
-        Return whether a person unlinked an entry's device and invalidated the entry.
+        Return whether a person rejected a log entry by unlinking its device.
+
+        Unlinking a device lists its last valid entries, and rejects any later ones.
         """
         return self._team is not None and self._team.has_disowned(person, entry)
 
     def is_disqualified(self, statement: NameStatement, device: AuthorKey) -> bool:
-        """Return whether a removed device's name statement would block renames."""
+        """
+        Return whether to ignore a name statement from a device that left the team.
+
+        The statement with the highest number sets a person's name. A removed device's
+        very high numbers are ignored, so that a thief cannot block later renames.
+        """
         is_too_high = statement.number > MAX_FORMER_DEVICE_NUMBER
         return is_too_high and not self.is_admitted(device)
 
@@ -302,13 +309,17 @@ class People:
         return self._team.role_of(id) in (Role.OWNER, Role.ADMIN)
 
     def device_name(self, device: AuthorKey) -> str | None:
-        """Return the last known member name of a team's device, if there is one."""
+        """
+        Return the name that a team's device last had in the member list, if known.
+        """
         record = self._records.get(self.person_on(device))
         return None if record is None else record.device_names.get(device)
 
     def knows_device(self, device: AuthorKey) -> bool:
         """
-        Return whether a device has published an introduction, which shows it runs chat.
+        Return whether this node knows the name of a device's owner.
+
+        In a team, the device's own name in the member list must be known as well.
         """
         if self._team is not None:
             return self.device_name(device) is not None
@@ -363,7 +374,7 @@ class People:
 
     def records_signed_by(self, device: AuthorKey) -> list[PersonRecord]:
         """
-        Return the records of the people whose current name statement a device signed.
+        Return the records of the people whose current name was published by a device.
         """
         return [record for record in self._records.values() if record.device == device]
 
@@ -397,7 +408,10 @@ class People:
 
     def require_may_host(self, kind: PersonKind) -> None:
         """
-        Check that this node may host an account or guest. Any node may host bots.
+        Check that this node may add an account, guest or bot.
+
+        In a team, only an admin's node may add accounts and guests. Any node may add
+        bots.
 
         Raises:
             RefusedError: The node is in a team, and its owner is not an admin.
@@ -577,7 +591,7 @@ class People:
 
     def retract(self, id: PersonId) -> None:
         """
-        Discard a person's name statement, because a device's removal invalidated it.
+        Discard a person's chosen name, because the device that set it was removed.
 
         A person on the roster reverts to the handle in the roster, and anyone else is
         forgotten. The caller then applies the statements that are still valid.
@@ -603,7 +617,9 @@ class People:
             self._forget(id)
 
     def name_device(self, device: AuthorKey, name: str) -> None:
-        """Remember the member name of a team's device, for when it is offline."""
+        """
+        Remember a team device's name in the member list, to show while it is offline.
+        """
         id = self.person_on(device)
         record = self._records.get(id)
         if self._team is None or record is None or not self._team.has_pair(id, device):
@@ -866,7 +882,7 @@ class People:
     def _is_held_elsewhere(
         self, record: PersonRecord, skeleton: bytes, *, among_bots: bool
     ) -> bool:
-        """Return whether someone else, on another device, has or had a handle."""
+        """Return whether a person on another device has or had a look-alike handle."""
         id = record.id
         return any(
             holder != id and self._records[holder].device != record.device

@@ -22,7 +22,7 @@ _ROLES = {
 
 class RosterIndex:
     """
-    A roster, indexed in the ways that ``People`` needs.
+    Lookup tables for the devices, roles and handles in one version of a roster.
 
     An instance never changes, so the store can use it from its own thread.
 
@@ -93,7 +93,9 @@ class RosterIndex:
 
     def has_disowned(self, person: PersonId, entry: EntryId) -> bool:
         """
-        Return whether a person unlinked an entry's device and invalidated the entry.
+        Return whether a person rejected a log entry by unlinking its device.
+
+        Unlinking a device lists its last valid entries, and rejects any later ones.
         """
         tips = self._unlinked.get((person, entry.author))
         return tips is not None and not any(
@@ -115,7 +117,7 @@ class RosterIndex:
 
     def admission_handle(self, person: PersonId) -> str | None:
         """
-        Return the handle that a current or removed person was given at admission.
+        Return the handle with which a current or removed person joined the team.
 
         The roster does not validate handles, so an invalid one is repaired here.
         """
@@ -128,7 +130,9 @@ class RosterIndex:
         return None
 
     def people_changed_since(self, previous: TeamRoster) -> list[PersonId]:
-        """Return the people whose role, handle or devices may differ, sorted by ID."""
+        """
+        Return the people who may have a new role, handle or devices, sorted by ID.
+        """
         roster = self.roster
         changed = {
             person

@@ -22,9 +22,9 @@ from gossipchat.types import AuthorKey, EntryId
 MAX_STATEMENT_NUMBER = 2**53
 
 MAX_FORMER_DEVICE_NUMBER = MAX_STATEMENT_NUMBER // 2
-"""The highest name statement number that stays valid after its device leaves a team's
-roster. A removal can keep a thief's statement, so higher numbers are reserved to let
-the person rename."""
+"""The highest version number of a name statement that stays valid after its device is
+removed from the team. A thief's statement can survive the removal, so the higher
+numbers are reserved for the real person to override it."""
 
 
 class NameStatement(Struct, frozen=True, kw_only=True, omit_defaults=True):

@@ -16,31 +16,38 @@ from gossipchat.log.ranges import NO_RANGES, Ranges, span
 from gossipchat.types import EntryId, FeedId
 
 KeptRanges = Mapping[int, Ranges]
-"""The entries of a former device that count, by the epoch of their current feed."""
+"""The sequence numbers of a removed device's entries that are still valid, by the epoch
+of the feed that stores them."""
 
 HashLookup = Callable[[FeedId, int], bytes | None]
 """Returns the hash of a stored entry, or None if it cannot be read."""
 
 
 class Anchor(NamedTuple):
-    """An entry whose hash is known, whether or not the entry itself is stored."""
+    """
+    The sequence number and trusted hash of a log entry, which may not be stored yet.
+
+    Earlier entries are verified by following the hash chain back from this entry.
+    """
 
     seq: int
     hash: bytes
 
 
 class ChainTrace(Struct, frozen=True, kw_only=True):
-    """The stored entries of one signed feed that lead to some anchors."""
+    """
+    The result of following a feed's hash chains back from entries with trusted hashes.
+    """
 
     verified: Mapping[FeedId, Ranges]
-    """The entries on the chains, in the feed and in each of its branches. This includes
-    entries that retention has deleted."""
+    """The entries that the hash chains have verified, in the feed and in each of its
+    branches. This includes entries that retention has deleted."""
     frontier: tuple[Anchor, ...]
-    """The entries at which the chains leave the stored ones, highest first. Nothing is
-    known yet about the entries before them."""
+    """For each incomplete hash chain, the latest entry that is not stored, highest
+    first. Earlier entries cannot be verified until that entry arrives."""
 
     def not_ruled_out(self, feed: FeedId) -> Ranges:
-        """Return a feed's entries that are on a chain, or may turn out to be."""
+        """Return a feed's entries that are verified, or that cannot be checked yet."""
         undecided = span(1, self.frontier[0].seq) if self.frontier else NO_RANGES
         return self.verified.get(feed, NO_RANGES).union(undecided)
 
@@ -49,7 +56,7 @@ def trace_chains(
     anchors: Iterable[Anchor], feeds: Sequence[Feed], hash_of: HashLookup
 ) -> ChainTrace:
     """
-    Follow the chain from each anchor as far back as the stored entries allow.
+    Verify stored entries by following hash chains back from trusted entries.
 
     Args:
         anchors: The last entry of each chain.
@@ -75,7 +82,11 @@ def trace_chains(
 
 
 def is_kept(kept: KeptRanges | None, entry: EntryId) -> bool:
-    """Return whether an entry is in ``kept``, where None stands for all entries."""
+    """
+    Return whether a log entry is still valid after its device's removal, if any.
+
+    ``kept`` holds the device's valid entries, or is None if all of them are valid.
+    """
     if kept is None:
         return True
     return any(low <= entry.seq <= high for low, high in kept.get(entry.epoch, ()))
@@ -84,7 +95,7 @@ def is_kept(kept: KeptRanges | None, entry: EntryId) -> bool:
 def _locate(
     anchor: Anchor, feeds: Sequence[Feed], hash_of: HashLookup
 ) -> tuple[FeedId, Root] | None:
-    """Return the feed that has an entry, and the start of the unbroken run up to it."""
+    """Find the feed that stores an entry, and where its consecutive entries start."""
     seq = anchor.seq
     holders = [(feed, part) for feed in feeds if (part := feed.segment_at(seq))]
     # The hash at the end of a segment is in memory, so those are checked first.

@@ -334,7 +334,9 @@ class Author:
 
     def deletion_secret(self, account: str = "", generation: int = 0) -> bytes:
         """
-        Derive the secret for ``derive_deletion_key``. It is the same in every epoch.
+        Derive the secret from which the keys that delete a sender's messages are made.
+
+        The secret is the same in every epoch. Pass it to ``derive_deletion_key``.
 
         Args:
             account: The sender's account. Secrets are shared with the sender's other
@@ -346,7 +348,7 @@ class Author:
 
     @property
     def signing_key(self) -> Ed25519PrivateKey:
-        """The identity key, for statements that have a signature of their own."""
+        """This node's private identity key, for signing data other than log batches."""
         return self._key
 
     def exchange_key(self) -> X25519PrivateKey:
@@ -380,7 +382,7 @@ class Author:
 
 def derive_deletion_key(secret: bytes, signed_id: EntryId, hlc: int) -> bytes:
     """
-    Derive the key that deletes a message.
+    Derive the per-message key that a sender reveals to authorize deleting a message.
 
     Args:
         secret: The result of ``Author.deletion_secret`` on the device that sent it.

@@ -96,8 +96,8 @@ SMALL_CLUSTER_SIZE = 8
 case, four live and four dead members, takes 16 pings."""
 
 KEY_EXCHANGE_DELAYS = (0.4, 0.8, 1.6)
-"""Seconds after a link to a dead team device opens at which the device is pinged again.
-A ping cannot succeed until the link has brought the two nodes to the same key."""
+"""Delays, in seconds, for pinging a dead team device again after a link to it opens. A
+ping fails until the two nodes have agreed on a cluster key over that link."""
 
 REMOVED_DIAL_INTERVAL = 3.0
 """Minimum seconds between dials by a device that was removed from its team. The device
@@ -145,7 +145,11 @@ def ping_next_dead_member(state: MembershipState, now: float) -> list[Effect]:
 def handle_unknown_key(
     state: MembershipState, source: Address, now: float
 ) -> list[Effect]:
-    """Dial a team device whose packet was unreadable, to exchange keys with it."""
+    """
+    Open a link to a team device whose packet could not be decrypted.
+
+    The two nodes then agree on a cluster key over the link.
+    """
     if not state.cooldowns.allows("find sender", UNKNOWN_KEY_INTERVAL, now):
         return []
     for member in state.members.others():

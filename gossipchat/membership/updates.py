@@ -128,7 +128,12 @@ def apply_alive(
 
 
 def _is_on_roster(state: MembershipState, claim: Alive, now: float) -> bool:
-    """Return whether an alive message passes the roster check, or else save it."""
+    """
+    Return whether an alive message is from a device on the roster, if there is one.
+
+    A message from any other device is saved, because the statement that adds the device
+    to the team may still arrive.
+    """
     if state.devices is None:
         return True
     key = verified_key(claim.meta, claim.node, state.label)

@@ -49,8 +49,8 @@ RANGES_PER_HINT = 16
 ``max_link_ranges`` allows. Forks are rare."""
 
 KEPT_ENTRIES_PER_REQUEST = 48
-"""Number of a former device's entries that are requested at a time. They are verified
-and inserted together, in one reactor turn."""
+"""Number of a removed device's log entries that are requested at a time. They are
+verified and inserted together, in one reactor turn."""
 
 MAX_RECENT_MOVES = 256
 """Number of moves between feeds that are remembered until the store has caught up."""
@@ -305,13 +305,15 @@ class Inventory:
 
     def is_restricted(self, author: AuthorKey) -> bool:
         """
-        Return whether an author is removed or unknown, so a signature is not enough.
+        Return whether an author was removed from the team or is not on its roster.
+
+        A valid signature is not enough to accept such an author's entries.
         """
         return self.kept is not None and self.kept.limits.restricts(author)
 
     def limit_for(self, author: AuthorKey, limit: int) -> int:
         """
-        Return a limit on branches or segments, raised if the author was removed.
+        Return an author's limit on branches or segments, tripled for a removed device.
 
         A thief may have used up the limit before the removal. Afterward, only the
         entries that the removal keeps are accepted, so they get extra capacity.
@@ -344,7 +346,7 @@ class Inventory:
 
     def _missing_kept(self, kept: KeptLogs, signed: FeedId, offered: Ranges) -> Ranges:
         """
-        Return the next entries of a removed device to request from an offer.
+        Choose which of a removed device's entries to request next from a neighbor.
 
         Hash chains are verified backward, so the offer must include the latest entry
         that is still missing.

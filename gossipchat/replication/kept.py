@@ -19,8 +19,8 @@ from gossipchat.memory import MIB, Budget
 from gossipchat.types import AuthorKey, FeedId
 
 MAX_TIPS_PER_FEED = 32
-"""Maximum number of last valid entries (kept tips) honored per feed of a removed
-device, highest first. An honest remover names one for each segment of each branch."""
+"""Maximum number of entries that a removal can name as the valid ends of one feed. The
+highest ones are used. An honest node names one for each segment of each branch."""
 
 MAX_UNVERIFIED_BYTES = 2 * MIB
 """Memory limit for a removed device's batches that await verification by a later
@@ -74,20 +74,30 @@ class KeptLogs:
 
     def get(self, signed: FeedId) -> KeptFeed | None:
         """
-        Return a removed device's feed state, or None if no entries of it are kept.
+        Return the progress of verifying a removed device's feed.
+
+        The result is None if the removal leaves none of the feed's entries valid.
         """
         return self.feeds.get(signed.author, {}).get(signed.epoch)
 
     def mark_stale(self, signed: FeedId) -> None:
-        """Record that the stored entries of a feed, or its tips, have changed."""
+        """
+        Mark a removed device's feed to be verified again.
+
+        Call this when the feed's stored entries or the device's removal have changed.
+        """
         self.stale.setdefault(signed.author, {})[signed] = None
 
     def is_stale(self, signed: FeedId) -> bool:
-        """Return whether a feed's hash chains have to be traced again."""
+        """
+        Return whether a removed device's feed has changed since it was last verified.
+        """
         return signed in self.stale.get(signed.author, ())
 
     def forget_hashes(self, signed: FeedId) -> None:
-        """Clear a feed's cached hashes, because its entries have been moved."""
+        """
+        Clear a removed device's cached hashes after a feed's entries move or go away.
+        """
         feed = self.get(signed)
         if feed is not None:
             feed.hashes.clear()
@@ -118,7 +128,9 @@ class KeptLogs:
 
 class UnverifiedBatches:
     """
-    Batches of removed devices that await the later batch whose hash verifies them.
+    A buffer for removed devices' batches that cannot be verified yet.
+
+    Such a batch is trusted only once the next batch, which holds its hash, is verified.
 
     Chains are verified backward, but a neighbor sends each requested range in ascending
     order. An evicted batch is simply requested again.
@@ -132,7 +144,10 @@ class UnverifiedBatches:
 
     def add(self, batch: Batch, sender: AuthorKey) -> None:
         """
-        Hold a batch with a valid signature, and charge it to its sender's budget.
+        Buffer a batch until the next batch of its feed verifies it.
+
+        The caller must have checked the signature. The batch counts toward the memory
+        budget of the neighbor that sent it.
 
         This can evict other held batches.
         """

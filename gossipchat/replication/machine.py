@@ -216,7 +216,9 @@ class Replication:
 
     def kept_tips(self, device: AuthorKey) -> list[KeptTip]:
         """
-        Return the last stored entries of a device, for a removal to list as valid.
+        Return the last stored entries of a device's log, for use in its removal.
+
+        The removal lists these entries to mark where the device's valid history ends.
 
         There is one for each segment, and the most recently changed feed comes first.
         """

@@ -44,8 +44,9 @@ TRACE_DELAY = 0.02
 """Seconds before the checking of removed devices' hash chains resumes."""
 
 MAX_FAILED_LOADS = 50
-"""Number of times that a read is tried before the entry counts as unreadable. A read
-finds nothing while the store is still moving the entry to a branch."""
+"""Number of times that a disk read of a removed device's entry is retried before the
+entry is treated as unreadable. A read finds nothing while the store is still moving the
+entry to a branch."""
 
 
 class Removals:
@@ -70,7 +71,9 @@ class Removals:
 
     def follow(self, limits: DeviceLimits) -> list[Effect]:
         """
-        Apply a new roster, restarting replication for devices whose status changed.
+        Apply a roster change that may remove devices or alter which entries are valid.
+
+        Replication of each affected device's log starts over.
         """
         changed = limits.changed_since(self._kept.limits)
         self._kept.limits = limits
@@ -88,7 +91,11 @@ class Removals:
         return effects
 
     def _reconsider(self, neighbor: Neighbor, authors: set[AuthorKey]) -> None:
-        """Stop the transfers for some authors, and start those that are allowed now."""
+        """
+        Cancel queued sends of some authors' entries, and recheck what a neighbor has.
+
+        This is needed when a roster change alters which of their entries are valid.
+        """
         outbox = neighbor.outbox
         queues = (outbox.urgent, outbox.normal, neighbor.unannounced, neighbor.deferred)
         for table in (*queues, neighbor.doubted, neighbor.examined):
@@ -145,7 +152,7 @@ class Removals:
 
     def _accept(self, last: Batch, now: float) -> list[Effect]:
         """
-        Insert a verified batch of a removed device, and the held batches it verifies.
+        Insert a removed device's verified batch, and the buffered batches before it.
         """
         if not self._inventory.has_room_for(last.signed):
             return [Count("dropped.feed_limit")]
@@ -164,7 +171,9 @@ class Removals:
 
     def update(self) -> list[Effect]:
         """
-        Recheck the hash chains of a few changed feeds. Call this after every event.
+        Work out which entries are valid in removed devices' feeds that have changed.
+
+        Each call does a limited amount of work. Call this after every event.
         """
         self._work_left = MAX_WORK_PER_EVENT
         effects: list[Effect] = []
@@ -181,7 +190,11 @@ class Removals:
         return effects
 
     def finish_load(self, loaded: Loaded) -> list[Effect]:
-        """Record the hash that a disk read found, or try again a little later."""
+        """
+        Handle a disk read that looked up the hash of a removed device's entry.
+
+        If the read found nothing, it is retried a limited number of times.
+        """
         position = (loaded.feed, loaded.first)
         for feed in self._kept.feeds.get(loaded.feed.author, {}).values():
             if feed.loading != position:
@@ -200,7 +213,9 @@ class Removals:
 
     def _update_feed(self, feed_id: FeedId) -> list[Effect]:
         """
-        Recheck a feed's hash chains and update its digest, or start a disk read first.
+        Work out which entries of a feed are valid after a removal, and advertise them.
+
+        If a hash is not in memory, this starts a disk read instead.
         """
         feed = self._kept.get(feed_id)
         if feed is not None:

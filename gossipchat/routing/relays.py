@@ -122,7 +122,9 @@ def handle_roster_changed(
     state: RoutingState, change: RosterChanged, now: float
 ) -> list[Effect]:
     """
-    Stop using removed seeds as relays. Removed members are reported by membership.
+    Apply a new roster, and stop considering removed seed nodes as relays.
+
+    Other removed devices need no handling here, because membership reports them.
     """
     devices = change.roster.devices
     state.devices = devices

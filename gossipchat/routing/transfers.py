@@ -1,4 +1,4 @@
-"""Tell the transfer state machine who the members are, and how to reach them."""
+"""Tell the file transfer state machine who the members are, and how to reach them."""
 
 from collections.abc import Iterator
 from math import inf
@@ -9,7 +9,11 @@ from gossipchat.types import Address, AuthorKey
 
 
 class TransferRoutes:
-    """Routing's implementation of ``gossipchat.files.members.MemberView``."""
+    """
+    Tells file transfers which members exist and how to reach them.
+
+    This implements ``gossipchat.files.members.MemberView`` on top of routing's state.
+    """
 
     def __init__(self, state: RoutingState) -> None:
         self._state = state
@@ -25,7 +29,11 @@ class TransferRoutes:
         return self._state.is_relayed
 
     def is_member(self, key: AuthorKey) -> bool:
-        """Return whether a node is in the member list, and on the roster of a team."""
+        """
+        Return whether a node is in the member list.
+
+        In a team, both that node and this one must also be on the roster.
+        """
         devices = self._state.devices
         if devices is not None and not (key in devices and self.local in devices):
             return False
@@ -55,7 +63,11 @@ class TransferRoutes:
         return relays.address_to_dial(self._state, key, now)
 
     def relays_to(self, key: AuthorKey) -> list[AuthorKey]:
-        """Return the relays of a member and of this node, if both are behind NAT."""
+        """
+        Return the relays that could carry a file between this node and a member.
+
+        The result is empty unless neither of the two can accept connections.
+        """
         state = self._state
         member = state.members.get(key)
         if member is None or not self.is_member(key):

@@ -1,5 +1,5 @@
 """
-Limit the total size of the statements that a node stores.
+Limit the total size of the roster statements that a node stores.
 
 The roster's rules limit the statements under each grant, but not the number of grants.
 Each rank therefore has a budget of its own, so a flood at one rank displaces nothing at
@@ -26,7 +26,7 @@ from gossipchat.memory import MIB
 
 
 class StatementClass(Enum):
-    """A group of statements that share a budget."""
+    """A category of roster statements that share one memory budget."""
 
     ROOT = "root"
     OWNER = "owner"
@@ -62,7 +62,9 @@ _GRANT_CLASSES = {
 
 
 class LimitedRoster(NamedTuple):
-    """The result of ``evaluate_within``."""
+    """
+    A roster that was computed from only the statements that fit the memory budgets.
+    """
 
     roster: TeamRoster
     dropped: int
@@ -88,7 +90,7 @@ def fits(
     signed: Sequence[RosterStatement], before: TeamRoster, after: TeamRoster
 ) -> bool:
     """
-    Return whether new statements were stored without evicting any by the same signer.
+    Return whether a signer's new statements fit without evicting their earlier ones.
 
     Removals are dropped last, so one that does not fit would otherwise take the place
     of an invitation, and put that person out of the team. The recovery key is exempt,
@@ -105,7 +107,12 @@ def fits(
 
 
 def has_room_for_automatic_removal(roster: TeamRoster, signer: RosterPerson) -> bool:
-    """Return whether a person's node may sign a removal without asking them."""
+    """
+    Return whether an admin's node may still remove people who ask to leave.
+
+    The node does so automatically, until the removals that the admin has signed reach
+    ``MAX_AUTOMATIC_REMOVAL_BYTES``.
+    """
     used = sum(
         size_of(statement)
         for statement in roster.counting.values()
@@ -120,7 +127,9 @@ def size_of(statement: RosterStatement) -> int:
 
 
 def _first_excess(roster: TeamRoster, limits: StatementLimits) -> set[StatementId]:
-    """Return the statements to drop from the highest class that is over its limit."""
+    """
+    Return the statements to drop from the highest-ranked category that is over budget.
+    """
     by_class = defaultdict(list)
     for statement in roster.retained.values():
         by_class[_class_of(roster, statement)].append(statement)

@@ -17,7 +17,7 @@ from gossipchat.wire.frames import TeamFrame
 
 class AddStatementsRequest(Struct, frozen=True, kw_only=True):
     """
-    Add statements that this node has signed, and send them to the other nodes.
+    Add roster statements that this node has signed, and send them to the other nodes.
 
     The request completes with None once the statements are on disk and in the roster.
     If it is rejected, none of them has been added.
@@ -29,7 +29,9 @@ class AddStatementsRequest(Struct, frozen=True, kw_only=True):
 
 class OfferStatementsRequest(Struct, frozen=True, kw_only=True):
     """
-    Verify and add roster statements from a peer that has not been admitted.
+    Verify and add the roster statements that a peer sent while opening a link.
+
+    A peer sends them, for example, to prove that it belongs to the team.
 
     The request completes with None once the valid statements are in the roster. It is
     rejected if too many offers are waiting.
@@ -47,13 +49,13 @@ class TeamFrameReceived(Struct, frozen=True, kw_only=True):
 
 
 class StatementsVerified(Struct, frozen=True):
-    """The response to a ``VerifyStatements`` effect."""
+    """A worker thread has verified roster statements, as ``VerifyStatements`` asked."""
 
     result: VerificationResult
 
 
 class TeamPersisted(Struct, frozen=True):
-    """The response to a ``PersistTeam`` effect."""
+    """The write of the team's state that ``PersistTeam`` asked for has ended."""
 
     error: str | None = None
     """Why the write failed, or None if the state is on disk."""
@@ -82,7 +84,11 @@ class VerifyStatements(Struct, frozen=True):
 
 
 class PersistTeam(Struct, frozen=True):
-    """Replace the stored state atomically. Only one write is in progress at a time."""
+    """
+    Write the team's roster and cluster key to disk atomically.
+
+    Only one write is in progress at a time.
+    """
 
     stored: StoredTeam
 

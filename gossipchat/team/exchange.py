@@ -1,5 +1,5 @@
 """
-Bring the statements and the cluster key of two linked nodes into agreement.
+Synchronize the roster statements and the cluster key of two linked nodes.
 
 Each node sends a ``RosterDigest`` when the link opens and whenever its statements
 change. If the digests differ, it makes a *pass* over the space of statement IDs: a
@@ -41,7 +41,7 @@ class Exchange(Struct):
     match our roster, because a key can arrive before the removal that prompted it has
     been verified."""
     digest: bytes | None = None
-    """The peer's latest digest."""
+    """The hash of its roster statements that the peer last announced."""
     query: RosterQuery | None = None
     """The peer's query, until we have responded to it."""
     _sent_key: ClusterKey | None = None
@@ -90,7 +90,10 @@ class Exchange(Struct):
 
     def finish_query(self, through: bytes | None) -> None:
         """
-        Record that a query was answered up to the ID ``through``, or None to retry it.
+        Record the peer's response to our request for missing roster statements.
+
+        ``through`` is the highest statement ID that the response covered. Pass None if
+        the response had to be dropped, so that the same range is requested again.
         """
         self.is_awaiting_response = False
         if through is not None:
@@ -98,7 +101,11 @@ class Exchange(Struct):
 
 
 def respond_to(query: RosterQuery, snapshot: RosterSnapshot) -> RosterStatements:
-    """Return the first page of the statements that the sender of a query lacks."""
+    """
+    Build the response to a peer's request for the roster statements that it lacks.
+
+    If they do not all fit, the response says where the next request should resume.
+    """
     held = {query.held[start : start + 32] for start in range(0, len(query.held), 32)}
     statements: list[bytes] = []
     size = 0

@@ -1,4 +1,4 @@
-"""The queue of statements that are waiting to be verified."""
+"""The queue of received roster statements that are waiting to be verified."""
 
 from collections import Counter
 
@@ -52,7 +52,9 @@ class StatementInbox:
 
     def add_offer(self, offer: ReceivedStatements) -> bool:
         """
-        Queue statements from an unadmitted peer, and return whether there was room.
+        Queue roster statements from a peer whose link has not been accepted yet.
+
+        Return whether there was room for them.
         """
         waiting = [*self._small, *self._large.values()]
         sizes = [item.size for item in waiting if item.peer is None]

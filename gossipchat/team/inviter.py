@@ -62,7 +62,7 @@ class IssuedInvite(Struct, frozen=True, kw_only=True):
 
 class Inviter(Struct, frozen=True, kw_only=True):
     """
-    Check invites and sign the statements that admit new devices, for one roster.
+    The inviting device's side of a join: check invites and add devices to the roster.
 
     An instance is immutable, so any thread can use it.
     """
@@ -120,7 +120,7 @@ class Inviter(Struct, frozen=True, kw_only=True):
 
     def is_authentic(self, application: JoinApplication, header: bytes) -> bool:
         """
-        Return whether an application is signed by the device that it asks to admit.
+        Return whether a request to join is signed by the device that wants to join.
         """
         claim = application_claim(self.roster.team, header, application.handle)
         return is_valid_signature(application.device, application.signature, claim)
@@ -132,7 +132,9 @@ class Inviter(Struct, frozen=True, kw_only=True):
         handles_in_use: Collection[str],
     ) -> RosterStatement | DenialReason:
         """
-        Sign the statement for an authentic application that has passed ``check``.
+        Sign the roster statement that adds a joining device, or return a denial.
+
+        The request must already have passed ``check`` and ``is_authentic``.
 
         Args:
             invite: The invite, which must not have been used.

@@ -1,5 +1,5 @@
 """
-The invite code, which tells a new device where to find its inviter and how to trust it.
+The invite code, with which a new device finds and authenticates its inviter.
 
 A code holds no cluster key. Only the inviter's node can check its secret.
 """

@@ -86,7 +86,11 @@ class _Message(Struct, frozen=True, array_like=True, kw_only=True):
 
 
 class JoinInquiry(_Message, frozen=True, kw_only=True, tag=1):
-    """A joining device's request for the team and person that an invite is for."""
+    """
+    A joining device's first request, which asks what an invite is for.
+
+    The response names the team and, for a device invite, the person to be linked to.
+    """
 
     device: Key
 
@@ -103,7 +107,7 @@ class JoinApplication(_Message, frozen=True, kw_only=True, tag=2):
 
 
 class JoinOffer(_Message, frozen=True, kw_only=True, tag=3):
-    """The response to an inquiry about a valid invite."""
+    """The inviter's description of a valid invite: which team and person it is for."""
 
     recovery_public_key: Key
     team_name: _Name
@@ -112,7 +116,9 @@ class JoinOffer(_Message, frozen=True, kw_only=True, tag=3):
 
 
 class JoinWelcome(_Message, frozen=True, kw_only=True, tag=4):
-    """The response to a successful application."""
+    """
+    The inviter's confirmation that a joining device was added to the team's roster.
+    """
 
     statements: Annotated[tuple[bytes, ...], Meta(max_length=MAX_WELCOME_STATEMENTS)]
     """The roster statements that admit the device."""
@@ -143,7 +149,7 @@ def invite_id(secret: bytes) -> bytes:
 
 def derive_device_key(identity: Ed25519PrivateKey, code: JoinCode) -> Ed25519PrivateKey:
     """
-    Return the new key with which a node joins, given its current key.
+    Derive the new identity key that a node uses in the team that it is joining.
 
     The key is derived instead of stored. A join that is interrupted after the inviter
     has used up the invite can thus be repeated, although the joiner has saved nothing.
@@ -159,13 +165,17 @@ def derive_device_key(identity: Ed25519PrivateKey, code: JoinCode) -> Ed25519Pri
 
 
 def application_claim(team: Team, header: bytes, handle: str) -> bytes:
-    """Return the bytes that a joining device signs to authenticate its application."""
+    """
+    Return the bytes that a joining device signs to prove that it sent a join request.
+    """
     return _APPLICATION_DOMAIN + team.id + header + handle.encode()
 
 
 class JoinExchange:
     """
-    The joining device's side of one request and response. Use an instance only once.
+    Encrypts one request from a joining device, and decrypts the inviter's response.
+
+    Use an instance only once.
 
     Attributes:
         header: The part of the request that is not encrypted.
@@ -179,7 +189,7 @@ class JoinExchange:
         self._request = b""
 
     def encrypt(self, message: JoinerMessage) -> bytes:
-        """Return the request to send."""
+        """Encrypt a message for the inviter, and return the bytes to send."""
         if self._request:
             raise RuntimeError("an exchange can encrypt only one message")
         cipher = _request_cipher(self._code.secret, self._code.inviter, self.header)
@@ -189,7 +199,7 @@ class JoinExchange:
 
     def decrypt(self, response: bytes) -> InviterMessage:
         """
-        Return the message in a response.
+        Decrypt the inviter's response, verify its signature, and return the message.
 
         Raises:
             DecodeError: This is not the inviter's response to this request.
@@ -220,7 +230,7 @@ class EncryptedJoinRequest(Struct, frozen=True):
 
     @classmethod
     def parse(cls, encoded: bytes) -> Self:
-        """Return the request, or raise ``DecodeError`` if it is too short."""
+        """Wrap a received join request, or raise ``DecodeError`` if it is too short."""
         if len(encoded) <= INVITE_ID_BYTES + KEY_BYTES:
             raise DecodeError("join request", len(encoded), "a header and a message")
         return cls(encoded)
@@ -236,7 +246,7 @@ class EncryptedJoinRequest(Struct, frozen=True):
         return self.encoded[:INVITE_ID_BYTES]
 
     def decrypt(self, secret: bytes, inviter: AuthorKey) -> JoinerMessage:
-        """Return the message, or raise ``DecodeError`` if it is not authentic."""
+        """Decrypt the request with the invite's secret, or raise ``DecodeError``."""
         cipher = _request_cipher(secret, fingerprint_of(inviter), self.header)
         plaintext = _decrypt(cipher, self.encoded[len(self.header) :])
         message: JoinerMessage = _decode(_REQUEST_DECODER, plaintext)

@@ -52,7 +52,7 @@ def apply_to_join(
     offer: JoinOffer, key: Ed25519PrivateKey, handle: str, header: bytes
 ) -> JoinApplication:
     """
-    Build the application that accepts an offer.
+    Build a device's signed request to join the team that an inviter has described.
 
     Its signature covers ``header``, the start of the request that will carry it.
     """
@@ -69,7 +69,9 @@ def verify_welcome(
     offer: JoinOffer, welcome: JoinWelcome, key: Ed25519PrivateKey
 ) -> StoredTeam:
     """
-    Verify that the inviter's welcome admits this device, and return the team's state.
+    Check that the inviter's final response really adds this device to the roster.
+
+    Return the team state for the device to store.
 
     Raises:
         DecodeError: The statements are invalid, or do not admit the device as offered.

@@ -91,7 +91,9 @@ class ClusterKey(Struct, frozen=True, kw_only=True):
         return cls.parse(roster.team, body + signature)
 
     def is_valid_for(self, roster: TeamRoster) -> bool:
-        """Return whether the key was made for this roster by one of its devices."""
+        """
+        Return whether a current device made the key after the roster's latest removal.
+        """
         return self.label == roster.label and self.maker in roster.devices
 
     def __repr__(self) -> str:
@@ -105,7 +107,7 @@ def fingerprint_of(secret: bytes) -> str:
 
 class TeamKeys:
     """
-    The cluster keys of one node.
+    Chooses a node's cluster key in a team, and tracks the old keys that still decrypt.
 
     Attributes:
         chosen: The key that the node tells its peers about. It is None if the node is
@@ -135,7 +137,9 @@ class TeamKeys:
 
     @property
     def ring(self) -> tuple[bytes, ...]:
-        """The secrets that decrypt, starting with the one that encrypts."""
+        """
+        All cluster keys accepted for decryption, starting with the one that encrypts.
+        """
         chosen = [self.chosen.secret] if self.chosen else []
         secrets = [self.in_use, *chosen, *self._retired, *self._unused]
         return tuple(dict.fromkeys(secrets))
@@ -143,13 +147,13 @@ class TeamKeys:
     @property
     def outdated(self) -> frozenset[bytes]:
         """
-        The secrets that predate the latest removal and are now used only to decrypt.
+        The cluster keys that a removed device may know, and that now only decrypt.
         """
         return self._outdated.intersection(self.ring[1:])
 
     @property
     def next_deadline(self) -> float | None:
-        """The time at which ``advance`` next has something to do, if there is one."""
+        """The next time at which a key must be switched to or expires, or None."""
         deadlines = [*self._retired.values(), *self._unused.values()]
         if self.chosen and self.chosen.secret != self.in_use:
             deadlines.append(self._settles_at)

@@ -68,7 +68,7 @@ REMOVED_REASON = "removed"
 
 
 class _Pause(Enum):
-    """An activity that waits for a timer. The values serve as the timers' keys."""
+    """A rate-limited activity of the team state machine, and the key of its timer."""
 
     SENDING = auto()
     VERIFYING = auto()
@@ -151,13 +151,15 @@ class TeamMachine:
 
     @property
     def digest(self) -> bytes:
-        """A hash of the statements, which is the same on nodes that agree."""
+        """A hash of the stored roster statements, for comparison with other nodes."""
         return self._snapshot.digest
 
     @property
     def is_removed(self) -> bool:
         """
-        Whether this device is off the roster. Its removal can still be invalidated.
+        Whether this device has been removed from the team.
+
+        This can become false again, if a later statement invalidates the removal.
         """
         return self.device not in self.roster.devices
 
@@ -174,11 +176,13 @@ class TeamMachine:
     def evidence_for(
         self, device: AuthorKey, disputed: Iterable[AuthorKey] = ()
     ) -> tuple[bytes, ...]:
-        """Return the few statements that show whether a device is on the roster."""
+        """
+        Return the roster statements that prove a device's membership or its removal.
+        """
         return self._snapshot.evidence_for(device, disputed)
 
     def is_shared(self, statement: StatementId) -> bool:
-        """Return whether a linked peer's digest shows that it also has a statement."""
+        """Return whether any linked peer is known to store a roster statement too."""
         digests = (exchange.digest for exchange in self._exchanges.values())
         return statement in self.roster.retained and self._snapshot.digest in digests
 

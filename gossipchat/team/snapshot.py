@@ -20,17 +20,19 @@ from gossipchat.types import AuthorKey
 from gossipchat.wire.frames import MAX_EVIDENCE_BYTES
 
 MAX_EVIDENCE_STATEMENTS = 64
-"""Maximum number of statements that ``evidence_for`` returns."""
+"""Maximum number of roster statements sent as proof of a device's membership or
+removal."""
 
 MAX_DEPARTURES = 8
-"""Maximum number of statements about a device's removal in its evidence."""
+"""Maximum number of statements that remove a device, or that added it and were
+invalidated, to include in the proof of its status."""
 
 _DIGEST_DOMAIN = b"gossipchat roster digest 1\0"
 
 
 class RosterSnapshot:
     """
-    An immutable view of a node's statements.
+    An immutable copy of a node's roster, indexed for exchanging statements with peers.
 
     Building one takes time in proportion to the roster, so it is done outside the
     reactor thread. Its methods are fast.
@@ -77,7 +79,7 @@ class RosterSnapshot:
         self, device: AuthorKey, disputed: Iterable[AuthorKey] = ()
     ) -> tuple[bytes, ...]:
         """
-        Return the statements that show whether a device is on the roster.
+        Return the roster statements that prove a device's membership or its removal.
 
         They convince a node that knows only the team's ID, and also one whose roster is
         out of date. The result is empty for a device that the team has never had.
@@ -139,7 +141,11 @@ def _owner_grants(roster: TeamRoster) -> list[RosterStatement]:
 
 
 def _find_keepers(roster: TeamRoster) -> dict[StatementId, RosterStatement]:
-    """Map each statement to the higher-ranked grant that declares it still valid."""
+    """
+    Map each statement that a higher rank has approved to the approving statement.
+
+    Such approval lets a statement stay valid after its signer loses their role.
+    """
     owner_grants = {statement.id for statement in _owner_grants(roster)}
     keepers: dict[StatementId, RosterStatement] = {}
     for winner in chain.from_iterable(roster.in_force.values()):
@@ -152,7 +158,9 @@ def _find_keepers(roster: TeamRoster) -> dict[StatementId, RosterStatement]:
 
 def _find_departures(roster: TeamRoster) -> dict[AuthorKey, list[RosterStatement]]:
     """
-    Map each device to its removals, and to invalidated statements that admitted it.
+    Map each device to the statements that explain why it may be off the roster.
+
+    These are its removals, and any invalidated statements that had added it.
     """
     departures = defaultdict(list)
     # Valid statements come first, so that a removed device cannot crowd them out.

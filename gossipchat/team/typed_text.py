@@ -18,13 +18,17 @@ _LOOK_ALIKES = str.maketrans("ilo", "110")
 
 
 def encode_typed(prefix: str, content: bytes) -> str:
-    """Return the prefix, followed by the content and a checksum over both."""
+    """
+    Encode bytes as text that a user can retype: a prefix, then checksummed base32.
+    """
     return prefix + _to_base32(content + _checksum(prefix, content))
 
 
 def decode_typed(prefix: str, text: str) -> bytes:
     """
-    Reverse ``encode_typed``, ignoring case and anything but letters and digits.
+    Decode checksummed text, such as an invite code, that a user has pasted or typed.
+
+    Case is ignored, and so is anything other than letters and digits.
 
     Raises:
         ValueError: The prefix is missing, or the text is incomplete or mistyped.
@@ -43,7 +47,7 @@ def decode_typed(prefix: str, text: str) -> bytes:
 
 
 def has_prefix(prefix: str, text: str) -> bool:
-    """Return whether a text starts like a result of ``encode_typed``."""
+    """Return whether typed text starts with a prefix, ignoring case and punctuation."""
     return _normalize(text).startswith(_normalize(prefix))
 
 

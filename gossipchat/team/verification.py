@@ -19,8 +19,8 @@ from gossipchat.team.snapshot import RosterSnapshot
 from gossipchat.types import AuthorKey
 
 MAX_ROUNDS = 8
-"""Maximum number of evaluations per task. Each round can reveal the signers of the next
-rank, and an honest chain needs at most five."""
+"""Maximum number of times that one verification task recomputes the roster. Each round
+can reveal the signers of the next lower rank, and valid input needs at most five."""
 
 
 class ReceivedStatements(Struct, frozen=True, kw_only=True):
@@ -40,7 +40,7 @@ class ReceivedStatements(Struct, frozen=True, kw_only=True):
 
 
 class VerificationResult(Struct, frozen=True, kw_only=True):
-    """The outcome of a ``VerificationTask``."""
+    """The roster that results from verifying new statements, and what was rejected."""
 
     snapshot: RosterSnapshot
     added: tuple[RosterStatement, ...]

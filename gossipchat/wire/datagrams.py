@@ -88,7 +88,7 @@ class ReachabilityReply(ArrayMessage, frozen=True, tag=4):
 
 
 class TypingDatagram(ArrayMessage, frozen=True, tag=5):
-    """A hint that someone is typing. See ``chat.typing_hints``."""
+    """An encrypted typing indicator. See ``chat.typing_hints``."""
 
     box: Annotated[bytes, Meta(max_length=512)]
     """A nonce, followed by the hint, encrypted for the recipient."""
@@ -96,7 +96,9 @@ class TypingDatagram(ArrayMessage, frozen=True, tag=5):
 
 class TransferCall(ArrayMessage, frozen=True, tag=6):
     """
-    Ask a member that the sender cannot dial to open a connection for file transfers.
+    Ask a member to open a connection for file transfers.
+
+    A node sends this when it cannot connect to that member itself.
     """
 
     hop: Key

@@ -160,7 +160,9 @@ class Verdict(ArrayMessage, frozen=True, tag=52):
 
 
 class Evidence(ArrayMessage, frozen=True, tag=53):
-    """Roster statements that admit the sender, or that remove the receiver."""
+    """
+    Roster statements that prove whether one end of a new link belongs to the team.
+    """
 
     statements: tuple[bytes, ...]
 
@@ -404,7 +406,11 @@ class RosterDigest(ArrayMessage, frozen=True, tag=48):
 
 
 class RosterQuery(ArrayMessage, frozen=True, tag=49):
-    """Request the statements with IDs above ``after`` and up to ``through``."""
+    """
+    Request the roster statements that the sender lacks in a range of IDs.
+
+    The range excludes ``after`` and includes ``through``.
+    """
 
     after: Hash
     through: Hash
@@ -444,7 +450,11 @@ class SignedKey(ArrayMessage, frozen=True, tag=51):
 
 
 class InviteQuery(ArrayMessage, frozen=True, tag=60):
-    """A joining device's encrypted request, on a join connection or on a link."""
+    """
+    Carries a joining device's encrypted request to the device that invited it.
+
+    The joining device sends it to any member, which forwards it over a link.
+    """
 
     inviter: Annotated[
         bytes, Meta(min_length=FINGERPRINT_BYTES, max_length=FINGERPRINT_BYTES)
@@ -458,7 +468,11 @@ class InviteQuery(ArrayMessage, frozen=True, tag=60):
 
 
 class InviteDelivery(IntEnum):
-    """What became of an ``InviteQuery``. A forwarding member can lie about this."""
+    """
+    Whether a join request reached the inviter, and if not, why.
+
+    A member that forwards the request can lie about this.
+    """
 
     DELIVERED = 0
     OFFLINE = 1
@@ -467,7 +481,9 @@ class InviteDelivery(IntEnum):
 
 
 class InviteReply(ArrayMessage, frozen=True, tag=61):
-    """The response to an ``InviteQuery``."""
+    """
+    Carries the inviter's response to a joining device, or reports a failed delivery.
+    """
 
     delivery: InviteDelivery
     payload: Annotated[bytes, Meta(max_length=MAX_INVITE_REPLY_BYTES)] = b""
@@ -479,7 +495,11 @@ class InviteReply(ArrayMessage, frozen=True, tag=61):
 
 
 class TransferSegment(ArrayMessage, frozen=True, tag=70):
-    """Messages about files (see ``gossipchat.files.messages``), or pieces of them."""
+    """
+    A frame on a file transfer connection, holding whole or partial messages.
+
+    The messages are defined in ``gossipchat.files.messages``.
+    """
 
     token: _Nonce
     """An unpredictable value, which the receiver repeats in a ``SegmentAck``."""
@@ -493,7 +513,7 @@ class TransferSegment(ArrayMessage, frozen=True, tag=70):
 
 
 class SegmentAck(ArrayMessage, frozen=True, tag=71):
-    """Acknowledge every segment up to the one with this token."""
+    """Acknowledge every ``TransferSegment`` frame up to the one with this token."""
 
     token: _Nonce
 

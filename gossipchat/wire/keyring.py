@@ -155,7 +155,9 @@ class KeyRing:
         return plain
 
     def decrypt_and_classify(self, encrypted: bytes, aad: bytes) -> tuple[bytes, bool]:
-        """Decrypt a message as ``decrypt`` does, and report if its key is retired."""
+        """
+        Decrypt a message, and also return whether a removed device may know its key.
+        """
         if len(encrypted) < OVERHEAD:
             raise DecodeError("encrypted", encrypted, f"at least {OVERHEAD} bytes")
         version = encrypted[0]

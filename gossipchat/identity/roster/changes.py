@@ -210,7 +210,10 @@ def approved_roster(
     roster: TeamRoster, person: PersonId, rank: TeamRank, keep: Collection[StatementId]
 ) -> TeamRoster:
     """
-    Return the roster without the reviewed statements that the user did not approve.
+    Return the roster as it would be without the earlier changes that a user rejected.
+
+    Before a person's role or primary device changes, the user reviews the statements
+    that the change affects. Those that are not in ``keep`` are left out.
     """
     while True:
         review = statements_to_review(roster, person, rank)

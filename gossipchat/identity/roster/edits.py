@@ -1,5 +1,5 @@
 """
-Turn what a user wants to change about a person into signed statements.
+Turn a requested change to a person's role or devices into signed roster statements.
 
 ``changes`` builds single statements. This module chooses which statements an edit
 needs and who has to sign them, and explains why an edit is not allowed.
@@ -84,7 +84,10 @@ class RosterEditor(Struct, frozen=True, kw_only=True):
 
     def review(self, edit: RosterEdit) -> list[RosterStatement]:
         """
-        Return the earlier statements that the user has to keep or discard.
+        Return the earlier roster changes that an edit needs the user to confirm.
+
+        For example, before removing an admin, the user approves or rejects each
+        invitation that the admin signed.
 
         Raises:
             NotPermittedError: The person's rank is too low.
@@ -107,7 +110,7 @@ class RosterEditor(Struct, frozen=True, kw_only=True):
         self, edit: RosterEdit, keep: Collection[StatementId]
     ) -> list[RosterStatement]:
         """
-        Return the statements that carry out an edit.
+        Sign and return the roster statements that carry out an edit.
 
         Args:
             edit: The edit.
@@ -130,7 +133,7 @@ class RosterEditor(Struct, frozen=True, kw_only=True):
 
     def deposed_owner(self, edit: RosterEdit) -> PersonId | None:
         """
-        Return the owner whom an edit would remove from the team, if any.
+        Return the current owner if an edit would replace and remove them, or else None.
 
         Only the owner can sign the grant that lets them stay in the team after
         ownership is transferred.
@@ -183,7 +186,10 @@ class RosterEditor(Struct, frozen=True, kw_only=True):
 
     def _signing_rank(self, edit: RosterEdit) -> TeamRank | None:
         """
-        Return the rank needed to sign an edit, or None if a device list is enough.
+        Return the rank with which this device signs an edit.
+
+        The result is None if the primary device only links or unlinks its own person's
+        other devices, which needs no rank.
         """
         is_own_device_list = (
             edit.person == self.person
@@ -272,7 +278,7 @@ class RosterEditor(Struct, frozen=True, kw_only=True):
 
 def void_in_fair_order(roster: TeamRoster) -> list[RosterStatement]:
     """
-    Return the invalidated statements, ordered so that no signer can crowd out others.
+    List the roster changes that did not take effect, interleaved by signer.
 
     Grants come before device lists, which any member can sign. Within each kind, the
     signers take turns.
@@ -291,7 +297,7 @@ def void_in_fair_order(roster: TeamRoster) -> list[RosterStatement]:
 
 def unmet_intent(roster: TeamRoster, statement: RosterStatement) -> RosterEdit | None:
     """
-    Return the edit that would redo the change in an invalidated statement.
+    Return an edit that retries a roster change that did not take effect.
 
     Returns:
         The edit, or None if there is nothing to repeat. For example, two admins may
@@ -336,7 +342,9 @@ def _restorable(
     roster: TeamRoster, reviewed: Collection[RosterStatement]
 ) -> list[RosterStatement]:
     """
-    Return the inactive statements that discarding a reviewed one could activate.
+    Return the inactive statements that could take effect if the user rejects others.
+
+    ``reviewed`` holds the statements that the user is asked to approve or reject.
 
     A thief can approve a statement in one grant and overrule that grant with another.
     Discarding the second grant would then activate the statement.

@@ -51,7 +51,7 @@ class RosterPerson(Struct, frozen=True, kw_only=True):
     role: TeamRank
     grant: StatementId
     handle: str
-    """The handle that the person was given at admission. It has not been validated."""
+    """The handle with which the person joined the team. It has not been validated."""
     primary: AuthorKey | None
     """The device that signs for the person. It is None in a room, and if the device
     was removed by a concurrent change."""
@@ -120,7 +120,9 @@ def evaluate_in_steps(
     team: Team, statements: Iterable[RosterStatement]
 ) -> Iterator[TeamRoster | None]:
     """
-    Compute a roster in steps. Yield None at each pause point, and the roster last.
+    Compute a roster incrementally, so that the caller can do other work in between.
+
+    The iterator yields None after each step, and finally the roster.
     """
     return _Evaluation(team, statements).run()
 

@@ -1,4 +1,4 @@
-"""Find out from a roster where the history of each former device ends."""
+"""Determine which log entries stay valid after a device is removed from a team."""
 
 from gossipchat.identity.person import PersonId
 from gossipchat.identity.roster.evaluation import TeamRoster
@@ -8,7 +8,7 @@ from gossipchat.types import AuthorKey
 
 class DeviceLimits:
     """
-    The devices for which the roster invalidates some or all log entries.
+    Records which devices' logs are cut short by a removal, and at which entries.
 
     A device is *restricted* if it is not on the roster, or was ever removed or
     unlinked. Its entries are then valid only if their hash chain leads to a *kept
@@ -38,13 +38,17 @@ class DeviceLimits:
 
     def restricts(self, device: AuthorKey) -> bool:
         """
-        Return whether only the entries that a removal keeps are valid for a device.
+        Return whether a device is unknown or has ever been removed from the team.
+
+        Such a device's log is valid only up to the entries that a removal lists.
         """
         return device not in self._unrestricted
 
     def changed_since(self, previous: "DeviceLimits") -> list[AuthorKey]:
         """
-        Return the devices whose valid entries differ from ``previous``, sorted by key.
+        Return the devices whose logs are now limited differently, sorted by key.
+
+        ``previous`` holds the limits from an earlier version of the roster.
         """
         changed = self._unrestricted ^ previous._unrestricted
         changed.update(
@@ -55,7 +59,7 @@ class DeviceLimits:
 
 def _overruled_claims(roster: TeamRoster) -> set[tuple[PersonId, AuthorKey]]:
     """
-    Return the claims on former devices that lose to another person's claim.
+    Return the records to ignore when several people have listed one removed device.
 
     A claim is a pair of a person and a device. A claim on a linked device loses if the
     same key was someone else's first device, because only an admin can admit a first

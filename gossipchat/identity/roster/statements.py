@@ -171,9 +171,11 @@ class RosterGrant(_Change, frozen=True, kw_only=True, tag=1):
     handle: Annotated[str, Meta(max_length=MAX_NAME_CHARACTERS)] = ""
     """The handle that the person was given at admission. It is empty in a room."""
     team_name: Annotated[str, Meta(max_length=MAX_NAME_CHARACTERS)] = ""
-    """The team's name. It is used only from the grant that names the owner."""
+    """The team's name. It is ignored unless this statement appoints the team's
+    owner."""
     terms: bytes = b""
-    """Data that a room attaches to a grant. It has no effect on the roster."""
+    """In a private room's roster, the encoded ``RoomTerms``. Evaluation ignores
+    them."""
 
 
 class DeviceList(_Change, frozen=True, kw_only=True, tag=2):

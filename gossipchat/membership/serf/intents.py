@@ -56,7 +56,11 @@ def broadcast_prune(state: MembershipState, name: NodeName) -> list[Effect]:
 def force_leave(
     state: MembershipState, name: NodeName, now: float, *, prune: bool
 ) -> list[Effect]:
-    """Apply and gossip a leave intent for a member, which refutes it if it is alive."""
+    """
+    Announce that a member has left, like ``serf force-leave``.
+
+    If the member is still alive, it refutes the announcement.
+    """
     intent = LeaveIntent(ltime=state.serf.clock.value, node=name, prune=prune)
     return handle_intent(state, intent, encode_serf(intent), now)
 
