@@ -448,7 +448,9 @@ class SimulatedCluster:
         self._nodes_by_address[site, node.address] = node
 
     def record_action(self, *words: str) -> None:
-        """Report an action to ``on_action``."""
+        """
+        Pass a description of a simulated action to the ``on_action`` callback, if set.
+        """
         if self.on_action is not None:
             self.on_action(" ".join(words))
 
@@ -652,7 +654,7 @@ class SimulatedNode(Process):
         }
 
     def set_identity(self, signing_key: Ed25519PrivateKey) -> None:
-        """Give a node that is not running another identity key."""
+        """Replace the node's identity key. The node must not be running."""
         self.signing_key = signing_key
         self.key = AuthorKey(signing_key.public_key().public_bytes_raw())
 
@@ -692,7 +694,7 @@ class SimulatedNode(Process):
 
     @property
     def team(self) -> TeamMachine:
-        """The team state machine of a node that is known to be running in a team."""
+        """This node's team state machine. The node must be running and in a team."""
         team = self.running_peer.team
         assert team is not None, f"{self.hostname} is not in a team"
         return team

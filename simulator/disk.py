@@ -183,7 +183,12 @@ class SimulatedDisk:
         return Revealed(messages=tuple(revealed), next_due_ms=self.next_due_ms)
 
     def apply_kept(self, request: ApplyKept) -> KeptApplied:
-        """Hide or restore all of a former device's messages, in a single step."""
+        """
+        Hide or restore the messages of a device that was removed from the team.
+
+        Only the entries that the request lists as still valid (*kept*) remain visible.
+        Unlike the real store, this does all the work in one step.
+        """
         if self.write_error:
             return KeptApplied(failed=True)
         device = request.device
@@ -259,7 +264,7 @@ class SimulatedDisk:
 
     def _keys_for(self, batch: Batch) -> dict[bytes, bytes]:
         """
-        Return the known deletion keys for a batch's entries, by the hash of each key.
+        Return the known secret keys that delete entries of a batch, keyed by hash.
         """
         if not self._deletion_keys:
             return {}
@@ -522,7 +527,7 @@ class WriteBackDisk(SimulatedDisk):
         return super().reveal(request)
 
     def apply_kept(self, request: ApplyKept) -> KeptApplied:
-        """Hide or restore a former device's messages, and journal the change."""
+        """Hide or restore a removed device's messages, and journal the change."""
         if not self.write_error:
             self._journal.append(lambda disk: disk.apply_kept(request))
         return super().apply_kept(request)

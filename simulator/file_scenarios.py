@@ -40,7 +40,9 @@ class FileScenario(NatScenario):
         self.corrupted: set[FileRef] = set()
 
     def check_recovery(self) -> list[Violation]:
-        """Check the recovery, and then that the files reach everyone."""
+        """
+        Run the usual recovery checks, then check that every node can fetch the files.
+        """
         violations = super().check_recovery()
         if violations:
             return violations

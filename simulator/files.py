@@ -27,7 +27,7 @@ from simulator.links import LinkOwner, SimulatedLinks
 
 
 class FileOwner(LinkOwner, Protocol):
-    """The node that the files belong to."""
+    """The interface that ``SimulatedFiles`` needs from its simulated node."""
 
     def call_later(self, delay: float, callback: Callable[[], object]) -> None:
         """Start a timer that is canceled if the current process exits."""
@@ -35,7 +35,7 @@ class FileOwner(LinkOwner, Protocol):
 
 class SimulatedFiles:
     """
-    The files of one node. They survive restarts.
+    An in-memory attachment store for one simulated node, which survives restarts.
 
     Attributes:
         contents: The stored form of each complete or partial file.
@@ -115,7 +115,9 @@ class SimulatedFiles:
         return b"".join(chunks)
 
     def restore(self) -> None:
-        """Tell a new process about the files on its disk."""
+        """
+        Report each complete file to the node after it starts, as the real store does.
+        """
         for file, is_kept in self.complete.items():
             replicas = self.replicas.get(file, ())
             self._node.handle(events.FileStored(file, is_kept, replicas))
@@ -174,7 +176,7 @@ class SimulatedFiles:
         return self._node.hostname
 
     def handle(self, event: Event) -> None:
-        """Translate an event about a link, as ``gossipchat.net.transfers`` does."""
+        """Convert a simulated link's event to a file-transfer event for the node."""
         match event:
             case replication.FrameReceived(number, frame):
                 self._node.handle(events.TransferFrameReceived(number, frame))

@@ -1,4 +1,4 @@
-"""Create a team's keys and sign its statements, without any node or invite."""
+"""Build team rosters for tests by signing statements directly, without any nodes."""
 
 from collections.abc import Collection
 from random import Random
@@ -31,10 +31,11 @@ from gossipchat.types import AuthorKey
 
 class RosterBuilder:
     """
-    A team whose private keys are all known to the caller.
+    Build a team's roster for tests, with access to every device's private key.
 
-    Devices have names, and a person's handle is the name of their first device. Each
-    change is signed against all earlier ones, unless it is given another ``view``.
+    Devices are identified by name, and a person's handle is the name of their first
+    device. Each change builds on all earlier ones. To create concurrent changes, pass
+    an older roster as ``view``.
     """
 
     def __init__(
@@ -67,7 +68,9 @@ class RosterBuilder:
     @classmethod
     def of(cls, owner: str, *members: str, admins: Collection[str] = ()) -> Self:
         """
-        Create a team of people with one device each, of whom ``admins`` are admins.
+        Create a team with an owner and the named members, each with one device.
+
+        The members that are also listed in ``admins`` get the admin role.
         """
         team = cls(owner)
         for name in members:
@@ -110,7 +113,10 @@ class RosterBuilder:
         key: Ed25519PrivateKey | None = None,
     ) -> RosterStatement:
         """
-        Link a new device to the primary device ``to``. Pass ``key`` to model a theft.
+        Add a device called ``name`` to the person whose primary device is ``to``.
+
+        The device gets a new private key unless ``key`` is given, which lets a test
+        simulate a stolen key.
         """
         view = view or self.roster
         key = key or self._new_key()
@@ -130,7 +136,9 @@ class RosterBuilder:
         view: TeamRoster | None = None,
         tips: TipsByDevice | None = None,
     ) -> RosterStatement:
-        """Remove a device, as the primary device of the same person."""
+        """
+        Remove a device with a statement signed by its person's primary device, ``by``.
+        """
         view = view or self.roster
         devices = view.people[self.person(by)].devices
         remaining = [proof for proof in devices if proof.device != self.device(name)]
@@ -145,14 +153,19 @@ class RosterBuilder:
         tips: TipsByDevice | None = None,
     ) -> RosterStatement:
         """
-        Remove the person who owns a device, leaving their roster statements valid.
+        Remove the person who owns the device ``name`` from the team.
+
+        The roster changes that this person signed earlier, such as invitations, stay
+        valid.
         """
         return self._grant(by, name, None, [], view=view, tips=tips)
 
     def remove_device(
         self, name: str, *, by: str, tips: TipsByDevice | None = None
     ) -> RosterStatement:
-        """Remove one of a person's devices, as someone of a higher rank."""
+        """
+        Remove one device with a statement signed by ``by``, who outranks its person.
+        """
         listed = self.roster.people[self.person(name)]
         remaining = [proof for proof in listed.devices if proof != self.proofs[name]]
         return self._grant(by, name, listed.role, remaining, view=None, tips=tips)
@@ -165,7 +178,7 @@ class RosterBuilder:
         by: str | None = None,
         view: TeamRoster | None = None,
     ) -> RosterStatement:
-        """Promote or demote a device's person."""
+        """Change the role of the person who owns the device ``name``."""
         view = view or self.roster
         devices = list(view.people[self.person(name)].devices)
         return self._grant(by, name, role, devices, view=view)
@@ -174,7 +187,10 @@ class RosterBuilder:
 
     def cluster_key(self) -> ClusterKey:
         """
-        Return a cluster key for the current roster, signed by the owner and cached.
+        Return a cluster key for the current roster, signed by the owner.
+
+        The same key is returned until a roster change, such as a removal, calls for a
+        new one.
         """
         roster = self.roster
         if roster.label not in self._cluster_keys:
@@ -184,7 +200,9 @@ class RosterBuilder:
         return self._cluster_keys[roster.label]
 
     def stored(self, name: str, *, has_key: bool = True) -> StoredTeam:
-        """Return the state of a device that has all statements so far."""
+        """
+        Return the team state that a device would have on disk if it were up to date.
+        """
         return StoredTeam(
             recovery_public_key=public_key_of(self.recovery_key),
             person=self.person(name),

@@ -35,7 +35,9 @@ its seeds."""
 
 
 class TeamChecker(InvariantChecker):
-    """An ``InvariantChecker`` that also watches the links of a team's devices."""
+    """
+    An ``InvariantChecker`` that also checks that removed devices are disconnected.
+    """
 
     def __init__(self, cluster: SimulatedCluster) -> None:
         super().__init__(cluster)
@@ -43,7 +45,12 @@ class TeamChecker(InvariantChecker):
         """The hostnames of the devices that any node has ever considered removed."""
 
     def shared_entries(self, node: SimulatedNode) -> list[tuple[int, EntryId, bytes]]:
-        """Return a node's entries, except those that a device's removal invalidated."""
+        """
+        Return the entries on a node's disk that every node must eventually have.
+
+        A removed device's entries are included only up to the point that its removal
+        declares valid.
+        """
         roster = node.team.roster
         last_kept: Counter[FeedId] = Counter()
         for (_, device), former in roster.former_devices.items():
@@ -78,7 +85,10 @@ class TeamChecker(InvariantChecker):
         self, node: SimulatedNode, request_id: Hashable, reason: str
     ) -> None:
         """
-        Report a refused request, unless it is a roster change or the node was removed.
+        Report a refused request as a violation, unless the refusal is expected.
+
+        Refusals are expected for roster changes, and for any request on a removed
+        device.
         """
         if node.hostname in self.removed or isinstance(request_id, RosterChangeId):
             return
@@ -102,7 +112,11 @@ class TeamScenario(FaultScenario):
         self.team.start_all(size, admins=["n1", "n2"])
 
     def start(self, node: SimulatedNode) -> None:
-        """Restart a node with a seed, since everyone it knows may have been removed."""
+        """
+        Restart a node with the owner's host as its seed.
+
+        The node needs a seed because every member that it knows may have been removed.
+        """
         seeds = [] if node.hostname == OWNER_HOST else [OWNER_HOST]
         self.cluster.start(node.hostname, seeds)
 
@@ -140,7 +154,12 @@ class TeamScenario(FaultScenario):
         )
 
     def random_signer(self, rank: TeamRank) -> SimulatedNode | None:
-        """Choose a primary device that believes that it has at least a given rank."""
+        """
+        Choose a running primary device whose person has at least the given rank.
+
+        Each device is judged by its own copy of the roster. The result is None if no
+        device qualifies.
+        """
         candidates = []
         for node in self.cluster.running_nodes:
             person = node.team.roster.people.get(node.team.person)
@@ -150,7 +169,9 @@ class TeamScenario(FaultScenario):
         return self.rng.choice(candidates) if candidates else None
 
     def random_subordinate(self, signer: SimulatedNode) -> SimulatedNode | None:
-        """Choose a device of someone whom the signer believes that it outranks."""
+        """
+        Choose a device whose person ranks below the signer on the signer's roster.
+        """
         roster = signer.team.roster
         rank = roster.people[signer.team.person].role
         candidates = [
@@ -178,7 +199,7 @@ def invite(scenario: FaultScenario) -> None:
 
 
 def link(scenario: FaultScenario) -> None:
-    """Let someone link another device."""
+    """Make a random person add another device to the team."""
     assert isinstance(scenario, TeamScenario)
     signer = scenario.random_signer(TeamRank.MEMBER)
     name = scenario.new_hostname()

@@ -36,7 +36,7 @@ CHANGE_TIMEOUT = 10.0
 
 
 class RosterChangeId(Struct, frozen=True):
-    """The ID of a request to add a statement."""
+    """A request ID that identifies a simulated roster change by its statement's ID."""
 
     statement: bytes
 
@@ -89,31 +89,41 @@ class SimulatedTeam:
         role: TeamRank = TeamRank.MEMBER,
         site: Site | None = None,
     ) -> None:
-        """Admit a new person, and start their device unless the signer's disk fails."""
+        """
+        Add a new person to the roster, and start their device.
+
+        The device is not started if the inviter, ``by``, fails to persist the change.
+        """
         statement = self.builder.invite(name, role, by=by, view=self.roster_of(by))
         self._admit(name, by, statement, site)
 
     def link(self, name: str, *, to: str, site: Site | None = None) -> None:
-        """Link a new device to a primary device, and start it as ``invite`` does."""
+        """
+        Add a device to the person whose primary device is ``to``, and start it.
+
+        The device is not started if ``to`` fails to persist the change.
+        """
         statement = self.builder.link(name, to=to, view=self.roster_of(to))
         self._admit(name, to, statement, site)
 
     def unlink(self, name: str, *, by: str) -> None:
-        """Remove a device, as its person's primary device."""
+        """Make the primary device ``by`` remove another device of the same person."""
         view = self.roster_of(by)
         statement = self.builder.unlink(name, by=by, view=view, tips=self._tips(by))
         self._submit(by, statement, "unlink", name)
 
     def remove(self, name: str, *, by: str = OWNER_HOST) -> None:
         """
-        Remove a device's person, keeping all of their entries that the signer has.
+        Make the device ``by`` remove the person who owns the device ``name``.
+
+        The person's log entries that ``by`` has already received stay valid.
         """
         view = self.roster_of(by)
         statement = self.builder.remove(name, by=by, view=view, tips=self._tips(by))
         self._submit(by, statement, "remove", name)
 
     def set_role(self, name: str, role: TeamRank) -> None:
-        """Promote or demote a device's person, as the owner."""
+        """Make the team's owner change the role of the person who owns a device."""
         statement = self.builder.set_role(name, role, view=self.roster_of(OWNER_HOST))
         self._submit(OWNER_HOST, statement, f"make_{role.name.lower()}", name)
 
@@ -194,8 +204,9 @@ class SimulatedTeam:
         """
         Yield a description of each way in which the team has not yet converged.
 
-        In a converged team, the members have the same statements and the same key,
-        which no outsider has seen. Each lists exactly the members as alive.
+        In a converged team, all members have the same roster statements and the same
+        cluster key, and no device outside the roster has seen that key. Every member
+        also sees all members, and no other nodes, as alive.
         """
         owner = self.cluster.nodes[OWNER_HOST].team
         members = self.members

@@ -1,5 +1,5 @@
 """
-Carry messages about files to any member, over connections that are opened on demand.
+Send file-transfer messages to any member, over connections opened on demand.
 
 To reach a member, a node tries these *hops* in order:
 
@@ -50,7 +50,8 @@ MAX_BACKLOG_BYTES = 8 << 20
 ``PacedConnection``) is discarded."""
 
 MAX_WAITING_MESSAGES = 256
-"""Maximum number of messages that wait for a path to one member."""
+"""Maximum number of messages that are queued for one member while this node is still
+trying to connect to it."""
 
 IDLE_TIMEOUT = 30.0
 """Seconds after which an unused connection is closed."""
@@ -71,7 +72,7 @@ CALL_INTERVAL = 1.0
 
 
 class Delivery(NamedTuple):
-    """A message from a member."""
+    """A file-transfer message from a member, or a notice that its connection failed."""
 
     peer: AuthorKey
     message: PeerMessage | None
@@ -100,15 +101,18 @@ class _PathSearch(Struct):
 
 class TransferChannels:
     """
-    All of a node's transfer connections, and the paths that lead over them.
+    A node's file-transfer connections, and the routes to members that use them.
+
+    A *path* to a member is either a direct connection to the member, or a connection to
+    a relay that forwards messages to it. Paths are set up on demand.
 
     Args:
         members: The member list.
         effects: The list to which effects are appended.
-        secret: See ``SegmentSender``.
+        secret: Random bytes that keep peers from acknowledging unreceived data.
 
     Attributes:
-        inbox: What has arrived for the layers above. The caller empties it.
+        inbox: The received messages and failure notices. The caller empties it.
         sender: Sends the queued messages. The caller runs it after each event.
     """
 
@@ -128,7 +132,7 @@ class TransferChannels:
     @property
     def is_active(self) -> bool:
         """
-        Whether any connection or path search exists, so ``tick`` has to be called.
+        Whether ``tick`` needs to be called: a connection is open or is being set up.
         """
         return bool(self._connections or self._searches)
 
@@ -143,16 +147,19 @@ class TransferChannels:
         )
 
     def has_path(self, peer: AuthorKey) -> bool:
-        """Return whether messages for a member can be sent without delay."""
+        """Return whether a member is already connected, directly or through a relay."""
         return self._connection_toward(peer) is not None
 
     def is_direct(self, peer: AuthorKey) -> bool:
-        """Return whether there is a connection to a member."""
+        """Return whether a member is connected directly, and not through a relay."""
         return peer in self._direct
 
     def room_for(self, peer: AuthorKey) -> int:
         """
-        Return how many more bytes of blocks fit into the send window for a member.
+        Return how many more bytes of file data should be queued for a member.
+
+        This is the connection's send window minus the file data that is already queued.
+        It can be negative, and is 0 if the member is not connected.
         """
         connection = self._connection_toward(peer)
         if connection is None:
@@ -161,7 +168,7 @@ class TransferChannels:
         return int(connection.window.size) - connection.lane_bytes.get(lane, 0)
 
     def send(self, peer: AuthorKey, message: TransferMessage, now: float) -> None:
-        """Queue a message for a member, and find a path to it if necessary."""
+        """Queue a message for a member, and connect to the member if necessary."""
         local = self._members.local
         connection = self._connection_toward(peer)
         if connection is None:
@@ -190,9 +197,11 @@ class TransferChannels:
 
     def handle_call(self, caller: AuthorKey, hop: AuthorKey, now: float) -> None:
         """
-        Connect to a member that cannot dial us, or to the relay that it has chosen.
+        Handle a ``TransferCall``, a datagram in which a member asks us to connect.
 
-        The datagram is not authenticated, so it must not disturb an existing path.
+        This node dials ``hop``, which is either the caller itself or a relay that the
+        caller has chosen. The datagram is not authenticated, so it must not disturb an
+        existing connection.
         """
         if len(self._searches) >= MAX_CONNECTIONS // 2:
             return
@@ -205,7 +214,9 @@ class TransferChannels:
             self.send(hop, ready, now)
 
     def tick(self, now: float) -> None:
-        """Close idle and stalled connections, and advance the searches for paths."""
+        """
+        Close idle and stalled connections, and retry or time out connection attempts.
+        """
         for connection in list(self._connections.values()):
             if now - connection.waiting_since > ACK_TIMEOUT:
                 self._close(connection, "silent")
@@ -302,7 +313,11 @@ class TransferChannels:
         return sum(connection.backlog for connection in self._connections.values())
 
     def _drop_longest_lane(self) -> None:
-        """Discard the largest outgoing queue. Its recipient will time out."""
+        """
+        Discard the largest queue of outgoing messages, to free memory.
+
+        The recipient is not notified, and its requests will time out.
+        """
         lanes: list[tuple[int, PacedConnection, Hashable]] = [
             (size, connection, lane)
             for connection in self._connections.values()

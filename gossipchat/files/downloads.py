@@ -1,5 +1,8 @@
 """
-Schedule the downloads of requested files, replicas and repairs, and retry them.
+Schedule and retry file downloads.
+
+A node downloads a file because a user has requested it, to store a backup copy (a
+*replica*) for the uploader, or to repair its own corrupt copy.
 
 Only a few downloads run at a time. The limits are per uploader, so that a member whose
 files arrive slowly, or do not exist, delays only downloads of its own files. Replicas
@@ -59,7 +62,7 @@ class PendingDownload(Struct):
     """Whether a user is waiting for the file, or it is being repaired."""
     is_replica: bool = False
     requesters: list[AuthorKey] = field(default_factory=list)
-    """The members that have asked this node to keep the file."""
+    """The members that have asked this node to store a replica of the file."""
     phase: _Phase = _Phase.WAITING
     due_at: float = -inf
     retry_delay: float = INITIAL_RETRY_DELAY
@@ -74,7 +77,7 @@ class DownloadQueue:
 
     Args:
         members: The member list.
-        channels: The paths to other members.
+        channels: The transfer connections to other members.
         effects: The list to which effects are appended.
 
     Attributes:
@@ -98,7 +101,7 @@ class DownloadQueue:
         return self._next_start_at
 
     def want(self, file: FileRef, *, is_replica: bool = False) -> None:
-        """Fetch a file, and keep trying for as long as nobody has it."""
+        """Queue a download that is retried until some member can provide the file."""
         download = self._downloads.setdefault(file, PendingDownload(file))
         download.is_wanted = True
         download.is_replica |= is_replica
@@ -108,7 +111,12 @@ class DownloadQueue:
             self._report(download, DownloadStage.SEARCHING)
 
     def cancel(self, file: FileRef) -> None:
-        """Stop fetching a file, unless it is a replica or is already being fsynced."""
+        """
+        Cancel a user's download of a file.
+
+        The download continues in the background if this node also needs the file as a
+        replica. It is too late to cancel once the file is being synced to disk.
+        """
         download = self._downloads.get(file)
         if download is None or download.phase is _Phase.FINISHING:
             return
@@ -121,7 +129,11 @@ class DownloadQueue:
         self.remove(file)
 
     def replicate(self, file: FileRef, requester: AuthorKey) -> bool:
-        """Fetch a file as a replica, or return False if too many are queued."""
+        """
+        Queue the download of a file that a member has asked this node to back up.
+
+        The result is False if the request is refused because too many are queued.
+        """
         download = self._downloads.get(file)
         if download is None or not download.requesters:
             queued = self._queued_replicas
@@ -140,7 +152,11 @@ class DownloadQueue:
         return True
 
     def remove(self, file: FileRef) -> PendingDownload | None:
-        """Forget a download without telling the store, and return it."""
+        """
+        Remove a file's download from the queue, and return the download, if any.
+
+        The file store is not notified.
+        """
         self.fetches.pop(file, None)
         download = self._downloads.pop(file, None)
         if download is not None:
@@ -159,7 +175,7 @@ class DownloadQueue:
     # --- Responses from the store -----------------------------------------------------
 
     def handle_opened(self, opened: events.DownloadOpened) -> None:
-        """Start looking for a file's missing blocks."""
+        """Start fetching a file's missing blocks, now that the store has opened it."""
         file = opened.file
         download = self._downloads.get(file)
         if download is None or download.phase is not _Phase.OPENING:
@@ -209,7 +225,9 @@ class DownloadQueue:
     # --- Making progress --------------------------------------------------------------
 
     def tick(self, now: float) -> None:
-        """Apply the timeouts, and report progress."""
+        """
+        Time out unresponsive members, and report the progress of running downloads.
+        """
         for file, fetch in self.fetches.items():
             fetch.expire(now)
             stage = DownloadStage.SEARCHING

@@ -28,7 +28,8 @@ class FileStored(Struct, frozen=True):
 
     file: FileRef
     is_kept: bool
-    """True for our own file or a replica, and False for a cached download."""
+    """True for our own upload or a replica (a backup copy for another member), and
+    False for a cached download."""
     replicas: tuple[AuthorKey, ...] = ()
     """The members that were known to have a replica before the restart, from the last
     ``ReplicasChanged``."""
@@ -45,7 +46,12 @@ class FileWanted(Struct, frozen=True):
 
 
 class FileUnwanted(Struct, frozen=True):
-    """A user has canceled a download. It continues if the file is also a replica."""
+    """
+    A user has canceled a download.
+
+    The download continues in the background if this node also needs the file as a
+    replica (a backup copy for its uploader).
+    """
 
     file: FileRef
 
@@ -55,7 +61,8 @@ class FileRemoved(Struct, frozen=True):
 
     file: FileRef
     is_evicted: bool = False
-    """Whether the file still exists elsewhere, so that it needs another replica."""
+    """Whether the file was removed only to free space, so that another member has to
+    take over this node's replica."""
 
 
 class FileDamaged(Struct, frozen=True):
@@ -86,11 +93,11 @@ class OpenDownload(Struct, frozen=True):
 
 
 class DownloadOpened(Struct, frozen=True):
-    """The store is ready for a file's blocks."""
+    """The store has opened a file for download, and is ready to write its blocks."""
 
     file: FileRef
     missing: bytes
-    """The result of ``find_missing_chunks``."""
+    """One byte for each chunk of the file: 1 if it has to be fetched, else 0."""
 
 
 class WriteBlocks(Struct, frozen=True):
@@ -117,7 +124,7 @@ class FinishDownload(Struct, frozen=True):
 
 
 class DownloadFinished(Struct, frozen=True):
-    """A downloaded file would now survive a power failure."""
+    """A downloaded file is complete and has been synced to disk."""
 
     file: FileRef
 
@@ -148,7 +155,7 @@ class ReadBlocks(Struct, frozen=True):
 
 
 class BlocksRead(Struct, frozen=True):
-    """The response to ``ReadBlocks``."""
+    """The store has read the file blocks that a ``ReadBlocks`` effect asked for."""
 
     request: ReadBlocks
     blocks: tuple[bytes | None, ...]
@@ -160,7 +167,7 @@ class BlocksRead(Struct, frozen=True):
 
 
 class DownloadStage(Enum):
-    """What a download is doing."""
+    """The status of a download, as it is reported to the user."""
 
     SEARCHING = "searching"
     """Waiting for its turn, or looking for a member that has the file."""
@@ -185,10 +192,11 @@ class DownloadProgress(Struct, frozen=True):
 
 class ReplicasChanged(Struct, frozen=True):
     """
-    The replicas of a file, or its prospects of getting more, have changed.
+    The replication status of a file has changed.
 
-    This occurs only for our own files and for replicas. The store should persist the
-    replicas.
+    A member has gained or lost its backup copy (*replica*), or the search for more
+    replicas has stalled or resumed. This is reported only for files that this node has
+    uploaded or is a replica of. The store should persist the list of replicas.
     """
 
     file: FileRef
@@ -218,7 +226,9 @@ class DialTransfer(Struct, frozen=True):
 
 
 class TrustTransfer(Struct, frozen=True):
-    """Lift the limits for unauthenticated peers from a connection."""
+    """
+    Exempt a member's transfer connection from the limits on unauthenticated peers.
+    """
 
     connection: int
 
@@ -238,7 +248,7 @@ class EndTransfer(Struct, frozen=True):
 
 
 class TransferOpened(Struct, frozen=True):
-    """A transfer connection has completed the same handshake as a link."""
+    """A file-transfer connection has completed its handshake and is ready for use."""
 
     connection: int
     peer: AuthorKey
@@ -246,7 +256,7 @@ class TransferOpened(Struct, frozen=True):
 
 
 class TransferDialFailed(Struct, frozen=True):
-    """A ``DialTransfer`` effect has failed."""
+    """An attempt to open a file-transfer connection to a member has failed."""
 
     peer: AuthorKey
 

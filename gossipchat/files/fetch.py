@@ -73,7 +73,7 @@ class FileFetch:
         file: The file.
         missing: One byte for each chunk, which is 1 if the chunk is needed.
         candidates: The members to ask, most promising first.
-        channels: The paths to other members.
+        channels: The transfer connections to other members.
         effects: The list to which effects are appended.
 
     Attributes:
@@ -126,7 +126,9 @@ class FileFetch:
     @property
     def is_exhausted(self) -> bool:
         """
-        Whether no member is left to ask for the file, and no block awaits writing.
+        Whether this attempt has run out of members to fetch the file from.
+
+        This becomes true only after all received blocks have been written.
         """
         has_hope = self._sources or self._asked_at or self._candidates
         return not has_hope and self._is_flushed
@@ -137,7 +139,7 @@ class FileFetch:
 
     def advance(self, max_blocks: int, now: float) -> None:
         """
-        Write received blocks, look for holders, and request more blocks.
+        Write received blocks, look for members with the file, and request more blocks.
 
         Args:
             max_blocks: This fetch's share of the blocks that may be in memory.
@@ -167,7 +169,9 @@ class FileFetch:
                 self.drop(peer)
 
     def drop(self, peer: AuthorKey) -> None:
-        """Stop expecting anything from a member in this attempt."""
+        """
+        Stop using a member as a source for this attempt, and ignore its responses.
+        """
         self._asked_at.pop(peer, None)
         self._sources.pop(peer, None)
 
@@ -183,7 +187,11 @@ class FileFetch:
         self._writing = 0
 
     def handle_block(self, peer: AuthorKey, block: FileBlock, now: float) -> None:
-        """Verify a block and queue it for writing, or drop the member that sent it."""
+        """
+        Verify a received block and queue it for writing.
+
+        If the block is invalid, its sender is no longer used as a source.
+        """
         source = self._sources.get(peer)
         if source is None or block.number not in source.requested:
             return

@@ -39,7 +39,9 @@ _CHUNK_PURPOSE = b"gossipchat file chunk 1"
 
 class FileEncryptor:
     """
-    Encrypt a file piece by piece. The outputs, in order, are the stored file.
+    Encrypt a file incrementally into the format in which attachments are stored.
+
+    Concatenate the bytes that ``update`` and ``finish`` return to get the stored file.
 
     Args:
         uploader: This node's key.
@@ -56,7 +58,7 @@ class FileEncryptor:
 
     def update(self, plaintext: bytes) -> bytes:
         """
-        Add any amount of plaintext, and return the chunks that it completes.
+        Add plaintext, and return the encrypted chunks that are now complete, if any.
 
         Raises:
             UsageError: The file exceeds ``MAX_FILE_BYTES``.
@@ -71,7 +73,12 @@ class FileEncryptor:
         return b"".join(chunks)
 
     def finish(self) -> tuple[bytes, FileRef]:
-        """Return the rest of the stored file, and the reference to the file."""
+        """
+        Finish encrypting, and return the remaining bytes and the file's ``FileRef``.
+
+        The remaining bytes are the final partial chunk, if any, and the index of chunk
+        hashes.
+        """
         has_short_chunk = bool(self._buffer) or self._size == 0
         last_chunk = self._encrypt_next_chunk() if has_short_chunk else b""
         step = CHUNKS_PER_PAGE * HASH_BYTES
@@ -105,7 +112,11 @@ def decrypt_chunk(key: bytes, number: int, chunk: bytes) -> bytes:
 
 
 def is_valid_page(file: FileRef, number: int, page: bytes) -> bool:
-    """Check the page with the given block number against the file's digest."""
+    """
+    Check one page of a file's index of chunk hashes against the file's digest.
+
+    ``number`` is the page's block number.
+    """
     _, length = file.locate(number)
     header_bytes = file.page_count * HASH_BYTES
     if len(page) != length or sha256(page[:header_bytes]).digest() != file.digest:
@@ -115,7 +126,11 @@ def is_valid_page(file: FileRef, number: int, page: bytes) -> bool:
 
 
 def is_valid_chunk(file: FileRef, number: int, chunk: bytes, page: bytes) -> bool:
-    """Check a chunk against its page, which must already have been verified."""
+    """
+    Check an encrypted chunk against its hash in a page of the file's index.
+
+    The page must already have been verified.
+    """
     start = _hash_offset(file, number)
     return _matches(file, number, chunk, page[start : start + HASH_BYTES])
 
@@ -135,7 +150,9 @@ def read_block(file: FileRef, number: int, read_at: ReadAt) -> bytes | None:
 
 def find_missing_chunks(file: FileRef, read_at: ReadAt) -> bytes:
     """
-    Verify a partial or damaged file. This reads all of it, so it can take seconds.
+    Find the chunks of a partial or corrupt file that have to be downloaded.
+
+    This reads and verifies the whole file, so it can take seconds.
 
     Returns:
         One byte for each chunk: 1 if the chunk or its page has to be fetched, else 0.

@@ -43,7 +43,8 @@ TICK_INTERVAL = 0.25
 """Seconds between checks of timeouts while there are connections or downloads."""
 
 MAX_KEEP_QUERIES_PER_TICK = 32
-"""Maximum number of requests for replicas that are considered from one member."""
+"""Maximum number of requests to store a replica that are considered from one member in
+one tick."""
 
 Input = events.Event | TimerFired | DatagramMessage | MemberIdentified | RosterChanged
 
@@ -54,7 +55,7 @@ class _Tick(NamedTuple):
 
 class FileTransfers:
     """
-    One node's part in storing and transferring files, without any I/O.
+    The sans-I/O state machine that downloads, serves and replicates attachments.
 
     Args:
         members: The member list.
@@ -75,7 +76,7 @@ class FileTransfers:
         self._ticked_at = -inf
 
     def memory_usage(self) -> list[MemoryUsage]:
-        """Return the usage of this state machine's budgets."""
+        """Return the memory usage of the queues of outgoing file-transfer messages."""
         return [self._channels.memory_usage()]
 
     def handle(self, event: Input, now: float) -> list[Effect]:
@@ -94,7 +95,7 @@ class FileTransfers:
         return effects
 
     def _advance(self, now: float) -> None:
-        """Handle the received messages, advance the downloads, and send what fits."""
+        """Handle received messages, advance the downloads, and send queued output."""
         inbox = self._channels.inbox
         while True:
             while inbox:

@@ -1,4 +1,4 @@
-"""What transfers need to know about the other members, and how members are ranked."""
+"""The member list as file transfers see it, and the ranking that places replicas."""
 
 from collections.abc import Iterator
 from hashlib import sha256
@@ -22,13 +22,15 @@ class MemberView(Protocol):
         """Whether this node cannot accept connections."""
 
     def is_member(self, key: AuthorKey) -> bool:
-        """Return whether a node is in the member list, and on the roster of a team."""
+        """Return whether a node is in the member list and, in a team, on the roster."""
 
     def is_live(self, key: AuthorKey) -> bool:
         """Return whether a member is alive or suspect."""
 
     def absence_of(self, key: AuthorKey, now: float) -> float:
-        """Return the seconds since a member was live, or infinity for a stranger."""
+        """
+        Return the seconds since a member was last live, or infinity if it is unknown.
+        """
 
     def storing_members(self) -> Iterator[AuthorKey]:
         """Iterate over the other live members that can store files."""
@@ -42,7 +44,7 @@ class MemberView(Protocol):
 
 def rank_members(members: MemberView, file: FileRef, count: int) -> list[AuthorKey]:
     """
-    Return the live members that are first in line to keep a file, best first.
+    Return the best ``count`` live members to store a copy of a file, best first.
 
     This is rendezvous hashing (Thaler and Ravishankar, 1998). Nodes agree on the order
     without coordinating, and a member that comes or goes does not reorder the others.

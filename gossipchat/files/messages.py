@@ -34,7 +34,7 @@ class Holding(IntEnum):
     REFUSED = 1
     """The member has no room for the file, or has evicted it."""
     FETCHING = 2
-    """The member has agreed to keep the file, and will report when it has synced it."""
+    """The member has agreed to store a replica, and will report when it is on disk."""
     CACHED = 3
     """The member can serve the file, but does not promise to keep it."""
     KEPT = 4
@@ -62,7 +62,12 @@ class FileQuery(_FileMessage, frozen=True, tag=0):
 
 
 class FileReport(_FileMessage, frozen=True, tag=1):
-    """The response to a ``FileQuery``, or news about a replica."""
+    """
+    Tell a member whether the sender has a copy of a file.
+
+    This is the response to a ``FileQuery``. It is also sent unprompted, for example
+    when the sender has finished storing a replica or has evicted one.
+    """
 
     holding: Holding
 
@@ -76,15 +81,20 @@ class BlockRequest(_FileMessage, frozen=True, tag=2):
 
 
 class FileBlock(_FileMessage, frozen=True, tag=3):
-    """A requested block."""
+    """One block of a file, sent in response to a ``BlockRequest``."""
 
     number: _BlockNumber
     data: bytes
-    """The block, or nothing if the sender's copy of it is corrupt."""
+    """The block's contents, or empty bytes if the sender cannot provide the block."""
 
 
 class PathReady(_Message, frozen=True, tag=4):
-    """An empty message that tells the receiver by which route to reach the sender."""
+    """
+    An empty message that announces a new transfer route.
+
+    The receiver learns that it can reach the sender over the connection or relay
+    through which this message arrived.
+    """
 
 
 PeerMessage = FileQuery | FileReport | BlockRequest | FileBlock | PathReady
@@ -99,7 +109,9 @@ class RelayedMessage(_Message, frozen=True, tag=5):
 
 
 class RelayFailure(_Message, frozen=True, tag=6):
-    """A relay has dropped messages for a member."""
+    """
+    A relay's notice that it dropped a message because ``target`` is not connected.
+    """
 
     target: Key
 

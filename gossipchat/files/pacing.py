@@ -1,5 +1,5 @@
 """
-Send on transfer connections without filling the queues of the network.
+Pace file transfers so that they do not delay chat messages and pings.
 
 TCP fills the queue of the slowest hop, which on a home router can hold seconds of data.
 Chat messages and pings would wait in the same queue. A sender therefore limits its
@@ -74,7 +74,12 @@ MESSAGE_OVERHEAD = 64
 
 
 class PauseEnded(NamedTuple):
-    """The key of the timer that ends a pause."""
+    """
+    The key of the timer that resumes file transfers after a brief pause.
+
+    The pause lets network queues drain, so that the minimum round-trip time can be
+    measured.
+    """
 
 
 class _SentSegment(NamedTuple):
@@ -86,7 +91,9 @@ class _SentSegment(NamedTuple):
 
 class DelayWindow:
     """
-    The number of bytes that may be unacknowledged on one connection.
+    A connection's congestion window, which shrinks as the round-trip time rises.
+
+    The window is the number of bytes that may be sent but not yet acknowledged.
 
     Attributes:
         size: The current window in bytes.
@@ -165,19 +172,21 @@ class PacedConnection:
         return self._unacked[0].sent_at if self._unacked else inf
 
     def enqueue(self, lane: Hashable, message: bytes) -> None:
-        """Add an encoded message to a lane."""
+        """Add an encoded message to one of the connection's outgoing queues (lanes)."""
         size = len(message) + MESSAGE_OVERHEAD
         self._lanes.setdefault(lane, deque()).append(message)
         self.lane_bytes[lane] = self.lane_bytes.get(lane, 0) + size
         self.backlog += size
 
     def drop_lane(self, lane: Hashable) -> None:
-        """Discard the messages in a lane."""
+        """Discard all messages in one of the connection's outgoing queues (lanes)."""
         self._lanes.pop(lane, None)
         self.backlog -= self.lane_bytes.pop(lane, 0)
 
     def next_segment_size(self, max_window: int) -> int:
-        """Return the size of the segment that may be sent now, or 0 if none may."""
+        """
+        Return how many bytes the next segment may carry, or 0 if none can be sent now.
+        """
         if not self.has_output or len(self._unacked) >= MAX_UNACKED_SEGMENTS:
             return 0
         window = min(int(self.window.size), max_window)
@@ -185,7 +194,11 @@ class PacedConnection:
         return size if self.in_flight + size <= window else 0
 
     def take_segment(self, max_size: int, token: bytes, now: float) -> TransferSegment:
-        """Remove up to ``max_size`` bytes from the lanes, and record them as sent."""
+        """
+        Build the next segment from up to ``max_size`` bytes of queued messages.
+
+        The segment counts as in flight until the peer acknowledges its ``token``.
+        """
         parts: list[bytes] = []
         size = 0
         while self.has_output and size < max_size and len(parts) < MAX_SEGMENT_PARTS:
@@ -205,7 +218,7 @@ class PacedConnection:
 
     def acknowledge(self, token: bytes, now: float) -> None:
         """
-        Record that the peer has received every segment up to the one with a token.
+        Process a cumulative ack for the segment with this token and all earlier ones.
 
         Raises:
             DecodeError: No unacknowledged segment has this token.
@@ -276,7 +289,7 @@ class SegmentSender:
         self._aged_at = -inf
 
     def send(self, now: float) -> list[Effect]:
-        """Send as much as the windows allow."""
+        """Send as much queued data as each connection's congestion window allows."""
         ready = [item for item in self._connections if item.has_output]
         if self._is_paused or not ready:
             return []
@@ -294,7 +307,12 @@ class SegmentSender:
         return effects
 
     def end_pause(self, now: float) -> list[Effect]:
-        """Send a small segment on each busy connection while the queue is empty."""
+        """
+        Resume sending after the pause that lets network queues drain.
+
+        Each busy connection sends one small segment, which measures its round-trip time
+        without any queueing delay.
+        """
         self._is_paused = False
         effects: list[Effect] = []
         for connection in self._connections:

@@ -56,12 +56,16 @@ class FileRef(NamedTuple):
 
     @property
     def page_count(self) -> int:
-        """The number of pages in the index."""
+        """
+        The number of pages in the file's index. Each lists up to 1,024 chunk hashes.
+        """
         return -(-self.chunk_count // CHUNKS_PER_PAGE)
 
     @property
     def block_count(self) -> int:
-        """The number of chunks and pages together."""
+        """
+        The number of blocks in the stored file: encrypted chunks plus index pages.
+        """
         return self.chunk_count + self.page_count
 
     @property
@@ -70,11 +74,15 @@ class FileRef(NamedTuple):
         return sum(self.locate(self.block_count - 1))
 
     def page_of(self, chunk: int) -> int:
-        """Return the block number of the page that lists a chunk."""
+        """Return the block number of the index page that contains a chunk's hash."""
         return self.chunk_count + chunk // CHUNKS_PER_PAGE
 
     def chunks_of(self, page: int) -> range:
-        """Return the chunks that are listed in the page with a block number."""
+        """
+        Return the numbers of the chunks whose hashes are in an index page.
+
+        ``page`` is the block number of the index page.
+        """
         first = (page - self.chunk_count) * CHUNKS_PER_PAGE
         return range(first, min(first + CHUNKS_PER_PAGE, self.chunk_count))
 

@@ -1,5 +1,7 @@
 """
-Keep two replicas of each file, on the members that rank first for it.
+Make sure that two members besides the uploader store a copy of each file.
+
+These copies, and the members that store them, are called *replicas*.
 
 The uploader and the replicas all follow the same rule: a node that knows of fewer than
 two replicas asks the next live members in the ranking (see ``rank_members``) to keep
@@ -83,11 +85,13 @@ class _Placement(Struct):
 
 class ReplicaPlanner:
     """
-    Track and replace the replicas of the files that this node must keep.
+    Track which members have backup copies (replicas) of files, and request more.
+
+    This covers the files that this node has uploaded or is itself a replica of.
 
     Args:
         members: The member list.
-        channels: The paths to other members.
+        channels: The transfer connections to other members.
         effects: The list to which effects are appended.
     """
 
@@ -110,7 +114,7 @@ class ReplicaPlanner:
         return -inf if self._to_review else min(self._retry_at, self._audit_at)
 
     def add(self, file: FileRef, replicas: tuple[AuthorKey, ...], now: float) -> None:
-        """Start maintaining a file's replicas, given those that are already known."""
+        """Start tracking a file's replicas, given the members known to have one."""
         if file in self._placements or file.size > MAX_REPLICATED_BYTES:
             return
         self._placements[file] = _Placement(dict.fromkeys(replicas, -inf))
@@ -133,19 +137,29 @@ class ReplicaPlanner:
 
     def retry_soon(self, now: float) -> None:
         """
-        Recheck the files that lack replicas soon, because a member has come online.
+        Schedule an early retry for the files that have too few replicas.
+
+        This is useful when a member has come online, or has refused or lost a replica.
         """
         self._retry_delay = MIN_RETRY_DELAY
         if self._short:
             self._retry_at = min(self._retry_at, now + MIN_RETRY_DELAY)
 
     def audit_now(self) -> None:
-        """Recheck every file's replicas, because a device was removed from the team."""
+        """
+        Check on the next tick that every file still has enough replicas.
+
+        This is needed when a device has been removed from the team.
+        """
         if self._placements:
             self._audit_at = -inf
 
     def handle_report(self, peer: AuthorKey, report: FileReport, now: float) -> None:
-        """Record what a replica, or a member that we have asked, says about a file."""
+        """
+        Update a file's replicas from a member's report on whether it has the file.
+
+        The report is ignored unless the member is a replica or was asked to become one.
+        """
         file = report.file
         placement = self._placements.get(file)
         if placement is None:
@@ -172,7 +186,9 @@ class ReplicaPlanner:
             self.retry_soon(now)
 
     def tick(self, now: float) -> None:
-        """Check the replicas of a few files that are due, and request missing ones."""
+        """
+        Check the replica counts of a few files, and ask members for missing copies.
+        """
         if not self._to_review and now >= self._audit_at:
             self._audit_at = now + AUDIT_INTERVAL if self._placements else inf
             self._to_review.extend(self._placements)

@@ -1,4 +1,4 @@
-"""Read the blocks that other members request, as fast as each of them can receive."""
+"""Serve file blocks to other members, reading no faster than each can receive."""
 
 from collections import Counter, deque
 from collections.abc import Container
@@ -26,10 +26,10 @@ MAX_READING = 64
 
 class BlockServer:
     """
-    The requests for blocks that this node has yet to answer.
+    Queue other members' requests for file blocks, and answer them from disk.
 
     Args:
-        channels: The paths to other members.
+        channels: The transfer connections to other members.
         stored: A live view of the files on disk.
         effects: The list to which effects are appended.
     """
@@ -49,7 +49,12 @@ class BlockServer:
     def handle_request(
         self, peer: AuthorKey, request: BlockRequest, now: float
     ) -> None:
-        """Queue a member's request, or tell the member to look elsewhere."""
+        """
+        Queue a member's request for blocks of a file.
+
+        If the file is not stored here or too many requests are queued, the member gets
+        an empty block, which makes it try another source.
+        """
         file = request.file
         queue = self._requests.get(peer, deque())
         has_room = len(queue) + len(request.numbers) <= MAX_REQUESTED_BLOCKS and (
@@ -78,11 +83,11 @@ class BlockServer:
             self._effects.append(Count("file_bytes.sent", size))
 
     def forget(self, peer: AuthorKey) -> None:
-        """Drop the requests of a member whose path has broken."""
+        """Drop the queued block requests of a member whose connection has been lost."""
         self._requests.pop(peer, None)
 
     def read_ahead(self, now: float) -> None:
-        """Start the reads for which there is room, serving the members in turn."""
+        """Start disk reads for requested blocks, as far as the send windows allow."""
         for peer in list(self._requests):
             while peer in self._requests and (count := self._readable_blocks(peer)):
                 self._read(peer, count, now)

@@ -75,9 +75,10 @@ def site_of(address: Address) -> str:
 
 def team_key(team_id: bytes, purpose: bytes) -> bytes:
     """
-    Derive a key from a team's ID, for use when there is no common cluster key.
+    Derive a key from a team's ID, for devices that may not share a cluster key.
 
-    Such a key keeps out strangers, but not former devices.
+    Anyone who knows the ID can derive this key, so it keeps out strangers but not
+    devices that have been removed from the team.
     """
     return hmac.digest(team_id, b"gossipchat team key 1\0" + purpose, "sha256")
 

@@ -1,5 +1,5 @@
 """
-Join connections, over which a device that is not a member yet reaches its inviter.
+The TCP connections over which a new device redeems an invite to a team.
 
 A connection starts with ``JOIN_MARKER`` and carries one ``InviteQuery`` frame and its
 ``InviteReply``. It needs no TLS, because the payloads are encrypted end to end.
@@ -78,9 +78,11 @@ class _OutgoingJoin(_JoinConnection):
 
 class IncomingJoin(_JoinConnection):
     """
-    The member's end of a join connection, after the marker.
+    An incoming connection from a device that wants to redeem an invite.
 
-    It counts as unauthenticated for as long as it is open.
+    It reads one ``InviteQuery`` and sends the reply. The caller has already consumed
+    the first byte, ``JOIN_MARKER``. The connection counts toward the limits on
+    unauthenticated peers for as long as it is open.
     """
 
     expected = InviteQuery
@@ -93,7 +95,9 @@ class IncomingJoin(_JoinConnection):
         self.outcome.addErrback(self.report_failure, "joins.dropped")
 
     def connectionMade(self) -> None:
-        """Charge the connection to the quota, and limit the wait for its query."""
+        """
+        Count this connection as unauthenticated, and set a timeout for the request.
+        """
         timeout = self.net.config.first_byte_timeout
         timed_out = PeerError(f"no join request received within {timeout:g} s")
         self.set_timer(timeout, self.abort, timed_out)
@@ -115,7 +119,7 @@ def send_invite_query(
     net: NetContext, address: Address, query: InviteQuery, timeout: float
 ) -> Deferred[InviteReply]:
     """
-    Send a query to a member, through the proxy if necessary.
+    Send an invite request to a team member, through the proxy if necessary.
 
     Returns:
         A Deferred that fires with the reply, or fails with ``PeerError``. Canceling it

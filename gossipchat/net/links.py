@@ -236,7 +236,11 @@ class LinkManager:
         link.dial()
 
     def dial_seed(self, address: Address) -> None:
-        """Open a link to any node, and emit ``SeedReached`` or ``SeedNotReached``."""
+        """
+        Open a link to a seed address, without knowing which node will answer.
+
+        The outcome is emitted as ``SeedReached`` or ``SeedNotReached``.
+        """
 
         def report(failure: Failure) -> None:
             reason = str(failure.value)
@@ -250,7 +254,7 @@ class LinkManager:
 
     def trust(self, number: int) -> None:
         """
-        Exempt a link from the limits for unauthenticated peers, once it is admitted.
+        Lift the limits for unauthenticated peers from a link to a verified team member.
         """
         link = self.open.get(number)
         if link is not None:
@@ -598,7 +602,9 @@ class Link(TcpConnection):
             self._request_clock(next_in=interval if self.dialed else interval / 2)
 
     def trust(self) -> None:
-        """Record that the peer is a member, to which no quota applies."""
+        """
+        Mark the peer as a member, and lift the limits for unauthenticated connections.
+        """
         self.is_trusted = True
         self.release_quotas()
         self.net.record_member_address(self.address)
@@ -650,7 +656,11 @@ class Link(TcpConnection):
         return len(data)
 
     def request_drained_event(self) -> None:
-        """Emit ``Drained`` when the write buffer, which must be full, has drained."""
+        """
+        Ask for a ``Drained`` event when the write buffer has room again.
+
+        Call this only while the buffer is full.
+        """
         self._is_drained_event_due = True
 
     def pauseProducing(self) -> None:

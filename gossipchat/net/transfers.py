@@ -28,7 +28,7 @@ would take several turns for each segment."""
 
 class TransferManager(LinkManager):
     """
-    Open and close transfer connections, and emit the transfer state machine's events.
+    Manage the TLS connections that carry files, and report their events.
 
     Args:
         net: The transport.

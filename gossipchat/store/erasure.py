@@ -386,7 +386,11 @@ def _parse_keys(columns: Iterable[str]) -> Iterator[bytes]:
 
 
 def _by_device(stored: StoredBatch) -> dict[AuthorKey, list[tuple[EntryId, bytes]]]:
-    """Group the deletions in a batch by the device that sent the deleted message."""
+    """
+    Group the deletions in a batch by the device that sent the deleted message.
+
+    Each deletion is the message's ID and the secret key that authorizes erasing it.
+    """
     groups: dict[AuthorKey, list[tuple[EntryId, bytes]]] = {}
     for target, key in deletions_in(stored):
         groups.setdefault(target.author, []).append((target, key))

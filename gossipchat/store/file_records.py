@@ -41,20 +41,24 @@ class NoRecord(Enum):
 
 
 class PersistReplicas(Struct, frozen=True):
-    """Remember which other members keep a file."""
+    """A request to persist which other members store a backup copy of a file."""
 
     file: FileRef
     replicas: tuple[AuthorKey, ...]
 
 
 class PersistEviction(Struct, frozen=True):
-    """Remember that this node has evicted a file, and must not replicate it again."""
+    """
+    A request to persist that this node has deleted a file to free space.
+
+    The node will then refuse to store a replica of that file again.
+    """
 
     file: FileRef
 
 
 def file_record_rows(batch: Batch, first_n: int) -> Iterator[tuple[object, ...]]:
-    """Yield a row of ``file_records`` for each file that a batch records."""
+    """Yield a ``file_records`` row for each attachment that a batch announces."""
     author = batch.feed.author
     for n, entry in enumerate(batch.entries(), start=first_n):
         if entry.kind != EntryKind.FILE or entry.lock is None:
@@ -69,7 +73,11 @@ def file_record_rows(batch: Batch, first_n: int) -> Iterator[tuple[object, ...]]
 def write_file_fact(
     database: sqlite3.Connection, fact: PersistReplicas | PersistEviction
 ) -> None:
-    """Store a file's replicas or its eviction, unless its log entry is gone."""
+    """
+    Persist which members have copies of a file, or that this node has evicted it.
+
+    Nothing is written if the log entry that announced the file is no longer stored.
+    """
     if isinstance(fact, PersistEviction):
         statement = "UPDATE file_records SET was_evicted = 1 WHERE id = ?"
         database.execute(statement, (fact.file.id,))

@@ -55,7 +55,11 @@ _FILE_NAME = re.compile(
 
 
 class FileRole(StrEnum):
-    """Why a file is on disk. This is the extension of its name."""
+    """
+    The state of a file on disk: partial, cached, or stored for the long term.
+
+    The value is also the extension of the file's name.
+    """
 
     PARTIAL = "partial"
     CACHED = "cached"
@@ -78,8 +82,8 @@ class DiskFile(Struct, frozen=True, kw_only=True):
     file: FileRef
     role: FileRole
     lock: bytes
-    """The hash of the deletion key of the file's log entry. For a local upload, this is
-    empty until the message has been sent."""
+    """The hash of the secret key that deletes the log entry which announces this file.
+    For a local upload, this is empty until the message has been sent."""
     has_copies: bool = False
     """Whether another member is known to keep the file."""
 
@@ -126,7 +130,9 @@ class _Writer:
 
 class FileDraft:
     """
-    A local file that is being encrypted to disk. Get one from ``FileStore.new_draft``.
+    An upload that is being encrypted to a temporary file.
+
+    Create one with ``FileStore.new_draft``.
 
     Attributes:
         key: The file's key.
@@ -171,7 +177,9 @@ class FileDraft:
 
 class FileStore:
     """
-    The attachments in a directory. Call ``load`` first and ``close`` last.
+    Store encrypted attachments in a directory, and evict them to stay in a quota.
+
+    Call ``load`` first and ``close`` last.
 
     Methods raise ``RefusedError`` if a file does not fit, and ``StoreError`` if the
     disk fails.
@@ -219,7 +227,12 @@ class FileStore:
         return self._files.get(file.uploader, {}).get(file)
 
     def locks(self) -> dict[FileRef, bytes]:
-        """Map each file to its ``DiskFile.lock``, except uploads not yet sent."""
+        """
+        Return the lock of every stored file, except uploads that are still being sent.
+
+        A *lock* is the hash of the secret key that deletes a file's message. The caller
+        uses it to find out from the database whether the file has been deleted.
+        """
         return {
             stored.file: stored.lock
             for files in self._files.values()
@@ -228,7 +241,9 @@ class FileStore:
         }
 
     def load(self) -> None:
-        """Find the files on disk, and delete the drafts of an earlier process."""
+        """
+        Scan the directory for files, and delete any unfinished uploads left in it.
+        """
         shutil.rmtree(self._directory / "drafts", ignore_errors=True)
         found = []
         for path in self._directory.glob("*/*"):
@@ -266,7 +281,11 @@ class FileStore:
         return draft
 
     def commit_draft(self, draft: FileDraft, file: FileRef) -> None:
-        """Move a finished draft into the store. Call ``release`` after sending it."""
+        """
+        Move a fully written upload from its temporary file into the store.
+
+        Call ``release`` after trying to send the message that the file is attached to.
+        """
         stored = DiskFile(file=file, role=FileRole.KEPT, lock=b"")
         with _explaining_errors(self._directory):
             directory = self._subdirectory(file.uploader.hex())
@@ -277,7 +296,9 @@ class FileStore:
             _sync_directory(directory)
 
     def discard_draft(self, draft: FileDraft) -> None:
-        """Delete a draft, unless it has been committed or deleted already."""
+        """
+        Delete an upload's temporary file, unless it was already committed or deleted.
+        """
         if draft in self._drafts:
             self._drafts.remove(draft)
             self._charge(self._local_key, -draft.charge)
@@ -286,7 +307,11 @@ class FileStore:
                 draft.path.unlink()
 
     def release(self, files: Iterable[FileRef]) -> None:
-        """Mark committed uploads as no longer being sent, whatever the outcome."""
+        """
+        Record that the attempt to send these uploads has ended, successfully or not.
+
+        Until then, ``locks`` omits the files, because they have no log entry yet.
+        """
         self._unsent.difference_update(files)
 
     # --- Downloads --------------------------------------------------------------------
@@ -333,7 +358,7 @@ class FileStore:
         self.close_download(file)
 
     def close_download(self, file: FileRef) -> None:
-        """Stop writing a file, but keep its blocks."""
+        """Close a download's file, leaving the blocks written so far on disk."""
         writer = self._downloads.pop(file, None)
         if writer is not None:
             writer.close()
@@ -388,7 +413,9 @@ class FileStore:
         return b"".join(pieces)[start : start + length]
 
     def mark_used(self, file: FileRef) -> None:
-        """Mark a file as recently used, so that its uploader's other files go first."""
+        """
+        Mark a file as recently used, so that it is evicted later than older files.
+        """
         stored = self.get(file)
         if stored is not None:
             files = self._files[file.uploader]
@@ -398,9 +425,11 @@ class FileStore:
 
     def adopt(self, file: FileRef, lock: bytes, *, has_copies: bool) -> DiskFile | None:
         """
-        Store a file's lock and whether it has copies, as found in the database.
+        Update a stored file with the metadata from its log entry in the database.
 
-        The result is the updated file, or None if it is no longer on disk.
+        ``lock`` is the hash of the secret key that deletes the entry, and
+        ``has_copies`` is whether another member stores the file. The result is the
+        updated file, or None if it is no longer on disk.
         """
         self.set_has_copies(file, has_copies=has_copies)
         stored = self.get(file)
@@ -436,7 +465,12 @@ class FileStore:
                 path.parent.rmdir()
 
     def _add_found(self, stored: DiskFile) -> None:
-        """Add a file at startup. A restored backup can have it under two names."""
+        """
+        Register a file that was found on disk at startup.
+
+        After a backup has been restored, the same file can exist under two names. One
+        of the two is then deleted.
+        """
         other = self.get(stored.file)
         with suppress(OSError, StoreError):
             if other is not None and stored.role is not FileRole.KEPT:
@@ -529,7 +563,9 @@ class FileStore:
         self, uploader: AuthorKey, charge: int, purpose: SpacePurpose
     ) -> Iterator[DiskFile]:
         """
-        Yield the files that may be evicted for a new one: downloads, then kept files.
+        Yield the files that may be evicted to make room for a new one, in order.
+
+        Cached and partial downloads come first, followed by *kept* files.
 
         Kept files are our own uploads and the replicas that we store for other members.
         In each group, the uploader who uses the most space loses a file first. A new
@@ -563,7 +599,8 @@ class FileStore:
         """
         Return how many bytes may be evicted regardless of who uploaded them.
 
-        ``is_kept`` selects between the kept files and the downloads.
+        If ``is_kept`` is true, the result applies to our uploads and the replicas that
+        we store for others. Otherwise it applies to cached and partial downloads.
         """
         if not is_kept:
             return 0 if purpose is SpacePurpose.REPLICA else self._used_bytes

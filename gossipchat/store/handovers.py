@@ -1,10 +1,12 @@
 """
-Store the keys and preferences that the owner's linked devices share.
+Store the keys and preferences that one person's devices send to each other.
 
-This module also finds the direct messages whose keys those devices lack.
+The devices of this node's owner share these items in encrypted log entries, called
+*handovers*, so that each device can read the person's direct messages. This module also
+finds the messages for which another device still needs the key.
 
-``chat.handovers`` drives this. The functions that write must be called inside a
-transaction.
+``gossipchat.chat.handovers`` decides what to share and when. The functions that write
+must be called inside a transaction.
 """
 
 import json
@@ -47,8 +49,8 @@ from gossipchat.store.database import (
 from gossipchat.types import AuthorKey, EntryId, FeedId
 
 MAX_SCANNED_ROWS = 50_000
-"""Maximum range of arrival numbers that one step of the search for unshared keys
-covers."""
+"""Maximum range of arrival numbers that is scanned in one step of the search for direct
+messages that another of the owner's devices cannot decrypt."""
 
 MAX_OPENED_MESSAGES = 64
 """Maximum number of direct messages that are decrypted in one step. The messages of a
@@ -66,7 +68,10 @@ _CONTAINS_ENTRY = (
 
 class SharedItemTables:
     """
-    The ``shared_items`` and ``message_keys`` tables.
+    Store the keys and preferences that are shared among the owner's devices.
+
+    Keys of direct messages are in the ``message_keys`` table, and everything else is in
+    ``shared_items``.
 
     Args:
         database: The writer's connection.
@@ -82,10 +87,12 @@ class SharedItemTables:
 
     def add(self, stored: StoredBatch, n: int, *, is_local: bool) -> bool:
         """
-        Store the items in a batch, whose first entry has the arrival number ``n``.
+        Store the keys and preferences that a batch shares among the owner's devices.
+
+        ``n`` is the arrival number of the batch's first entry.
 
         Returns:
-            Whether a direct message and its key may have come together.
+            Whether a stored direct message may have become decryptable.
         """
         has_new_keys = False
         for held in stored.shared:
@@ -143,9 +150,10 @@ class SharedItemTables:
 
     def _mark_keys_due(self, batch: Batch) -> bool:
         """
-        Mark the stored keys for a batch's direct messages as ready to use.
+        Queue a batch's direct messages for decryption if their keys are stored already.
 
-        These keys arrived before their messages. The result is whether there were any.
+        Another of the owner's devices can send a message's key before the message
+        itself arrives. The result is whether any such key was found.
         """
         if all(entry.kind != EntryKind.DIRECT_MESSAGE for entry in batch.entries()):
             return False
@@ -163,7 +171,7 @@ class SharedItemTables:
         self, request: FindUnsharedKeys, last_n: int
     ) -> UnsharedKeysFound:
         """
-        Find the next few direct messages whose keys a linked device lacks.
+        Collect the next few direct-message keys that the owner's other devices lack.
 
         The search ends at arrival number ``last_n``.
         """
@@ -208,10 +216,11 @@ class SharedItemTables:
 
     def _scan_start(self, request: FindUnsharedKeys) -> int:
         """
-        Return the arrival number after which the search for unshared keys resumes.
+        Return the arrival number after which to look for message keys to share.
 
-        A position in the request is saved and used. Otherwise the saved position is
-        used, unless the set of devices has changed.
+        If the request has a position, that position is saved and returned. Otherwise
+        the search resumes at the saved position, or starts over if the owner's devices
+        have changed.
         """
         devices = sha256(_pack(request.devices)).digest()
         if request.after is not None:
@@ -277,7 +286,12 @@ class SharedItemTables:
         return opened, has_more
 
     def _batches_without_row(self, signed_id: EntryId) -> Sequence[tuple[int, int]]:
-        """Find the batches, in any branch, in which an entry has not been decoded."""
+        """
+        Find the stored batches that contain an entry but have no message row for it.
+
+        There can be several if the entry's feed has forked. Each result is the arrival
+        number of a batch and the row ID of its feed.
+        """
         return self._database.execute(
             f"""
             SELECT n, feed FROM feeds CROSS JOIN runs ON feed = feeds.id
@@ -309,7 +323,11 @@ class SharedItemTables:
 
 
 def read_shared_items(database: sqlite3.Connection) -> tuple[HeldItem, ...]:
-    """Return all items except message keys, oldest first. Corrupt ones are skipped."""
+    """
+    Return the keys and preferences shared among the owner's devices, oldest first.
+
+    Keys of individual direct messages are not included, and corrupt rows are skipped.
+    """
     rows = database.execute("SELECT item, holders FROM shared_items ORDER BY rowid")
     decoded = (_held_item(item, holders) for item, holders in rows)
     return tuple(held for held in decoded if held is not None)

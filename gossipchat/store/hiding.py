@@ -1,5 +1,8 @@
 """
-Hide the stored messages of a device that has left a team's roster, or restore them.
+Hide the stored messages of a device that was removed from a team, or restore them.
+
+A removal lists the device's entries that stay valid, which are called *kept*. All of
+its other messages are hidden, and are restored if the roster later makes them valid.
 
 A hidden message moves from ``entries`` to ``future``, with ``is_hidden`` set. No query
 reads that table, and retention, erasure and forks already take care of its rows.
@@ -53,7 +56,11 @@ _ALL_ENTRIES = span(1, MAX_SEQ)
 
 class HidingStep:
     """
-    One step of hiding a removed device's messages, or of restoring them.
+    A size-limited database update that hides or restores a device's messages.
+
+    When a device is removed from a team, its messages are hidden, except those that the
+    removal lists as still valid. A later roster change can restore them. The work is
+    split into steps so that it does not hold up other writes.
 
     Attributes:
         hidden: The messages that have left ``entries``.
@@ -68,7 +75,12 @@ class HidingStep:
         self.written_bytes = 0
 
     def run(self) -> int | None:
-        """Return the position at which the next step starts, or None at the end."""
+        """
+        Hide or restore the next few messages of the device.
+
+        The result is the row ID of the feed at which the next step resumes, or None if
+        all feeds have been processed.
+        """
         request = self._request
         feeds = self._database.execute(
             "SELECT id, epoch FROM feeds WHERE author = ? AND id >= ? ORDER BY id",
@@ -160,7 +172,7 @@ class HidingStep:
 
 
 def read_restricted_devices(database: sqlite3.Connection) -> tuple[AuthorKey, ...]:
-    """Return the devices that may have hidden entries."""
+    """Return the devices whose messages may be hidden because they left the team."""
     rows = database.execute("SELECT DISTINCT author FROM feeds WHERE is_restricted")
     return tuple(author for (author,) in rows)
 
@@ -169,9 +181,10 @@ def read_names(
     database: sqlite3.Connection, sources: Mapping[AuthorKey, KeptRanges | None]
 ) -> tuple[StoredName, ...]:
     """
-    Return the latest name statements that the given devices wrote.
+    Return the latest name that each given device has announced for each person.
 
-    For a removed device, only the entries that its removal preserved are considered.
+    ``sources`` maps a removed device to the ranges of its entries that are still valid,
+    and only those entries are read. A value of None means that all entries are valid.
     """
     names: list[StoredName] = []
     for device, kept in sources.items():
@@ -194,9 +207,10 @@ def read_branch_records(
     database: sqlite3.Connection, device: AuthorKey, kept: KeptRanges | None
 ) -> frozenset[bytes]:
     """
-    Return the digests of the room records in a removed device's forked feeds.
+    Return the hashes of the private-room records in a removed device's forks.
 
-    Only the records that the removal preserved (``kept``) are included.
+    These records are membership changes and key material. Only those within ``kept``,
+    the ranges of entries that stay valid after the removal, are included.
     """
     if kept is None:
         return frozenset()

@@ -46,7 +46,12 @@ _HAS_TEXT = kind_in(HISTORY_KINDS)
 
 
 class ReadPosition(Struct, frozen=True, array_like=True):
-    """What a person has read in one conversation on one device."""
+    """
+    How far a person has read a conversation, in a form their other devices can use.
+
+    Like a version vector, it has the timestamp of the last read message from each
+    device that wrote in the conversation.
+    """
 
     authors: Annotated[dict[_Prefix, _Hlc], Meta(max_length=MAX_AUTHORS)] = {}
     """For each authoring device, the timestamp of its last message that has been read.
@@ -68,7 +73,12 @@ class ReadPosition(Struct, frozen=True, array_like=True):
 def advance_position(
     reader: Reader, conversation: Conversation, previous: ReadPosition, marker: int
 ) -> ReadPosition:
-    """Extend this device's position to the messages up to an arrival number."""
+    """
+    Return a read position that also covers the messages up to ``marker``.
+
+    ``previous`` is this device's last position, and ``marker`` is the arrival number of
+    the last message that the person has read here.
+    """
     in_conversation, parameters = scope_filter(conversation)
     # The numbers start over if the database has been replaced.
     after = previous.marker if previous.marker <= marker else 0
@@ -94,7 +104,12 @@ def advance_position(
 
 
 def positions_parameter(positions: Iterable[ReadPosition]) -> str | None:
-    """Combine other devices' positions into the ``:read_positions`` parameter."""
+    """
+    Merge the read positions of a person's other devices into one SQL parameter.
+
+    The result is the JSON value for ``:read_positions`` in ``IS_UNREAD_ELSEWHERE``, or
+    None if there are no positions.
+    """
     positions = list(positions)
     if not positions:
         return None
@@ -112,7 +127,11 @@ def skip_read_elsewhere(
     marker: int,
     positions: str,
 ) -> int:
-    """Move a local read marker up to the first message that no device has read."""
+    """
+    Advance a read marker past the messages that the person read on other devices.
+
+    The returned marker stops just before the first message that is still unread.
+    """
     in_conversation, parameters = scope_filter(conversation)
     after_marker = f"{in_conversation} AND n > :marker AND {_HAS_TEXT}"
     (last_read,) = reader.database.execute(
@@ -140,7 +159,11 @@ def newest_hlc(reader: Reader, conversation: Conversation) -> int:
 def first_arrival_after(
     reader: Reader, conversation: Conversation, hlc: int
 ) -> int | None:
-    """Return the first arrival number among the messages newer than a timestamp."""
+    """
+    Return the lowest arrival number of a conversation's messages newer than ``hlc``.
+
+    The result is None if there are no such messages. At most 1,000 are examined.
+    """
     in_conversation, parameters = scope_filter(conversation)
     first: int | None
     (first,) = reader.database.execute(

@@ -262,7 +262,11 @@ class Reader:
     def attachments(
         self, scope: Scope, before: int | None, limit: int
     ) -> list[ChatMessage]:
-        """Return the last messages with files to arrive before an arrival number."""
+        """
+        Return the most recent messages that have attachments, in order of arrival.
+
+        If ``before`` is given, only messages with a lower arrival number are included.
+        """
         in_scope, parameters = scope_filter(scope)
         parameters["before"] = min(
             _MAX_INTEGER if before is None else before, _MAX_INTEGER
@@ -518,7 +522,9 @@ class Reader:
 
     def lock_of(self, entry_id: EntryId) -> bytes | None:
         """
-        Return the hash of an entry's deletion key, or None if absent or unreadable.
+        Return an entry's *lock*, the hash of the secret key that can delete it.
+
+        The result is None if the entry has no lock, is not stored or is corrupt.
         """
         seq = entry_id.seq
         with suppress(DecodeError):

@@ -356,7 +356,11 @@ class Store:
     def apply_kept(
         self, request: events.ApplyKept, done: Callback[events.KeptApplied]
     ) -> None:
-        """Do one step of hiding a former device's messages, or of restoring them."""
+        """
+        Hide or restore the next few messages of a device that was removed from a team.
+
+        The request says which of the device's entries are still valid (*kept*).
+        """
         self._queue_write(lambda: self._tables.apply_kept(request), done)
 
     def reread(self, request: events.Reread, done: Callback[events.RereadDone]) -> None:
@@ -382,13 +386,17 @@ class Store:
     def find_unshared_keys(
         self, request: events.FindUnsharedKeys, done: Callback[events.UnsharedKeysFound]
     ) -> None:
-        """Find the next few direct messages that a linked device cannot read."""
+        """
+        Collect the next few direct-message keys that the owner's other devices lack.
+        """
         self._queue_write(lambda: self._tables.find_unshared_keys(request), done)
 
     def open_messages(
         self, request: events.OpenMessages, done: Callback[events.MessagesOpened]
     ) -> None:
-        """Decrypt the next few direct messages whose keys a linked device has sent."""
+        """
+        Decrypt the next few direct messages with keys from the owner's other devices.
+        """
         self._queue_write(lambda: self._tables.open_messages(request), done)
 
     def rename(self, change: Rename) -> None:

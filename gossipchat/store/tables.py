@@ -420,11 +420,15 @@ class LogTables:
     def find_unshared_keys(
         self, request: events.FindUnsharedKeys
     ) -> events.UnsharedKeysFound:
-        """Find the next few direct messages that a linked device cannot read."""
+        """
+        Collect the next few direct-message keys that the owner's other devices lack.
+        """
         return self._shared.find_unshared(request, last_n=self.next_n - 1)
 
     def open_messages(self, request: events.OpenMessages) -> events.MessagesOpened:
-        """Decrypt the next few direct messages whose keys a linked device has sent."""
+        """
+        Decrypt the next few direct messages with keys from the owner's other devices.
+        """
         decrypted, has_more = self._shared.open_due(request)
         shown = []
         for feed_row, message in decrypted:
@@ -584,7 +588,12 @@ class LogTables:
     # --- Messages of devices that have left a team's roster ---------------------------
 
     def apply_kept(self, request: events.ApplyKept) -> events.KeptApplied:
-        """Do one step of hiding a device's messages, or of restoring them."""
+        """
+        Hide or restore the next few messages of a device that was removed from a team.
+
+        The request says which of the device's entries are still valid (*kept*). The
+        last step also returns the room rules and names that chat has to reevaluate.
+        """
         step = hiding.HidingStep(self.database, request)
         resume_from = step.run()
         if step.hidden:

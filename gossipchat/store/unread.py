@@ -118,7 +118,9 @@ def recent_mentions(
     limit: int,
 ) -> list[ChatMessage]:
     """
-    Return the last messages in rooms that mention or answer a person, read or not.
+    Return the latest room messages that mention a person or reply to them.
+
+    Both read and unread messages are included.
 
     Args:
         reader: The reader to query.
@@ -238,7 +240,7 @@ def _find_mentions(reader: Reader, query: UnreadQuery) -> tuple[int, ...]:
 
 
 def _mention_filter(person: PersonId, devices: tuple[AuthorKey, ...]) -> ScopeFilter:
-    """Build the condition for the entries that may mention or answer a person."""
+    """Build an SQL condition for messages that may mention or reply to a person."""
     words = [person, EVERYONE, *map(reply_marker, devices)]
     parameters: dict[str, object] = {
         f"word{index}": word for index, word in enumerate(words)
@@ -267,7 +269,7 @@ def _edits_as_targets(
 def _select_by_arrival(
     reader: Reader, query: UnreadQuery, numbers: tuple[int, ...]
 ) -> Iterator[ChatMessage]:
-    """Yield the given messages, except those that another device has read."""
+    """Yield the messages with these arrival numbers, unless read on another device."""
     return reader.select(
         "n IN (SELECT value FROM json_each(:numbers))"
         f" AND {IS_UNREAD_ELSEWHERE} ORDER BY n DESC",
