@@ -1,4 +1,4 @@
-"""Helpers for tests that send and read attachments through a person's view."""
+"""Helpers for tests that send and read attachments through a ``PersonView``."""
 
 import io
 import zlib

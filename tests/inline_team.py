@@ -49,7 +49,7 @@ STRANGER = AuthorKey(b"s" * 32)
 
 
 class LogPeer:
-    """Replication and chat, connected as in ``Peer``."""
+    """A reduced ``Peer`` that runs only the replication and chat state machines."""
 
     team = None
 
@@ -242,11 +242,14 @@ class InlineTeam:
                     self[end].driver.feed(LinkEnded(link, reason=None))
 
     def remove(self, name: str, *, by: str = "anna") -> None:
-        """Sign the removal of a person, keeping what the signer has of their logs."""
+        """
+        Sign a person's removal. Their entries stay valid only as far as the signer's
+        node has received them.
+        """
         self.builder.remove(name, by=by, view=self[by].roster, tips=self.tips_on(by))
 
     def tips_on(self, name: str) -> dict[AuthorKey, Any]:
-        """Return the tips of all logs that a device has."""
+        """Return the last entry that a device has in each feed, grouped by author."""
         replication = self[name].peer.replication
         return {key: replication.kept_tips(key) for key in self[name].roster.devices}
 
@@ -258,7 +261,7 @@ class InlineTeam:
         self.run()
 
     def inject(self, name: str, *batches: Batch) -> None:
-        """Push batches to a device, over a link that exists only for that."""
+        """Deliver batches to a device over a temporary link."""
         link = next(self._link_numbers)
         driver = self[name].driver
         driver.feed(LinkOpened(link, STRANGER, dialed=False))
@@ -268,7 +271,10 @@ class InlineTeam:
         self.run()
 
     def thief(self, name: str) -> Author:
-        """Return a second writer that continues a device's feed where it is now."""
+        """
+        Return an ``Author`` that signs with a device's key, as a thief could. It
+        continues the device's feed from its current position.
+        """
         original = self[name].author
         thief = Author(self.builder.identities[name], original.feed.epoch)
         thief.next_seq = original.next_seq

@@ -88,7 +88,7 @@ def sign_under(
 
 
 def entry_of(statement: RoomStatement) -> EntryDraft:
-    """Return the entry that publishes a statement."""
+    """Wrap a private room's membership statement in a log entry."""
     signed = statement.signed
     change = RoomChange(room=signed.team_id, statement=signed.encoded)
     return EntryDraft(EntryKind.ROOM_CHANGE, msgpack.encode(change))

@@ -170,7 +170,11 @@ class InviteTests(NodeTestCase):
     async def test_member_without_a_link_to_the_inviter_forwards_to_its_relay(
         self,
     ) -> None:
-        """Links come and go, so the forwarding member gets a view without any."""
+        """
+        A member who has no link to the inviter must forward a join request to the
+        inviter's relay. Real links come and go, so the test hides them from that
+        member.
+        """
         team = TeamBuilder.of("anna", "hub", "cleo")
         hub = (await self.start_device(team, "hub", "--no-chat")).node
         options = ("--no-chat", f"--seed={hub.address}")

@@ -260,7 +260,9 @@ def test_chat_commands_work_in_a_private_room(lab: Lab) -> None:
     assert new_room["room"] in repr(bert.run_in_process("say", ROOM, "by habit"))
 
 
-def test_private_room_follows_a_teams_devices(lab: Lab) -> None:
+def test_private_room_access_follows_devices_joining_and_leaving_the_team(
+    lab: Lab,
+) -> None:
     """Bert links a phone after the room was created, and Cleo is then removed."""
     team = TeamBuilder.of("anna", "bert", "cleo")
     anna, bert, cleo = lab.start_team(team)

@@ -103,7 +103,10 @@ def test_removals_on_both_sides_of_a_partition_cause_a_new_key_after_the_heal(
 def test_device_that_missed_three_removals_is_found_on_the_lan_by_a_new_device(
     wired: NamespaceLab,
 ) -> None:
-    """Bert has no seed, no stored member and an old key, and has not heard of Fred."""
+    """
+    Bert returns with an outdated cluster key, no seed and no stored members. He must
+    reconnect through LAN discovery with Fred, whose device he has never heard of.
+    """
     team = TeamBuilder.of("anna", "bert", "carl", "dora", "emil")
     team.install("bert", wired.home / "bert")
     for name in ("carl", "dora", "emil"):

@@ -226,7 +226,7 @@ class Browser:
         )
 
     def emulate_desktop(self) -> None:
-        """Undo ``emulate_phone``."""
+        """Restore the desktop screen size and input after emulating a phone."""
         self.resize(*DESKTOP)
         self.driver.execute_cdp_cmd(
             "Emulation.setTouchEmulationEnabled", {"enabled": False}

@@ -40,7 +40,7 @@ def control(ui: Browser, label: str) -> WebElement:
 
 
 def has_control(ui: Browser, label: str) -> bool:
-    """Return whether ``control`` would find something right now."""
+    """Return whether a button or field with this label is present, without waiting."""
     return ui.driver.execute_script(FIND_CONTROL, label) is not None
 
 

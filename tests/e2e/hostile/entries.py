@@ -338,7 +338,10 @@ class Attacker:
         return self._cipher.encrypt(msgpack.encode(payload), [self.target.key])
 
     def handover(self, size: int) -> bytes:
-        """Return a key handover for the target, although it is not a linked device."""
+        """
+        Return an entry that shares keys with the target as if it were another of the
+        attacker's own devices.
+        """
         return self._cipher.encrypt(self.rng.randbytes(size), [self.target.key])
 
     def room_message(self, size: int) -> bytes:
@@ -355,7 +358,10 @@ class Attacker:
         return msgpack.encode(room_key)
 
     def room_welcome(self, size: int) -> bytes:
-        """Return a welcome for the target, to the attacker's room or an unknown one."""
+        """
+        Return a *welcome*, the encrypted entry that gives an invitee a room's details.
+        It is addressed to the target, for the attacker's room or an unknown one.
+        """
         room = self._room
         envelope = self.rng.choice(room.welcomes)
         if size < LARGE_BODY_BYTES:
@@ -365,7 +371,7 @@ class Attacker:
         return _welcome_body(room, envelope)
 
     def room_change(self, size: int) -> bytes:
-        """Return a statement in the attacker's private room or in a new one."""
+        """Return a membership change for the attacker's private room or a new one."""
         holder = self._room.creation
         if self.rng.random() < 0.5:
             holder = create_room(self.signing_key, self.rng.randbytes(16))

@@ -22,7 +22,7 @@ from tests.teams import TeamBuilder
 
 
 class HostileSigner:
-    """The primary device of a person in a team."""
+    """An attacker who signs roster statements with a team member's primary device."""
 
     def __init__(self, team: TeamBuilder, name: str) -> None:
         self._team = team

@@ -42,7 +42,7 @@ _room_numbers = count()
 
 
 class Scene(NamedTuple):
-    """Anna's browser, the two nodes, and the room that the browser shows."""
+    """The setup for one test: Anna's browser, two nodes, and the open room."""
 
     ui: Browser
     anna: NodeProcess

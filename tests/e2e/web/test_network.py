@@ -21,7 +21,7 @@ def wait_for_device(ui: Browser, name: str, words: str) -> None:
     ui.wait_for(lambda: words in device_row(ui, name), f"{name} shows {words!r}")
 
 
-def test_partition_gets_one_banner_and_a_closed_laptop_is_just_offline(
+def test_partition_shows_one_banner_but_a_closed_laptop_is_just_offline(
     wired: NamespaceLab,
 ) -> None:
     """Anna has a second device, which accepts no connections."""

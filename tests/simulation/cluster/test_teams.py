@@ -109,7 +109,8 @@ def test_removals_on_both_sides_of_a_partition_apply_soon_after_it_heals(
     seed: int, duration: float
 ) -> None:
     """
-    Each removed device is across the partition from its remover, and gets new keys.
+    Each side of a partition removes a device that is on the other side. Until the
+    partition heals, both removed devices therefore still receive new cluster keys.
     """
     team = start_team(seed, size=8, admins=("n4",))
     cluster = team.cluster
@@ -128,7 +129,7 @@ def test_removals_on_both_sides_of_a_partition_apply_soon_after_it_heals(
 
 
 @seeds(3)
-def test_device_that_knows_of_its_removal_returns_when_the_removal_becomes_void(
+def test_device_that_knows_of_its_removal_returns_if_it_is_overruled(
     seed: int,
 ) -> None:
     team = start_team(seed, size=5, admins=("n2",))

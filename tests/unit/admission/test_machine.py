@@ -1,4 +1,4 @@
-"""Tests for link admission between two real team state machines."""
+"""Tests for link admission, the check that a new peer is on the team's roster."""
 
 from collections import deque
 from random import Random
@@ -178,7 +178,7 @@ def test_devices_invited_by_admins_unknown_to_the_other_link_through_a_seed() ->
     assert emil.is_linked
 
 
-def test_beacon_does_not_make_a_node_reveal_its_grants_to_an_unknown_device() -> None:
+def test_beacon_does_not_make_a_node_reveal_roster_data_to_a_stranger() -> None:
     dora, emil = invited_by_different_admins()
 
     connect(dora, emil, BeaconReceived(SEED))
@@ -226,10 +226,13 @@ def test_removed_device_learns_only_of_its_removal(does_removed_dial: bool) -> N
 
 
 @pytest.mark.parametrize("does_removed_dial", [True, False])
-def test_device_whose_removal_is_void_is_admitted_again(
+def test_device_whose_removal_is_overruled_is_admitted_again(
     does_removed_dial: bool,
 ) -> None:
-    """Bert removes Carl during a partition, while Anna removes Bert."""
+    """
+    Bert removes Carl during a partition, while Anna removes Bert. Anna's change
+    overrules Bert's, so Carl is still in the team.
+    """
     team = TeamBuilder.of("anna", "bert", "carl", admins=["bert"])
     before = list(team.statements)
     team.remove("carl", by="bert")
@@ -248,7 +251,8 @@ def test_device_whose_removal_is_void_is_admitted_again(
 
 def test_device_learns_its_removal_is_void_from_peer_that_cannot_store_it() -> None:
     """
-    Bert removes Carl and is removed by Anna, who has no space for void statements.
+    Bert removes Carl, but Anna overrules that by removing Bert. Carl must learn this
+    from Anna, although her node has no space to store overruled statements.
     """
     team = TeamBuilder.of("anna", "bert", "carl", admins=["bert"])
     before = list(team.statements)

@@ -1,4 +1,4 @@
-"""Tests for the keys and preferences that a person's devices share."""
+"""Tests for sharing encryption keys and preferences between one person's devices."""
 
 import os
 from functools import reduce
@@ -91,7 +91,7 @@ def test_mismatched_keys_and_far_future_preference_versions_are_dropped(
     assert read(team, "anna", "phone", body) == [MUTE]
 
 
-def test_merged_item_does_not_depend_on_the_order_of_arrival() -> None:
+def test_shared_preference_merges_to_the_same_value_in_any_arrival_order() -> None:
     first, second, third = (AuthorKey(bytes([number]) * 32) for number in range(3))
     arrivals = [
         HeldItem(replace(MUTE, value=b"2", version=NOW_MS - 1), frozenset([third])),

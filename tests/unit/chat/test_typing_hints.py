@@ -1,4 +1,4 @@
-"""Tests for sending, authenticating and limiting typing hints."""
+"""Tests for typing hints, the datagrams that report that a person is typing."""
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
@@ -37,8 +37,11 @@ def test_direct_hint_goes_only_to_the_other_person_and_is_not_stored() -> None:
     assert bob.feed(DatagramMessage(ann.key, sent.datagram)) == ANN_IS_TYPING
 
 
-def test_hint_cannot_be_read_redirected_reflected_or_altered() -> None:
-    """Carl relays Ann's hint, and has the cluster key."""
+def test_typing_hint_cannot_be_read_redirected_reflected_or_altered() -> None:
+    """
+    Carl has the cluster key and relays Ann's typing hint to Bob. He must not be able to
+    decrypt the hint, change its sender or content, or send it back to Ann.
+    """
     ann, bob, carl = acquainted_nodes(ANN, BOB, CARL)
     hint = hint_to_bob(ann).datagram
     assert isinstance(hint, TypingDatagram)

@@ -1,4 +1,4 @@
-"""Tests for the table of people in a team, where it follows the roster."""
+"""Tests for how a node's table of people reflects its team's roster."""
 
 from itertools import count
 
@@ -205,7 +205,10 @@ def test_person_field_cannot_impersonate_anyone_outside_a_team(
 def test_handle_from_the_roster_wins_over_an_earlier_self_declared_claim(
     team: TeamBuilder,
 ) -> None:
-    """Carl's statement claims that he joined as dora, before the real Dora arrives."""
+    """
+    Carl falsely announces that he joined under the handle "dora". When the real Dora is
+    invited later, she gets the handle and Carl's nick gets a suffix.
+    """
     anna = Device(team, "anna")
     anna.hear("carl", NameStatement(number=1, handle="dora", is_renamed=False))
 

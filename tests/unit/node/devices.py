@@ -1,7 +1,8 @@
 """
-A team of nodes with the real chat and store, between which tests pass batches by hand.
+Fake devices of a team, each with the real chat state machine and store.
 
-Nothing is transmitted unless a test asks for it, so partitions need no setup.
+Tests copy log batches between the devices explicitly. Nothing else is transmitted, so
+partitions need no setup.
 """
 
 from __future__ import annotations
@@ -89,7 +90,7 @@ class Device(FakeNode):
             self._registers[effect.batch.feed.epoch] = effect.batch
 
     def stop(self) -> None:
-        """Stop as in a crash. Nothing that waits for a timer is saved."""
+        """Simulate a crash by canceling all timers and closing the store."""
         for call in self.clock.getDelayedCalls():
             call.cancel()
         self.store.close()
@@ -103,13 +104,13 @@ class Device(FakeNode):
         self._start_chat(self.name, self._config)
 
     def settle(self, seconds: float = 3.0) -> None:
-        """Let time pass in small steps."""
+        """Advance this device's clock in steps of 0.1 seconds, so that timers fire."""
         self.clock.pump([0.1] * round(seconds * 10))
 
     # --- Input from other nodes -------------------------------------------------------
 
     def learn_roster(self) -> None:
-        """Receive all of the team's statements."""
+        """Update this device to the team's current roster."""
         previous = self._roster
         self._roster = self._builder.roster
         self.driver.feed(RosterChanged(roster=self._roster, previous=previous))
@@ -126,7 +127,7 @@ class Device(FakeNode):
                 self.receive_batch(batch)
 
     def pull(self, *sources: Device) -> None:
-        """Receive everything that some nodes have, once they have finished writing."""
+        """Copy all batches from other devices, after letting their timers run."""
         for source in sources:
             source.settle()
             self.receive(source.batches())
@@ -156,7 +157,7 @@ class Device(FakeNode):
         return result_of(self.owner.send(conversation, Say(text=text)))
 
     def texts(self, conversation: Conversation) -> list[str]:
-        """Return the stored texts of a conversation, whoever may read it."""
+        """Return a conversation's stored message texts, without any access check."""
         page = self.store.reader.history(
             conversation, None, None, 10_000, from_oldest=True, kinds=HISTORY_KINDS
         )
@@ -171,7 +172,10 @@ class Device(FakeNode):
         return batch.entries()[id.seq - batch.first]
 
     def handovers_written(self) -> int:
-        """Count the ``handover`` entries that this device has signed."""
+        """
+        Count this device's ``handover`` entries, the log entries in which it shares
+        keys and preferences with its person's other devices.
+        """
         return sum(
             entry.kind == EntryKind.HANDOVER
             for batch in self.batches()

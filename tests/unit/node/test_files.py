@@ -1,7 +1,8 @@
 """
-Tests for how files follow their messages, with the real chat, store and file service.
+Tests that attachments are stored, protected and deleted along with their messages.
 
-The tests stand in for the transfer state machine by passing its effects to the service.
+The chat, store and file service are real. The tests stand in for the transfer state
+machine by passing its effects to the file service.
 """
 
 from collections.abc import Iterator
@@ -60,7 +61,7 @@ def file_of(device: Device, message_id: EntryId) -> FileRef:
 def copy_file(
     source: Device, replica: Device, file: FileRef, *, is_complete: bool = True
 ) -> None:
-    """Ask a device to keep a file, and pass it all or some of the blocks."""
+    """Copy a file to a device as a replica, or only its first block if incomplete."""
     (path,) = (
         path
         for path in stored_files(source.settings.data)
@@ -76,7 +77,7 @@ def copy_file(
 
 
 def share(devices: Devices, *, is_complete: bool = True) -> EntryId:
-    """Send a file from Anna's laptop, with Bert as a replica."""
+    """Send a file from Anna's laptop, and store a copy on Bert's device."""
     sent = result_of(send_file(devices.laptop.owner, LOBBY, CONTENT))
     devices.bert.pull(devices.laptop)
     file = file_of(devices.laptop, sent)
@@ -242,6 +243,10 @@ def test_file_without_a_log_entry_is_refused(devices: Devices) -> None:
 def test_hidden_file_of_a_removed_device_is_withdrawn_and_later_deleted(
     devices: Devices,
 ) -> None:
+    """
+    A device's removal invalidates a message with an attachment. The file becomes
+    unavailable immediately, and is deleted from disk after a grace period.
+    """
     bert = devices.bert
     phone = devices.link("phone")
     sent = result_of(send_file(phone.owner, LOBBY, CONTENT))

@@ -1,4 +1,4 @@
-"""Tests for sending images, with the real child process."""
+"""Tests for sending images, using the real image-processing subprocess."""
 
 import io
 

@@ -57,7 +57,10 @@ def exchange_through(carrier: Device, devices: list[Device]) -> None:
 
 
 def keys_known_to(device: Device, sender: Device, id: EntryId) -> list[bytes]:
-    """Return every deletion key for a message that modified software could derive."""
+    """
+    Return the candidate keys that a device could derive to delete a message. Nodes
+    erase a message only when they are given the key that matches its header.
+    """
     handovers = device.peer.chat.handovers
     secrets = handovers.deletion_secrets(device.people.owner, sender.key)
     hlc = sender.entry(id).hlc
@@ -86,7 +89,11 @@ def test_direct_message_is_encrypted_for_current_devices_only(team: Devices) -> 
 def test_earlier_messages_reach_a_device_that_is_never_online_with_the_first(
     team: Devices, *, keys_first: bool
 ) -> None:
-    """Bert's node carries the keys. They may arrive before or after the messages."""
+    """
+    Anna's laptop and her new phone never connect to each other, so the keys for her
+    earlier direct messages travel through Bert's node. The phone may receive the keys
+    before or after the messages.
+    """
     laptop, bert = team.laptop, team.bert
     direct = laptop.direct(bert)
     bert.say(direct, "received")
@@ -121,7 +128,9 @@ def test_new_device_can_read_a_message_from_a_sender_who_is_unaware_of_it(
     assert phone.texts(direct) == ["from the other side"]
 
 
-def test_handover_resumes_after_a_crash_and_never_repeats_a_key(team: Devices) -> None:
+def test_key_transfer_to_a_new_device_resumes_after_a_crash_without_repeats(
+    team: Devices,
+) -> None:
     laptop = team.laptop
     direct = laptop.direct(team.bert)
     texts = [f"message {number}" for number in range(MAX_ITEMS_PER_ENTRY + 1)]
@@ -147,7 +156,9 @@ def test_handover_resumes_after_a_crash_and_never_repeats_a_key(team: Devices) -
     assert (laptop.handovers_written(), phone.handovers_written()) == written
 
 
-def test_handover_is_repeated_after_its_write_has_failed(team: Devices) -> None:
+def test_key_transfer_to_a_new_device_is_retried_after_a_failed_write(
+    team: Devices,
+) -> None:
     laptop = team.laptop
     direct = laptop.direct(team.bert)
     laptop.say(direct, "hello")
@@ -184,6 +195,10 @@ def test_second_device_passes_keys_on_to_a_third(team: Devices) -> None:
 def test_linked_device_gets_no_keys_for_a_hosted_accounts_messages(
     team: Devices,
 ) -> None:
+    """
+    Cara has an account on Anna's laptop. Anna's new phone must not receive the keys to
+    read or delete Cara's messages.
+    """
     laptop = team.laptop
     cara = laptop.view(laptop.people.create(PersonKind.ACCOUNT, "cara").id)
     private = cara.direct(team.bert.people.owner)
@@ -252,6 +267,10 @@ def test_deletion_erases_an_edit_from_another_device_that_arrives_later(
 def test_deletion_is_refused_until_the_senders_secret_has_arrived(
     team: Devices,
 ) -> None:
+    """
+    Anna's phone can delete a message that she sent from her laptop only after the
+    laptop has shared the secret that authorizes deletions.
+    """
     message = team.laptop.say(LOBBY, "hunter2")
     phone = team.link("phone")
     phone.receive(team.laptop.batches())
@@ -341,6 +360,11 @@ def test_member_who_links_a_stolen_key_cannot_erase_or_edit_its_messages(
 def test_deletion_secret_is_not_reused_after_a_removal_has_become_void(
     team: Devices,
 ) -> None:
+    """
+    Anna's laptop changes the secret that authorizes deletions whenever one of her
+    devices is removed. Here, one removal is undone and another device is removed. That
+    device must not know the secret for the laptop's later messages.
+    """
     laptop = team.laptop
     lost = team.link("lost")
     stolen = team.link("stolen")
@@ -364,7 +388,10 @@ def test_deletion_secret_is_not_reused_after_a_removal_has_become_void(
 
 
 def test_reading_clears_exactly_the_messages_that_were_read(team: Devices) -> None:
-    """The phone also has an older message, which the laptop has not seen."""
+    """
+    Anna reads a room on her laptop. Her phone marks the same messages as read, but not
+    an older message that the laptop has never received.
+    """
     laptop, bert = team.laptop, team.bert
     team.team.invite("cara")
     cara = Device(team.team, "cara")
@@ -417,10 +444,10 @@ def test_new_device_gets_read_markers_mutes_and_open_and_closed_conversations(
     assert (phone.state(direct).unread, phone.state(direct).is_joined) == (1, True)
 
 
-def test_private_room_has_the_same_state_and_can_be_amended_on_a_new_device(
+def test_new_device_inherits_a_private_rooms_mute_and_can_edit_and_delete(
     team: Devices,
 ) -> None:
-    """The preferences arrive first, while the new device cannot name the room yet."""
+    """The new device receives the mute setting before it knows the room's name."""
     laptop = team.laptop
     room = result_of(laptop.owner.create_private_room("plans"))
     message = laptop.say(room, "hunter2")
@@ -485,7 +512,9 @@ def test_reading_a_busy_room_writes_few_entries(team: Devices) -> None:
     assert phone.state(LOBBY).unread == 0
 
 
-def test_person_with_one_device_writes_no_handovers(team: Devices) -> None:
+def test_person_with_one_device_writes_no_entries_to_sync_devices(
+    team: Devices,
+) -> None:
     laptop = team.laptop
     laptop.say(laptop.direct(team.bert), "hello")
     result_of(laptop.owner.mark_read(laptop.direct(team.bert)))
@@ -524,7 +553,10 @@ def test_removed_device_cannot_keep_future_messages_marked_as_read(
 def test_devices_converge_after_random_crashes_and_partial_exchanges(
     team: Devices, seed: int
 ) -> None:
-    """Devices are linked along the way, and each node hears of that at its own pace."""
+    """
+    Anna's devices must end up with the same messages and preferences. Three of them are
+    linked during the run, and nodes learn of each new device at different times.
+    """
     rng = Random(seed)
     direct = team.laptop.direct(team.bert)
     sent = []

@@ -1,4 +1,9 @@
-"""Tests for the history of removed devices: what is fetched, and what is hidden."""
+"""
+Tests for the log entries of a device that has been removed from a team.
+
+A removal names the last valid entry in each of the device's feeds. The entries up to
+that point (the *kept* history) are still replicated. Later ones are hidden.
+"""
 
 from copy import copy
 from dataclasses import replace as replace_field
@@ -42,7 +47,7 @@ def remove_carl_unnoticed(team: InlineTeam) -> None:
 
 
 def heal(team: InlineTeam) -> None:
-    """Tell everyone but Carl of his removal, and connect them."""
+    """Disconnect Carl, tell the other nodes of his removal, and reconnect them."""
     team.disconnect("carl")
     team.announce("bert", "dora")
     team.connect("anna", "bert", "dora")
@@ -67,7 +72,7 @@ def nicks(node: TeamNode) -> list[str]:
 # --- Replication ----------------------------------------------------------------------
 
 
-def test_newcomer_gets_the_kept_history_of_a_removed_device_and_nothing_later(
+def test_newcomer_gets_only_the_messages_from_before_a_devices_removal(
     team: InlineTeam,
 ) -> None:
     """
@@ -171,7 +176,7 @@ def test_forks_received_before_a_removal_are_replaced_by_the_real_history(
     assert admit_newcomer(team, via="bert").texts() == expected
 
 
-def test_scattered_batches_from_a_thief_leave_room_for_the_kept_history(
+def test_scattered_forged_batches_do_not_block_a_removed_devices_history(
     team: InlineTeam,
 ) -> None:
     thief = team.thief("carl")
@@ -247,7 +252,9 @@ def test_newcomers_entries_are_fetched_as_soon_as_their_admission_arrives(
     assert bert.closed_links == []
 
 
-def test_corrupt_batch_in_the_kept_history_is_fetched_again(team: InlineTeam) -> None:
+def test_corrupt_batch_in_a_removed_devices_history_is_fetched_again(
+    team: InlineTeam,
+) -> None:
     thief = team.thief("carl")
     batches = [forge(thief, text, 1) for text in ("one", "two", "three")]
     team.inject("anna", *batches)
@@ -263,10 +270,13 @@ def test_corrupt_batch_in_the_kept_history_is_fetched_again(team: InlineTeam) ->
 
 
 @pytest.mark.parametrize("seed", [*range(4), 17, 34])
-def test_nodes_agree_on_the_kept_history_whatever_a_thief_showed_them(
+def test_nodes_agree_on_a_removed_devices_history_despite_forgeries(
     seed: int,
 ) -> None:
-    """Each node gets random parts of the real chain and of forks before the removal."""
+    """
+    Before they learn of Carl's removal, two nodes receive a random mix of his real
+    batches and forged ones. All nodes must end up with the same real messages.
+    """
     rng = Random(seed)
     team = InlineTeam(TeamBuilder.of("anna", "bert", "carl", "dora"))
     for name in team.nodes:
@@ -300,7 +310,10 @@ def test_nodes_agree_on_the_kept_history_whatever_a_thief_showed_them(
 
 
 def vandalize(team: InlineTeam) -> None:
-    """Use Carl's device for everything that a removal has to undo."""
+    """
+    Abuse Carl's device in ways that his removal must undo: send and edit messages,
+    change a room's topic and modes, rename Carl and create a bot.
+    """
     carl = team["carl"]
     api = carl.api
     hello, welcome = (each["id"] for each in api.items_of("history", room="#lobby"))
@@ -321,7 +334,7 @@ def vandalize(team: InlineTeam) -> None:
 
 
 def visible_state(node: TeamNode, team: InlineTeam) -> dict[str, object]:
-    """Describe everything about a node that Carl's vandalism affects."""
+    """Return the parts of a node's visible state that ``vandalize`` changes."""
     api = node.api
     history = api.items_of("history", room="#lobby")
     listed = {each["name"]: each for each in api.items_of("conversations")}
@@ -360,8 +373,8 @@ UNDONE = {
 @pytest.fixture
 def vandalized(team: InlineTeam) -> InlineTeam:
     """
-    Dora has removed Carl during a partition. The other nodes do not know that yet, and
-    have received the entries from ``vandalize``.
+    Return a team in which Dora has removed Carl during a partition. The other nodes do
+    not know that yet, and have accepted abusive messages and changes from his device.
     """
     team["carl"].api.call("nick", nick="carlo", name="Carl Jones")
     team.run()
@@ -408,10 +421,13 @@ def test_node_that_stopped_before_hiding_anything_does_so_at_its_next_start(
 
 
 @pytest.mark.parametrize("restarts", [False, True])
-def test_hidden_entries_return_when_the_removal_becomes_void(
+def test_hidden_entries_reappear_when_their_authors_removal_is_overruled(
     vandalized: InlineTeam, restarts: bool
 ) -> None:
-    """Anna removes Dora without having seen Dora's removal of Carl."""
+    """
+    Dora removes Carl, which hides his later entries. Anna then removes Dora without
+    having seen that change, so Carl's removal is undone and his entries reappear.
+    """
     team = vandalized
     bert = team["bert"]
     before = visible_state(bert, team)
@@ -429,7 +445,7 @@ def test_hidden_entries_return_when_the_removal_becomes_void(
     assert erik.texts() == bert.texts()
 
 
-def test_people_whose_invitation_became_void_are_hidden_entirely(
+def test_person_and_messages_are_hidden_if_their_invitation_is_overruled(
     team: InlineTeam,
 ) -> None:
     team.disconnect("anna")
@@ -462,7 +478,7 @@ def test_message_that_depends_on_a_hidden_one_appears_without_delay() -> None:
     assert "gap" not in answer
 
 
-def test_message_that_is_waiting_when_its_removal_arrives_is_never_shown() -> None:
+def test_message_held_for_ordering_is_never_shown_if_its_author_is_removed() -> None:
     config = replace_field(CHAT_CONFIG, causal_wait=5.0)
     team = InlineTeam(TeamBuilder.of("anna", "bert", "carl", "dora"), config)
     thief = team.thief("carl")
@@ -480,7 +496,9 @@ def test_message_that_is_waiting_when_its_removal_arrives_is_never_shown() -> No
     assert bert.texts() == []
 
 
-def test_message_in_a_private_room_is_hidden_too(team: InlineTeam) -> None:
+def test_private_room_message_sent_after_its_authors_removal_is_hidden(
+    team: InlineTeam,
+) -> None:
     bert = team["bert"]
     bert.api.call("create_room", room="&plans", private=True)
     bert.api.call("invite_to", room="&plans", user="carl")
@@ -499,7 +517,9 @@ def test_message_in_a_private_room_is_hidden_too(team: InlineTeam) -> None:
     assert bert.texts("&plans") == ["kept"]
 
 
-def test_flood_is_hidden_in_small_steps(team: InlineTeam) -> None:
+def test_removed_devices_flood_of_messages_is_hidden_in_small_steps(
+    team: InlineTeam,
+) -> None:
     thief = team.thief("carl")
     remove_carl_unnoticed(team)
     team.disconnect("bert")

@@ -1,4 +1,4 @@
-"""Tests that the signer of a statement cannot make its description misleading."""
+"""Tests that an attacker cannot make descriptions of roster changes misleading."""
 
 from gossipchat.identity.roster.changes import sign_device_list
 from gossipchat.identity.roster.edits import RosterEdit

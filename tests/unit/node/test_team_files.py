@@ -1,4 +1,4 @@
-"""Tests of the ``team`` directory, and of starting from it."""
+"""Tests for storing a team's state on disk, and for loading it at startup."""
 
 from pathlib import Path
 from typing import Any

@@ -317,7 +317,12 @@ class Node:
         room: PrivateRoom = ROOM,
         **fields: Any,
     ) -> RoomStatement:
-        """Sign a grant on the owner's latest authority, even if that is too low."""
+        """
+        Sign a statement that changes the role of another node's owner in a room.
+
+        Permissions are not checked, so tests can sign changes that this node's owner is
+        not allowed to make. A role of None means a removal.
+        """
         roster = self.access.known(room).roster
         holder = fields.pop("holder", roster.local_grants[self.owner])
         decision = roster.decisions.get(about.owner)
@@ -338,7 +343,7 @@ class Node:
         )
 
     def change(self, about: "Node", role: TeamRank | None, **fields: Any) -> EntryDraft:
-        """Return the entry for a ``statement``."""
+        """Sign a role change without permission checks, and wrap it in a log entry."""
         return entry_of(self.statement(about, role, **fields))
 
     def encrypted(self, text: str, action: str = "say") -> list[EntryDraft]:

@@ -31,7 +31,7 @@ SLOTS = 20
 
 
 class Disk:
-    """A ``FileStore`` with the files that it has evicted."""
+    """A test wrapper around a ``FileStore`` that records which files are evicted."""
 
     def __init__(self, directory: Path) -> None:
         self.directory = directory
@@ -149,8 +149,13 @@ def test_download_evicts_the_least_recently_used_download_before_any_replica(
     assert [evicted.file for evicted in disk.evicted] == [unused, used, replicas[0]]
 
 
-def test_download_of_a_huge_file_cannot_displace_all_kept_files(disk: Disk) -> None:
-    """A member can announce such a file for free, and ask everyone to click on it."""
+def test_download_of_a_huge_file_cannot_evict_all_replicas_and_uploads(
+    disk: Disk,
+) -> None:
+    """
+    Announcing a huge file costs an attacker nothing. If a user tries to download it,
+    the node must not evict all of its other files to make space.
+    """
     for _ in range(SLOTS // 2):
         disk.receive(ANNA)
         disk.store.set_has_copies(disk.upload(), has_copies=True)

@@ -456,6 +456,10 @@ def test_removing_a_member_also_removes_other_accounts_on_their_node() -> None:
 
 
 def test_welcome_cannot_be_added_to_an_existing_invitation() -> None:
+    """
+    A *welcome* is the encrypted entry that gives an invitee the room's name and rules.
+    A second one, forged for an earlier invitation, must not change the rules.
+    """
     ann, bob, *_ = family()
     room, grant = bob.access.require_member(ROOM, bob.owner)
     welcome = RoomWelcome(rules=(ModeChange(mode="m", is_set=True),))
@@ -671,7 +675,10 @@ def latest_statement(node: Node) -> RoomStatement:
 
 @pytest.mark.parametrize("script", ["cat join", "ann mode +o bob; sync; ann kick bob"])
 def test_second_invitation_cannot_impose_rules_on_a_member(script: str) -> None:
-    """Bob is an ordinary member, or an operator who has been removed."""
+    """
+    An invitation carries the room's rules. Bob, an ordinary member or a removed
+    operator, tries to impose a ban by inviting existing members again.
+    """
     ann, bob, cat, *_ = family(script)
     invitations = invitation_with_ban(bob, cat, 1) + invitation_with_ban(bob, ann, 1)
     cat.receive([bob.forge(*invitations)])
@@ -763,7 +770,11 @@ def test_operator_cannot_hide_the_founders_messages_with_a_removal() -> None:
 
 
 def test_operator_cannot_make_their_own_removal_too_large() -> None:
-    """Bob's flood also must not displace the invitation that he made before it."""
+    """
+    An operator's removal lists which of their changes stay valid, so Bob floods the
+    room with changes. Ann can still kick him, and his earlier invitation of Dan stays
+    valid.
+    """
     ann, bob, cat, *_ = family("ann mode +o bob; sync; bob invite dan; sync")
     holder = bob.access.known(ROOM).roster.members[bob.owner]
     for _ in range(3):
@@ -906,7 +917,7 @@ def test_startup_work_grows_linearly_with_the_number_of_changes(
     assert work[1] < 2.1 * work[0]
 
 
-def test_batch_of_statements_is_verified_over_several_turns() -> None:
+def test_large_batch_of_membership_changes_is_verified_incrementally() -> None:
     ann, bob, *_ = family("bob join")
     known = bob.access.known(ROOM)
     before = len(known.statements)
@@ -999,7 +1010,10 @@ def test_invitation_loads_removals_that_were_left_on_disk() -> None:
 def test_flood_in_a_room_does_not_stop_its_operators_from_removing_members(
     attacker: str,
 ) -> None:
-    """Bob is an operator, Cat is an ordinary member, and Eve is not in the room."""
+    """
+    The flood of membership changes comes from an operator (Bob), an ordinary member
+    (Cat) or an outsider (Eve). In each case, later kicks still take effect.
+    """
     nodes = family("ann invite dan; ann mode +oo bob dan; sync; dan join; sync")
     ann, bob, cat, dan, _ = nodes
     (flooder,) = (node for node in nodes if node.handle == attacker)

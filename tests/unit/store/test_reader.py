@@ -197,10 +197,10 @@ def test_history_pages_are_slices_of_the_display_order(
             assert page(message.id, None, from_oldest=True) == expected[at + 1 :][:7]
 
 
-def test_position_bounds_a_page_although_its_message_is_not_stored(
+def test_history_cursor_works_even_if_its_message_is_not_stored(
     store: BlockingStore,
 ) -> None:
-    """Retention can delete a client's cursor between two pages."""
+    """Retention can delete the message that a client uses as its paging cursor."""
     batches = [store.ann.compose([make_entry(hlc=seq)]) for seq in range(1, 4)]
     store.put(batches[0], batches[2])
     first, last = store.messages()

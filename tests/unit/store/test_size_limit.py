@@ -80,7 +80,7 @@ def raw_entry(kind: str, body: bytes) -> Entry:
 
 
 def change_entry(signer: Author, room: bytes, padding: bytes = b"") -> Entry:
-    """Build a change. The store does not look at the statement in it."""
+    """Build a room membership entry with a dummy statement, which the store ignores."""
     change = RoomChange(room=room, statement=signer.feed.author + bytes(150) + padding)
     return raw_entry(EntryKind.ROOM_CHANGE, msgpack.encode(change))
 

@@ -19,7 +19,7 @@ from tests.unit.store.room_nodes import ROOM, Node, play, sync
 
 class Office:
     """
-    A team that Boss owns, and Ann's private room, to which Bob and Cat are invited.
+    A test team with one private room, which Ann has created and invited Bob and Cat to.
 
     Attributes:
         nodes: The devices that take part in ``play`` and learn of roster changes.
@@ -47,7 +47,7 @@ class Office:
         return self.nodes[name]
 
     def tips_of(self, name: str) -> TipsByDevice:
-        """Return the last entries of a device that Cat's node has received."""
+        """Return the last entry that Cat's node has in each of a device's feeds."""
         key = self.team.device(name)
         return {key: self["cat"].log.kept_tips(key)}
 
@@ -78,7 +78,10 @@ class Office:
 
 
 def welcome_for(reader: Node, sender: Node, welcome: RoomWelcome) -> RoomKey:
-    """Encrypt a welcome to the sender's room for a reader, with no valid invitation."""
+    """
+    Forge a *welcome*, the encrypted entry that gives an invitee a room's name and keys.
+    The result does not refer to any valid invitation.
+    """
     room = sender.access.known(ROOM).id
     cipher = sender.chat.private_rooms.cipher
     _, envelope = cipher.make_envelope(room, [reader.key], msgpack.encode(welcome))
@@ -133,7 +136,11 @@ def test_linked_device_is_handed_the_keys_of_members_who_do_not_know_of_it() -> 
 
 
 def test_linked_device_gets_nothing_that_only_a_hosted_account_may_read() -> None:
-    """Cat leaves, and is invited back without history while her account stays."""
+    """
+    Carl has an account on Cat's node. Cat leaves the room and is invited back without
+    history, while Carl stays. Her new phone must not be able to read the message that
+    was sent in her absence, although her first device can decrypt it for Carl.
+    """
     office = Office()
     office["cat"].add_account("carl")
     office.play("sync; ann invite carl; sync; cat leave; sync; ann say for carl")
@@ -193,10 +200,14 @@ def test_removal_from_the_team_ends_the_membership_of_a_person_and_accounts() ->
 
 
 @pytest.mark.parametrize("arrives_first", [False, True])
-def test_statements_of_a_stolen_device_count_only_if_its_removal_keeps_them(
+def test_removing_a_stolen_device_undoes_the_thiefs_room_changes(
     arrives_first: bool,
 ) -> None:
-    """The thief's changes reach Bob directly, and Cat as copies from an accomplice."""
+    """
+    A thief uses Ann's phone to invite Dan and kick Cat. Bob receives those changes
+    directly, and Cat receives copies from an accomplice. Removing the phone undoes both
+    changes, but not a promotion that Ann made before the theft.
+    """
     office = Office("ann mode +o cat")
     phone = office.link("phone", to="ann")
     office.play("sync; sync; phone mode +o bob; sync")
@@ -357,7 +368,7 @@ def test_member_cannot_return_by_unlinking_the_device_that_signed_their_leave() 
     assert {office[name].members() for name in ("ann", "cat")} == {"ann cat"}
 
 
-def test_kicked_operator_cannot_undo_kept_changes_by_unlinking_a_device() -> None:
+def test_kicked_operator_cannot_undo_earlier_changes_by_unlinking_a_device() -> None:
     office = Office("ann mode +o bob")
     office.link("phone", to="bob")
     office.play("sync; sync")
@@ -388,6 +399,10 @@ def test_account_of_a_removed_device_stays_out_if_its_key_is_linked_again() -> N
 
 
 def test_kicked_operator_cannot_add_a_welcome_to_someone_elses_invitation() -> None:
+    """
+    After being kicked, Bob tries to set the topic that Cat sees by forging a *welcome*,
+    the encrypted entry that gives an invitee the room's details.
+    """
     office = Office("ann mode +o bob; sync; ann kick bob; sync")
     bob, cat = office["bob"], office["cat"]
     welcome = welcome_for(cat, bob, RoomWelcome(topic="forged"))
@@ -414,8 +429,10 @@ def test_welcome_from_a_non_operator_cannot_validate_a_forged_invitation(
     victim: str,
 ) -> None:
     """
-    Bob has been kicked, but has a removed phone of the founder or of an operator. He
-    forges an invitation with it, and sends Dan a welcome before Ann does.
+    Bob has been kicked, but has a removed phone of the founder or of an operator, with
+    which he forges an invitation for himself. He vouches for the forgery in a *welcome*
+    (the entry that gives an invitee the room's details) to Dan, before Ann invites Dan.
+    Dan must not accept Bob as a member.
     """
     office = Office("ann mode +o cat")
     phone = office.link("phone", to=victim)
@@ -434,6 +451,10 @@ def test_welcome_from_a_non_operator_cannot_validate_a_forged_invitation(
 
 
 def test_welcome_from_a_stranger_does_not_block_the_real_invitation() -> None:
+    """
+    Bob, who is no longer a member, sends Dan a forged *welcome*, the entry that gives
+    an invitee the room's details. Cat's later invitation of Dan must still work.
+    """
     office = Office("ann mode +o cat; ann kick bob; sync")
     office.remove("ann")
     bob, cat = office["bob"], office["cat"]

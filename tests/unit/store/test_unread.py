@@ -76,10 +76,13 @@ def test_only_unread_messages_from_other_unmuted_people_count(
     assert unread.mentions == (3,)
 
 
-def test_read_position_covers_more_authors_than_it_lists(store: BlockingStore) -> None:
+def test_unread_count_is_exact_with_more_authors_than_a_read_position_holds(
+    store: BlockingStore,
+) -> None:
     """
-    Another device reads the messages in three steps, until two are left. After each
-    step, the unread count is updated from the previous count.
+    A read position tells a person's other devices what has been read, and lists at most
+    ``MAX_AUTHORS`` authors. Here, twice as many authors write messages, which are read
+    in three steps. The unread count must be right after each step.
     """
     authors = [
         make_author(Ed25519PrivateKey.generate()) for _ in range(2 * MAX_AUTHORS)

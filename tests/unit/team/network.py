@@ -44,7 +44,7 @@ class Device:
         return produced
 
     def add(self, *statements: RosterStatement) -> Hashable:
-        """Add statements as their signer, and return the ID of the request."""
+        """Submit roster statements as local changes, and return the request's ID."""
         request = events.AddStatementsRequest(
             request_id=object(), statements=statements
         )
@@ -53,7 +53,8 @@ class Device:
 
     def offer(self, statements: Iterable[bytes]) -> Hashable:
         """
-        Submit statements as an unadmitted peer would, and return the request's ID.
+        Submit roster statements as if they came from a peer that has not yet proved its
+        team membership, and return the request's ID.
         """
         request = events.OfferStatementsRequest(
             request_id=object(), statements=tuple(statements)
@@ -115,7 +116,10 @@ class Device:
 
 class TeamNetwork:
     """
-    A set of devices whose events are ordered within each link, disk and worker only.
+    A simulated network of team state machines.
+
+    Events on the same link, disk or worker thread run in order. Otherwise, they are
+    interleaved randomly.
     """
 
     def __init__(
@@ -131,7 +135,7 @@ class TeamNetwork:
     def start(
         self, name: str, statements: Iterable[RosterStatement] | None = None
     ) -> Device:
-        """Start a device with the given statements, or with all so far."""
+        """Start a device with the given roster statements, or all of the team's."""
         stored = self.team.stored(name)
         if statements is not None:
             encoded = tuple(statement.encoded for statement in statements)
@@ -155,7 +159,7 @@ class TeamNetwork:
         self._queues.setdefault(channel, deque()).append(callback)
 
     def run(self, seconds: float) -> None:
-        """Run everything that is queued, and the timers of the given period."""
+        """Run all queued callbacks, and the timers that are due within ``seconds``."""
         deadline = self.now + seconds
         for _ in range(MAX_STEPS):
             if self._queues:

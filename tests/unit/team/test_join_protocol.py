@@ -101,10 +101,10 @@ def test_device_key_is_repeatable_but_differs_by_invite_and_by_node() -> None:
     assert key != public_key_of(derive_device_key(new_key(), CODE))
 
 
-def test_inviter_cannot_get_a_newcomers_consent_to_be_its_own_device() -> None:
+def test_inviter_cannot_trick_a_new_person_into_joining_as_its_linked_device() -> None:
     """
-    With that consent, the inviter could later remove the newcomer's device as its own,
-    whatever the newcomer's role.
+    An inviter who could register the newcomer's device as one of their own could later
+    remove that device, whatever the newcomer's role.
     """
     team = TeamBuilder()
     as_device = JoinOffer(
@@ -154,7 +154,10 @@ def test_someone_who_has_seen_the_code_cannot_pose_as_the_inviter() -> None:
 
 
 def test_denial_of_a_corrupted_request_does_not_count_for_the_real_one() -> None:
-    """Otherwise a forwarder could make the joiner give up, by altering the request."""
+    """
+    A member who forwards a join request could corrupt it to provoke a denial from the
+    inviter. The joiner must reject that denial instead of giving up.
+    """
     exchange = JoinExchange(CODE, random_bytes)
     encoded = exchange.encrypt(INQUIRY)
     corrupted = EncryptedJoinRequest(flipped(encoded, len(encoded) - 1))

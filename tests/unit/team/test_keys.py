@@ -19,7 +19,7 @@ from tests.unit.team.network import Device, TeamNetwork
 
 
 def start_mesh(team: TeamBuilder) -> tuple[TeamNetwork, list[Device]]:
-    """Start three devices that are all linked, and forget their effects so far."""
+    """Start three fully connected devices, and clear their recorded effects."""
     network = TeamNetwork(team)
     devices = [network.start(name) for name in ("anna", "bert", "carl")]
     network.link(*devices, devices[0])
@@ -32,7 +32,7 @@ def start_mesh(team: TeamBuilder) -> tuple[TeamNetwork, list[Device]]:
 def make_keys(
     team: TeamBuilder, maker: str, roster: TeamRoster, count: int
 ) -> list[ClusterKey]:
-    """Return new keys, with the lowest hash last."""
+    """Sign new cluster keys, and return them in descending order of hash."""
     keys = [
         ClusterKey.sign(
             roster, team.identities[maker], team.rng.randbytes(SECRET_BYTES)
@@ -155,7 +155,11 @@ def test_key_is_bound_to_its_team_and_cannot_be_altered() -> None:
 
 
 def test_flood_of_keys_with_decreasing_hashes_causes_limited_work() -> None:
-    """A thousand keys arrive within one second."""
+    """
+    The cluster key with the lowest hash wins, so each of the 1,000 keys that arrive
+    within one second beats the previous key. Disk writes, frames and timers must stay
+    bounded.
+    """
     team = TeamBuilder.of("anna", "bert", "carl")
     network, (anna, bert, carl) = start_mesh(team)
     (old_key,) = anna.machine.keys

@@ -145,7 +145,8 @@ def test_received_removal_takes_effect_despite_a_full_disk_and_is_written_later(
 @pytest.mark.parametrize("seed", range(20))
 def test_devices_converge_however_the_statements_are_scattered(seed: int) -> None:
     """
-    Each device starts with the four initial grants and a random subset of the rest.
+    Each device starts with the roster statements that admit the four devices, and a
+    random subset of the later ones. All must end up with the same roster and key.
     """
     team = TeamBuilder.of("anna", "bert", "carl", "dora")
     shared = list(team.statements)
@@ -212,6 +213,10 @@ def test_roster_larger_than_a_query_is_transferred_in_bounded_pages() -> None:
 
 
 def test_statement_from_unknown_signer_is_accepted_if_a_removal_keeps_it() -> None:
+    """
+    The statement that admitted an admin is missing, but the admin's removal lists one
+    of their invitations as still valid. That invitation must be fetched and applied.
+    """
     team = TeamBuilder.of("anna", "bert")
     shared = list(team.statements)
     team.invite("admin", TeamRank.ADMIN)
@@ -251,7 +256,7 @@ def test_evidence_admits_a_device_after_its_inviter_and_the_owner_have_changed()
     assert len(evidence) <= 6
 
 
-def test_evidence_tells_a_device_that_its_invitation_is_void() -> None:
+def test_device_learns_from_a_peer_that_its_invitation_was_overruled() -> None:
     team = TeamBuilder.of("anna", "admin", admins=["admin"])
     before = team.roster
     team.invite("carl", by="admin")
@@ -416,7 +421,10 @@ def test_local_statement_that_does_not_fit_is_rejected() -> None:
 
 
 def test_local_statement_is_rejected_if_it_would_evict_the_signers_others() -> None:
-    """Removals are evicted last, so the new removal would evict an invitation."""
+    """
+    The memory budget for the owner's statements is full. Storing her new removal would
+    evict one of her invitations, so the removal is rejected instead.
+    """
     team = TeamBuilder.of("anna", "bert", "carl", "dora")
     full = sum(map(size_of, team.statements[1:]))
     network = TeamNetwork(team, limits={**DEFAULT_LIMITS, StatementClass.OWNER: full})

@@ -1,4 +1,7 @@
-"""Tests for which messages are accepted under a key that a removed device knows."""
+"""
+Tests for which messages are accepted under a retired cluster key, that is, a key that
+has been replaced because a removed device knows it.
+"""
 
 import pytest
 

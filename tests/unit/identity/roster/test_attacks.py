@@ -301,7 +301,7 @@ def test_limit_flood_undoes_a_removal_even_if_it_is_discarded(team: FakeTeam) ->
 
 
 @pytest.mark.parametrize("role", [MEMBER, ADMIN])
-def test_member_cannot_hide_a_removed_persons_history_with_their_first_key(
+def test_only_an_admin_can_hide_history_by_claiming_a_removed_persons_device(
     role: TeamRank,
 ) -> None:
     """

@@ -192,11 +192,13 @@ def test_recovery_key_undoes_what_a_thief_did_with_the_owners_laptop(
     assert roster.people[laptop.person].primary == desktop.device
 
 
-def test_discarding_a_thiefs_grant_restores_what_the_owner_had_kept(
+def test_discarding_a_thiefs_change_restores_an_invitation_that_it_canceled(
     team: FakeTeam,
 ) -> None:
     """
-    A thief replaces the owner's grant, which had kept a demoted admin's invitation.
+    The owner demotes an admin but preserves an invitation that the admin made. A thief
+    with the owner's device then removes the admin and cancels that invitation.
+    Discarding the thief's change brings back both the admin and the invitee.
     """
     desktop = link(team, team.owner)
     admin = team.invite(team.owner, TeamRank.ADMIN)
@@ -211,14 +213,14 @@ def test_discarding_a_thiefs_grant_restores_what_the_owner_had_kept(
     assert {admin.person, colleague.person} <= roster.people.keys()
 
 
-def test_review_shows_what_discarding_a_thiefs_grant_would_restore(
+def test_owner_can_discard_an_invitation_that_a_thief_has_concealed(
     team: FakeTeam,
 ) -> None:
     """
-    The thief hides an accomplice's invitation behind a second grant.
-
-    The first grant keeps the invitation and looks like the owner's own work. The second
-    overrules it, and is obviously the thief's.
+    A thief with the owner's device signs two changes. The first looks legitimate and
+    preserves an accomplice's invitation. The second cancels the invitation and is
+    obviously the thief's. Discarding only the second would let the accomplice in, so
+    the owner must be offered the invitation to discard as well.
     """
     desktop = link(team, team.owner)
     puppet = team.invite(team.owner, TeamRank.ADMIN)
@@ -283,7 +285,9 @@ def test_thief_cannot_survive_a_takeover_by_stepping_down_in_advance(
     team: FakeTeam,
 ) -> None:
     """
-    The user approves every statement under review, and the owner is still removed.
+    A thief with the owner's device demotes the owner to admin, hoping to stay in the
+    team when a colleague claims ownership with the recovery key. The old owner is
+    removed anyway, even if the colleague approves all of their earlier changes.
     """
     successor = team.invite(team.owner, TeamRank.MEMBER)
     team.grant(team.owner, team.owner.person, TeamRank.ADMIN, [team.owner])
@@ -334,6 +338,10 @@ def test_duplicate_removal_of_a_person_does_not_need_to_be_redone(
 def test_void_removal_is_listed_near_the_top_despite_other_signers_floods(
     team: FakeTeam,
 ) -> None:
+    """
+    Two signers flood the list of roster statements that had no effect. An overruled
+    removal by a third signer must still be among the first two in that list.
+    """
     admin = team.invite(team.owner, TeamRank.ADMIN)
     other_admin = team.invite(team.owner, TeamRank.ADMIN)
     member = team.invite(team.owner, TeamRank.MEMBER)

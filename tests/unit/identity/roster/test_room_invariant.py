@@ -1,4 +1,4 @@
-"""Check in random room histories that only admins can affect who is a member."""
+"""Randomized tests that only a private room's admins can change its membership."""
 
 import inspect
 import runpy
@@ -70,7 +70,9 @@ class RoomOracle(Oracle):
 
 class RoomHistory:
     """
-    A room after a random series of changes, some of them made on stale rosters.
+    A randomly generated series of membership changes in a private room.
+
+    Some changes are signed without knowledge of the latest ones, as in a partition.
 
     Attributes:
         statements: The honest changes, mixed with forgeries.
@@ -128,7 +130,7 @@ class RoomHistory:
         person: PersonId,
         role: TeamRank | None,
     ) -> None:
-        """Make an honest change, and check that it affects only its own person."""
+        """Sign a valid role change, and check that nobody else's role is affected."""
         before = evaluate(ROOM, seen)
         review = statements_to_review(before, person, before.people[signer].role)
         statement = sign_grant(
@@ -146,7 +148,8 @@ class RoomHistory:
 
     def _forge(self, signer: PersonId) -> RosterStatement:
         """
-        Forge a plausible grant that cites an earlier one, usually the signer's own.
+        Forge a random role change. As its authority, the change cites an earlier
+        statement, usually one about the signer.
         """
         rng = self._rng
         own = [each for each in self.statements if each.body.person == signer]
@@ -200,14 +203,16 @@ def check_history(history: RoomHistory, evaluate: Evaluate) -> None:
     assert evaluate(ROOM, attacked.counting.values()).people == roster.people
 
 
-def test_invariant_holds_in_random_histories_of_rooms() -> None:
+def test_only_admins_affect_membership_in_random_room_histories() -> None:
     for seed in range(CI_HISTORIES):
         check_history(cached_history(seed), evaluate)
 
 
 @pytest.mark.soak
 @pytest.mark.parametrize("first_seed", range(0, 10_000, 1000))
-def test_invariant_holds_in_ten_thousand_histories_of_rooms(first_seed: int) -> None:
+def test_only_admins_affect_membership_in_ten_thousand_room_histories(
+    first_seed: int,
+) -> None:
     for seed in range(first_seed, first_seed + 1000):
         check_history(RoomHistory(seed), evaluate)
 
@@ -226,7 +231,10 @@ PLANTED_BUGS = {
 
 @pytest.mark.parametrize("bug", PLANTED_BUGS)
 def test_random_room_histories_detect_a_planted_bug(bug: str, tmp_path: Path) -> None:
-    """Each bug is inserted into a temporary copy of the ``evaluation`` module."""
+    """
+    Check that the randomized tests are sensitive enough: they must fail when a known
+    bug is inserted into a temporary copy of the ``evaluation`` module.
+    """
     correct, wrong = PLANTED_BUGS[bug]
     source = inspect.getsource(evaluation)
     assert source.count(correct) == 1
