@@ -44,9 +44,9 @@ class Caller:
         registry: Where the frontend looks up the uploads of all its connections.
 
     Attributes:
-        doubted_conversation: The conversation that the user may believe to have left,
-            because a command to switch has failed there.
-        pending_switches: The number of commands to switch that have not finished.
+        doubted_conversation: The conversation in which a command to switch to another
+            one has just failed. The user may wrongly think that they have left it.
+        pending_switches: The number of unfinished commands that switch conversation.
         uploads: The connection's unfinished uploads by ID.
         is_closed: Whether the client has disconnected.
     """
@@ -155,7 +155,9 @@ class Caller:
     # --- Uploads ----------------------------------------------------------------------
 
     def add_upload(self, incoming: IncomingFile) -> None:
-        """Track an upload until it is discarded or the connection closes."""
+        """
+        Register an upload with this connection, which discards the upload on closing.
+        """
         self.uploads[incoming.id] = incoming
         self._registry[incoming.id] = incoming
 

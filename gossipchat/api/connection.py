@@ -145,7 +145,9 @@ class ApiConnection(LineReceiver):
             )
 
     def rawDataReceived(self, data: bytes) -> None:
-        """Pass on the content of an upload, and parse requests again at its end."""
+        """
+        Feed raw bytes to the current upload, and resume parsing requests at its end.
+        """
         incoming = self._incoming
         if incoming is None:
             return

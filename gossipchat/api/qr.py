@@ -2,7 +2,11 @@
 
 
 def qr_rows(text: str) -> tuple[str, ...]:
-    """Return the rows of a QR code without its quiet zone. ``1`` is a dark module."""
+    """
+    Encode text as a QR code, and return its rows as strings of ``0`` and ``1``.
+
+    ``1`` is a dark square. The blank border (the quiet zone) is not included.
+    """
     # Most nodes never show a QR code, so they need not pay for the import.
     import segno
 

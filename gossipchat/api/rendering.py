@@ -58,7 +58,12 @@ def file_status_info(
 def renderer_for(
     caller: Caller, following_since_ms: int | None = None
 ) -> "MessageRenderer":
-    """Return a renderer for a connection, with links to files if it is a browser."""
+    """
+    Return a ``MessageRenderer`` for an API client.
+
+    If the client has a sign-in session, as browsers do, the rendered messages include
+    download links for their attachments.
+    """
     view = caller.view
 
     def file_url(message: EntryId, name: str) -> str:

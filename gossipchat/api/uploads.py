@@ -51,7 +51,7 @@ class IncomingFile:
 
     def start(self, set_paused: Callable[[bool], None]) -> Deferred[None]:
         """
-        Prepare to ``feed`` the content.
+        Begin receiving the file's content, which the caller then passes to ``feed``.
 
         Args:
             set_paused: Called with True while the disk is behind, and with False once
@@ -74,7 +74,9 @@ class IncomingFile:
         return self._written
 
     def feed(self, data: bytes) -> bytes:
-        """Accept content, and return any bytes that are beyond its end."""
+        """
+        Consume received bytes as file content, and return any that follow the file.
+        """
         piece = data[: self.remaining_bytes]
         self.remaining_bytes -= len(piece)
         if self._written is not None:
@@ -91,7 +93,11 @@ class IncomingFile:
             raise UsageError("the file has not been uploaded completely")
 
     def abort(self, reason: str = "the upload was canceled") -> None:
-        """Discard the upload, unless its message has been sent. This is idempotent."""
+        """
+        Cancel the upload and delete its data, unless the file was already posted.
+
+        Calling this more than once is harmless.
+        """
         self._fail(Failure(RefusedError(reason)))
 
     def _write_if_due(self) -> None:

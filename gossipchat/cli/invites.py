@@ -1,4 +1,8 @@
-"""Create and accept invite codes, and leave a team. Each may restart the node."""
+"""
+Implement the commands that create or accept an invite code, or leave a team.
+
+Creating, joining or leaving a team restarts the node.
+"""
 
 from __future__ import annotations
 
@@ -73,7 +77,7 @@ def create_invite(
 
 
 def explain_invite(invite: schema.InviteCode, *, is_for_device: bool) -> None:
-    """Tell the user what to do with a code."""
+    """Print instructions for using a newly created invite code."""
     where = "your other device" if is_for_device else "the new person's computer"
     power = "act as you" if is_for_device else "join the team"
     _tell(f"On {where}, run `gossipchat accept` and paste the code below.")
@@ -93,7 +97,11 @@ def accept_invite(
     *,
     stop_when_idle: bool,
 ) -> None:
-    """Join a team, after starting a node if there is none, and wait for the restart."""
+    """
+    Join a team with an invite code, and wait for the node to restart as a member.
+
+    If no node is running, one is started first.
+    """
     with _connect_or_start(
         data_dir, node_options, stop_when_idle=stop_when_idle
     ) as client:

@@ -274,7 +274,7 @@ class Client:
         return request_id
 
     def send_bytes(self, data: bytes) -> None:
-        """Write raw bytes, such as the content that follows ``upload_data``."""
+        """Send raw bytes to the node, such as the file content of an upload."""
         unsent = memoryview(data)
         while unsent:
             # Read while writing. The node stops reading requests when its responses
@@ -503,7 +503,11 @@ class Client:
                 position = self._take_line(chunk, position)
 
     def _take_line(self, chunk: bytes, start: int) -> int:
-        """Parse received data up to the end of a line, and return the next offset."""
+        """
+        Parse one JSON response line from ``chunk``, or buffer it if it is incomplete.
+
+        Returns the offset of the first byte of ``chunk`` that was not consumed.
+        """
         end = chunk.find(b"\n", start)
         if end < 0:
             self._partial_line.append(chunk[start:])
@@ -522,7 +526,11 @@ class Client:
         return end + 1
 
     def _take_content(self, chunk: bytes, start: int) -> int:
-        """Queue received file content as a stream item, and return the next offset."""
+        """
+        Queue the received file bytes in ``chunk`` as an item of their response stream.
+
+        Returns the offset of the first byte of ``chunk`` that was not consumed.
+        """
         data = chunk[start : start + self._content_bytes]
         self._content_bytes -= len(data)
         self._responses.append({"id": self._content_id, "item": {"data": data}})

@@ -39,7 +39,7 @@ _UNSAFE_IN_NAME = re.compile(r'[/\\:*?"<>|]')
 
 
 class TransferStage(StrEnum):
-    """A part of a transfer. The values are labels for a progress bar."""
+    """A phase of an upload or download. The values are labels for a progress bar."""
 
     UPLOADING = "Uploading"
     FETCHING = "Fetching"
@@ -120,7 +120,10 @@ def _send_message(client: Client, request: schema.SendFileRequest) -> schema.Fil
 
 def find_file(client: Client, reference: str) -> schema.Message:
     """
-    Return the message that has a file, given its ID or its arrival number.
+    Look up a message with an attachment by its ID or its arrival number.
+
+    The arrival number is the node's local message number, which clients show next to
+    the file's name.
 
     Raises:
         UsageError: There is no such message, or it has no file.
@@ -181,9 +184,10 @@ def save_file(
     report: ReportProgress = _ignore_progress,
 ) -> Path:
     """
-    Download a message's file, and return its path. Only its owner can read it.
+    Download a message's attachment to disk, and return the path of the saved file.
 
-    The file appears under its name only once it is complete.
+    Only the current user can read the file, and it appears under its final name only
+    once it is complete.
 
     Args:
         client: The connection. It must be closed if this function fails.
@@ -233,7 +237,11 @@ def _is_unprintable(character: str) -> bool:
 
 
 def _reserve_path(wanted: Path) -> Path:
-    """Create an empty file at a path, or at a numbered one if that is taken."""
+    """
+    Claim an unused file name by creating an empty file, and return its path.
+
+    If ``wanted`` exists, a number is added to the name, as in ``report (1).pdf``.
+    """
     path = wanted
     numbers = itertools.count(1)
     while True:

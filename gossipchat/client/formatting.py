@@ -207,7 +207,11 @@ def format_annotations(message: schema.Message) -> str:
 
 
 def displayed_spans(message: schema.Message) -> Spans:
-    """Return a message's unescaped text, preceded by a line for any attachment."""
+    """
+    Return the text spans to display for a message, not yet escaped for the terminal.
+
+    If the message has an attachment, a first line gives the file's name and size.
+    """
     attachment = message.attachment
     if attachment is None:
         return message.spans
@@ -237,7 +241,12 @@ def files_table(messages: list[schema.Message]) -> list[str]:
 
 
 def format_file_name(name: str) -> str:
-    """Escape a file's name, and collapse the padding that could hide its extension."""
+    """
+    Make a file name safe to display in a terminal.
+
+    Invisible characters are escaped. Runs of whitespace are collapsed, because a sender
+    could use them to push the real extension out of sight.
+    """
     return " ".join(map(escape_invisible, name.split()))
 
 

@@ -137,7 +137,11 @@ class ConnectionSlots:
         return slot
 
     def add_anonymous(self, slot: Slot) -> None:
-        """Count a connection as anonymous, and abort one if there are too many."""
+        """
+        Count a connection toward the limit on unauthenticated connections.
+
+        If that exceeds the limit, abort a connection from the source that has the most.
+        """
         self._anonymous[slot] = None
         if len(self._anonymous) > self.limits.anonymous:
             counts = Counter(other.source for other in self._anonymous)
@@ -205,7 +209,7 @@ class Slot:
 
     def suspend(self) -> None:
         """
-        Exempt the connection from the deadline and the connection limits.
+        Exempt the connection from the sign-in deadline and the connection limits.
 
         The caller must apply limits of its own until it calls ``resume``.
         """
@@ -213,7 +217,9 @@ class Slot:
         self._slots.remove(self)
 
     def resume(self) -> None:
-        """Undo ``suspend``. The connection is anonymous, and has a new deadline."""
+        """
+        Undo ``suspend``: treat the connection as unauthenticated, with a new deadline.
+        """
         if not self.is_released:
             deadline = self._slots.limits.deadline
             self._timer = self._slots.clock.callLater(deadline, self._handle_deadline)

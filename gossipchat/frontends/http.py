@@ -73,7 +73,7 @@ class SingleRequestChannel(HTTPChannel):
 
 class StreamingPutChannel(SingleRequestChannel):
     """
-    A channel that hands over a PUT request as soon as its headers have arrived.
+    An HTTP channel that dispatches a PUT request as soon as its headers arrive.
 
     The handler can then refuse the request without reading its body.
 
@@ -89,7 +89,11 @@ class StreamingPutChannel(SingleRequestChannel):
         self._is_in_body = False
 
     def dataReceived(self, data: bytes) -> None:
-        """Parse the data. The body of a PUT request does not count toward the limit."""
+        """
+        Parse received HTTP data, and stream the body of a PUT to ``consume_body``.
+
+        That body is exempt from the size limit on requests.
+        """
         self._first_bytes = (self._first_bytes + data[: len(_PUT)])[: len(_PUT)]
         if self._first_bytes != _PUT:
             super().dataReceived(data)

@@ -42,7 +42,9 @@ class Access:
 
     @property
     def devices(self) -> tuple[AuthorKey, ...]:
-        """The devices that the person has written from, including replaced ones."""
+        """
+        The keys of the person's current devices, and of some of their former devices.
+        """
         former = self._people.former_devices_of(self.person)
         return (*self._people.devices_of(self.person), *former[:MAX_FORMER_DEVICES])
 

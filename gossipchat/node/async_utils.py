@@ -81,7 +81,7 @@ class Signal(Generic[T]):
 
     @property
     def has_waiters(self) -> bool:
-        """Whether anyone is waiting for the result."""
+        """Whether any caller of ``wait`` is still waiting for the signal to fire."""
         return bool(self._waiters)
 
     def wait(self) -> Deferred[T]:

@@ -105,7 +105,7 @@ def save_listen_address(data_dir: Path, address: Address) -> None:
 
 
 def write_listen_address(data_dir: Path, address: Address, sync: bool = False) -> None:
-    """Save the address for later starts, or raise ``StoreError``."""
+    """Save the node's listen address for later starts, or raise ``StoreError``."""
     content = {"host": address.host, "port": address.port}
     write_json(data_dir / LISTEN_FILE, content, sync=sync)
 

@@ -63,8 +63,8 @@ class ChatNode(RunningMember):
         people: The people in the cluster, and those who use this node.
         accounts: The passwords and sessions with which those people sign in.
         team_admin: Changes the team's roster. It is None outside a team.
-        observers: Receive the member changes, user events and queries that event
-            handlers do, among other events. The service notifies them.
+        observers: Callbacks for the node's events, including member changes, user
+            events and queries. The service notifies them.
         frontends: The address of each frontend by name, or ``none`` if it is off.
         web_url: The address for sign-in links, or None if the web UI is off.
         web_access: Opens the web UI to other devices, or None if it is off.
@@ -114,7 +114,7 @@ class ChatNode(RunningMember):
 
     @cached_property
     def file_links(self) -> FileLinks:
-        """Creates and checks the links to attachments."""
+        """The object that creates and verifies download links for attachments."""
         return FileLinks(self.transport.identity)
 
     def watch(self, kind: type[T], watcher: Callable[[T], None]) -> Unsubscribe:
@@ -202,7 +202,7 @@ class ChatNode(RunningMember):
 
     def start(self) -> None:
         """
-        Start the protocol and the file service, and act on pending leave requests.
+        Start the protocols and the file service, and act on requests to leave the team.
         """
         super().start()
         if self.has_chat:
@@ -242,7 +242,11 @@ class ChatNode(RunningMember):
             self._refreshes.mark_changed(conversation)
 
     def _batches_erased(self, erased: BatchesErased) -> None:
-        """Report a deletion. This runs on the store's writer thread."""
+        """
+        Notify the driver and the file service that log batches were erased from disk.
+
+        This runs on the store's writer thread.
+        """
         self.driver.feed_from_thread(erased)
         self._reactor.callFromThread(self.file_service.records_changed)
 

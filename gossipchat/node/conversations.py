@@ -236,7 +236,7 @@ class ConversationList:
 
     def _remember_skipped(self, conversation: Conversation, marker: int) -> None:
         """
-        Record that messages up to ``marker`` were read on another device.
+        Record that messages up to ``marker`` were read on the person's other devices.
 
         The next unread count can then start from there.
         """
@@ -438,9 +438,10 @@ def _closed_at(
     reader: Reader, summary: ConversationSummary, bookmark: Bookmark
 ) -> int | None:
     """
-    Return the arrival number of a conversation's last message when it was closed.
+    Return the arrival number of the last message before a conversation was closed.
 
-    If it was closed on another device, the number is derived from a timestamp.
+    Returns None if the person has not closed it. Arrival numbers are local to a node,
+    so if it was closed on another device, the number is derived from a timestamp.
     """
     if bookmark.closed_at is not None or bookmark.closed_hlc is None:
         return bookmark.closed_at

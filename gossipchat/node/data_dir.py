@@ -378,7 +378,7 @@ def replace_file(path: Path, content: bytes, sync: bool = False) -> None:
 
 
 def sync_directory(path: Path) -> None:
-    """Wait until the creation or renaming of a directory's files is durable."""
+    """Fsync a directory, so that files created or renamed in it survive a crash."""
     directory = os.open(path, os.O_RDONLY)
     try:
         os.fsync(directory)

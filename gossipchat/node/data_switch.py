@@ -50,7 +50,10 @@ file has been moved into place."""
 @contextmanager
 def stage_switch(data_dir: Path, *, replaces_identity: bool) -> Iterator[Path]:
     """
-    Yield a directory for the new files, and commit it unless the block raises.
+    Yield a staging directory for the files of a node that is changing teams.
+
+    Unless the block raises, the files are committed, and the node moves them into its
+    data directory at the next start.
 
     Args:
         data_dir: The node's data directory.
@@ -76,7 +79,7 @@ def stage_switch(data_dir: Path, *, replaces_identity: bool) -> Iterator[Path]:
 
 
 def is_switch_pending(data_dir: Path) -> bool:
-    """Return whether staged files are waiting to be moved into the data directory."""
+    """Return whether a team change has left new files that are not yet in place."""
     return os.path.isdir(data_dir / _COMMITTED)
 
 
@@ -88,7 +91,9 @@ def next_former_directory(data_dir: Path) -> Path:
 
 def finish_switch(data_dir: Path) -> None:
     """
-    Move any staged files into the data directory, which must be locked.
+    Complete a team change by moving its staged files into the data directory.
+
+    The caller must hold the directory's lock. If nothing is staged, this does nothing.
 
     Raises:
         StoreError: A file cannot be moved. The next start tries again.
@@ -110,7 +115,9 @@ def finish_switch(data_dir: Path) -> None:
 
 
 def pending_moves(data_dir: Path) -> list[tuple[Path, Path]]:
-    """Return the renames still needed to move the staged files into place, in order."""
+    """
+    Return the (source, destination) renames that complete a team change, in order.
+    """
     if not is_switch_pending(data_dir):
         return []
     committed = data_dir / _COMMITTED

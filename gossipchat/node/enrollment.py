@@ -76,7 +76,7 @@ SHARED_KEY_CLUSTER = (
 
 
 class Restart(Protocol):
-    """Restarts the node's process."""
+    """A callback that restarts the node after it creates, joins or leaves a team."""
 
     def __call__(self, *, is_alone: bool) -> None:
         """Restart the node. ``is_alone`` is True if it will be in no team."""
@@ -128,7 +128,11 @@ class Enrollment:
         """Whether the node is in the middle of creating, joining or leaving a team."""
 
     def restore_owner_name(self) -> None:
-        """Give the owner the name that they had before the restart, if any."""
+        """
+        Restore the name that the node's owner had before joining or leaving a team.
+
+        Both start a new database, so the name is carried across the restart in a file.
+        """
         name = take_owner_name(self._data_dir)
         if name is not None and self._chat is not None:
             people = self._chat.people
@@ -137,7 +141,7 @@ class Enrollment:
 
     def create_team(self, name: str) -> str:
         """
-        Create a team that this node's person owns, and restart.
+        Create a team with this node's user as its owner, and restart the node.
 
         Args:
             name: The team's name, or an empty string for a default.
@@ -184,7 +188,8 @@ class Enrollment:
         Args:
             text: The invite code.
             handle: The handle to ask for, or None for the owner's current one.
-            may_leave: Whether to leave a team in which nobody will miss this device.
+            may_leave: Whether to leave the current team first. This is possible only if
+                this device is its only device, or has been removed from it.
             on_waiting: Called with an explanation while the inviter does not respond.
 
         Returns:
@@ -235,7 +240,7 @@ class Enrollment:
     @deferred
     async def leave_team(self) -> Departure:
         """
-        Ask to be removed from the team, and restart alone.
+        Ask to be removed from the team, and restart the node without a team.
 
         Raises:
             RefusedError: The node is not in a team, or the team would have no owner.
@@ -280,7 +285,11 @@ class Enrollment:
         return self._node.key not in self._node.team.roster.devices
 
     def _is_dispensable(self) -> bool:
-        """Return whether this device has been removed, or is its team's only device."""
+        """
+        Return whether this device can leave its team without needing to be removed.
+
+        That is so if it has already been removed, or is the team's only device.
+        """
         return self._is_removed() or len(self._node.team.roster.devices) == 1
 
     def _require_free_to_join(self, code: JoinCode, *, may_leave: bool) -> None:
@@ -343,7 +352,9 @@ class Enrollment:
             self._chat.accounts.export(self._chat.people.owner, staging, new_id=person)
 
     def _write_network_settings(self, staging: Path, *, needs_ipv6: bool) -> None:
-        """Let the node listen on the network from now on, even without any options."""
+        """
+        Stage the settings that let a team's node listen on the network without options.
+        """
         configured = self._configured
         if configured.name is not None:
             options = {"name": configured.name}

@@ -38,7 +38,7 @@ _UNSAFE_IN_NAME = re.compile(r"[^A-Za-z0-9._-]+")
 
 
 class FileLink(NamedTuple):
-    """The permission for one person to fetch one message's file."""
+    """The contents of a download link, which lets one person fetch one attachment."""
 
     person: PersonId
     message: EntryId

@@ -106,7 +106,7 @@ _ACTIVE_STAGES = (
 
 
 class FileState(StrEnum):
-    """Whether this node has a file."""
+    """Whether an attachment is stored on this node, or how its download is going."""
 
     REMOTE = "remote"
     """The file is not on this node, and is not being downloaded."""
@@ -127,7 +127,7 @@ _STATE_OF_STAGE = {
 
 
 class FileStatus(Struct, frozen=True, kw_only=True):
-    """The state of an attachment on this node."""
+    """An attachment's download progress, and how many other members have a copy."""
 
     state: FileState
     received_bytes: int = 0
@@ -145,7 +145,9 @@ class FileStatus(Struct, frozen=True, kw_only=True):
 
 class FileService:
     """
-    The attachments of a running node. This costs nothing until the first file.
+    Stores, transfers and deletes the attachments of a running node.
+
+    Its disk thread is not started until there is a file to handle.
 
     Args:
         member: The running node.
@@ -220,7 +222,7 @@ class FileService:
 
     @deferred
     async def close(self) -> None:
-        """Abort the uploads, and wait for the disk."""
+        """Abort all uploads, and wait for pending disk operations to finish."""
         self._is_closed = True
         self._check_timer.cancel()
         for file in list(self._wanted):
@@ -233,7 +235,7 @@ class FileService:
             await self.in_thread(self._worker.shutdown)
 
     def usage(self) -> FileUsage:
-        """Return how much of the quota is in use."""
+        """Return how much of the disk quota for attachments is in use."""
         return self._disk.usage()
 
     @property
@@ -269,7 +271,9 @@ class FileService:
         *,
         is_original: bool,
     ) -> Upload:
-        """Reserve space for a file. See ``PersonFiles.start_upload``."""
+        """
+        Reserve disk space for an attachment, and return the ``Upload`` to write it to.
+        """
         await self._loaded.wait()
         own_count = sum(upload.person == person for upload in self._uploads)
         if own_count >= MAX_UPLOADS_PER_PERSON or len(self._uploads) >= MAX_UPLOADS:
@@ -296,7 +300,7 @@ class FileService:
         self, upload: Upload, drafts: Sequence[FileDraft], committed: Sequence[FileRef]
     ) -> None:
         """
-        Keep an upload's files if the log refers to them, and otherwise delete them.
+        Clean up after an upload, deleting its files unless a log entry refers to them.
 
         Only the log shows whether the files were sent. For example, a retry with the
         same idempotency token succeeds without sending anything.
@@ -316,7 +320,9 @@ class FileService:
     # --- Downloads and reading --------------------------------------------------------
 
     def follow(self, message: ChatMessage) -> None:
-        """Start reporting the status of a message's file, if any, to ``changes``."""
+        """
+        Start sending status changes of a message's attachment, if any, to ``changes``.
+        """
         if message.attachment is not None:
             file = message.attachment.ref(message.id.author)
             # To save memory, retain only the fields that the access checks need.
@@ -331,7 +337,9 @@ class FileService:
             self._followed.put(file, summary)
 
     def status(self, file: FileRef) -> FileStatus:
-        """Return the state of a file."""
+        """
+        Return an attachment's download progress and replication status on this node.
+        """
         is_replicated = file.size <= MAX_REPLICATED_BYTES
         if file in self._stored:
             is_own = file.uploader == self._member.key
@@ -356,7 +364,9 @@ class FileService:
         )
 
     async def fetch(self, file: FileRef) -> Signal[None]:
-        """Start or retry a download, and return a signal for the attempt's outcome."""
+        """
+        Start or retry a download, and return a signal that fires when the attempt ends.
+        """
         await self._loaded.wait()
         if file not in self._stored:
             record = await self._find_record(file)
@@ -372,7 +382,12 @@ class FileService:
         return stored
 
     async def download(self, file: FileRef) -> None:
-        """Wait for a file. Canceling this stops a download that nobody else wants."""
+        """
+        Download a file unless it is already stored, and wait until it is complete.
+
+        Canceling the wait also stops the download, unless another caller wants the
+        file.
+        """
         was_wanted = file in self._wanted
         attempt = await self.fetch(file)
         try:
@@ -383,12 +398,16 @@ class FileService:
             raise
 
     def cancel(self, file: FileRef) -> None:
-        """Stop a download, and keep what has arrived for a later attempt."""
+        """
+        Stop a download. The downloaded part stays on disk so that a retry can resume.
+        """
         self._end_wait(file, "the download has been canceled")
         self._driver.feed(events.FileUnwanted(file))
 
     async def read(self, file: FileRef, key: bytes, offset: int, length: int) -> bytes:
-        """Decrypt a part of a file, repairing or fetching it again if necessary."""
+        """
+        Read and decrypt a byte range of a file, downloading it if missing or corrupt.
+        """
 
         def read_range(disk: FileStore) -> bytes | None:
             return disk.read_range(file, key, offset, length)
@@ -454,7 +473,9 @@ class FileService:
             self._end_wait(file, progress.reason or "the download has been canceled")
 
     def _handle_replicas(self, change: events.ReplicasChanged) -> None:
-        """Remember which other members keep a file."""
+        """
+        Record which other members store a copy of a file, and report its new status.
+        """
         file = change.file
         if file not in self._stored:
             return
@@ -482,7 +503,9 @@ class FileService:
     # --- Effects of the transfer state machine ----------------------------------------
 
     def perform(self, effect: events.DiskEffect) -> None:
-        """Carry out an effect, and feed its response to the driver."""
+        """
+        Perform a disk operation for a file transfer, and feed the result to the driver.
+        """
         file = effect.file
         match effect:
             case events.ReadBlocks():
@@ -578,9 +601,10 @@ class FileService:
 
     def records_changed(self) -> None:
         """
-        Schedule a check of the files on disk, because log entries have changed.
+        Schedule a check for stored files whose messages no longer exist.
 
-        Call this after entries have been erased, trimmed, hidden or restored.
+        Call this after log entries have been erased, trimmed, restored, or hidden
+        because their device was removed from the team.
         """
         if (self._worker or self._wanted) and not self._is_closed:
             self._check_timer.schedule(CHECK_DELAY)

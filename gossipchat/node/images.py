@@ -30,7 +30,11 @@ _Dimension = Annotated[int, Meta(ge=0, le=MAX_IMAGE_PIXELS)]
 
 
 class ImageReport(Struct, frozen=True, kw_only=True):
-    """The first line of the child's output."""
+    """
+    The result of decoding an image in the child process: its sizes, or an error.
+
+    The child writes it as JSON on the first line of its output.
+    """
 
     error: Literal["bomb", "corrupt", None] = None
     width: _Dimension = 0
@@ -46,7 +50,9 @@ class UnreadableImageError(RefusedError):
 
 class ImageProcess:
     """
-    A child process that handles one image. Always call ``close``.
+    A child process that makes an image's thumbnail and strips its metadata.
+
+    Always call ``close`` afterward.
 
     Args:
         media_type: One of ``IMAGE_TYPES``.
@@ -115,7 +121,7 @@ class ImageProcess:
             self._child.kill()
 
     def close(self) -> None:
-        """End the child, and wait for it."""
+        """Kill the child process, wait for it to exit, and close its output pipe."""
         if self._child is not None:
             self._child.kill()
             self._child.wait()

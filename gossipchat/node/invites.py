@@ -91,7 +91,7 @@ class _InviteFile(Struct):
 
 class InviteManager:
     """
-    This device's invites.
+    Creates, stores and revokes this device's invites, and answers join requests.
 
     Args:
         member: The running member, which need not be in a team.
@@ -182,7 +182,7 @@ class InviteManager:
 
     async def respond(self, payload: bytes) -> bytes:
         """
-        Return the encrypted response to a joiner's request.
+        Decide on a request from a device that wants to join, and encrypt the response.
 
         Raises:
             DecodeError: The request is so malformed that no response can be encrypted.

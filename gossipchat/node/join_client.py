@@ -71,15 +71,15 @@ _PROBLEMS = {
 
 
 class _InviterOfflineError(PeerError):
-    """A member of the team cannot reach the inviter."""
+    """The contacted team member reports that the inviter's device is offline."""
 
 
 class JoinClient(Struct):
     """
     Send a joiner's requests to its inviter, retrying until one is answered.
 
-    Only the inviter's signed denial ends an attempt. Anything else may be temporary or
-    a lie, so it is only reported.
+    Only a denial signed by the inviter makes the join fail. Any other error may be
+    temporary or forged, so it is reported to the user and the request is retried.
     """
 
     net: NetContext
@@ -93,7 +93,7 @@ class JoinClient(Struct):
         self, build: Callable[[bytes], JoinerMessage], expected: type[T]
     ) -> T:
         """
-        Send a message until the inviter responds.
+        Send a message to the inviter, retrying until it responds, and return its reply.
 
         Args:
             build: Returns the message, given the header of its request.
@@ -120,7 +120,10 @@ class JoinClient(Struct):
         self, query: InviteQuery, exchange: JoinExchange
     ) -> Deferred[InviterMessage | None]:
         """
-        Send a request to all addresses at once, and return the first valid response.
+        Send a join request to every address in the invite code concurrently.
+
+        The Deferred fires with the first valid response, or with None if all of them
+        fail.
         """
         requests = [
             send_invite_query(self.net, address, query, REQUEST_TIMEOUT).addCallback(

@@ -89,7 +89,9 @@ class JoinRelay:
 
     @deferred
     async def handle_query(self, site: str, query: InviteQuery) -> InviteReply:
-        """Respond to a request on a join connection."""
+        """
+        Answer a joining device's request, or forward it to the device that invited it.
+        """
         if not self._strangers.allows(site, self._net.reactor.seconds()):
             self._net.counters["joins.rate_limited"] += 1
             return InviteReply(delivery=InviteDelivery.BUSY)
@@ -101,7 +103,7 @@ class JoinRelay:
         return InviteReply(delivery=InviteDelivery.UNKNOWN_INVITER)
 
     def handle_frame(self, received: InviteFrameReceived) -> None:
-        """Handle a request or a response that has arrived on a link."""
+        """Handle a join request or response that another member has forwarded to us."""
         frame = received.frame
         if isinstance(frame, InviteReply):
             self._finish((received.peer, frame.ticket), frame)

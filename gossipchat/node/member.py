@@ -845,7 +845,9 @@ class RunningMember:
         return dict(missing)
 
     def _file_usage(self) -> FileUsage:
-        """Describe the stored attachments. Only ``ChatNode`` has any."""
+        """
+        Return the disk usage of attachments, which is zero unless the node has chat.
+        """
         return FileUsage()
 
     def _memory_usage(self) -> tuple[MemoryUsage, ...]:

@@ -71,15 +71,20 @@ class MessageService:
 
     def revision_of(self, conversation: Conversation) -> int:
         """
-        Return a number that changes whenever a conversation's messages are hidden.
+        Return a number that tells clients when to reload a conversation.
 
-        Messages are hidden when their device is removed from the team. Clients reload
-        the conversation when the number changes.
+        The number changes when messages are hidden from the conversation because the
+        device that sent them was removed from the team.
         """
         return self._revisions.get(conversation, 0)
 
     def revise(self, conversation: Conversation) -> None:
-        """Record that some of a conversation's messages have been hidden."""
+        """
+        Change a conversation's revision number, so that clients reload its messages.
+
+        Call this when removing a device from the team has hidden some of those
+        messages.
+        """
         # A time, unlike a counter, is not repeated after a restart.
         revision = max(wall_ms(), self.revision_of(conversation) + 1)
         self._revisions.put(conversation, revision)

@@ -116,7 +116,9 @@ class PeopleService:
         return self._people.devices_of(id)
 
     def former_devices_of(self, id: PersonId) -> tuple[AuthorKey, ...]:
-        """Return the devices that a person had before they left the team's roster."""
+        """
+        Return the keys of a person's former devices, which are no longer on the roster.
+        """
         return self._people.former_devices_of(id)
 
     @property

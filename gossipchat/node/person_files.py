@@ -1,4 +1,4 @@
-"""The attachments that one local person can send and read."""
+"""Send and download attachments on behalf of one local person, with access checks."""
 
 from __future__ import annotations
 
@@ -86,7 +86,7 @@ class FileReader:
 
 class PersonFiles:
     """
-    The part of ``PersonView`` for attachments, with the same access checks.
+    Sends and reads attachments for one local person, checking their access rights.
 
     A file is always named by the ID of its message.
     """
@@ -118,7 +118,7 @@ class PersonFiles:
         self, conversation: Conversation, name: str, size: int, original: bool = False
     ) -> Upload:
         """
-        Check that a file fits, and reserve space for it.
+        Check an attachment against the size limits, and reserve disk space for it.
 
         Write the content to the result, and then call ``send`` or ``Upload.abort``.
 
@@ -150,9 +150,10 @@ class PersonFiles:
         token: str | None = None,
     ) -> EntryId:
         """
-        Send a complete upload, and return the message's ID once both are on disk.
+        Post a finished upload as a message with an attachment, and return its ID.
 
-        If only the message is refused, as by the rate limit, this can be called again.
+        This returns once the file and the message are both on disk. If only the message
+        is refused, for example by the rate limit, this can be called again.
         """
         if upload.person != self._access.person:
             raise RefusedError("that upload belongs to someone else")
@@ -193,7 +194,11 @@ class PersonFiles:
         return self._service.status(file)
 
     def status(self, message: ChatMessage) -> FileStatus:
-        """Return the state of the file in a message that the person has read."""
+        """
+        Return the status of a message's attachment, and report changes to watchers.
+
+        The caller must already have checked that the person may read the message.
+        """
         if message.attachment is None:
             raise _no_attachment(message)
         self._service.follow(message)
@@ -218,7 +223,7 @@ class PersonFiles:
         self, conversation: Conversation | None, limit: int, before: int | None = None
     ) -> list[ChatMessage]:
         """
-        Return the last messages with attachments to have arrived, oldest first.
+        Return the most recently received messages that have attachments, oldest first.
 
         Args:
             conversation: The conversation, or None for all that the person may read.

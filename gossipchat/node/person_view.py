@@ -519,7 +519,9 @@ class PersonView:
 
     @deferred
     async def mentions(self, limit: int) -> list[ChatMessage]:
-        """Return the newest messages in rooms that alert the person, oldest first."""
+        """
+        Return recent room messages that mention or reply to the person, oldest first.
+        """
         readable = self._access.readable()
         devices = self._access.devices
         muted_people = self._preferences.muted_people
@@ -769,7 +771,9 @@ class PersonView:
     async def set_notifications(
         self, conversation: Conversation, level: NotifyLevel
     ) -> None:
-        """Choose the messages of a conversation that clients show notifications for."""
+        """
+        Set which messages in a conversation trigger a notification for this person.
+        """
         self._access.require(conversation)
         bookmark = self._preferences.bookmark(conversation)
         await self._set_bookmark(conversation, replace(bookmark, notify=level))

@@ -70,7 +70,8 @@ class ProcessControl:
         prints_to_terminal: Whether the startup message goes to a terminal. Anything
             else may be a log, which must not receive secrets.
         idle_timeout: Seconds without a user after which the node should exit, or None.
-        awaits_team: See ``AWAIT_TEAM_VARIABLE``.
+        awaits_team: Whether the node stays off the network until it has a team or a
+            cluster key.
     """
 
     def __init__(self, reactor: Any, pid_path: Path | None = None) -> None:

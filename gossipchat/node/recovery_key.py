@@ -20,18 +20,18 @@ _EXPLANATION = """\
 
 
 def recovery_key_path(data_dir: Path) -> Path:
-    """Return where the key is written when a team is created."""
+    """Return the path to which a new team's recovery key is written."""
     return data_dir / RECOVERY_KEY_FILE
 
 
 def format_recovery_key(key: Ed25519PrivateKey) -> str:
-    """Return the contents of the key's file."""
+    """Return the text of a recovery key file: an explanation, and then the key."""
     return f"{_EXPLANATION}{encode_typed(_PREFIX, key.private_bytes_raw())}\n"
 
 
 def parse_recovery_key(text: str) -> Ed25519PrivateKey:
     """
-    Parse the contents of the key's file, with or without its comments.
+    Parse the text of a recovery key file, with or without its comments.
 
     Raises:
         UsageError: The text is not a recovery key, or was mistyped.

@@ -41,10 +41,10 @@ class RosterText:
 
     def statement(self, statement: RosterStatement) -> str:
         """
-        Describe a statement, including every device that it admits or removes.
+        Describe a signed roster change in English, naming the devices that it affects.
 
-        A thief's statement can hide a removal inside an invitation, so nothing that
-        changes who has access is left out.
+        A statement signed with a stolen device can combine an invitation with a
+        removal, so the text includes everything that changes who has access.
         """
         body = statement.body
         sentences = [f"{self._signer(statement)} {self._action(body)}."]
@@ -59,7 +59,12 @@ class RosterText:
         return " ".join(sentences)
 
     def void(self, statement: RosterStatement, unmet: RosterEdit) -> str:
-        """Describe the consequence of a statement being overruled by another change."""
+        """
+        Explain to the user that a conflicting roster change has overruled this one.
+
+        The text begins with the consequence, such as a removed person being back in the
+        team. ``unmet`` is the part of the statement's intent that is not in effect.
+        """
         nick = self.nick(unmet.person, unmet.handle)
         if unmet.is_removal:
             effect = f"{nick} is back in the team"
@@ -84,7 +89,7 @@ class RosterText:
         )
 
     def not_permitted(self, edit: RosterEdit, needed: TeamRank) -> str:
-        """Explain who can make an edit."""
+        """Return the error message for a roster edit that requires a higher role."""
         if needed is TeamRank.ROOT and edit.is_removal:
             return "the owner cannot be removed; see `gossipchat owner --help`"
         if needed is TeamRank.ROOT:
@@ -102,7 +107,11 @@ class RosterText:
         )
 
     def not_primary(self, person: PersonId) -> str:
-        """Explain that a person has to use their primary device."""
+        """
+        Return the error message for a roster edit tried on a non-primary device.
+
+        Only a person's primary device may sign changes to the team's roster.
+        """
         entry = self._roster.people.get(person)
         if entry is None or entry.primary is None:
             return "this device cannot change the team; ask someone with a higher role"

@@ -44,7 +44,7 @@ _DURATION_PART = re.compile(r"(\d+(?:\.\d*)?)(ns|us|ms|s|m|h)")
 
 
 class SerfConfig(NamedTuple):
-    """The result of reading an agent's configuration."""
+    """A Serf agent's configuration file, translated into options for a node."""
 
     options: dict[str, Any]
     """The options, in the form that they have in a TOML file."""

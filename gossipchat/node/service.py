@@ -159,7 +159,11 @@ class NodeService(Service):
         node.left.wait().addCallback(self._exit_soon)
 
     def _save_initial_key(self) -> None:
-        """Create the keyring from an agent's ``encrypt_key``, unless there is one."""
+        """
+        Create the keyring file from a Serf configuration's ``encrypt_key``.
+
+        An existing keyring takes precedence, with a warning if it lacks that key.
+        """
         settings = self.node.settings
         if settings.initial_key is None:
             return
@@ -419,7 +423,9 @@ class NodeService(Service):
 
 
 def _without_network(settings: NodeSettings) -> NodeSettings:
-    """Return settings with which a node neither seeks nor accepts other hosts."""
+    """
+    Return a copy of the settings that confines the node to loopback, without seeds.
+    """
     listen = settings.listen if is_loopback(settings.listen[0]) else ("127.0.0.1", 0)
     return replace(settings, listen=listen, advertise=None, seeds=(), discover=None)
 

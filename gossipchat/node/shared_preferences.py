@@ -67,7 +67,7 @@ _INCOMPLETE_WARNING = (
 
 
 class _Setting(StrEnum):
-    """The preferences that have one value for all devices."""
+    """The kinds of preference that are kept identical on all of a person's devices."""
 
     MUTE = "mute"
     OPEN = "open"
@@ -75,7 +75,9 @@ class _Setting(StrEnum):
 
 
 class _OpenState(Struct, frozen=True, array_like=True):
-    """The value of ``_Setting.OPEN``."""
+    """
+    Whether a conversation is open or when it was closed, as shared between devices.
+    """
 
     is_open: bool = False
     closed_hlc: Annotated[int, Meta(ge=0)] | None = None
@@ -133,12 +135,16 @@ class SharedPreferences:
         return [_INCOMPLETE_WARNING] if is_waiting else []
 
     def mark_changed(self, target: MuteTarget) -> None:
-        """Schedule sharing the local preferences for a conversation or a person."""
+        """
+        Schedule sending a changed local preference to the owner's other devices.
+
+        ``target`` is the conversation or person that the preference is about.
+        """
         self._schedule([self._subject_of(target)], SHARE_DELAY)
 
     def handle_changed(self, change: PreferencesChanged) -> None:
         """
-        Schedule a comparison of the shared preferences with the local ones.
+        Schedule merging the preferences from the owner's other devices with ours.
 
         It covers the preferences that the event names, or all if it names none.
         """
@@ -307,7 +313,9 @@ class SharedPreferences:
 
     def _target_of(self, subject: str) -> MuteTarget | None:
         """
-        Return the conversation or person that a subject string names, or None.
+        Return the conversation or person that a shared preference is about, or None.
+
+        ``subject`` is the ID in the preference's name.
 
         The preferences of an unknown private room are synchronized once it is known.
         """

@@ -27,7 +27,9 @@ def write_owner_name(data_dir: Path, name: OwnerName) -> None:
 
 
 def take_owner_name(data_dir: Path) -> OwnerName | None:
-    """Return and delete the saved name, if there is one."""
+    """
+    Return the owner's name that was saved before a team change, and delete its file.
+    """
     path = data_dir / OWNER_FILE
     name: OwnerName | None = read_json(path, OwnerName)
     with suppress(OSError):
@@ -46,5 +48,5 @@ def write_first_contacts(data_dir: Path, addresses: Sequence[Address]) -> None:
 
 
 def read_first_contacts(data_dir: Path) -> list[Address]:
-    """Return the saved addresses, if any."""
+    """Return the members' addresses that were saved when this node joined its team."""
     return read_json(data_dir / TEAM_DIRECTORY / CONTACTS_FILE, list[Address]) or []

@@ -110,7 +110,7 @@ class TeamStatus(Struct, frozen=True, kw_only=True):
 
     @classmethod
     def of(cls, team: TeamMachine) -> "TeamStatus":
-        """Describe a team state machine."""
+        """Build the status summary from the current state of a ``TeamMachine``."""
         return cls(
             is_removed=team.is_removed,
             key_fingerprint=team.key_fingerprint,

@@ -77,7 +77,9 @@ class DescribedChange(NamedTuple):
 
 
 class PendingReview(NamedTuple):
-    """What the user has to confirm before an edit is signed."""
+    """
+    The consequences of a roster edit that the user must confirm before it is signed.
+    """
 
     changes: list[DescribedChange]
     """The earlier roster changes that the edit would undo unless the user keeps
@@ -88,7 +90,7 @@ class PendingReview(NamedTuple):
 
 class TeamAdmin:
     """
-    Change the roster on behalf of the node's own person.
+    Changes the team's roster on behalf of the person who runs this node.
 
     Args:
         member: The running node.
@@ -124,7 +126,9 @@ class TeamAdmin:
         return self._team.roster
 
     def watch(self, watcher: Callable[[None], None]) -> Unsubscribe:
-        """Call a watcher whenever the roster or the list of reports changes."""
+        """
+        Call a watcher whenever the roster or the list of overruled changes is updated.
+        """
         return self._watchers.add(watcher)
 
     def find_device(self, person: PersonId, text: str) -> AuthorKey:
@@ -160,7 +164,11 @@ class TeamAdmin:
         )
 
     def void_changes(self) -> list[DescribedChange]:
-        """Return the overruled roster changes that the user has not dismissed."""
+        """
+        Return the roster changes that were overruled by a conflicting change.
+
+        Changes whose warning the user has dismissed are left out.
+        """
         text = self._text()
         return [
             DescribedChange(statement, text.void(statement, edit))
@@ -199,7 +207,10 @@ class TeamAdmin:
         recovery_key: str | None = None,
     ) -> PendingReview | None:
         """
-        Sign and publish an edit, unless the user has to review something first.
+        Sign and publish a roster edit, or return what the user must confirm first.
+
+        An edit can undo earlier changes. The caller then shows the returned
+        ``PendingReview`` to the user, and calls again with the changes to ``keep``.
 
         Args:
             edit: The edit.
@@ -223,12 +234,20 @@ class TeamAdmin:
         raise RefusedError(reason)
 
     def edit_to_repeat(self, change: str) -> RosterEdit:
-        """Return the edit that redoes an overruled change, given a prefix of its ID."""
+        """
+        Return a roster edit that reapplies a change that a conflicting one overruled.
+
+        ``change`` is a prefix of the overruled change's ID.
+        """
         return self._find_void(change)[1]
 
     @deferred
     async def dismiss(self, change: str) -> None:
-        """Stop reporting an overruled change, given a prefix of its ID."""
+        """
+        Dismiss the warning about a roster change that a conflicting one overruled.
+
+        ``change`` is a prefix of the overruled change's ID.
+        """
         statement, _ = self._find_void(change)
         async with self._lock:
             await self._dismiss([statement.id.hex()])
@@ -236,7 +255,7 @@ class TeamAdmin:
     @deferred
     async def ask_for_removal(self) -> bool:
         """
-        Ask someone with a higher role to remove this node's person from the team.
+        Publish a request for a higher-ranking person to remove our user from the team.
 
         Returns:
             Whether another node has received the request. Only a primary device can
@@ -271,14 +290,16 @@ class TeamAdmin:
         return True
 
     def roster_changed(self) -> None:
-        """Notify the watchers, and act on any requests to leave."""
+        """
+        Notify the roster's watchers, and schedule removing anyone who asked to leave.
+        """
         self._watchers.notify(None)
         if not self._is_removing_leavers and _leave_requests(self.roster):
             self._is_removing_leavers = True
             self._member.transport.call_later(0, self._remove_leavers)
 
     def stop(self) -> None:
-        """Stop acting on requests to leave."""
+        """Stop automatically removing the people who ask to leave the team."""
         self._is_stopped = True
 
     # --- Helpers ----------------------------------------------------------------------
@@ -408,10 +429,11 @@ class TeamAdmin:
 
     def _has_entries(self, person: PersonId, tips: Iterable[KeptTip]) -> bool:
         """
-        Return whether this node has a person's log entries up to the given tips.
+        Return whether this node has received all that a departing person has written.
 
-        A removal preserves only the entries that its signer has, so signing it earlier
-        would hide the person's latest messages.
+        ``tips`` are the last positions in the person's logs, from their request to
+        leave. A removal preserves only the entries that its signer has, so signing it
+        earlier would hide the person's latest messages.
         """
         kept_tips = self._member.peer.replication.kept_tips
         stored = {

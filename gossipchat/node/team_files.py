@@ -1,5 +1,7 @@
 """
-Read and write the ``team`` directory, whose presence makes a node a device of a team.
+Read and write the team's state, in the ``team`` subdirectory of a data directory.
+
+A node belongs to a team exactly if that subdirectory exists.
 
 The roster and the cluster key share one file, which is replaced atomically. A crash
 therefore leaves either the old state or the new one.

@@ -18,7 +18,10 @@ log = Logger()
 
 class TeamWorker:
     """
-    Verify statements, write the ``team`` directory and update the keyring.
+    Does the team state machine's I/O and signature checks on behalf of the driver.
+
+    It verifies roster statements, writes the ``team`` directory and updates the
+    keyring.
 
     Args:
         data: The node's data directory.

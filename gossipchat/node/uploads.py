@@ -63,7 +63,7 @@ class UploadHost(Protocol):
 
 class Upload:
     """
-    A file on its way from a client. Get one from ``PersonFiles.start_upload``.
+    A file that a client is uploading. Get one from ``PersonFiles.start_upload``.
 
     Attributes:
         warning: Something that the sender should know, or an empty string. This is set
@@ -100,7 +100,7 @@ class Upload:
         self._idle_timer = CoalescedCall(service.reactor, self.abort)
 
     def open(self) -> Deferred[None]:
-        """Reserve space for the file. The service calls this."""
+        """Reserve disk space for the file. ``FileService.start_upload`` calls this."""
         return self._in_turn(self._open)
 
     def write(self, data: bytes) -> Deferred[None]:

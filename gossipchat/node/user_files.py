@@ -62,7 +62,9 @@ class Bookmark(Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     @property
     def last_read(self) -> int:
-        """The read marker, taking the person's other devices into account."""
+        """
+        The arrival number of the last message read on any of the person's devices.
+        """
         return max(self.read_marker, self.skipped_to)
 
 
@@ -130,7 +132,9 @@ class Preferences:
         self.watchers.notify(conversation)
 
     def read_until_ms(self, conversation: Conversation) -> int | None:
-        """Return the latest read marker of any device as a time, if there is one."""
+        """
+        Return the time up to which any of the person's devices has read a conversation.
+        """
         times = [each.until_ms for each in self.read_elsewhere.get(conversation, ())]
         times.append(self.bookmark(conversation).read_until_ms)
         return max((time for time in times if time is not None), default=None)
@@ -201,7 +205,11 @@ class Preferences:
     def set_read_elsewhere(
         self, conversation: Conversation, positions: tuple[ReadPosition, ...]
     ) -> bool:
-        """Record what other devices have read, and return whether it has changed."""
+        """
+        Record how far the person's other devices have read in a conversation.
+
+        Returns whether the positions differ from those recorded before.
+        """
         previous = self.read_elsewhere.pop(conversation, ())
         if positions:
             self.read_elsewhere[conversation] = positions

@@ -8,12 +8,14 @@ class WebAccess(Protocol):
 
     @property
     def is_open(self) -> bool:
-        """Whether other devices can connect."""
+        """Whether other devices, such as phones, can connect to the web UI."""
 
     @property
     def is_fixed(self) -> bool:
         """
-        Whether the node's options expose the web UI, so that ``close`` is refused.
+        Whether ``--web`` or ``--web-url`` keeps the web UI open to other devices.
+
+        If so, ``close`` is refused.
         """
 
     @property
@@ -30,7 +32,7 @@ class WebAccess(Protocol):
 
     def close(self) -> None:
         """
-        Undo ``open``, and disconnect the other devices.
+        Stop serving the web UI to other devices, and disconnect them.
 
         Raises:
             GossipChatError: The web UI is fixed open, or the choice cannot be saved.

@@ -53,7 +53,8 @@ class BackgroundNode:
         options: Command-line options for ``gossipchat node``.
         stop_when_idle: Whether the node stops once it has had no users for
             ``IDLE_TIMEOUT`` seconds.
-        awaits_team: Whether the network options apply only once the node has a team.
+        awaits_team: Whether the node stays off the network until it has a team or a
+            cluster key.
 
     Raises:
         RefusedError: The data directory or the log file cannot be created.
@@ -166,7 +167,9 @@ class BackgroundNode:
 def require_started_with(
     client: Client, data_dir: Path, options: Sequence[str]
 ) -> None:
-    """Raise ``RefusedError`` if a running node lacks the options that the user gave."""
+    """
+    Raise ``RefusedError`` unless the running node was started with the given options.
+    """
     if options and not was_started_with(client.node_pid, data_dir, options):
         client.close()
         raise RefusedError(

@@ -104,7 +104,7 @@ class FullScreenSession(ChatSession):
         panel_columns: The width that is available to a panel. The display sets this.
         has_focus: Whether the terminal window has focus. This stays true on terminals
             that do not report focus changes.
-        alert: The latest message that deserves a notification, until it has had one.
+        alert: The latest message for which a notification has yet to be shown.
         bare_view_requested: Whether the user has asked for unformatted text to copy.
         notifications_enabled: Whether to notify the user of alerts.
         typists: The people who are typing.
@@ -133,7 +133,9 @@ class FullScreenSession(ChatSession):
         """The conversation to return to after the user has visited the unread ones."""
 
     def start(self) -> None:
-        """Log in, and also follow who is typing and load the table of commands."""
+        """
+        Log in, subscribe to typing indicators, and load the list of slash commands.
+        """
         # This comes first so that the lobby's read marker is known before it moves.
         self._requests.call(
             schema.ConversationsRequest(),
@@ -201,7 +203,7 @@ class FullScreenSession(ChatSession):
         return cluster_status(self.network, missing_count, columns)
 
     def hint(self, cursor: int, now: float) -> str:
-        """Return help with the input at the cursor, or else say who is typing."""
+        """Return the hint line: completions or command usage, or else who is typing."""
         people = self.people.by_id
         nicks = [
             escape_invisible(people[person].nick)
@@ -263,7 +265,9 @@ class FullScreenSession(ChatSession):
         super().handle_input(text, reply_to)
 
     def report_typing(self, now: float) -> None:
-        """Send a typing hint to the conversation, unless the draft is a command."""
+        """
+        Tell the conversation that the user is typing, unless the draft is a command.
+        """
         text = self.draft.text.strip()
         is_message = bool(text) and not text.startswith(("/", ":"))
         if not is_message or not self._is_connected or self.is_removed:
@@ -521,9 +525,9 @@ class FullScreenSession(ChatSession):
 
     def _suggest(self, cursor: int) -> str:
         """
-        List the completions of a mention, room or command, or show its usage.
+        Return a hint for the input at the cursor: completions or a command's usage.
 
-        The usage is shown only for a command.
+        Mentions, room names and slash commands can be completed.
         """
         text = self.draft.text
         start = text.rfind(" ", 0, cursor) + 1
@@ -762,7 +766,9 @@ class FullScreenSession(ChatSession):
         self.show_notice(f"Nobody chats on {member_name}.")
 
     def open_warnings(self) -> None:
-        """Open a panel with the full text of every warning, including hidden ones."""
+        """
+        Open a panel with the full text of every warning, including dismissed ones.
+        """
         self.panel = Panel(
             title="Warnings · Enter to hide one from the banner, Esc to close",
             prompt="Filter warnings> ",

@@ -30,7 +30,9 @@ REMOVED_BANNER = (
 
 
 class Device(NamedTuple):
-    """A device of the team, or a member of a cluster."""
+    """
+    A team's device or a cluster's member, as the terminal UI's status bar counts it.
+    """
 
     name: str
     owner: schema.PersonInfo | None
@@ -87,7 +89,7 @@ class NetworkSummary:
 
     @property
     def members(self) -> list[schema.MemberInfo]:
-        """The entries of the member list that belong to a device."""
+        """The membership records of the devices, for those devices that have one."""
         return [device.member for device in self.devices if device.member is not None]
 
     @property
@@ -106,7 +108,11 @@ class NetworkSummary:
         return any(device.id in lost for device in person.devices)
 
     def describe_partition(self) -> str | None:
-        """Say who is behind the partition, or return None if there is none."""
+        """
+        Return the banner text that names who is unreachable because of a partition.
+
+        Returns None if there is no partition.
+        """
         if not self.partitioned:
             return None
         lost = {member.name for member in self.partitioned}
@@ -129,14 +135,14 @@ class NetworkSummary:
 
 
 def list_names(names: list[str]) -> str:
-    """List the first few names, and count the rest."""
+    """Join the first few names with commas, and summarize the rest as "and N more"."""
     listed = ", ".join(map(escape_invisible, names[:MAX_LISTED_NAMES]))
     rest = len(names) - MAX_LISTED_NAMES
     return f"{listed} and {rest} more" if rest > 0 else listed
 
 
 def describe_warning(warning: schema.WarningInfo) -> str:
-    """Label a warning from the node's status."""
+    """Format a warning from the node's status, naming the member that it concerns."""
     member = warning.member
     label = f"Warning ({escape_invisible(member)})" if member else "Warning"
     return f"{label}: {warning.text}"
@@ -144,7 +150,7 @@ def describe_warning(warning: schema.WarningInfo) -> str:
 
 def _find_partitioned(members: Iterable[schema.MemberInfo]) -> list[schema.MemberInfo]:
     """
-    Return the members that stopped responding at about the same time as another one.
+    Return the members that seem to be behind a partition, since they failed together.
 
     A closed laptop and a partitioned one look the same from here. One such device is an
     everyday event, so only several at once count as a partition.

@@ -71,7 +71,7 @@ class PlainSession(ChatSession):
         super().switch_to(conversation)
 
     def _show_new_problems(self) -> None:
-        """Print, once, what the full-screen mode shows in its banner."""
+        """Print any new warnings, and a notice when a partition begins or ends."""
         if not self._is_connected or self._team is None:
             # A node that restarts forgets the partition, even if it has not ended.
             self._is_partition_shown = False

@@ -307,7 +307,12 @@ def cluster_status(network: NetworkSummary, missing_count: int, columns: int) ->
 
 
 def banner_rows(banners: Sequence[str], columns: int) -> list[Row]:
-    """Render the first banner. A hint shows how to read whatever does not fit."""
+    """
+    Render the most important problem as the banner below the title bar.
+
+    If there are more problems, or the text is truncated, the banner mentions Alt-W,
+    which shows them all.
+    """
     if not banners:
         return []
     text = escape_controls(banners[0])

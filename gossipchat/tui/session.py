@@ -227,7 +227,11 @@ class ChatSession(ABC):
 
     @property
     def warnings(self) -> list[str]:
-        """The problems that need attention, other than a partition. Not escaped."""
+        """
+        The texts of the warnings to show the user, not yet escaped for the terminal.
+
+        Partitions are reported separately.
+        """
         if self.is_removed:
             return [REMOVED_BANNER]
         status = self._node_status
@@ -249,7 +253,11 @@ class ChatSession(ABC):
         return [*sorted(others, key=lambda person: not person.online), *me]
 
     def _as_displayed(self, person: schema.PersonInfo) -> schema.PersonInfo:
-        """Treat a person who cannot be reached as offline, except in a partition."""
+        """
+        Return a person's details for display, marked offline if they are unreachable.
+
+        People who are behind a partition retain their last known presence.
+        """
         if person.reachable or self.network.is_partitioned(person):
             return person
         return replace(person, online=False)
@@ -391,7 +399,9 @@ class ChatSession(ABC):
             self._perform(result)
 
     def poll_transfers(self) -> None:
-        """Report the transfers that have ended."""
+        """
+        Show a notice for each upload or download that has ended since the last call.
+        """
         self._show_all(self.transfers.take_notices())
 
     def _run_file_command(self, outgoing: Outgoing) -> None:

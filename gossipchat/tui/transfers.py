@@ -55,7 +55,7 @@ class BackgroundTransfers:
 
     @property
     def is_active(self) -> bool:
-        """Whether a transfer is running, or has a notice for ``take_notices``."""
+        """Whether any transfer is running, or has ended but not yet been reported."""
         return bool(self._transfers)
 
     @property

@@ -15,7 +15,7 @@ MAX_NAMED_TYPISTS = 2
 
 
 class Typists:
-    """Tracks who is typing, and when to tell the others that the user is."""
+    """Tracks who is typing, and throttles the user's own typing notifications."""
 
     def __init__(self) -> None:
         self._hints: dict[PersonId, tuple[ConversationId, float]] = {}
@@ -50,9 +50,9 @@ class Typists:
 
     def claim_report(self, conversation: ConversationId, now: float) -> bool:
         """
-        Return whether it is time to send a typing hint for the local user.
+        Return whether it is time to tell a conversation again that the user is typing.
 
-        If so, the hint is recorded as sent, and the caller must send it.
+        If so, the notification is recorded as sent, and the caller must send it.
         """
         is_recent = now - self._reported_at < REPEAT_INTERVAL
         if conversation == self._reported_in and is_recent:

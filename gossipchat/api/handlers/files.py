@@ -152,7 +152,7 @@ async def _find_message(caller: Caller, target: str) -> ChatMessage:
 
 
 class _FileContent(ItemStream):
-    """Stream a file, reading one piece ahead of the client."""
+    """The response stream of a download, which reads one chunk ahead of the client."""
 
     # Setting ``follows`` ends the stream when the client closes its sending side. That
     # is the only sign that the client has exited, and the node would otherwise fetch

@@ -1,4 +1,4 @@
-"""Handle the requests that create, join and leave a team, and those about invites."""
+"""Handle the API requests that manage invites, or create, join or leave a team."""
 
 from collections import deque
 from functools import partial
@@ -74,7 +74,11 @@ HANDLERS: Handlers = {
 
 
 class _JoinStream(ItemStream):
-    """Report the progress of a join. Stopping the stream cancels the join."""
+    """
+    The response stream that reports the progress of joining a team.
+
+    Stopping the stream cancels the attempt to join.
+    """
 
     follows = True
 

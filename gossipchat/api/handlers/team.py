@@ -11,7 +11,9 @@ TEAM_ID_DIGITS = 12
 
 
 def team_info(caller: Caller) -> schema.TeamInfo:
-    """Describe the team to the caller."""
+    """
+    Return the team's name, the caller's role and related details for an API client.
+    """
     node = caller.node
     admin = node.team_admin
     if admin is None:

@@ -374,7 +374,11 @@ async def unmute(call: CommandCall) -> InputResult:
 
 
 async def notify(call: CommandCall) -> InputResult:
-    """Show or set the conversation's notification level, or silence the client."""
+    """
+    Handle ``/notify``, which shows or sets a conversation's notification level.
+
+    ``/notify on`` and ``/notify off`` instead toggle the client's own notifications.
+    """
     choice = call.arguments.lower()
     if choice in ("on", "off"):
         return InputResult(action=schema.ClientAction.NOTIFY, argument=choice)

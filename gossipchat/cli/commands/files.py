@@ -173,7 +173,11 @@ def _print_note(text: str) -> None:
 
 @contextmanager
 def _progress_bars() -> Iterator[ReportProgress]:
-    """Draw one bar for each stage on standard error, if that is a terminal."""
+    """
+    Yield a callback that draws a progress bar for each stage of a file transfer.
+
+    The bars go to standard error, and only if that is a terminal.
+    """
     bars: dict[TransferStage, Any] = {}
     is_visible = sys.stderr.isatty()
 

@@ -42,14 +42,23 @@ nick_argument = click.argument(
 
 
 class _ReviewOptions(NamedTuple):
-    """The ``--yes`` and ``--discard`` options, which answer prompts in advance."""
+    """
+    The ``--yes`` and ``--discard`` options of a command that changes the roster.
+
+    They answer in advance the prompt about which earlier roster changes to keep.
+    """
 
     yes: bool
     discard: tuple[str, ...]
 
 
 def review_options(command: Command) -> Command:
-    """Add ``--yes`` and ``--discard``, which answer a roster edit's prompts."""
+    """
+    Add the ``--yes`` and ``--discard`` options to a command that changes the roster.
+
+    A change, such as a removal, can undo earlier changes. These options answer in
+    advance the prompt about which of those to keep.
+    """
     yes = click.option(
         "--yes", "-y", is_flag=True, help="Keep the earlier changes without asking."
     )
@@ -63,7 +72,7 @@ def review_options(command: Command) -> Command:
 
 
 def recovery_key_option(*, required: bool) -> Callable[[Command], Command]:
-    """Add ``--recovery-key FILE``."""
+    """Return a decorator that adds the ``--recovery-key FILE`` option to a command."""
     return click.option(
         "--recovery-key",
         metavar="FILE",
@@ -227,7 +236,11 @@ def _read_key(path: Path) -> str:
 def _change(
     session: NodeSession, request: RosterRequest, options: _ReviewOptions, outcome: str
 ) -> None:
-    """Send a roster request, and resend it with the user's confirmation if needed."""
+    """
+    Ask the node to change the roster, and print the outcome.
+
+    If the node needs confirmation first, prompt the user and send the request again.
+    """
     result = session.client.request(request)
     if not result.is_done:
         keep = _review(result, options)
@@ -237,7 +250,7 @@ def _change(
 
 def _review(review: schema.RosterReview, options: _ReviewOptions) -> tuple[str, ...]:
     """
-    Ask the user which earlier roster changes to keep, and return their IDs.
+    Ask which earlier roster changes should survive an edit, and return their IDs.
 
     Without a terminal, or with ``--yes``, every change is kept except those named by
     ``--discard``.

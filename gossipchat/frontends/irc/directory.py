@@ -186,9 +186,10 @@ class UserDirectory:
 
     def forget_topic(self, message: ChatMessage) -> None:
         """
-        Forget when a room's topic was set, if this now hidden message set it.
+        Forget when a room's topic was set, if the given message set that topic.
 
-        An older topic can then take its place.
+        This is called for a message that is no longer shown because its sender's device
+        was removed from the team. An older topic can then take its place.
         """
         room = message.conversation
         if self._topic_positions.get(room) == (message.hlc, message.id):

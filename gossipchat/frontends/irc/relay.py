@@ -133,7 +133,9 @@ class MessageRelay:
                 origin.release()
 
     def handle_hidden(self, message: ChatMessage) -> None:
-        """Redact a message that the removal of its device has hidden."""
+        """
+        Retract a message from IRC clients after its device was removed from the team.
+        """
         self._directory.forget_topic(message)
         self._route(message, origin=None)
 

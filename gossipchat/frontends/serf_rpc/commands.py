@@ -50,7 +50,7 @@ Response = Iterable[bytes]
 
 class RpcSession:
     """
-    The commands and streams of one connection.
+    Runs the Serf RPC commands of one client, and tracks its open event streams.
 
     Args:
         node: The local node.
@@ -72,7 +72,7 @@ class RpcSession:
         self._queries = BoundedDict[int, QueryReceived](MAX_PENDING_QUERIES)
 
     async def run(self, request: RpcRequest) -> Response:
-        """Carry out one of ``COMMANDS``, and return its encoded response."""
+        """Execute a Serf RPC request, and return its encoded response."""
         command = COMMANDS[request.command]
         try:
             return await command.run(self, request)
@@ -297,7 +297,7 @@ class RpcSession:
 
 
 class RpcCommand(NamedTuple):
-    """A row of the command table."""
+    """The definition of a Serf RPC command: its handler and its request body's type."""
 
     run: Callable[[RpcSession, RpcRequest], Awaitable[Response]]
     body_type: type[protocol.RpcBody] | None
@@ -333,7 +333,11 @@ COMMANDS = {
 def _conditions(
     wanted: protocol.MemberFilterBody, member: Member
 ) -> list[tuple[str, str]]:
-    """Pair each expression of a filter with the value that it has to match."""
+    """
+    Return the (regular expression, value) pairs that test a member against a filter.
+
+    The member passes a ``members-filtered`` request if every value matches.
+    """
     conditions = [
         (expression, member.tags.get(tag, ""))
         for tag, expression in wanted.tags.items()

@@ -27,10 +27,10 @@ class _Queued(NamedTuple):
 @implementer(IPushProducer)
 class RpcOutput:
     """
-    The queue of one connection's output.
+    The queue of responses and streamed events to be written to one RPC client.
 
-    A long response is written in pieces. Records of streams wait behind it, because the
-    protocol has no way to interleave them.
+    A long response is written in pieces. Streamed events wait until it is complete,
+    because the protocol has no way to interleave the two.
     """
 
     def __init__(self, transport: Any, pacer: Pacer) -> None:
@@ -44,11 +44,13 @@ class RpcOutput:
         transport.registerProducer(self, True)
 
     def respond(self, pieces: Iterable[bytes]) -> Deferred[None]:
-        """Queue a response. The result fires once the transport has all of it."""
+        """
+        Queue a response, and return a Deferred that fires once all of it is written.
+        """
         return self._enqueue(pieces, record_bytes=0)
 
     def send_record(self, record: bytes) -> None:
-        """Queue a record of a stream, or drop it if the client is too far behind."""
+        """Queue a streamed event, or drop it if the client is reading too slowly."""
         if self._record_bytes + len(record) <= MAX_QUEUED_RECORD_BYTES:
             self._record_bytes += len(record)
             self._enqueue([record], record_bytes=len(record))

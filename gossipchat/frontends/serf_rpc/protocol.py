@@ -40,7 +40,7 @@ _Unsigned = Annotated[int, Meta(ge=0)]
 
 
 class MalformedRpcError(Exception):
-    """The client has sent something that leaves the rest of its input unreadable."""
+    """An RPC client sent invalid or oversized data, so its input cannot be parsed."""
 
 
 class RpcBody(Struct, frozen=True, kw_only=True, rename="pascal"):
@@ -53,19 +53,19 @@ class _Header(RpcBody, frozen=True, kw_only=True):
 
 
 class HandshakeBody(RpcBody, frozen=True, kw_only=True):
-    """The body of ``handshake``."""
+    """The arguments of Serf's ``handshake`` command, which states the RPC version."""
 
     version: int = 0
 
 
 class AuthBody(RpcBody, frozen=True, kw_only=True):
-    """The body of ``auth``."""
+    """The arguments of Serf's ``auth`` command, which presents the RPC token."""
 
     auth_key: str = ""
 
 
 class EventBody(RpcBody, frozen=True, kw_only=True):
-    """The body of ``event``."""
+    """The arguments of Serf's ``event`` command, which broadcasts a user event."""
 
     name: str = ""
     payload: str = ""
@@ -73,21 +73,23 @@ class EventBody(RpcBody, frozen=True, kw_only=True):
 
 
 class NodeBody(RpcBody, frozen=True, kw_only=True):
-    """The body of ``force-leave`` and ``get-coordinate``."""
+    """
+    The arguments of ``force-leave`` and ``get-coordinate``, which name one member.
+    """
 
     node: str = ""
     prune: bool = False
 
 
 class JoinBody(RpcBody, frozen=True, kw_only=True):
-    """The body of ``join``."""
+    """The arguments of Serf's ``join`` command, which contacts existing members."""
 
     existing: tuple[str, ...] = ()
     replay: bool = False
 
 
 class MemberFilterBody(RpcBody, frozen=True, kw_only=True):
-    """The body of ``members-filtered``. Every value is a regular expression."""
+    """The arguments of ``members-filtered``. Every value is a regular expression."""
 
     tags: dict[str, str] = {}
     status: str = ""
@@ -95,20 +97,22 @@ class MemberFilterBody(RpcBody, frozen=True, kw_only=True):
 
 
 class KeyBody(RpcBody, frozen=True, kw_only=True):
-    """The body of ``install-key``, ``use-key`` and ``remove-key``."""
+    """
+    The arguments of Serf's ``install-key``, ``use-key`` and ``remove-key`` commands.
+    """
 
     key: str = ""
 
 
 class TagsBody(RpcBody, frozen=True, kw_only=True):
-    """The body of ``tags``."""
+    """The arguments of Serf's ``tags`` command, which changes the local node's tags."""
 
     tags: dict[str, str] = {}
     delete_tags: tuple[str, ...] = ()
 
 
 class QueryBody(RpcBody, frozen=True, kw_only=True):
-    """The body of ``query``."""
+    """The arguments of Serf's ``query`` command, which sends a query to the cluster."""
 
     filter_nodes: tuple[str, ...] = ()
     filter_tags: dict[str, str] = {}
@@ -121,32 +125,32 @@ class QueryBody(RpcBody, frozen=True, kw_only=True):
 
 
 class RespondBody(RpcBody, frozen=True, kw_only=True):
-    """The body of ``respond``."""
+    """The arguments of Serf's ``respond`` command, which answers a received query."""
 
     id: _Unsigned = msgspec.field(default=0, name="ID")
     payload: str = ""
 
 
 class StreamBody(RpcBody, frozen=True, kw_only=True):
-    """The body of ``stream``."""
+    """The arguments of Serf's ``stream`` command, which subscribes to events."""
 
     type: str = ""
 
 
 class MonitorBody(RpcBody, frozen=True, kw_only=True):
-    """The body of ``monitor``."""
+    """The arguments of Serf's ``monitor`` command, which subscribes to the log."""
 
     log_level: str = ""
 
 
 class StopBody(RpcBody, frozen=True, kw_only=True):
-    """The body of ``stop``."""
+    """The arguments of Serf's ``stop`` command, which ends a subscription."""
 
     stop: _Unsigned = 0
 
 
 class RpcRequest(NamedTuple):
-    """A decoded request."""
+    """A decoded Serf RPC request: its command, sequence number and arguments."""
 
     command: str
     seq: int
@@ -181,7 +185,7 @@ class RpcDecoder:
 
     def feed(self, data: bytes) -> Iterator[RpcRequest]:
         """
-        Yield the requests that a small piece of input completes.
+        Add a small chunk of received bytes, and yield each request that they complete.
 
         Raises:
             MalformedRpcError: The input is invalid or too large.

@@ -107,7 +107,11 @@ class SerfRpcFrontend(Service):
 
 
 class RpcConnection(Protocol):
-    """One client. As in a Serf agent, its requests are handled one at a time."""
+    """
+    The connection to one Serf RPC client.
+
+    As in a Serf agent, the client's requests are handled one at a time.
+    """
 
     transport: Any
 
@@ -130,12 +134,16 @@ class RpcConnection(Protocol):
         self._slot = server.slots.admit(self.transport)
 
     def dataReceived(self, data: bytes) -> None:
-        """Handle the requests in the data, as time permits."""
+        """
+        Queue received bytes for parsing, which is paced so as not to block the reactor.
+        """
         if not self._is_closing:
             self._input.feed(data)
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
-        """Stop the client's streams, and free its slot."""
+        """
+        Stop the client's event streams, and stop counting it toward connection limits.
+        """
         self._stop_serving()
         self._output.stopProducing()
         self._slot.release()

@@ -171,7 +171,9 @@ class AttachmentRoutes:
 
     def _view_for(self, link: FileLink) -> PersonView:
         """
-        Return the ``PersonView`` that a file link acts for, unless it was revoked.
+        Return the ``PersonView`` of the person to whom a download link was issued.
+
+        Raises an HTTP 404 error if that person or the link's session no longer exists.
         """
         if link.session is not None:
             sessions = self._node.accounts.sessions(link.person)
@@ -185,9 +187,10 @@ class AttachmentRoutes:
     @contextmanager
     def _transfer(self, exchange: _Exchange, person: PersonId) -> Iterator[None]:
         """
-        Count a connection toward a person's limit on transfers.
+        Count an upload or download toward a person's limit on concurrent transfers.
 
-        Meanwhile, it is exempt from the limits for anonymous connections.
+        During the transfer, the connection is exempt from the limits on unauthenticated
+        connections.
         """
         owner = self._node.people.owner
         of_accounts = self._transfers.total() - self._transfers[owner]
@@ -206,7 +209,9 @@ class AttachmentRoutes:
 
 @implementer(IPushProducer)
 class _Exchange:
-    """A request and its response, with flow control and a timeout for stalls."""
+    """
+    One HTTP upload or download, with flow control and a timeout for stalled clients.
+    """
 
     def __init__(self, request: Any, slot: Slot, clock: IReactorTime) -> None:
         self.request = request
@@ -248,7 +253,7 @@ class _Exchange:
             self._transport.resumeProducing()
 
     def expect_progress(self) -> None:
-        """Start or restart the timeout."""
+        """Restart the timer that aborts the connection if the transfer stalls."""
         if self._timeout is not None and self._timeout.active():
             self._timeout.reset(STALL_TIMEOUT)
         else:
@@ -301,7 +306,10 @@ class _Exchange:
 
 def _select_range(request: Any, size: int) -> range:
     """
-    Return the bytes to send, and set the status if they are a part (RFC 9110, 14.2).
+    Return the range of a file's bytes that an HTTP request asks for.
+
+    For a partial response, this also sets status 206 and ``Content-Range`` (RFC 9110,
+    14.2).
 
     A server may ignore a ``Range`` header, and this one does if there are several
     ranges.

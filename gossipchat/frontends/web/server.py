@@ -175,7 +175,7 @@ class WebFrontend(Service):
 
     @property
     def is_open(self) -> bool:
-        """Whether other devices can connect."""
+        """Whether other devices, such as phones, can connect to the web UI."""
         return self.is_fixed or self._lan_port is not None
 
     @property
@@ -204,7 +204,9 @@ class WebFrontend(Service):
 
     def close(self) -> None:
         """
-        Undo ``open``, and disconnect the other devices. Their sessions remain valid.
+        Stop serving the web UI to other devices, and disconnect them.
+
+        Their sign-in sessions remain valid.
 
         Raises:
             RefusedError: The node's options keep the web UI open.
@@ -246,7 +248,9 @@ class WebFrontend(Service):
         return DeferredList(stopping).addCallback(lambda _: self.factory.stop_site())
 
     def _reopen(self) -> None:
-        """Open the port again if it was open before a restart."""
+        """
+        Serve the web UI to other devices again, if that was enabled before a restart.
+        """
         saved_port = read_json(self._data_dir / LAN_PORT_FILE, int)
         if saved_port is None or self.is_fixed:
             return
