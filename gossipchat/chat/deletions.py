@@ -52,13 +52,24 @@ _PLACEHOLDERS: dict[MessageKind, Written] = {
 
 
 class DeletionSecrets(Protocol):
-    """The source of the secrets from which deletion keys are derived."""
+    """
+    A source of the per-device secrets that are needed to erase messages.
+
+    Each message is erased by publishing its *deletion key*, which is derived from a
+    secret of the device that sent the message.
+    """
 
     def current_deletion_secret(self, sender: PersonId) -> bytes:
-        """Return the secret for a local person's next message."""
+        """
+        Return the secret for deriving the key that can erase a person's next message.
+        """
 
     def deletion_secrets(self, sender: PersonId, device: AuthorKey) -> Iterator[bytes]:
-        """Yield the secrets that a device may have used, the most likely first."""
+        """
+        Yield the secrets that may erase a person's messages from a given device.
+
+        The secret that the device most likely used comes first.
+        """
 
 
 class Locksmith:
@@ -82,7 +93,12 @@ class Locksmith:
         self._random_bytes = random_bytes
 
     def check(self, request: SendRequest) -> None:
-        """Raise ``RefusedError`` if a deletion would only hide its message."""
+        """
+        Raise ``RefusedError`` if this device lacks the key to erase a deleted message.
+
+        Without the key, the deletion would hide the message but leave its text in every
+        node's log. Requests other than deletions always pass.
+        """
         body = request.body
         if not isinstance(body, Redaction) or request.target_lock is None:
             return
@@ -113,16 +129,19 @@ class Locksmith:
         return replace(entry, target=target, deletes=target_key)
 
     def attach(self, entry: Entry, message: Entry, message_id: EntryId) -> Entry:
-        """Return an entry that is erased together with the given message."""
+        """
+        Return a copy of ``entry`` that will be erased when ``message`` is deleted.
+        """
         if message.lock is None:
             raise TypeError("a permanent entry cannot have an attachment")
         return self._lock(replace(entry, target=message_id), message.lock)
 
     def _key_for(self, request: SendRequest, reference: Reference) -> bytes | None:
         """
-        Return the deletion key that matches the lock of the target message, or None.
+        Return the key that erases the referenced message, or None if we lack it.
 
-        If the lock is unknown, this returns the most likely key.
+        The key is checked against the message's *lock*, which is the hash of the right
+        key. If the request does not include the lock, the most likely key is returned.
         """
         target = self._signed_id(reference)
         for secret in self._secrets.deletion_secrets(request.sender, target.author):
@@ -141,15 +160,15 @@ class Locksmith:
 
 def erasable_devices(people: People, batch: Batch) -> frozenset[AuthorKey] | None:
     """
-    Return the devices whose messages a batch may erase in a team.
+    Return the devices whose messages a batch is allowed to erase, in a team.
 
-    A removed device still knows some of its person's deletion secrets, and could pass
-    them to a member. A deletion key is therefore honored only if one of that person's
-    devices published it. The member could also claim the removed device as theirs, so
-    devices that several people claim are excluded.
+    A message is erased by publishing its *deletion key*. A removed device can still
+    derive some of its person's deletion keys, and could pass them to a member. A key is
+    therefore honored only if one of that person's devices published it. The member
+    could also claim the removed device as theirs, so devices that several people claim
+    are excluded.
 
-    Returns:
-        None in the usual case that the batch concerns only its author's messages.
+    Returns None in the usual case that the batch erases only its author's messages.
     """
     author = batch.feed.author
     targets = {
@@ -170,9 +189,10 @@ def erasable_devices(people: People, batch: Batch) -> frozenset[AuthorKey] | Non
 
 def deletions_in(stored: StoredBatch) -> Iterator[tuple[EntryId, bytes]]:
     """
-    Yield the message ID and deletion key for each authorized deletion in a batch.
+    Yield the ID of each message that a batch may erase, with the key that erases it.
 
-    An erased entry counts too, because the entry that deleted it may have expired.
+    An entry of the batch that is already erased also yields its key, because the entry
+    that deleted it may have expired.
     """
     whole = stored.batch.whole
     devices = (whole.signed.author,) if stored.may_erase is None else stored.may_erase
@@ -187,9 +207,10 @@ def deletions_in(stored: StoredBatch) -> Iterator[tuple[EntryId, bytes]]:
 
 def lock_owner(entry: Entry, author: AuthorKey) -> AuthorKey:
     """
-    Return the device that made an entry's lock.
+    Return the device whose secret derives the key that erases an entry.
 
-    An edit reuses the lock of the message that it changes.
+    This is the entry's author, except that an edit or a file record is erased with the
+    same key as the message that it belongs to.
     """
     return author if entry.target is None else entry.target.author
 

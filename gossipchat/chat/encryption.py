@@ -148,7 +148,10 @@ class NodeCipher:
 
     def can_open(self, envelope: Envelope) -> bool:
         """
-        Return whether this node is a recipient, or got the key from a linked device.
+        Return whether this node has a key for an encrypted envelope.
+
+        It does if it is a recipient, or if another of the owner's devices sent it the
+        key.
         """
         return self.local_key in envelope.keys or envelope.sum in self.handed_keys
 

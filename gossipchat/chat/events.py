@@ -134,7 +134,9 @@ class StoredBatch(Struct, frozen=True):
 
 
 class StoredName(NamedTuple):
-    """A name statement, and the entry that contains it."""
+    """
+    A statement that sets a person's name, and the ID of the log entry that contains it.
+    """
 
     entry: EntryId
     statement: NameStatement
@@ -202,7 +204,8 @@ class SendRequest(Struct, frozen=True):
     tags: str = ""
     """The client-only tags that an IRC client attached."""
     target_lock: bytes | None = None
-    """The lock of the message that the body edits or deletes, if it is known."""
+    """The hash of the key that erases the message being edited or deleted, if it is
+    known."""
 
 
 class SharePreferences(Struct, frozen=True):
@@ -331,7 +334,11 @@ class RereadDone(Struct, frozen=True):
 
 
 class KeptApplied(Struct, frozen=True, kw_only=True):
-    """The response to ``ApplyKept``."""
+    """
+    The store's result for one step of hiding or restoring a removed device's messages.
+
+    This is the response to ``ApplyKept``.
+    """
 
     hidden: tuple[ChatMessage, ...] = ()
     """The messages that this step has hidden, without their content."""
@@ -367,7 +374,11 @@ class KeysLoaded(Struct, frozen=True):
 
 
 class UnsharedKeysFound(Struct, frozen=True, kw_only=True):
-    """The response to ``FindUnsharedKeys``."""
+    """
+    The direct message keys that the owner's other devices lack, as found by the store.
+
+    This is the response to ``FindUnsharedKeys``.
+    """
 
     devices: frozenset[AuthorKey]
     items: tuple[SharedItem, ...] = ()
@@ -377,7 +388,11 @@ class UnsharedKeysFound(Struct, frozen=True, kw_only=True):
 
 
 class MessagesOpened(Struct, frozen=True, kw_only=True):
-    """The response to ``OpenMessages``. The messages have new arrival numbers."""
+    """
+    The direct messages that the store decrypted with keys from a linked device.
+
+    This is the response to ``OpenMessages``. The messages have new arrival numbers.
+    """
 
     messages: tuple[ChatMessage, ...] = ()
     has_more: bool = False
@@ -486,7 +501,12 @@ class LoadKeys(Struct, frozen=True):
 
 
 class FindUnsharedKeys(Struct, frozen=True, kw_only=True):
-    """Find the next few direct messages of a person that some devices cannot read."""
+    """
+    Ask the store for the keys of direct messages that a person's other devices lack.
+
+    Each request covers a limited number of messages. The store responds with
+    ``UnsharedKeysFound``.
+    """
 
     person: PersonId
     devices: frozenset[AuthorKey]
@@ -499,7 +519,12 @@ class FindUnsharedKeys(Struct, frozen=True, kw_only=True):
 
 
 class OpenMessages(Struct, frozen=True, kw_only=True):
-    """Decrypt and store the next few direct messages whose keys were handed over."""
+    """
+    Ask the store to decrypt direct messages with keys that a linked device has sent.
+
+    Each request covers a limited number of messages. The store responds with
+    ``MessagesOpened``.
+    """
 
     read: Callable[[Batch, int, bytes], ChatMessage | None]
     """Decrypts the entry with a sequence number in a batch, given its key."""

@@ -1,17 +1,20 @@
 """
 Share keys and preferences among the devices of this node's owner.
 
-There is one rule. A device sends an item (see ``shared_items``) if one of the owner's
-other current devices, its *siblings*, is not known to hold it. The item travels in a
-``handover`` entry, which is encrypted for all of the owner's current devices. Every
-node stores and forwards that entry, so two devices need never be online together.
+There is one rule. A device sends a key or preference (an *item*, see ``shared_items``)
+if one of the owner's other current devices, its *siblings*, is not known to have it.
+The item travels in a log entry called a *handover*, which is encrypted for all of the
+owner's current devices. Every node stores and forwards that entry, so two devices need
+never be online together.
 
-The holders of an item are the readers of the entries that contain it. The store records
-them in the transaction that writes the entry, so nothing is lost or repeated after a
-restart. Only one entry is written at a time, which paces a large handover.
+A device is known to have an item, and is one of its *holders*, if an entry that
+contains the item was encrypted for that device. The store records the holders in the
+transaction that writes the entry, so nothing is lost or repeated after a restart. Only
+one entry is written at a time, which paces a large transfer.
 
-The keys of direct messages do not fit in memory. The store finds those that a sibling
-lacks (``FindUnsharedKeys``), and applies those that have arrived (``OpenMessages``).
+The keys of direct messages do not fit in memory. The store therefore searches for the
+keys that a sibling lacks (``FindUnsharedKeys``), and decrypts messages with the keys
+that siblings have sent (``OpenMessages``).
 """
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -54,7 +57,8 @@ from gossipchat.log.clock import MAX_FUTURE_MS, milliseconds
 from gossipchat.types import AuthorKey
 
 SEND_DELAY = 0.1
-"""Seconds for which items are collected before they are sent."""
+"""Seconds for which keys and preferences are collected before they are sent to the
+owner's other devices."""
 
 SCAN_DELAY = 1.0
 """Seconds between a direct message and the check that the owner's other devices can
@@ -78,9 +82,10 @@ sharing."""
 MAX_OFFERS = MAX_ITEMS[ItemKind.ROOM_KEY]
 
 SPARE_GENERATIONS = 16
-"""Number of deletion secrets beyond the current generation to try when deleting a local
-message. The generation decreases when a device's removal is invalidated, so later
-secrets may have been used."""
+"""Number of deletion secrets beyond the current one to try when deleting a local
+message. A device moves on to its next secret whenever one of the owner's devices is
+removed, and moves back if that removal is invalidated, so later secrets may have been
+used."""
 
 _ItemId = tuple[ItemKind, bytes]
 
@@ -95,7 +100,10 @@ class _Offer(NamedTuple):
 
 class Handovers:
     """
-    Share keys and preferences with the owner's other devices (*siblings*) in a team.
+    Share keys and preferences with the other devices of this node's owner.
+
+    This lets a newly linked device read the owner's earlier direct messages and private
+    rooms. It applies only in a team.
 
     Args:
         state: The shared chat state.
@@ -121,7 +129,7 @@ class Handovers:
         self._held: dict[ItemKind, dict[bytes, HeldItem]] = {
             kind: {} for kind in MAX_ITEMS
         }
-        """The items that are on disk, by name."""
+        """The keys and preferences that are on disk, by kind and name."""
         self._unsent: dict[_ItemId, SharedItem] = {}
         self._changed_preferences: dict[bytes, SharedItem] = {}
         """The local changes that wait for ``_preference_limiter``."""
@@ -149,14 +157,16 @@ class Handovers:
     @property
     def is_complete(self) -> bool:
         """
-        Whether this device has received all keys that predate its linking to the owner.
+        Whether this device has been sent all the keys from before it was linked.
+
+        This is always true of the owner's first device.
         """
         is_first_device = self._people.linked_to is None
         return is_first_device or self.local_key in self._held[ItemKind.COMPLETION]
 
     @property
     def wall_ms(self) -> int:
-        """The wall time of the latest event."""
+        """The wall-clock time of the latest chat event, in Unix milliseconds."""
         return self._state.wall_ms
 
     def preference_names(self) -> list[bytes]:
@@ -169,7 +179,11 @@ class Handovers:
         return None if held is None else held.item.value
 
     def unsaved_preference(self, name: bytes) -> bytes | None:
-        """Return a newer local value that is waiting to be written, if there is one."""
+        """
+        Return a preference's value if a local change to it is not yet on disk.
+
+        Returns None if there is no such change.
+        """
         latest = self._latest_preference(name)
         held = self._held[ItemKind.PREFERENCE].get(name)
         if latest is None or (held is not None and held.item == latest):
@@ -183,7 +197,13 @@ class Handovers:
         return _by_room(held.item for held in self._held[ItemKind.ROOM_KEY].values())
 
     def deletion_secrets(self, sender: PersonId, device: AuthorKey) -> Iterator[bytes]:
-        """Yield the secrets that a device may have used for a local person."""
+        """
+        Yield the secrets that may be needed to erase messages sent from a device.
+
+        The key that erases a message is derived from a secret of the device that sent
+        it. ``sender`` must be a local person. Another device's secrets are available
+        only for the owner, and only once that device has shared them.
+        """
         if device != self.local_key:
             if sender == self._people.owner:
                 for name, held in self._held[ItemKind.DELETION_SECRET].items():
@@ -195,7 +215,9 @@ class Handovers:
             yield from self._own_secrets(self._generation() + SPARE_GENERATIONS)
 
     def current_deletion_secret(self, sender: PersonId) -> bytes:
-        """Return the secret for a local person's next message."""
+        """
+        Return the secret for deriving the key that can erase a person's next message.
+        """
         account = self._people.account_on(sender, self.local_key) or OWNER
         generation = self._generation() if account == OWNER else 0
         return self._state.author.deletion_secret(account, generation)
@@ -258,7 +280,7 @@ class Handovers:
 
     def offer(self, room: bytes, author: AuthorKey, envelope: Envelope) -> None:
         """
-        Queue a private room key for any of the owner's other devices that lack it.
+        Queue a private room key to send to any of the owner's devices that lack it.
 
         The caller has checked that the owner may read the envelope. It must offer the
         envelope again after a restart, and when the owner has gained a device.
@@ -273,7 +295,10 @@ class Handovers:
 
     def set_preferences(self, changed: events.SharePreferences) -> list[Effect]:
         """
-        Set preferences, with versions that supersede every value this device has seen.
+        Change preferences, and queue them to be sent to the owner's other devices.
+
+        Each new value gets a version that is higher than any this device has seen for
+        that preference, so that it replaces the older values.
         """
         for name, value in changed.values.items():
             latest = self._latest_preference(name)
@@ -287,11 +312,12 @@ class Handovers:
 
     def advance(self) -> list[Effect]:
         """
-        Start the next step of sharing keys, unless that step is already running.
+        Start any pending work to share keys among the owner's devices.
 
-        The steps are decrypting messages with received keys, sending queued items, and
-        scanning direct messages for unshared keys. A scan starts only when nothing is
-        waiting to be sent.
+        There are three tasks: decrypting direct messages with keys that other devices
+        sent, sending queued keys and preferences, and scanning direct messages for keys
+        that another device lacks. A task that is already running is not started again,
+        and a scan starts only when nothing is waiting to be sent.
         """
         self.has_new_offers = False
         result = self._open_messages()
@@ -335,14 +361,21 @@ class Handovers:
             self._unsent[item.kind, item.name] = item
 
     def _is_needed(self, item: SharedItem) -> bool:
-        """Return whether an item is current and another device may still lack it."""
+        """
+        Return whether a key or preference still has to be sent to another device.
+
+        It does not if a newer value is on disk, or if all of the owner's devices have
+        it.
+        """
         held = self._held.get(item.kind, {}).get(item.name)
         if held is None or item.supersedes(held.item):
             return True
         return item == held.item and not self.siblings <= held.holders
 
     def _send(self) -> list[Effect]:
-        """Write one entry with the next few items."""
+        """
+        Write a log entry that sends queued keys and preferences to the other devices.
+        """
         if not self.siblings or self._sending:
             return []
         if self._offers:
@@ -390,7 +423,7 @@ class Handovers:
         self, write: events.Persist, done: events.Persisted
     ) -> tuple[dict[bytes, set[bytes]], list[Effect]]:
         """
-        Process the shared items and direct messages that have been persisted.
+        Process the shared keys, preferences and direct messages in a completed write.
 
         Returns:
             The hashes of the new keys of each private room, and the effects.
@@ -420,7 +453,9 @@ class Handovers:
 
     def handle_write_failed(self) -> list[Effect]:
         """
-        Schedule a retry of sending, as a failed write discards all queued entries.
+        Schedule another attempt to send keys and preferences after a failed disk write.
+
+        A failed write discards all queued log entries, which may include ours.
         """
         if not self._sending:
             return []
@@ -436,7 +471,7 @@ class Handovers:
         self._sending = []
 
     def _hold(self, arrived: HeldItem) -> bool:
-        """Remember an item that is on disk, and return whether its value is new."""
+        """Cache a persisted key or preference, and return whether its value is new."""
         item = arrived.item
         table = self._held.get(item.kind)
         if table is None:
@@ -460,7 +495,9 @@ class Handovers:
 
     def handle_messages(self, messages: Sequence[ChatMessage]) -> list[Effect]:
         """
-        Schedule a search for unshared keys if any of the messages is a direct message.
+        Schedule a check that the owner's other devices can decrypt new direct messages.
+
+        Nothing is scheduled if ``messages`` contains no direct message.
         """
         conversations = (message.conversation for message in messages)
         if self.siblings and DirectConversation in map(type, conversations):
@@ -469,7 +506,9 @@ class Handovers:
 
     def handle_keys_found(self, found: events.UnsharedKeysFound) -> list[Effect]:
         """
-        Queue the direct message keys that the store found other devices to be missing.
+        Queue the direct message keys that the owner's other devices lack for sending.
+
+        ``found`` is the result of one step of the store's search for those keys.
         """
         self._is_scanning = False
         if found.failed:
@@ -487,7 +526,12 @@ class Handovers:
         return self.advance()
 
     def handle_messages_opened(self, opened: events.MessagesOpened) -> list[Effect]:
-        """Continue with the next messages whose keys have arrived."""
+        """
+        Handle the store's report that it decrypted direct messages with shared keys.
+
+        If more messages can be decrypted, or the attempt failed, the store is asked
+        again.
+        """
         self._is_opening = False
         self._needs_opening |= opened.has_more or opened.failed
         if opened.failed:

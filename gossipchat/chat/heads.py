@@ -90,7 +90,13 @@ class Heads:
                     self.add(conversation, head._replace(epoch=new.epoch), after=())
 
     def forget(self, author: AuthorKey, is_hidden: Callable[[EntryId], bool]) -> None:
-        """Remove an author's hidden heads, so that no new entry depends on them."""
+        """
+        Stop new messages from depending on a removed device's invalid entries.
+
+        A *head* is one of the latest entries in a conversation, which the next local
+        message lists as its dependencies. The author's heads that satisfy ``is_hidden``
+        are dropped.
+        """
         for conversation, epoch in list(self.budget.items_of(author)):
             feed = FeedId(author, epoch)
             ids = (head.id for head in self._heads[conversation])

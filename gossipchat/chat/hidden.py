@@ -1,4 +1,9 @@
-"""Decide which log entries are hidden because their device has left a team's roster."""
+"""
+Decide which log entries to ignore because their device has left a team.
+
+A device's removal lists the entries that remain valid, which are called *kept*. The
+device's other entries are *hidden*, because a thief may have written them.
+"""
 
 from collections.abc import Iterator
 from hashlib import sha256
@@ -18,9 +23,12 @@ class HiddenEntries:
     """
     Track which log entries are hidden because their device left the team's roster.
 
-    Replication checks the hash chains and reports which entries are kept. Until it has,
-    as at startup, the answers rely on the sequence numbers in the roster alone. That is
-    exact unless the device's key has signed a fork.
+    A device's removal lists the entries that remain valid. The device's other entries
+    are *hidden*: chat ignores them, because a thief may have written them.
+
+    Replication checks the hash chains and reports which entries remain valid. Until it
+    has, as at startup, this class relies on the sequence numbers in the roster alone.
+    That is exact unless the device's key has signed a fork.
 
     Args:
         roster: The team's roster, or None outside a team.
@@ -41,12 +49,17 @@ class HiddenEntries:
             self.follow(roster)
 
     def hides(self, entry: EntryId) -> bool:
-        """Return whether an entry is hidden, given the ID that it is stored under."""
+        """
+        Return whether an entry must be ignored because its device has left the team.
+
+        ``entry`` is the ID that the entry is stored under, which after a fork can
+        differ from the ID that it was signed with.
+        """
         return self._limits is not None and not is_kept(self.kept(entry.author), entry)
 
     def hides_record(self, record: RoomRecord) -> bool:
         """
-        Return whether a record of a private room is hidden.
+        Return whether a private room record was invalidated by its device's removal.
 
         The record's ID is not enough to decide, because a thief with the device's key
         can sign another record with the same ID.
@@ -57,12 +70,21 @@ class HiddenEntries:
         return not in_branches or digest_of(record) not in in_branches
 
     def will_never_arrive(self, entry: EntryId) -> bool:
-        """Return whether an entry is hidden by a removal, and so is not fetched."""
+        """
+        Return whether an entry will never be fetched, because its device was removed.
+
+        Replication fetches only the entries that the removal lists as still valid.
+        """
         is_former = self._limits is not None and entry.author in self._limits.tips
         return is_former and self.hides(entry)
 
     def kept(self, device: AuthorKey) -> KeptRanges | None:
-        """Return a device's entries that are not hidden, or None if none are hidden."""
+        """
+        Return the ranges of a device's entries that remain valid after its removal.
+
+        Returns None if the device is not restricted, so that all of its entries are
+        valid.
+        """
         if device in self._reported:
             return self._reported[device]
         if self._limits is None or not self._limits.restricts(device):
@@ -77,7 +99,9 @@ class HiddenEntries:
         return self._from_roster[device]
 
     def follow(self, roster: TeamRoster) -> list[AuthorKey]:
-        """Switch to a new roster, and return the devices that it affects."""
+        """
+        Switch to a new team roster, and return the devices whose valid entries changed.
+        """
         previous = self._limits
         self._limits = DeviceLimits(roster, self._local_key)
         changed = [] if previous is None else self._limits.changed_since(previous)
@@ -96,7 +120,9 @@ class HiddenEntries:
 
     def forget_report(self, device: AuthorKey) -> None:
         """
-        Discard replication's report on a device, and use the roster until the next.
+        Discard what replication reported about which of a device's entries are valid.
+
+        Until the next report, the sequence numbers in the team's roster decide.
         """
         self._reported.pop(device, None)
 
@@ -108,9 +134,10 @@ class HiddenEntries:
 
     def set_branch_records(self, device: AuthorKey, digests: frozenset[bytes]) -> bool:
         """
-        Store the digests of a device's valid room records in branches of forked feeds.
+        Record which private room records in a removed device's forked log remain valid.
 
-        Returns True if the digests have changed.
+        The records are identified by ``digest_of``, because a fork makes their IDs
+        ambiguous. Returns True if the set of digests has changed.
         """
         previous = self._branch_records.pop(device, frozenset())
         if digests:
@@ -119,7 +146,11 @@ class HiddenEntries:
 
 
 def kept_names(batch: Batch, kept: KeptRanges | None) -> Iterator[StoredName]:
-    """Yield the valid name statements in a batch, skipping entries outside ``kept``."""
+    """
+    Yield the statements in a batch with which people set their names.
+
+    Entries outside the ranges in ``kept`` are skipped, unless ``kept`` is None.
+    """
     for seq, entry in enumerate(batch.entries(), batch.first):
         entry_id = batch.feed.entry(seq)
         if entry.kind != EntryKind.PERSON or not is_kept(kept, entry_id):
@@ -130,5 +161,10 @@ def kept_names(batch: Batch, kept: KeptRanges | None) -> Iterator[StoredName]:
 
 
 def digest_of(record: RoomRecord) -> bytes:
-    """Return a hash that tells apart the records that were signed with the same ID."""
+    """
+    Return a hash of a private room record's ID, kind and body.
+
+    The ID alone is ambiguous, because a forked log can have several records with one
+    ID.
+    """
     return sha256(f"{record.id} {record.kind} ".encode() + record.body).digest()

@@ -1,14 +1,14 @@
 """
 Undo the effects of a removed device's hidden entries on messages, rules and names.
 
-The ``hidden`` module decides which entries are hidden. This module makes the stored
-messages, the rules of rooms and the names of people agree with that, for one device at
-a time:
+When a device is removed from a team, the removal lists which of the device's log
+entries remain valid. The rest are *hidden*, because a thief may have written them. The
+``hidden`` module decides which entries those are. This module updates the stored
+messages, the rules of rooms and the names of people to match, for one device at a time:
 
 1. The store moves the hidden messages to the table of future-dated messages, where no
    query sees them. Messages that are no longer hidden are released from there, and are
-   then
-   delivered like future-dated messages that have become due.
+   then delivered like future-dated messages that have become due.
 2. The store reads the rule changes and name statements that the hidden ones overrode,
    and chat applies them again.
 
@@ -44,7 +44,11 @@ RETRY_DELAY = 5.0
 
 class Hiding:
     """
-    Update messages and names when entries become hidden or visible again.
+    Update messages, room rules and names when a device is removed from the team.
+
+    The device's log entries are *hidden* (treated as if they had never been written),
+    except for those that the removal lists as valid. They become visible again if the
+    removal is invalidated.
 
     Args:
         state: The shared state of chat.
@@ -80,7 +84,7 @@ class Hiding:
 
     @property
     def is_idle(self) -> bool:
-        """Whether every stored message has been checked."""
+        """Whether no removed device has stored messages left to hide or restore."""
         return not self._queue
 
     def start(self) -> list[Effect]:
@@ -94,7 +98,12 @@ class Hiding:
         return effects
 
     def follow(self, roster: TeamRoster) -> None:
-        """Switch to a new roster. Replication then reports on each affected device."""
+        """
+        Switch to a new team roster, which may remove or restore devices.
+
+        Stored messages are updated later, when replication reports which entries of
+        each affected device remain valid (see ``handle_report``).
+        """
         changed = self._hidden.follow(roster)
         self._needs_names.update(self._restricted.keys() & changed)
 
@@ -113,7 +122,10 @@ class Hiding:
 
     def handle_rename(self, device: AuthorKey) -> None:
         """
-        Pause hiding a device's messages after a fork, until replication reports again.
+        Stop hiding a removed device's messages for now, because its log has forked.
+
+        A fork changes the IDs of entries, so replication's report of which entries
+        remain valid is out of date. The work resumes with the next report.
         """
         if self._hidden.kept(device) is not None:
             self._hidden.forget_report(device)
@@ -121,7 +133,10 @@ class Hiding:
 
     def recheck(self, device: AuthorKey) -> list[Effect]:
         """
-        Queue a recheck of a device's stored messages, if any of them may be hidden.
+        Queue a pass over a device's stored messages to hide or restore them as needed.
+
+        This does nothing unless the device's removal from the team may have hidden
+        some.
         """
         if device not in self._restricted:
             return []
@@ -131,7 +146,11 @@ class Hiding:
         return self._next_step()
 
     def handle_applied(self, applied: KeptApplied) -> list[Effect]:
-        """Report the messages that a step has hidden, and start the next step."""
+        """
+        Handle the store's response to one step of hiding a removed device's messages.
+
+        Clients are notified of the newly hidden messages, and the next step is started.
+        """
         request = self._running
         self._running = None
         if request is None:
@@ -172,7 +191,13 @@ class Hiding:
         return [self._running]
 
     def _name_sources(self, device: AuthorKey) -> dict[AuthorKey, KeptRanges | None]:
-        """Return the devices whose statements may have to replace the current names."""
+        """
+        Return the devices whose name statements the store must read again.
+
+        If a person's name came from an entry of ``device`` that is now invalid, an
+        earlier statement from any of their devices may replace it. Each device is
+        mapped to its valid entries, or to None if all are valid.
+        """
         people = self._state.people
         if not self._misnamed(device) and device not in self._needs_names:
             return {}

@@ -29,8 +29,9 @@ each admin. The limits are separate so that one signer's flood cannot cause anot
 signer's removals to be refused."""
 
 LAPSED_BYTES = 1 * MIB
-"""Memory limit, per room, for the statements of each device that was removed from the
-team. A thief may have signed them, so they are not charged to the device's owner."""
+"""Memory limit, per room, for the membership statements signed by each device that was
+removed from the team. A thief may have signed them, so they are not charged to the
+device's owner."""
 
 LEAVE_BYTES = 2 * MIB
 OPENED_WELCOME_BYTES = 2 * MIB
@@ -51,13 +52,19 @@ HASH_BYTES = 80
 """Approximate memory for each decoded span or hash in a statement."""
 
 HASHES_PER_WELCOME = 800
-"""Maximum number of keys or statement IDs in a welcome, which must fit in an entry."""
+"""Maximum number of keys or statement IDs in one ``RoomWelcome``, which must fit in a
+log entry."""
 
 _LEAVES = "leaves"
 
 
 class RoomWelcome(Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """The room state that an inviter sends to a new member, in one or more entries."""
+    """
+    The name, topic, rules and earlier keys that an inviter sends to a new member.
+
+    They are encrypted for the invitee's devices, and split over as many log entries as
+    needed.
+    """
 
     name: Annotated[str, Meta(max_length=256)] = ""
     topic: str = ""
@@ -169,15 +176,19 @@ class KnownRoom:
 
     def counts(self, id: bytes) -> bool:
         """
-        Return whether a statement is unaffected by its signer's removal from the team.
+        Return whether a membership statement still has its full effect.
+
+        It does not if the device that signed it has been removed from the team and the
+        removal invalidated the statement.
         """
         return id not in self.hidden and id not in self.lapsed
 
     def holder_of(self, statement: RoomStatement) -> RoomStatement | None:
         """
-        Return the grant that authorizes a statement's signer, or None if there is none.
+        Return the statement that gave a statement's signer the right to sign it.
 
-        This does not check that the grant is in force, which is up to ``evaluate``.
+        Returns None if there is none. This does not check that the signer still has
+        that right, which is up to ``evaluate``.
         """
         grant = statement.grant
         holder = self.statements.get(grant.authority or b"")
@@ -200,7 +211,9 @@ class KnownRoom:
 
     def has_space_for(self, statement: RoomStatement, share: float = 1.0) -> bool:
         """
-        Return whether a statement fits in a fraction of its signer's memory budget.
+        Return whether a membership statement fits in its signer's memory budget.
+
+        ``share`` is the fraction of the budget that may be used.
         """
         if statement.id in self.kept:
             return True
@@ -210,14 +223,20 @@ class KnownRoom:
         return self._usage[payer] + _size_of(statement) <= share * limit
 
     def has_space_for_lapsed(self, statement: RoomStatement) -> bool:
-        """Return whether a removed device's statement fits in that device's budget."""
+        """
+        Return whether a statement from a device that left the team fits in memory.
+
+        Each removed device has its own budget of ``LAPSED_BYTES`` per room.
+        """
         used = self._lapsed_usage[statement.signed.signer]
         return used + _size_of(statement) <= LAPSED_BYTES
 
     def admit(
         self, statement: RoomStatement, source: RoomRecord, *, is_lapsed: bool = False
     ) -> None:
-        """Add a statement. The caller must have checked its authority and its size."""
+        """
+        Add a membership statement. The caller must have checked its authority and size.
+        """
         if statement.id not in self.statements:
             self._statement_bytes += _size_of(statement)
         self.statements[statement.id] = statement
@@ -232,7 +251,11 @@ class KnownRoom:
 
     def hide(self, hidden: set[bytes], lapsed: set[bytes]) -> None:
         """
-        Set which statements are hidden or lapsed, and rebuild the indexes and budgets.
+        Set which statements are invalid because their devices have left the team.
+
+        The statements in ``hidden`` are ignored completely. Those in ``lapsed`` can
+        still end a membership, but have no other effect. The indexes and memory budgets
+        are rebuilt to match.
         """
         self.hidden = hidden
         self.lapsed = lapsed
@@ -269,7 +292,11 @@ class KnownRoom:
         raise AssertionError("an evaluation must end with a roster")
 
     def has_joined(self, grant: RoomStatement) -> bool:
-        """Return whether an invitation was accepted. Joining publishes a key."""
+        """
+        Return whether the member whom a statement is about has accepted the invitation.
+
+        A member accepts by publishing a key. The room's creator has always joined.
+        """
         return grant.grant.role is TeamRank.OWNER or grant.membership in self.accepted
 
     def _index(self, statement: RoomStatement) -> None:
@@ -286,9 +313,9 @@ class KnownRoom:
 
     def _allowance_for(self, statement: RoomStatement) -> tuple[str, int]:
         """
-        Return the budget that a statement is charged to, and its limit in bytes.
+        Return the name and byte limit of the memory budget that a statement uses.
 
-        The budget is the signer's, except that all leaves share one.
+        Each signer has a budget, but the statements with which members leave share one.
         """
         if statement.terms.is_leave:
             return _LEAVES, LEAVE_BYTES

@@ -454,7 +454,10 @@ class Chat:
 
     def _has_or_skips(self, entry: EntryId) -> bool:
         """
-        Return whether an entry is stored or will never arrive, so nothing need wait.
+        Return whether messages that depend on an entry can stop waiting for it.
+
+        They can if the entry is stored, or will never arrive because its device was
+        removed from the team.
         """
         return self._log.holds(entry) or self._state.hidden.will_never_arrive(entry)
 

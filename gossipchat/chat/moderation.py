@@ -67,7 +67,11 @@ class Moderation:
         return self._state.rules.for_room(room.name)
 
     def is_operator(self, person: PersonId, room: Room) -> bool:
-        """Return whether a person is an operator, or moderates as a team's admin."""
+        """
+        Return whether a person may moderate a room.
+
+        A room's operators may, and so may the team's admins if the room is public.
+        """
         return self._is_admin_in(person, room) or self.rules(room).is_operator(person)
 
     def check_join(self, person: PersonId, room: Room, key: str | None) -> None:

@@ -1,6 +1,10 @@
 """
 Track the members and keys of private rooms, and decrypt their messages.
 
+A room is described by three kinds of log entry, together called its *records*: signed
+membership statements, message keys, and *welcomes*, the encrypted entries that give an
+invitee the room's name, topic, rules and earlier keys.
+
 Membership changes and keys can arrive in any order (``PrivateRooms.add_records``). A
 message is decoded with whatever is known when it arrives. If its key or its author's
 removal arrives later, the store decodes that part of the feed again (``Reread``).
@@ -64,11 +68,12 @@ RECORD_KINDS = (EntryKind.ROOM_CHANGE, EntryKind.ROOM_KEY, EntryKind.ROOM_WELCOM
 """The kinds of entry that are stored as ``RoomRecord``."""
 
 MAX_JOINED_BYTES = 24 * MIB
-"""Memory limit for the membership statements and welcomes of all rooms that a local
-person has joined. An invitation takes about 3 kB."""
+"""Memory limit for the membership statements and decrypted invitation data of all rooms
+that a local person has joined. An invitation takes about 3 kB."""
 
 MAX_ROOM_BYTES = 8 * MIB
-"""Size at which a room is unloaded, because its members are computed in one turn."""
+"""Size in bytes above which a private room is dropped from memory. It limits how long
+computing the room's members can block the reactor."""
 
 MAX_INVITED_BYTES = 3 * MIB
 """Memory for the changes and welcomes of all other rooms that invite this node. It is
@@ -78,8 +83,9 @@ MAX_KEY_BYTES = 6 * MIB
 """Memory for the keys of all rooms."""
 
 MAX_WELCOME_BYTES = 4 * MIB
-"""Memory for the encrypted welcomes of all rooms. It is separate because an inviter's
-keys would otherwise evict a welcome before it has been opened."""
+"""Memory limit for the encrypted welcomes (the entries that give an invitee a room's
+name and keys) of all rooms. It is separate from ``MAX_KEY_BYTES`` because an inviter's
+keys would otherwise evict a welcome before it has been decrypted."""
 
 MAX_WANTED_KEYS = 1024
 """Maximum number of keys that wait to be read from disk."""
@@ -101,8 +107,9 @@ statements. A computation has about eight steps, each of which takes a few micro
 per statement."""
 
 LOAD_PASSES = 4
-"""Number of passes over a room's records at startup: one for each rank that signs
-grants, and one for the records of members."""
+"""Maximum number of passes over a room's records at startup. A record is accepted only
+after the statement that authorizes its signer, so there is one pass for each rank that
+signs statements, and one for the records of members."""
 
 WELCOME_EXPANSION = 8
 """Approximate memory for each byte of a decrypted welcome."""
@@ -176,7 +183,7 @@ class PrivateRooms:
         self._loading_room: KnownRoom | None = None
         """The room for which a read is in progress."""
         self.local_change_bytes = 0
-        """The size of the statements that this node has signed."""
+        """The total size of the membership statements that this node has signed."""
         self._keys: dict[EntryId, list[RoomKey]] = {}
         """Keys by the ID they were signed with, which is not unique after a fork."""
         self._key_cache: dict[EntryId, list[ReadableKey]] = {}
@@ -238,7 +245,9 @@ class PrivateRooms:
         self, records: Iterable[RoomRecord], *, is_local: bool = False
     ) -> tuple[RoomRecord, ...]:
         """
-        Add new records and return those to store. Call ``apply_changes`` next.
+        Add new membership changes, keys and welcomes, and return the records to store.
+
+        Call ``apply_changes`` next.
 
         Args:
             records: Records from ``records_in``.
@@ -256,12 +265,18 @@ class PrivateRooms:
 
     def to_store(self, records: Iterable[RoomRecord]) -> tuple[RoomRecord, ...]:
         """
-        Return the records in their stored form, without the parts this node cannot use.
+        Return private room records in the form in which this node persists them.
+
+        Malformed records are dropped, as are the keys encrypted for other nodes.
         """
         return tuple(filter(None, map(self._stored_form, records)))
 
     def add_stored(self, records: Iterable[RoomRecord]) -> None:
-        """Add records in their stored form, if their rooms are in memory."""
+        """
+        Add membership changes, keys and welcomes to the rooms that are in memory.
+
+        The records must come from ``to_store`` or from disk.
+        """
         for record in records:
             room = self._rooms.get(room_of(record) or b"")
             if room is None:
@@ -288,7 +303,12 @@ class PrivateRooms:
         return record._replace(body=body)
 
     def _notice_welcome(self, record: RoomRecord, *, is_local: bool) -> None:
-        """Start tracking an unknown room if this node can decrypt a welcome to it."""
+        """
+        Start tracking an unknown room if a record invites this node to it.
+
+        The record is a *welcome*, the encrypted entry that gives an invitee the room's
+        name and keys. It is ignored if this node cannot decrypt it.
+        """
         welcome = msgpack.decode(record.body, type=RoomKey)
         if welcome.room in self._rooms or not self.cipher.can_open(welcome.envelope):
             return
@@ -299,7 +319,7 @@ class PrivateRooms:
             self._start_loading(welcome.room, record.id.author)
 
     def _add_change(self, room: KnownRoom, record: RoomRecord) -> None:
-        """Add a record's statement to a room, if it is valid and fits in memory."""
+        """Add a record's membership statement to a room, if it is valid and fits."""
         change = try_decode(record.body, RoomChange)
         if change is None:
             return
@@ -324,7 +344,10 @@ class PrivateRooms:
         self, room: KnownRoom, statement: RoomStatement, record: RoomRecord
     ) -> bool:
         """
-        Add a statement to a room if it is authorized and fits. Return True if added.
+        Add a membership statement to a room, and return whether it was added.
+
+        The statement must fit in its signer's memory budget. It must also be
+        authorized, or come from a removed device and still be able to end a membership.
         """
         if self._counts(room, statement, record) and room.has_space_for(statement):
             room.admit(statement, record)
@@ -356,9 +379,10 @@ class PrivateRooms:
 
     def _spend_check(self, room: KnownRoom) -> bool:
         """
-        Use up one of this turn's expensive checks, and return whether one was left.
+        Count one signature check or decryption against this reactor turn's limit.
 
-        If none was left, the room is scheduled to be loaded again later.
+        Returns False if the limit has been reached. The room's records are then read
+        from disk again later, so the caller can skip the current record.
         """
         if self._checks_left <= 0:
             self._schedule_load(room)
@@ -370,12 +394,13 @@ class PrivateRooms:
         self, room: KnownRoom, statement: RoomStatement, record: RoomRecord
     ) -> bool:
         """
-        Return whether a record shows that a statement's signer was allowed to sign it.
+        Return whether a membership statement's signer was allowed to sign it.
 
-        A statement from a device that has left the team is valid only if it is in an
-        entry of that device's log that the removal keeps. Otherwise, an accomplice
-        could publish new statements for the device. Once retention has deleted that
-        entry, a new member relies on the inviter to vouch for the statement.
+        If the signing device has left the team, ``record`` must be an entry of that
+        device's own log that the device's removal lists as still valid. Otherwise, an
+        accomplice could publish new statements for the device. Once retention has
+        deleted that entry, a new member relies on the inviter to vouch for the
+        statement.
         """
         holder = room.holder_of(statement)
         if holder is None:
@@ -399,7 +424,10 @@ class PrivateRooms:
         self, room: KnownRoom, statement: RoomStatement, record: RoomRecord
     ) -> bool:
         """
-        Return whether a removed device's hidden statement can still end a membership.
+        Return whether a statement from a removed device can still end a membership.
+
+        Such a statement has *lapsed*: the device's removal from the team invalidated
+        it, so it gives nobody any rights, but a member whom it removed stays removed.
 
         The statement must be in an entry of the signer's own log, which a node accepts
         only until it learns of the device's removal. People can disown the changes made
@@ -415,7 +443,12 @@ class PrivateRooms:
         return not self._people.has_disowned(holder.person, record.id)
 
     def _add_key(self, room: KnownRoom, record: RoomRecord) -> None:
-        """Add a key or a welcome to a room, if the room's statements authorize it."""
+        """
+        Add a key or a welcome to a room, if a membership statement authorizes it.
+
+        A *welcome* is the encrypted entry that gives an invitee the room's name and
+        keys.
+        """
         room_key = try_decode(record.body, RoomKey)
         if room_key is None or record in self._key_records:
             return
@@ -485,7 +518,10 @@ class PrivateRooms:
 
     def handle_signers_changed(self, device: AuthorKey | None = None) -> None:
         """
-        Mark rooms for rechecking after the team changed. Call ``apply_changes`` next.
+        Mark rooms to have their statements validated again after a change to the team.
+
+        A membership statement can become invalid when the device that signed it is
+        removed from the team. Call ``apply_changes`` next.
 
         Args:
             device: The device whose set of hidden entries has changed, or None if the
@@ -497,7 +533,11 @@ class PrivateRooms:
                 self._dirty_rooms[room] = True
 
     def handle_keys_handed(self, room_id: bytes, hashes: Collection[bytes]) -> None:
-        """Use keys from another of the owner's devices. Call ``apply_changes`` next."""
+        """
+        Decrypt a room's messages with keys that another of the owner's devices sent.
+
+        ``hashes`` has the SHA-256 of each new key. Call ``apply_changes`` next.
+        """
         room = self._rooms.get(room_id)
         if room is None:
             self._start_loading(room_id, self._local_key)
@@ -537,7 +577,9 @@ class PrivateRooms:
             self._advance(room)
 
     def _advance(self, room: KnownRoom) -> None:
-        """Do the next step of a room's update."""
+        """
+        Run the next step of applying a room's new records and computing its members.
+        """
         if room not in self._updates:
             self._updates[room] = self._update(room, self._dirty_rooms.pop(room))
         try:
@@ -561,7 +603,10 @@ class PrivateRooms:
 
     def _check_signers(self, room: KnownRoom) -> Iterator[None]:
         """
-        Hide the statements that their signer's removal from the team has invalidated.
+        Validate a room's membership statements again, after a change to the team.
+
+        A statement is set aside if its signer's removal from the team has invalidated
+        it. This generator yields wherever the work can be paused.
         """
         room.has_stale_signers = False
         previous = room.hidden | room.lapsed
@@ -604,7 +649,11 @@ class PrivateRooms:
     def _offer_keys(
         self, room: KnownRoom, records: Mapping[RoomRecord, RoomKey]
     ) -> None:
-        """Offer the owner's other devices the room keys that the owner may use."""
+        """
+        Queue a room's keys for sharing with the owner's other devices.
+
+        Only the keys that the owner is entitled to are shared.
+        """
         owner = self._people.owner
         if not self._handovers.siblings or not room.roster.may_read(owner):
             return
@@ -637,7 +686,9 @@ class PrivateRooms:
         self._charge_room(room)
 
     def _charge_room(self, room: KnownRoom) -> None:
-        """Update a room's size after a new record, and unload rooms that do not fit."""
+        """
+        Update a room's share of the memory budget, and unload rooms that do not fit.
+        """
         if room.size > MAX_ROOM_BYTES:
             self._joined.record_overflow()
             self._joined.release(room.inviter, room.id)
@@ -683,7 +734,11 @@ class PrivateRooms:
         return room not in self._loads and not is_updating
 
     def next_load(self) -> events.LoadRoom | None:
-        """Return the next read of stored records, unless one is in progress."""
+        """
+        Return a request to read the next page of a private room's records from disk.
+
+        Returns None if a read is in progress or no room needs one.
+        """
         if self._loading_room is not None or not self._loads:
             return None
         # Strangers' invitations must not delay the rooms that are in use.
@@ -697,7 +752,9 @@ class PrivateRooms:
         return events.LoadRoom(room=room.id, after=position)
 
     def handle_room_loaded(self, loaded: events.RoomLoaded) -> None:
-        """Add a page of stored records. Call ``apply_changes`` next."""
+        """
+        Add a page of a room's records, read from disk. Call ``apply_changes`` next.
+        """
         room = self._loading_room
         self._loading_room = None
         if room is None or room not in self._loads:
@@ -719,7 +776,11 @@ class PrivateRooms:
             self._dirty_rooms[room] = was_loading or self._dirty_rooms.get(room, False)
 
     def next_key_load(self) -> events.LoadKeys | None:
-        """Return the next read of evicted keys, unless one is in progress."""
+        """
+        Return a request to read room keys that were evicted from memory back from disk.
+
+        Returns None if a read is in progress or no message needs such a key.
+        """
         if self._is_loading_keys or not self._wanted_keys:
             return None
         ids = tuple(islice(self._wanted_keys, KEYS_PER_LOAD))
@@ -729,7 +790,11 @@ class PrivateRooms:
         return events.LoadKeys(ids)
 
     def handle_keys_loaded(self, loaded: events.KeysLoaded) -> None:
-        """Add keys, and schedule rereads for them. Call ``apply_changes`` next."""
+        """
+        Add room keys that were read from disk, and queue their messages for decryption.
+
+        Call ``apply_changes`` next.
+        """
         self._is_loading_keys = False
         self.add_stored(loaded.records)
 
@@ -739,11 +804,16 @@ class PrivateRooms:
         self, room: KnownRoom, record: RoomRecord, room_key: RoomKey
     ) -> bool:
         """
-        Record the statements that a welcome vouches for. Return False to retry later.
+        Note which membership statements an inviter asserts to be valid.
 
-        Only the first inviter and the owner's other devices may vouch. A later inviter
-        therefore cannot change what this node believes. Until an inviter is known, one
-        welcome from each person is a candidate.
+        The inviter lists them in the *welcome*, the encrypted entry that accompanies an
+        invitation, because their original log entries have expired. Only the first
+        inviter and the owner's other devices may vouch for statements in this way. A
+        later inviter therefore cannot change what this node believes. Until an inviter
+        is known, one welcome from each person is a candidate.
+
+        Returns False if this reactor turn has no time left to decrypt the welcome. The
+        record is then read from disk again later.
         """
         people = self._people
         if people.roster is None:
@@ -769,9 +839,11 @@ class PrivateRooms:
 
     def _trust_voucher(self, room: KnownRoom, record: RoomRecord) -> None:
         """
-        Trust the statements that one welcome vouches for.
+        Believe an inviter's list of the expired membership statements that are valid.
 
-        The other candidate welcomes are discarded, unless they are already trusted.
+        ``record`` is the welcome (the encrypted entry sent with an invitation) that
+        contains the list. The lists from other welcomes are discarded, unless they are
+        already trusted.
         """
         if record not in room.vouchers or record in room.trusted_vouchers:
             return
@@ -785,7 +857,12 @@ class PrivateRooms:
     def _is_trusted_welcome(
         self, grant: RoomStatement, record: RoomRecord, room_key: RoomKey
     ) -> bool:
-        """Return whether a welcome is from a local person's inviter or own device."""
+        """
+        Return whether a welcome comes from a local person's inviter or own device.
+
+        A *welcome* gives an invitee the room's name, rules and keys, so nobody else may
+        supply one.
+        """
         devices = grant.all_devices(self._people)
         if self._local_key not in devices:
             return False
@@ -801,7 +878,9 @@ class PrivateRooms:
         self, room: KnownRoom, record: RoomRecord, room_key: RoomKey
     ) -> tuple[RoomWelcome | None, int]:
         """
-        Return a decrypted welcome (None if invalid or too large) and its memory size.
+        Decrypt the room state that an inviter sent, and estimate its size in memory.
+
+        The state is None if it is invalid or would exceed the room's memory limit.
         """
         author = record.id.author
         _, plaintext = self.cipher.open_envelope(room.id, author, room_key.envelope)
@@ -811,7 +890,11 @@ class PrivateRooms:
         return try_decode(plaintext, RoomWelcome), size
 
     def _open_welcomes(self, room: KnownRoom) -> None:
-        """Apply the welcomes that have been admitted, a few in each turn."""
+        """
+        Decrypt and apply the name, topic, rules and keys that a room's inviters sent.
+
+        Only a few entries are decrypted in each reactor turn.
+        """
         secrets: dict[bytes, bytes] = {}
         while room.unopened_welcomes and self._checks_left > 0:
             record = next(iter(room.unopened_welcomes))

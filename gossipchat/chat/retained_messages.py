@@ -2,8 +2,9 @@
 Decide which messages of a private room's former member remain valid.
 
 A removed member could sign new entries with old sequence numbers and dates, so a
-removal cannot use a cutoff. It names the last entry of each range that the remover's
-node has, by hash, and the entries that lead to such a hash are *retained*.
+removal cannot use a cutoff. Instead, it lists the ranges (*spans*) of the member's log
+that the remover's node has, each with the hash of its last entry. An entry remains
+valid, or is *retained*, if the log's hash chain leads from it to such a hash.
 """
 
 from __future__ import annotations
@@ -22,13 +23,19 @@ TIP_BYTES = 16
 """Length in bytes of the hash prefix that identifies the last entry of a range."""
 
 MAX_SPANS = 64
-"""Maximum number of spans per epoch in a removal. An unforked feed has far fewer."""
+"""Maximum number of entry ranges per epoch that are read from a member's removal. An
+unforked feed has far fewer."""
 
 _Seq = Annotated[int, Meta(ge=1, le=MAX_SEQ)]
 
 
 class HeldSpan(NamedTuple):
-    """A range of consecutive entries of one epoch that a node holds."""
+    """
+    A range of consecutive entries that a node has from one feed.
+
+    A member's removal from a private room lists such ranges to say which of the
+    member's messages remain valid.
+    """
 
     epoch: int
     first: _Seq
@@ -41,7 +48,11 @@ SpansByDevice = Mapping[bytes, Sequence[HeldSpan]]
 
 
 class HashChain(NamedTuple):
-    """The stored batches whose hash chain leads to the last entry of a ``HeldSpan``."""
+    """
+    The stored batches that are proven to belong to a range of a member's log.
+
+    The proof is that their hashes link up to the hash of the range's last entry.
+    """
 
     tips: frozenset[bytes]
     first: int
@@ -63,17 +74,17 @@ def held_spans(feed: Feed) -> Iterator[HeldSpan]:
 
 
 def spans_in(spans: SpansByDevice, feed: FeedId) -> tuple[HeldSpan, ...]:
-    """Return the entry ranges in a removal that belong to the given feed."""
+    """Return the ranges of one feed that a member's removal lists as still valid."""
     of_device = spans.get(feed.author, ())
     return tuple(span for span in of_device if span.epoch == feed.epoch)[:MAX_SPANS]
 
 
 def chain_of(span: HeldSpan, batches: Iterable[tuple[int, bytes, bytes]]) -> HashChain:
     """
-    Follow the hash chain backward from the end of a span.
+    Find the batches that belong to a range, by following hashes back from its end.
 
     Args:
-        span: The span whose tip starts the chain.
+        span: The range, which includes the hash of its last entry.
         batches: The first sequence number, previous hash and last hash of each stored
             batch in the span, from any branch, in descending order.
     """
@@ -92,9 +103,11 @@ def is_in_spans(
     batch: Batch, seq: int, tip: bytes, spans: Iterable[HeldSpan], chains: Chains
 ) -> bool | None:
     """
-    Return whether the spans cover entry ``seq`` of a batch whose last hash is ``tip``.
+    Return whether a former member's entry is in the ranges that remain valid.
 
-    Returns None if that cannot be decided until more of the feed arrives.
+    The entry is number ``seq`` of ``batch``, and ``tip`` is the hash of the batch's
+    last entry. Returns None if the answer cannot be known until more of the feed
+    arrives.
     """
     found: bool | None = False
     for span in spans:

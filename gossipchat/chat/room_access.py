@@ -16,7 +16,8 @@ from gossipchat.identity.roster.statements import TeamRank
 from gossipchat.types import AuthorKey, EntryId
 
 MAX_LISTED_VOID_CHANGES = 10
-"""Maximum number of void invitations, and of void removals, in a room's view."""
+"""Maximum number of invalidated invitations, and of invalidated removals, that are
+listed when a room is described to a client."""
 
 MAX_WELCOME_RULES = 4 * MAX_MEMBERS
 """Maximum number of rules that are sent with an invitation, or accepted from one."""
@@ -44,7 +45,7 @@ class RoomAccess:
         self, room: PrivateRoom, person: PersonId
     ) -> tuple[KnownRoom, RoomStatement]:
         """
-        Return a room with its latest members, and a local member's grant in it.
+        Return an up-to-date room and the statement that makes a local person a member.
 
         Raises:
             NotAdmittedError: The person is not a member.
@@ -142,7 +143,7 @@ class RoomAccess:
 
     def _trusted_welcomes(self, known: KnownRoom) -> tuple[int, list[RoomWelcome]]:
         """
-        Return the timestamp of this node's invitation and the welcomes sent with it.
+        Return the timestamp of our invitation, and the topic and rules sent with it.
 
         Only the earliest current invitation of a local person is trusted, and a
         timestamp in the future counts as 0. Otherwise, no operator could change the
@@ -199,7 +200,11 @@ class RoomAccess:
 
 
 def _is_void_invitation(known: KnownRoom, void: RoomStatement) -> bool:
-    """Return whether an invalidated statement is an invitation not since superseded."""
+    """
+    Return whether an invalidated statement invited someone who is still not a member.
+
+    The result is False if the person has been removed by a later statement.
+    """
     if void.grant.role is None or void.person in known.roster.members:
         return False
     decision = known.roster.decisions.get(void.person)

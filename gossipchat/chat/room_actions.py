@@ -78,8 +78,9 @@ automatically. Otherwise, strangers could make the node write without limit by i
 it to large rooms."""
 
 HOSTED_SHARE = 0.5
-"""The fraction of those shares that applies to everyone but the node's owner. An
-account could otherwise use up the limit, and so prevent its own removal from a room."""
+"""Factor that reduces this node's quota of membership changes for local accounts other
+than the owner. An account could otherwise use up the quota, and so prevent its own
+removal from a room."""
 
 MAX_KEPT_GRANTS = 400
 MAX_REMOVAL_BYTES = 30_000
@@ -87,11 +88,12 @@ MAX_REMOVAL_BYTES = 30_000
 oldest epochs are omitted first. ``MAX_KEPT_GRANTS`` exists for the same reason."""
 
 MAX_WELCOMES = 400
-"""Maximum number of welcomes per invitation, which lists the hash of each."""
+"""Maximum number of encrypted entries of room state (name, topic, rules and keys) that
+accompany one invitation. The invitation lists the hash of each."""
 
 WELCOME_TOPIC_BYTES = 16_384
 RULES_PER_WELCOME = 8
-"""The amounts that keep each welcome small enough for an entry."""
+"""Limits on the topic and rules that are sent to an invitee in one log entry."""
 
 
 Step = EntryDraft | SendRequest | JoinRoomRequest
@@ -227,7 +229,12 @@ class RoomActions:
     # --- Requested changes ------------------------------------------------------------
 
     def plan(self, request: RoomRequest | SendRequest) -> list[Step]:
-        """Expand a room request, or a message that ``changes_members``, into steps."""
+        """
+        Check a request that affects a private room, and return the entries to write.
+
+        The request creates, joins or leaves a room, or changes its members or
+        operators.
+        """
         self._state.tick()
         match request:
             case CreateRoomRequest():
@@ -437,10 +444,10 @@ class RoomActions:
 
     def _hosted_invitees(self, known: KnownRoom, host: PersonId) -> Iterator[PersonId]:
         """
-        Yield the accounts that a person's remote nodes both host and have invited.
+        Yield the members who are accounts on a person's node and were invited from it.
 
         These accounts are removed along with the person, who could otherwise use them
-        to keep reading the room.
+        to keep reading the room. Accounts on the local node are not included.
         """
         devices = set(self._people.devices_of(host)) - {self._local_key}
         for person, grant in known.roster.members.items():
@@ -512,9 +519,10 @@ class RoomActions:
         self, room: PrivateRoom, sender: PersonId
     ) -> Iterator[EntryDraft]:
         """
-        Yield an operator's copies of the statements that retention has deleted.
+        Yield entries that republish the membership statements deleted by retention.
 
-        A member who was offline for that long could otherwise miss a removal.
+        A member who was offline for longer than the retention period could otherwise
+        miss a removal. Nothing is yielded if ``sender`` is an ordinary member.
         """
         known = self.access.known(room)
         if known.roster.role_of(sender) is TeamRank.MEMBER:
@@ -535,11 +543,11 @@ class RoomActions:
         self, known: KnownRoom, founder: PersonId
     ) -> Iterator[EntryDraft]:
         """
-        Yield removals of the admins who have left a room, which ends their authority.
+        Yield removals of the admins who have left a room, to end their authority.
 
-        A leave statement cannot end that authority. It would have to list which of the
-        admin's grants stay valid, and admins could then undo the removals that they had
-        signed, or withhold grants for later.
+        Leaving does not end that authority by itself. The admin would have to list
+        which of their own membership changes stay valid, and could then undo the
+        removals that they had signed, or withhold invitations for later.
         """
         roster = known.roster
         for person, decision in roster.decisions.items():
@@ -552,9 +560,10 @@ class RoomActions:
         self, known: KnownRoom, remover: PersonId
     ) -> Iterator[EntryDraft]:
         """
-        Sign again the removals and leaves that came from devices since removed.
+        Yield new removals for memberships that a device ended before it left the team.
 
-        Other nodes can no longer fetch the original entries.
+        Other nodes can no longer fetch that device's original entries, and would
+        otherwise still count those people as members.
         """
         roster = known.roster
         for membership in roster.lapsed_endings:
@@ -566,10 +575,11 @@ class RoomActions:
         self, room: PrivateRoom, grant: RoomStatement
     ) -> Iterator[EntryDraft]:
         """
-        Republish a room's expired statements and welcome for a newly linked device.
+        Yield the entries that a member's newly linked device needs to learn of a room.
 
-        If nothing has expired, the device needs only the keys, which ``Handovers``
-        sends.
+        These are copies of the expired membership statements, and the room's name,
+        topic and rules, encrypted for the member's devices. If nothing has expired, the
+        device needs only the keys, which ``Handovers`` sends.
         """
         known = self.access.known(room)
         devices = self._people.devices_of(grant.person)
@@ -600,9 +610,10 @@ class RoomActions:
 
     def _trimmed_statements(self, known: KnownRoom) -> list[RoomStatement]:
         """
-        Return the statements that a new node may not find in their signers' logs.
+        Return the membership statements that must be republished for a new node.
 
-        These need to be published again as copies.
+        The new node may be unable to fetch the originals, because they have expired or
+        their device has left the team.
         """
         return [
             statement
@@ -687,10 +698,10 @@ class RoomActions:
         self, known: KnownRoom, grant: RoomStatement
     ) -> list[EntryDraft]:
         """
-        Build the entries with which a member leaves a room.
+        Build the log entries with which a member leaves a room.
 
-        A departing admin's grants are republished first, so that whoever then removes
-        the admin has them and can declare them still valid.
+        A departing admin's membership changes are republished first, so that the person
+        who later removes the admin has those changes and can declare them still valid.
         """
         terms = replace(
             self._ending_terms(known, grant, MAX_REMOVAL_BYTES),
@@ -720,7 +731,10 @@ class RoomActions:
         self, known: KnownRoom, signer: PersonId, signed: RosterStatement, share: float
     ) -> None:
         """
-        Refuse a statement that exceeds our quota, or that other nodes would not load.
+        Raise ``RefusedError`` if a membership statement would exceed a size limit.
+
+        One limit is this node's quota for all rooms. The other is the signer's memory
+        budget in the room, beyond which other nodes would ignore the statement.
         """
         self._check_quota(signer, share)
         change = RoomChange(room=known.id, statement=signed.encoded)
@@ -740,7 +754,11 @@ class RoomActions:
             )
 
     def _continued_terms(self, known: KnownRoom, grant: RoomStatement) -> RoomTerms:
-        """Return the terms for a change to an existing membership."""
+        """
+        Return the details that a role change or removal copies from a membership.
+
+        These are the member's node, their invitation and the start of their history.
+        """
         return RoomTerms(
             host=grant.terms.host,
             invitation=grant.invitation,
@@ -751,9 +769,10 @@ class RoomActions:
         self, known: KnownRoom, grant: RoomStatement, free_bytes: int
     ) -> RoomTerms:
         """
-        Return the terms of a removal or leave, which list the messages that stay valid.
+        Return the details for a statement that ends a person's membership of a room.
 
-        If the list exceeds ``free_bytes``, the oldest ranges are omitted.
+        They list the ranges of the person's log whose messages stay valid. If the list
+        exceeds ``free_bytes``, the oldest ranges are omitted.
         """
         spans: dict[bytes, list[HeldSpan]] = {}
         unique = dict.fromkeys(self._spans_to_retain(known, grant))
@@ -772,7 +791,9 @@ class RoomActions:
     def _spans_to_retain(
         self, known: KnownRoom, grant: RoomStatement
     ) -> Iterator[tuple[bytes, HeldSpan]]:
-        """Yield the spans in which a member may have sent messages, newest first."""
+        """
+        Yield the log ranges that may contain a member's room messages, newest first.
+        """
         log = self._state.log
         feeds = [
             record.id.feed

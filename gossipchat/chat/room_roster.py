@@ -52,7 +52,8 @@ MAX_CHANGE_BYTES = 32_000
 that any member can republish the statement in an entry of their own."""
 
 MAX_RETAINED_SPANS = 500
-"""Maximum number of entry ranges that one removal or leave can list as still valid."""
+"""Maximum number of ranges of a departing member's log entries that one removal or
+leave can list as still valid."""
 
 _SHARED_KEY_CLUSTER = Team(
     id=sha256(b"gossipchat shared-key cluster 1\0").digest(), root_keys=frozenset()
@@ -67,7 +68,7 @@ an admin can sign a grant that names someone else's invitation."""
 
 
 class RoomChange(Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """The body of a ``room-change`` entry."""
+    """The body of a log entry that publishes a private room's membership statement."""
 
     room: RoomId
     statement: bytes
@@ -78,7 +79,12 @@ class RoomChange(Struct, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class AccountHost(Struct, frozen=True, array_like=True):
-    """The node and account that a person's ID is derived from."""
+    """
+    The node and account of a room member who is not on a team's roster.
+
+    The member's person ID is derived from these two values, so any node can verify
+    them.
+    """
 
     device: Bytes32
     account: CheckedAccountId
@@ -86,7 +92,11 @@ class AccountHost(Struct, frozen=True, array_like=True):
 
 class RoomTerms(Struct, frozen=True, kw_only=True, omit_defaults=True):
     """
-    The room-specific data in a membership statement, which the roster code ignores.
+    The details of a private room's membership statement that only rooms need.
+
+    Rooms reuse the statement format of team rosters, which carries these details as
+    opaque bytes. They include how much history a member may read, and which messages
+    remain valid after a removal.
     """
 
     hlc: Unsigned = 0
@@ -118,7 +128,10 @@ class RoomTerms(Struct, frozen=True, kw_only=True, omit_defaults=True):
 
 class RoomStatement(Struct, frozen=True, kw_only=True):
     """
-    A private room's verified membership statement, with its decoded ``RoomTerms``.
+    A signed statement that invites, removes or changes the role of a room member.
+
+    Leaving a private room is also a statement. The signature has been verified, but not
+    the signer's authority.
     """
 
     signed: RosterStatement
@@ -164,17 +177,23 @@ class RoomStatement(Struct, frozen=True, kw_only=True):
 
     @property
     def membership(self) -> MembershipId:
-        """The membership that the statement begins, changes or ends."""
+        """
+        The person and invitation that identify the membership this statement affects.
+
+        A person who is removed and invited again has a different membership.
+        """
         return self.person, self.invitation
 
     def devices(self, people: People) -> tuple[AuthorKey, ...]:
-        """Return the person's current devices."""
+        """Return the current devices of the person whom this statement is about."""
         if self._is_on_team_roster(people):
             return people.devices_of(self.person)
         return tuple(filter(people.is_admitted, self._host()))
 
     def all_devices(self, people: People) -> tuple[AuthorKey, ...]:
-        """Return the person's current and former devices."""
+        """
+        Return the current and former devices of the person whom the statement is about.
+        """
         if self._is_on_team_roster(people):
             former = people.former_devices_of(self.person)
             return (*people.devices_of(self.person), *former)
@@ -182,7 +201,9 @@ class RoomStatement(Struct, frozen=True, kw_only=True):
 
     def creates(self, room_id: bytes, people: People) -> bool:
         """
-        Return whether a room's ID was derived from this statement's person and nonce.
+        Return whether this statement is about the creator of the given room.
+
+        A room's ID is derived from its creator and a nonce, so this can be verified.
         """
         nonce = self.terms.nonce
         # Someone who creates a team keeps the rooms that they had before.
@@ -205,7 +226,9 @@ class RoomStatement(Struct, frozen=True, kw_only=True):
 
 
 class Standing(NamedTuple):
-    """The facts that determine which messages sent under one grant are valid."""
+    """
+    A private room member's status, which decides which of their messages are valid.
+    """
 
     person: PersonId
     was_admin: bool
@@ -223,7 +246,11 @@ def new_room(people: People, creator: PersonId, nonce: bytes) -> Team:
 def evaluate_room(
     room_id: bytes, statements: Mapping[bytes, RoomStatement], people: People
 ) -> Iterator[TeamRoster | None]:
-    """Compute a room's roster in steps, yielding None at pauses and the roster last."""
+    """
+    Compute who has which role in a private room, in steps that can be paused.
+
+    The iterator yields None after each step, and finally the resulting roster.
+    """
     grants = [item for item in statements.values() if not item.terms.is_leave]
     signers: dict[PersonId, set[AuthorKey]] = {}
     root_keys: set[AuthorKey] = set()
@@ -238,7 +265,11 @@ def evaluate_room(
 
 class RoomRoster:
     """
-    The members of a room. They depend only on the set of statements and on ``people``.
+    The members of a private room, as computed from its membership statements.
+
+    The result depends only on the set of statements and on ``people``, not on the order
+    of arrival. A *grant* is a statement that gives a person a role or removes them, and
+    a *leave* is one with which a person leaves voluntarily.
 
     Args:
         roster: The last value that ``evaluate_room`` yields for the statements.
@@ -251,9 +282,9 @@ class RoomRoster:
     Attributes:
         roster: The roster, which includes the people who have left.
         decisions: For each current or removed person, the statement that is in force.
-        leaves: The leaves, by the membership that they end.
-        lapsed_endings: The removals and leaves that apply only because of
-            ``with_lapsed``, by the membership that they end.
+        leaves: For each membership that ended voluntarily, the statement that ended it.
+        lapsed_endings: For each membership that was ended only by a device since
+            removed from the team, the statement that ended it.
         members: The grant of each person who has not left and still has a device.
         readers: The devices of the members.
         admin_devices: The devices of the owner and of the admins, unless they left.
@@ -312,7 +343,11 @@ class RoomRoster:
         self._earliest_starts = _earliest_starts(local)
 
     def role_of(self, person: PersonId) -> TeamRank | None:
-        """Return the role of someone on the roster, even if they have left."""
+        """
+        Return a person's role in the room, or None if never invited or since removed.
+
+        A person who left voluntarily still has a role until someone removes them.
+        """
         on_roster = self.roster.people.get(person)
         return None if on_roster is None else on_roster.role
 
@@ -322,14 +357,18 @@ class RoomRoster:
 
     def inviter_of(self, grant: RoomStatement) -> PersonId:
         """
-        Return who sent the invitation behind a grant. The creator counts as their own.
+        Return the person who invited the member whom a statement is about.
+
+        For the room's creator, this is the creator.
         """
         invitation = self.statements.get(grant.invitation, grant)
         return self._authority_of(invitation).person
 
     def granted_start(self, grant: RoomStatement) -> int:
         """
-        Return the hybrid timestamp from which a grant lets its member read history.
+        Return the hybrid timestamp of the earliest message that a member may read.
+
+        ``grant`` is the statement that gave the member their role.
         """
         # An inviter cannot share more history than it has, even by backdating.
         limit = self._authority_of(grant).terms.history_start
@@ -365,7 +404,13 @@ class RoomRoster:
         return 0
 
     def standing_of(self, grant: RoomStatement) -> Standing:
-        """Return the facts that decide which messages sent under a grant are valid."""
+        """
+        Return the status that decides which of a member's messages are valid.
+
+        ``grant`` is the membership statement that the messages' key refers to. The
+        status says whether the person was ever an admin and, if that membership has
+        ended, which of their entries remain valid.
+        """
         person = grant.person
         decision = self.decisions.get(person)
         if decision is None:
@@ -382,7 +427,10 @@ class RoomRoster:
 
     def lapsed_removal_of(self, person: PersonId) -> RoomStatement | None:
         """
-        Return a person's removal if it applies although its signer has left the team.
+        Return a person's removal, if the device that signed it has since left the team.
+
+        Such a statement is otherwise invalid, but the person stays out of the room.
+        Returns None if the person was not removed in this way.
         """
         decision = self.decisions.get(person)
         ending = decision and self.lapsed_endings.get(decision.membership)
@@ -403,7 +451,12 @@ class RoomRoster:
         return self.leaves.get(membership) or self.lapsed_endings.get(membership)
 
     def _keep_ended(self, with_lapsed: RoomRoster) -> None:
-        """Record the memberships that were ended only by devices since removed."""
+        """
+        Keep out the people who were removed by a device that has since left the team.
+
+        The same applies to people who left the room from such a device. ``with_lapsed``
+        is the member list computed as if those devices' statements were still valid.
+        """
         for person, grant in self.decisions.items():
             if self._ending_of(grant) or person in with_lapsed.members:
                 continue
@@ -416,7 +469,11 @@ class RoomRoster:
                 self.lapsed_endings[grant.membership] = ending
 
     def _past_ending_of(self, grant: RoomStatement) -> RoomStatement | None:
-        """Return the removal or leave that ended a grant's membership, if any did."""
+        """
+        Return the statement that ended a given membership, or None if there is none.
+
+        The statement is either a removal or the member's own notice of leaving.
+        """
         if grant.person not in self.decisions:
             return None
         removal = self._replaced_removals(grant.person).get(grant.membership)
@@ -424,7 +481,10 @@ class RoomRoster:
 
     def _replaced_removals(self, person: PersonId) -> dict[MembershipId, RoomStatement]:
         """
-        Return the removals in the chain that leads to a person's current statement.
+        Return the removals of a person, by the membership that each one ended.
+
+        The search starts at the person's current statement, and follows each statement
+        to the earlier statements that it replaced.
 
         Only these removals are trusted. Any other may have been signed by someone who
         did not outrank the person.
@@ -462,10 +522,11 @@ def _earliest_starts(grants: list[RoomStatement]) -> dict[PersonId, int]:
 
 def _require_proof(spans: SpansByDevice) -> dict[bytes, tuple[HeldSpan, ...]]:
     """
-    Fill in a hash that matches no entry wherever a leave's range lacks an end hash.
+    Give an unmatchable hash to each range of entries that lacks its final hash.
 
-    A range without a hash would let the person who left keep writing. With the
-    placeholder, messages that are already shown remain, and no others are accepted.
+    A member who leaves a room lists the ranges of their entries that remain valid. A
+    range without a hash would let them keep writing. With the placeholder, messages
+    that are already shown remain, and no others are accepted.
     """
     return {
         device: tuple(span._replace(tip=span.tip or _UNPROVABLE_TIP) for span in held)

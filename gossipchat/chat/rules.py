@@ -354,7 +354,11 @@ class Rules:
     def forget(
         self, author: AuthorKey, is_hidden: Callable[[EntryId], bool]
     ) -> set[RoomName]:
-        """Remove the rules from an author's hidden entries, and return their rooms."""
+        """
+        Remove the room rules that were set by a removed device's invalid entries.
+
+        Returns the names of the affected rooms.
+        """
         rooms = set()
         for room, key in list(self.budget.items_of(author)):
             _, entry = self._rooms[room].registers[key].position

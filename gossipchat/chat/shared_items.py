@@ -1,9 +1,10 @@
 """
 The keys and preferences that a person's devices share, and their encoding in the log.
 
-An item is a small named value, such as the key of a direct message or a read marker.
+An *item* is a small named value, such as the key of a direct message or a read marker.
 It never contains the text of a message, so deleting a message leaves no second copy.
-``handovers`` decides when to send an item.
+Items travel in *handovers*, log entries that only the person's devices can decrypt. The
+``handovers`` module decides when to send an item.
 """
 
 from __future__ import annotations
@@ -45,7 +46,8 @@ class ItemKind(StrEnum):
     MESSAGE_KEY = "message"
     """The key of one direct message."""
     ROOM_KEY = "room"
-    """The key that decrypts a private room's messages from one sender, or a welcome."""
+    """A key that decrypts one sender's messages in a private room, or the room state
+    that was sent with an invitation."""
     DELETION_SECRET = "deletion"  # noqa: S105
     """The secret from which a device derives the keys that delete its messages."""
     PREFERENCE = "preference"
@@ -66,7 +68,7 @@ with the batch that carried them."""
 
 
 class SharedItem(Struct, frozen=True, array_like=True):
-    """A value that all of a person's devices should have."""
+    """A key or preference that is synchronized among all of a person's devices."""
 
     kind: ItemKind
     name: Annotated[bytes, Meta(max_length=MAX_NAME_BYTES)]
@@ -79,7 +81,11 @@ class SharedItem(Struct, frozen=True, array_like=True):
         return f"SharedItem({self.kind})"
 
     def supersedes(self, other: SharedItem) -> bool:
-        """Return whether this item wins over another of the same kind and name."""
+        """
+        Return whether this value replaces another value of the same key or preference.
+
+        The higher version wins, and ties are broken by comparing the values.
+        """
         return (self.version, self.value) > (other.version, other.value)
 
 
@@ -91,7 +97,10 @@ class HeldItem(NamedTuple):
 
     def merge(self, known: HeldItem | None) -> HeldItem:
         """
-        Return the newer of two items of one name, or merge their holders if equal.
+        Combine this key or preference with the known copy of it, if there is one.
+
+        The newer value wins. If the values are equal, the result lists the devices that
+        have either copy.
         """
         if known is None or self.item.supersedes(known.item):
             return self
@@ -101,19 +110,23 @@ class HeldItem(NamedTuple):
 
 
 class _Note(Struct, frozen=True):
-    """The plaintext of a ``handover`` entry."""
+    """The plaintext of a log entry that shares keys and preferences among devices."""
 
     items: Annotated[list[SharedItem], Meta(max_length=MAX_ITEMS_PER_ENTRY)]
 
 
 def message_key_item(signed_id: EntryId, key: bytes) -> SharedItem:
-    """Build the item for the key of a direct message."""
+    """Wrap a direct message's key for sharing with the owner's other devices."""
     name = message_key_name(signed_id, sha256(key).digest())
     return SharedItem(ItemKind.MESSAGE_KEY, name, key)
 
 
 def message_key_name(signed_id: EntryId, key_hash: bytes) -> bytes:
-    """Return the item name for a direct message's key, which sorts in log order."""
+    """
+    Return the name under which a direct message's key is shared and stored.
+
+    The names sort in the same order as the messages in their log.
+    """
     # The hash tells apart the messages that share an ID after a fork.
     return _ENTRY_ID.pack(*signed_id) + key_hash[:_DIGEST_BYTES]
 
@@ -129,7 +142,7 @@ def room_key_item(room: bytes, key: bytes) -> SharedItem:
 
 
 def deletion_secret_item(device: AuthorKey, secret: bytes) -> SharedItem:
-    """Build the item for one of a device's deletion secrets."""
+    """Wrap a device's secret for erasing its messages, to share with other devices."""
     name = device + sha256(secret).digest()[:_DIGEST_BYTES]
     return SharedItem(ItemKind.DELETION_SECRET, name, secret)
 
@@ -137,7 +150,11 @@ def deletion_secret_item(device: AuthorKey, secret: bytes) -> SharedItem:
 def write_handover(
     people: People, cipher: NodeCipher, items: Sequence[SharedItem]
 ) -> EntryDraft:
-    """Encrypt items for the owner's current devices, including this one."""
+    """
+    Build a log entry that shares keys and preferences among the owner's devices.
+
+    The entry is encrypted for all of the owner's current devices, including this one.
+    """
     _, envelope = cipher.make_envelope(
         _context(people),
         to=people.devices_of(people.owner),
@@ -150,7 +167,12 @@ def write_handover(
 def read_handover(
     people: People, cipher: NodeCipher, author: AuthorKey, entry: Entry, now_ms: int
 ) -> list[HeldItem]:
-    """Return the valid items in a ``handover`` entry, if it is meant for this node."""
+    """
+    Decrypt the keys and preferences that one of the owner's devices shared.
+
+    Invalid items are skipped. The list is empty if the entry is from someone else's
+    device, or was not encrypted for this node.
+    """
     if people.roster is None or entry.is_erasable:
         return []
     current = people.devices_of(people.owner)
@@ -178,7 +200,7 @@ def _context(people: People) -> bytes:
 
 def _is_valid(item: SharedItem, now_ms: int) -> bool:
     """
-    Return whether an item is valid.
+    Return whether a key or preference from another device is well formed.
 
     A key's name must contain its hash, so that no other value can overwrite the key.
     """

@@ -104,7 +104,11 @@ class ChatState:
         )
 
     def apply_rule(self, message: ChatMessage) -> None:
-        """Apply a persisted message to the rules of its room, unless it is hidden."""
+        """
+        Apply a persisted message to the rules of its room, unless it is hidden.
+
+        A message is hidden if the removal of its device from the team invalidated it.
+        """
         if not self.hidden.hides(message.id):
             self.rules.add(message)
 

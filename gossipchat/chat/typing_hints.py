@@ -52,7 +52,8 @@ MAX_RECIPIENTS = 32
 devices has no typing indicator."""
 
 MIN_HINT_INTERVAL = 1.0
-"""Minimum seconds between two of a person's hints. Any others are dropped."""
+"""Minimum seconds between two typing hints from one person. More frequent hints are
+dropped."""
 
 MAX_AGE_MS = 30_000
 """Maximum difference between a hint's time and ours. This limits replay attacks, while
@@ -184,7 +185,12 @@ class TypingHints:
                 return replace(hint, recipient=conversation.other(person))
 
     def _conversation_of(self, hint: _Hint) -> Conversation | None:
-        """Return a hint's conversation, or None if its person is not in it."""
+        """
+        Return the conversation that a typing hint is about.
+
+        Returns None for an unknown private room, or a public room that the typist is
+        not in.
+        """
         if hint.recipient is not None:
             return DirectConversation.between(hint.person, hint.recipient)
         if hint.private_room is not None:
@@ -213,7 +219,11 @@ class TypingHints:
     def _derive_cipher(
         self, sender: AuthorKey, recipient: AuthorKey
     ) -> ChaCha20Poly1305 | None:
-        """Derive the key for one direction, or return None for an invalid identity."""
+        """
+        Derive the cipher for typing hints from one device to another.
+
+        Returns None if the other device's public key is invalid.
+        """
         other = recipient if sender == self._state.local_key else sender
         try:
             converted = crypto_sign_ed25519_pk_to_curve25519(other)
