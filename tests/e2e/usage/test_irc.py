@@ -167,10 +167,8 @@ def test_all_frontends_show_the_same_state_after_two_clusters_merge(lab: Lab) ->
                 "the mode is shown",
             )
         assert "newer" in terminal.rows[0]
-        assert browser.texts("main .about") == ["newer"]
-        browser.wait_for(
-            lambda: "bert" in browser.texts("nav.rooms")[0], "the web UI lists bert"
-        )
+        assert browser.texts("main .topic") == ["newer"]
+        browser.wait_for_text("bert", ".sidebar")
 
 
 def test_500_users_on_one_node_are_visible_on_another(

@@ -1,6 +1,7 @@
 """Open other people's malicious attachments in Chromium."""
 
 from io import BytesIO
+from urllib.parse import urljoin
 
 import pytest
 from PIL import Image
@@ -64,6 +65,8 @@ def test_svg_html_and_scripts_run_nothing_however_they_are_opened(lab: Lab) -> N
 
     with open_browsers(anna, sign_in=False) as (ui,):
         driver = ui.driver
+        driver.get(ui.url)
+        main_script = driver.execute_script("return document.scripts[0].src")
         downloads = ui.home / "downloads"
         behavior = {"behavior": "allow", "downloadPath": str(downloads)}
         driver.execute_cdp_cmd("Browser.setDownloadBehavior", behavior)
@@ -78,7 +81,7 @@ def test_svg_html_and_scripts_run_nothing_however_they_are_opened(lab: Lab) -> N
 
         driver.execute_cdp_cmd("Page.setBypassCSP", {"enabled": True})
         driver.get(f"{ui.url}missing")
-        control = f"{ui.url}vendor/emoji.js"
+        control = urljoin(main_script, "vendor/emoji.js")
         assert driver.execute_async_script(LOAD_AS_MODULE, control) == "ran"
         for name in HOSTILE_FILES:
             for loader in (LOAD_AS_MODULE, LOAD_AS_SCRIPT):
